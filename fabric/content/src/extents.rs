@@ -96,6 +96,11 @@ impl Extents {
         self.at(position).map(|_| position).or_else(|| Some(*self.0.range(position..).next()?.0))
     }
 
+    /// Returns the number of bytes in the extents that begin inside `range`, up to its end. Overlaps count twice.
+    pub fn len_within(&self, range: &Range<u64>) -> u64 {
+        self.0.range(range.clone()).map(|(start, extent)| extent.range.end.min(range.end) - start).sum()
+    }
+
     /// Returns extents that cover a range without a gap, in order.
     pub fn covering(&self, range: &Range<u64>) -> Option<Vec<Extent>> {
         let (mut position, mut found) = (range.start, Vec::new());

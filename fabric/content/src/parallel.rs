@@ -73,6 +73,12 @@ impl ConnectionLimit {
         Some(Slot(self.clone()))
     }
 
+    /// Returns the number of free slots.
+    pub fn available(&self, now: Instant) -> u64 {
+        let state = self.state();
+        state.limit(now).saturating_sub(state.used)
+    }
+
     /// Notes a 429 or a 503. The limit falls to half of the connections in use.
     pub fn back_off(&self, now: Instant) {
         let mut state = self.state();

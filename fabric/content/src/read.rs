@@ -106,6 +106,14 @@ pub trait Upstream: Send + Sync {
     fn outlives_readers(&self) -> bool {
         false
     }
+    /// Whether the client has credentials, which may expire during its download.
+    fn may_expire(&self) -> bool {
+        false
+    }
+    /// Whether transfers are waiting for the node's own bandwidth limit. A second request would wait there too.
+    fn is_throttled(&self) -> bool {
+        false
+    }
     /// Returns the further connections to the origin, if it may get any.
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
         None
@@ -191,6 +199,11 @@ impl Read {
         &self.resolved.object
     }
 
+    /// Returns the object whose cached bytes are read first.
+    fn preferred_object(&self) -> &Object {
+        self.resolved.verified.as_ref().unwrap_or(self.object())
+    }
+
     fn is_framed(&self) -> bool {
         self.resolved.framing.is_some()
     }
@@ -244,9 +257,12 @@ impl Read {
             Some(stripe) => Need::Stripe(range.clone(), stripe),
             None => Need::Range(range.clone()),
         };
-        let policy = RetryPolicy { timeout, last_resort: self.download.first_peer.get().copied() };
+        let policy =
+            RetryPolicy { timeout, hedges: true, last_resort: self.download.first_peer.get().copied() };
         let send = |attempt| upstream.open(range.clone(), attempt);
-        Box::pin(upstream.sources(range.start).open(need, policy, send)).await
+        let run = Box::pin(upstream.sources(range.start).open(need, policy, send)).await?;
+        self.download.note_sender(run.from);
+        Ok(run)
     }
 
     /// Returns the first byte of `range` that is not cached, or its end.
@@ -266,8 +282,7 @@ impl Read {
         if self.keep() == Keep::Memory {
             return range;
         }
-        let object = self.resolved.verified.as_ref().unwrap_or(self.object());
-        range.start..self.content.objects().gap_end(object, self.first_segment(range)).await
+        range.start..self.content.objects().gap_end(self.preferred_object(), self.first_segment(range)).await
     }
 
     async fn check(&self, segment: &Segment) -> Result<(), ReadError> {

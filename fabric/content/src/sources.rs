@@ -7,8 +7,10 @@
 //! | `search` | the order in which the sources of a range are tried |
 //! | `attempt` | one request to one source: pings it, follows the tree's moves, and reports faults |
 //! | `retries` | the limit of attempts, and the backoff between them |
+//! | `hedge` | the timing of second requests to an origin that stalls |
 
 mod attempt;
+mod hedge;
 mod retries;
 mod search;
 
@@ -17,6 +19,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use naming::{Digest, NodeId};
 use tokio::time::Instant;
 
@@ -26,7 +29,9 @@ use crate::route::Routes;
 use crate::{Fault, Route, Stripe, lock};
 pub(crate) use attempt::Loss;
 pub use attempt::{Attempt, PeerRole};
-pub(crate) use retries::{RETRY_TIMEOUT, Retries};
+pub(crate) use hedge::Hedge;
+pub(crate) use retries::RETRY_TIMEOUT;
+pub use retries::Retries;
 use search::Search;
 
 /// The sources of one read. The default is the origin alone. Clones share what the read has learned about its peers.
@@ -89,6 +94,8 @@ pub enum Need {
 pub struct RetryPolicy {
     /// The time for which transient errors are retried.
     pub timeout: Duration,
+    /// Whether a request that the origin does not answer is sent again, while the first one stays open.
+    pub hedges: bool,
     /// A peer to ask after all else has failed. It may still have a version that the origin no longer serves.
     pub last_resort: Option<NodeId>,
 }
@@ -110,6 +117,12 @@ pub enum Remedy {
     Retry(Option<Duration>),
     /// The origin's response is final.
     GiveUp,
+}
+
+impl Remedy {
+    /// The origin has answered with another validator, as replicas do that derive it from their own file times. Waiting is of no
+    /// use then, but each new request may reach the right replica.
+    pub const OTHER_REPLICA: Self = Self::Retry(Some(Duration::from_millis(100)));
 }
 
 impl Sources {
@@ -155,7 +168,16 @@ impl Sources {
         let mut retries = Retries::new(policy.timeout);
         let error = loop {
             let attempt = search.next().await;
-            let failure = match attempt.watch(search.stripe(), send(attempt.clone())).await {
+            let hedges = policy.hedges && attempt.peer.is_none();
+            let response = async {
+                let mut hedge = Hedge::new();
+                tokio::select! {
+                    biased;
+                    response = send(attempt.clone()) => response,
+                    opened = hedge.run(|| Some(send(attempt.clone()).map(Result::ok))), if hedges => Ok(opened),
+                }
+            };
+            let failure = match attempt.watch(search.stripe(), response).await {
                 Some(Ok(opened)) => return Ok(opened),
                 Some(Err(failure)) => failure,
                 None => continue,

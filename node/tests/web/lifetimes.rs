@@ -139,3 +139,20 @@ fn a_page_of_npm_comes_from_a_peer_with_its_lifetime() {
     }
     assert_eq!(origin.requests().len(), 1);
 }
+
+#[test]
+fn a_permit_repeats_the_headers_of_its_client_and_fits_its_range() {
+    let origin = Origin::start(|_| {
+        Reply::new(200, "whole file").with("etag", "\"1\"").with("access-control-allow-origin", "*")
+    });
+    let nodes = Nodes::start(&origin.section("web", "remember_s = 60"));
+    let read = || get(&nodes.url(0, "web/a"), &[ALICE[0], ("range", "bytes=6-9")]);
+    read().assert(200, b"whole file");
+    read().assert(206, b"file");
+    let hit = read();
+    hit.assert(206, b"file");
+    assert_eq!(
+        [hit.header("cache-status"), hit.header("access-control-allow-origin")],
+        ["smartswitch; hit", "*"]
+    );
+}

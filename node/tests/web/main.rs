@@ -23,6 +23,7 @@ mod absent;
 mod commands;
 mod credentials;
 mod digests;
+mod downloads;
 mod jobs;
 mod leaks;
 mod lifetimes;

@@ -303,3 +303,22 @@ fn a_commit_stands_in_for_its_branch_only_while_nothing_contradicts_it() {
         assert_eq!(files.map(|file| get(&url("main", file), headers).status), [200, 503, 503]);
     }
 }
+
+#[test]
+fn the_cache_control_of_a_304_holds_in_a_later_outage() {
+    let changed = Flag::new();
+    let origin = Origin::start(move |request| match changed.is_set() {
+        false => request.file("1", b"file"),
+        true => request.file("1", b"file").with("cache-control", &request.target[1..]),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let statuses = || {
+        ["public", "no-store", "no-cache", "must-revalidate"]
+            .map(|path| get(&nodes.url(0, &format!("web/{path}")), &[]).status)
+    };
+    assert_eq!(statuses(), [200; 4]);
+    changed.set();
+    assert_eq!(statuses(), [200; 4]);
+    origin.leave();
+    assert_eq!(statuses(), [200, 502, 502, 502]);
+}

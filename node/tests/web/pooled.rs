@@ -11,7 +11,7 @@ const POOLED: &str = "pool_disks = 'row'";
 /// Five segments.
 const LENGTH: usize = 64 * MIB + 5;
 
-fn start(origin: &Origin, more: &str) -> Nodes {
+pub(crate) fn start(origin: &Origin, more: &str) -> Nodes {
     let nodes =
         Nodes::start(&format!("memory = '64MiB'\n{}", origin.section("web", &format!("{POOLED}\n{more}"))));
     wait_for_owners(&nodes);

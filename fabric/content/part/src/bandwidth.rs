@@ -39,6 +39,14 @@ impl Limiter {
         Some(self.rate.load(Ordering::Relaxed)).filter(|rate| *rate > 0)
     }
 
+    /// Whether the next bytes would have to wait.
+    pub(crate) fn is_saturated(&self) -> bool {
+        match self.paid_at.try_lock() {
+            Ok(paid_at) => *paid_at > Some(Instant::now()),
+            Err(_) => true,
+        }
+    }
+
     /// Waits until `bytes` may pass.
     pub(crate) async fn acquire(&self, bytes: usize) {
         let Some(rate) = self.rate().filter(|_| bytes > 0) else { return };

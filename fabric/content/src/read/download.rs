@@ -10,10 +10,10 @@ use naming::NodeId;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 
-use super::Verifier;
 use super::plan::{Arrival, Coming, Memory, Plan};
 use super::segment::Segment;
-use crate::{Object, OriginError, Stripe, lock};
+use super::{Upstream, Verifier};
+use crate::{FetchedFrom, Object, OriginError, Stripe, lock};
 
 /// The objects that are being read.
 #[derive(Default)]
@@ -42,6 +42,7 @@ impl Downloads {
                 arrived: Notify::new(),
                 moved: Notify::new(),
                 requests: Mutex::default(),
+                upstreams: Mutex::default(),
                 verifier: OnceLock::new(),
                 first_peer: OnceLock::new(),
                 vanished: Mutex::default(),
@@ -68,6 +69,8 @@ pub(super) struct Download {
     moved: Notify,
     /// The locks of the requests for gaps, by their first byte.
     requests: Mutex<HashMap<u64, Weak<AsyncMutex<()>>>>,
+    /// The credentials of the readers of plain bytes, by their numbers in the plan.
+    upstreams: Mutex<HashMap<u64, Arc<dyn Upstream>>>,
     pub(super) verifier: OnceLock<Arc<dyn Verifier>>,
     /// The first peer that has sent bytes. It is the last resort if other sources refuse the rest.
     pub(super) first_peer: OnceLock<NodeId>,
@@ -78,6 +81,13 @@ pub(super) struct Download {
 impl Download {
     pub(super) fn plan(&self) -> MutexGuard<'_, Plan> {
         lock(&self.plan)
+    }
+
+    /// Notes the sender of a new run, which may be the first peer.
+    pub(super) fn note_sender(&self, from: FetchedFrom) {
+        if let FetchedFrom::Node(node) = from {
+            self.first_peer.get_or_init(|| node);
+        }
     }
 
     /// Waits until `decide` has a result. `changed` tells when to ask again.
@@ -150,6 +160,12 @@ impl Progress {
     /// Returns the position of the fastest reader.
     pub(super) fn fastest(&self) -> Option<u64> {
         self.download.plan().fastest(self.number)
+    }
+
+    /// Returns the credentials of the newest reader that is waiting for the transfer.
+    pub(super) fn newest_waiter(&self) -> Option<Arc<dyn Upstream>> {
+        let reader = self.download.plan().newest_waiter(self.number)?;
+        lock(&self.download.upstreams).get(&reader).cloned()
     }
 
     /// Returns `false` if another transfer is receiving the frame at `position`.
@@ -225,6 +241,12 @@ pub(super) struct Position {
 }
 
 impl Position {
+    /// Joins the transfers of plain bytes: they stay open for this reader, and may use its credentials if they stall.
+    pub(super) fn join_transfers(&self, upstream: Arc<dyn Upstream>) {
+        self.download.plan().rely_on_transfers(&self.range);
+        lock(&self.download.upstreams).insert(self.key.1, upstream);
+    }
+
     /// Moves the reader to a byte. `None`: the reader leaves.
     pub(super) fn set(&mut self, position: Option<u64>) {
         self.download.plan().move_reader(self.key, position, &self.range);
@@ -254,6 +276,7 @@ impl Position {
 impl Drop for Position {
     fn drop(&mut self) {
         self.set(None);
+        lock(&self.download.upstreams).remove(&self.key.1);
     }
 }
 

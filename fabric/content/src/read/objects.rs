@@ -116,6 +116,11 @@ impl Objects {
         range.end
     }
 
+    /// Returns an upper bound for the cached bytes in a range that begins with a gap.
+    pub(super) async fn cached_len(&self, object: &Object, range: &Range<u64>) -> u64 {
+        self.with_extents(object, |extents| extents.len_within(range)).await.unwrap_or(0)
+    }
+
     /// Returns the end of the gap at the start of `range`: the start of cached bytes that are worth a further request.
     pub async fn gap_end(&self, object: &Object, range: Range<u64>) -> u64 {
         let mut position = range.start + 1;

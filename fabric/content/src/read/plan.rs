@@ -264,6 +264,20 @@ impl Plan {
         fastest.map(|((position, _), _)| *position)
     }
 
+    /// Returns the number of the newest reader that is waiting for a transfer.
+    pub(super) fn newest_waiter(&self, transfer: u64) -> Option<u64> {
+        let coming = self.transfers.get(&transfer)?;
+        let waiters = self.waiting.iter().filter(|(position, _)| coming.is_about_to_bring(*position));
+        waiters.map(|(_, number)| *number).max()
+    }
+
+    /// Keeps the transfers inside a new reader's range open until that reader arrives. It may be unable to repeat their requests then.
+    pub(super) fn rely_on_transfers(&mut self, range: &Range<u64>) {
+        for coming in self.transfers.values_mut() {
+            coming.is_ahead |= range.contains(&coming.range.start);
+        }
+    }
+
     /// Whether the byte at `position` comes soon, but only after other chunks.
     pub(super) fn is_queued(&self, position: u64) -> bool {
         let nearest = self

@@ -56,6 +56,9 @@ impl Reader {
         let Range { start, end } = resolved.range;
         let rest = resolved.stripe.map_or(start, |stripe| stripe.next(start))..end;
         let position = download.add_reader(&rest);
+        if let (Some(upstream), None) = (&resolved.upstream, resolved.framing) {
+            position.join_transfers(Arc::clone(upstream));
+        }
         let read = Arc::new(Read { content: content.clone(), resolved, download });
         // The owners of the next segments need a round trip to the origin, so they are asked early.
         let first_end = read.first_segment(rest.clone()).end;
@@ -66,10 +69,22 @@ impl Reader {
 
     /// Fills the range from a run of plain bytes that is open already: the response by which the front end has resolved it.
     pub fn follow(&self, run: Run, memory: Reservation) {
-        if let FetchedFrom::Node(node) = run.from {
-            self.read.download.first_peer.get_or_init(|| node);
-        }
+        self.read.download.note_sender(run.from);
         transfer::follow(&self.read, self.read.first_segment(self.read.resolved.range.clone()), run, memory);
+    }
+
+    /// Opens the requests for the missing plain bytes, so that a response can promise them. A later request may meet an expired
+    /// token or another version, but an open one goes on, as it does with direct access.
+    ///
+    /// # Errors
+    /// If the origin does not send a gap.
+    pub async fn secure(&mut self) -> Result<(), ReadError> {
+        let read = &self.read;
+        if read.resolved.upstream.is_none() || read.resolved.stripe.is_some() {
+            return Ok(());
+        }
+        read.ensure_digest().await?;
+        self.gaps.get_or_insert_with(|| Gaps::after(self.rest.start)).secure(read, &self.rest).await
     }
 
     /// Returns the object.
@@ -239,7 +254,11 @@ impl Reader {
             Some(memory) => {
                 let gap = read.gap(rest.clone()).await;
                 let run = read.open(gap.clone(), stripe, timeout).await?;
-                self.gaps = (run.can_seek && stripe.is_none()).then(|| Gaps::after(gap.end));
+                if run.can_seek && stripe.is_none() {
+                    self.gaps.get_or_insert_with(|| Gaps::after(gap.end)).restart(gap.end);
+                } else {
+                    self.gaps = None;
+                }
                 // Otherwise each later gap would cost all the bytes before it again.
                 transfer::follow(read, if run.can_seek { gap } else { rest }, run, memory);
                 self.request_later_gaps().await;
@@ -253,7 +272,7 @@ impl Reader {
 
     async fn request_later_gaps(&mut self) {
         if let Some(gaps) = self.gaps.as_mut().filter(|_| self.relayed.is_none()) {
-            Box::pin(gaps.request(&self.read, &self.rest)).await;
+            Box::pin(gaps.request_next(&self.read, &self.rest)).await;
         }
     }
 

@@ -1,16 +1,19 @@
 //! Fills a range of an object from runs of the origin or of peers, while its readers read.
 //!
 //! A transfer follows its distribution tree: it continues at another peer after a move, and becomes two transfers if the stripes of the
-//! object come from different peers. `receive` gets one segment, as `bytes` or as `frames`. `ahead` adds transfers over further connections.
+//! object come from different peers. `receive` gets one segment, as `bytes` or as `frames`.
+//! `ahead` and `gaps` add transfers over further connections.
 
 mod ahead;
 mod bytes;
 mod frames;
+mod gaps;
 mod receive;
 
 use std::future::pending;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use fabric_chunk::{Buffer, Keep};
 use futures_util::future::try_join_all;
@@ -27,15 +30,17 @@ use crate::chunk::{self, CHUNK_LEN};
 use crate::extents::chunk_around;
 use crate::parallel::Meter;
 use crate::route::Waiting;
-use crate::sources::RETRY_TIMEOUT;
+use crate::sources::{Hedge, RETRY_TIMEOUT};
 use crate::{FetchedFrom, OriginError, Stripe, lock};
-use ahead::Ahead;
-pub(super) use ahead::Gaps;
+use ahead::{Ahead, Purpose};
+pub(super) use gaps::Gaps;
 
 /// Close a run if its remainder is cached and at least this long.
 const MIN_CACHED_REST: u64 = 64 << 10;
-/// End a transfer at cached bytes of at least this length, if a further run can skip them.
+/// Skip cached bytes of at least this length with a new request.
 const MIN_CACHED_RUN: u64 = 4 * CHUNK_LEN;
+/// Maximum wait for a further response while another one is open. Some servers answer one request at a time.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Receives the error of a failed transfer. The error is sent before the waiting readers are woken.
 pub(super) type Failure = oneshot::Receiver<ReadError>;
@@ -47,6 +52,7 @@ pub(super) fn follow(read: &Arc<Read>, range: Range<u64>, run: Run, memory: Rese
         stripe if stripe.is_none() || read.resolved.stripe.is_some() => &[stripe],
         _ => &Stripe::BOTH.map(Some),
     };
+    let range = range.start..range.end.min(run.rest.end);
     drive(Transfer::group(read, &range, stripes, &Some(Arc::new(memory))), Some(run));
 }
 
@@ -146,9 +152,9 @@ impl Transfer {
         stripes.iter().map(transfer).collect()
     }
 
-    /// Whether the tree hears of this transfer. The arbiter would take the progress of one that is ahead for that of the readers.
+    /// Whether the tree hears of this transfer. The arbiter would take the progress of a further connection for that of the readers.
     fn is_in_tree(&self) -> bool {
-        self.ahead.is_none()
+        self.ahead.as_ref().is_none_or(|ahead| matches!(ahead.purpose, Purpose::FirstGap))
     }
 
     /// Tells the tree that the transfer waits for its source.
@@ -193,6 +199,7 @@ impl Transfer {
             None if self.range.is_empty() => return Ok(()),
             None => self.request(position, RETRY_TIMEOUT).await?,
         };
+        let mut hedge = Hedge::new();
         loop {
             run.seek(position);
             if position > self.range.start {
@@ -211,7 +218,7 @@ impl Transfer {
             let (mut partial, began) = (None, Instant::now());
             let received = tokio::select! {
                 biased;
-                received = self.receive(&mut run, &next, &mut partial) => received?,
+                received = self.receive(&mut run, &next, &mut partial, &mut hedge) => received?,
                 () = self.unwanted() => {
                     run.body = Body::Closed;
                     self.store_start(position, partial, run.from).await?;
@@ -264,7 +271,8 @@ impl Transfer {
             if run.skip > 0 && stripe.is_none() {
                 progress.give_way(position).await;
             }
-            let enough = if run.can_seek { range.end.min(position + MIN_CACHED_RUN) } else { range.end };
+            // A response stays open in front of cached bytes, because a later request may be refused.
+            let enough = if read.is_framed() { range.end.min(position + MIN_CACHED_RUN) } else { range.end };
             let gap = read.cached_until(position..enough).await;
             // Frames are skipped only by a new run. Plain bytes are discarded, unless they are all the rest.
             let costs_the_run = if read.is_framed() { !run.rest.is_empty() } else { gap == enough };

@@ -81,6 +81,19 @@ impl Attempt {
         }
     }
 
+    /// Notes that the peer has only the start of the range. That goes on arriving, while the tree names another source for the rest.
+    pub fn note_partial(&mut self) {
+        if self.follows_tree {
+            self.report(Fault::Lacking);
+        }
+        self.leave_tree();
+    }
+
+    /// Stays with the source, whichever one the tree names.
+    pub(crate) fn leave_tree(&mut self) {
+        self.follows_tree = false;
+    }
+
     /// Waits for the response to this attempt, whose first byte is in `stripe`. Returns `None` if the peer is lost meanwhile.
     pub(super) async fn watch<T>(&self, stripe: Stripe, response: impl Future<Output = T>) -> Option<T> {
         if self.peer.is_none() {

@@ -15,7 +15,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 /// The longest pause of the exponential backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-pub(crate) struct Retries {
+/// The failed attempts for one request.
+pub struct Retries {
     timeout: Duration,
     failures: u32,
     backoff: Duration,
@@ -24,12 +25,13 @@ pub(crate) struct Retries {
 }
 
 impl Retries {
-    pub(crate) fn new(timeout: Duration) -> Self {
+    /// Allows retries of transient errors for `timeout`.
+    pub fn new(timeout: Duration) -> Self {
         Self { timeout, failures: 0, backoff: MIN_BACKOFF, deadline: None }
     }
 
     /// Counts a failure, and waits until the next attempt is due. Returns `false` if there is none.
-    pub(crate) async fn wait(&mut self, remedy: Remedy) -> bool {
+    pub async fn wait(&mut self, remedy: Remedy) -> bool {
         self.failures += 1;
         if self.failures >= MAX_ATTEMPTS {
             return false;

@@ -34,6 +34,11 @@ struct Fifo {
 }
 
 impl Fifo {
+    fn remove(&mut self, name: NameRef<'_>) {
+        self.chunks.remove(name.as_bytes());
+        self.oldest.retain(|other| other.as_name() != name);
+    }
+
     /// Returns the name that makes room.
     fn put(&mut self, name: Name, chunk: Chunk, capacity: usize) -> Option<Name> {
         if self.chunks.insert(name.clone(), chunk).is_none() {
@@ -112,7 +117,7 @@ impl Store for Disk {
         let mut state = self.state.lock().unwrap();
         state.memory.put(name.clone(), chunk.clone(), (self.capacity / 4).max(3));
         let is_known = state.disk.chunks.contains_key(&name) || state.leaving.contains(&name);
-        if keep == Keep::Memory || self.capacity == 0 || is_known {
+        if keep != Keep::Disk || self.capacity == 0 || is_known {
             return;
         }
         state.unpublished.push(name.clone());
@@ -124,7 +129,9 @@ impl Store for Disk {
     }
 
     fn remove(&self, name: NameRef<'_>) {
-        panic!("{name} has one digest");
+        let mut state = self.state.lock().unwrap();
+        state.memory.remove(name);
+        state.disk.remove(name);
     }
 
     fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>> {

@@ -8,7 +8,10 @@
 
 mod crowd;
 mod disk;
+mod downloads;
+mod http;
 mod network;
+mod web_server;
 mod world;
 
 use std::time::Duration;

@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::world::{DIGEST, Node, World, id};
 
 /// A chunk crosses a link in so many slices, so that concurrent chunks share the link as streams do.
-const SLICES: u32 = 4;
+pub(crate) const SLICES: u32 = 4;
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 /// The time after which a lost request is noticed.
-const LOST: Duration = Duration::from_secs(20);
+pub(crate) const LOST: Duration = Duration::from_secs(20);
 /// The frames that fit into the buffers of a connection.
 const BUFFERED: usize = 2;
 /// How long the directory lists a node that is dead.
@@ -63,14 +63,19 @@ impl Link {
 /// Moves a chunk over links. It never arrives if one of the nodes stops meanwhile.
 pub(crate) async fn carry(links: &[&Link], nodes: &[&Node]) {
     for _ in 0..SLICES {
-        if nodes.iter().any(|node| node.is_stopped()) {
-            std::future::pending().await
-        }
-        for node in nodes {
-            node.scheduled().await;
-        }
-        sleep_until(links.iter().map(|link| link.queue()).max().unwrap()).await;
+        carry_slice(links, nodes).await;
     }
+}
+
+/// Like [`carry`], for one slice of a chunk.
+pub(crate) async fn carry_slice(links: &[&Link], nodes: &[&Node]) {
+    if nodes.iter().any(|node| node.is_stopped()) {
+        std::future::pending().await
+    }
+    for node in nodes {
+        node.scheduled().await;
+    }
+    sleep_until(links.iter().map(|link| link.queue()).max().unwrap()).await;
 }
 
 /// A run whose sender is ahead of its receiver by the buffers of a connection.
@@ -110,7 +115,7 @@ impl Network {
     }
 
     /// Sends a request, which may be lost, and waits for the answer.
-    async fn call<T>(
+    pub(crate) async fn call<T>(
         &self,
         to: &Node,
         within: Duration,

@@ -91,7 +91,7 @@ struct Shared {
 pub(crate) struct Node {
     pub(crate) content: Content,
     pub(crate) rack: Rack,
-    disk: Arc<Disk>,
+    pub(crate) disk: Arc<Disk>,
     pub(crate) up: Link,
     pub(crate) down: Link,
     /// Counts what comes from other zones, and takes no time.

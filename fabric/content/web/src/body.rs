@@ -103,6 +103,11 @@ impl Body {
         }
     }
 
+    /// Whether this may be the same file at another replica of the origin. nginx and Apache derive validators from a file's time.
+    pub fn may_be_replica_of(&self, other: &Self) -> bool {
+        self.validator != other.validator && self.length == other.length && self.digest().is_none()
+    }
+
     /// Returns the digest of the [identity](Self::identity), by which peers name this version.
     pub fn version(&self) -> Digest {
         Digest::of(&self.identity())

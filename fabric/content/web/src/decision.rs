@@ -67,7 +67,7 @@ pub struct Cached {
     pub confirmed: Option<Duration>,
     /// The freshness that the record has left.
     pub freshness: Option<Freshness>,
-    /// Whether a registry has served this digest in the request's repository, and has just let the same token read there.
+    /// Whether the origin has allowed the same request within `remember_s`, or a registry the same token in the same repository.
     pub is_permitted: bool,
 }
 
@@ -297,7 +297,7 @@ pub fn judge(
         let headers = cached.selection.headers(response);
         let renews = is_touched || probe == Probe::Original;
         // The headers for this client may be stricter than those that the first client got.
-        return if record.has_audience(request, &headers) {
+        return if record.has_audience(request, &headers) && !has_directive(response, &["no-store"]) {
             Verdict::Confirmed { headers, renews }
         } else {
             Verdict::Refetch

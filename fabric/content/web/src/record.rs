@@ -240,6 +240,31 @@ impl Record {
         self
     }
 
+    /// Returns the record with the `Cache-Control` of a revalidation (RFC 9111, section 4.3.4). `None` if that is not worth a write:
+    /// it has the same directives, and at least half of the lifetime. Some origins count `max-age` down.
+    pub fn with_cache_control(&self, response: &HeaderMap) -> Option<Self> {
+        fn directives(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+            words(headers, header::CACHE_CONTROL).filter_map(|word| word.split('=').next())
+        }
+        let told = response.get_all(header::CACHE_CONTROL);
+        if !response.contains_key(header::CACHE_CONTROL)
+            || told == self.headers.get_all(header::CACHE_CONTROL)
+        {
+            return None;
+        }
+        let half_lifetime = fields::lifetime(&self.headers).map(|lifetime| lifetime / 2);
+        if directives(response).eq(directives(&self.headers)) && fields::lifetime(response) >= half_lifetime {
+            return None;
+        }
+        let mut record = self.clone();
+        record.headers.remove(header::CACHE_CONTROL);
+        for value in told {
+            // A copy, because the original would keep the connection's read buffer alive.
+            record.headers.append(header::CACHE_CONTROL, HeaderValue::from_bytes(value.as_bytes()).ok()?);
+        }
+        Some(record)
+    }
+
     /// Whether the origin can confirm this version without sending it again.
     pub fn has_validator(&self) -> bool {
         self.body.validator != Validator::Weak

@@ -8,7 +8,7 @@ use fabric_content::read::TRANSFER_BYTES;
 use fabric_web::decision::{self, Admission, Coverage, Selection};
 use fabric_web::{Outcome, Reason, Sha256};
 
-use super::cache::LOOKAHEAD;
+use super::cache::lookahead;
 use super::client::EndsWithConnection;
 use super::fetched::Fetched;
 use super::index::{INDEX_BYTES, Index};
@@ -82,12 +82,15 @@ impl Get<'_> {
         let record = Arc::clone(&selection.record);
         let from = fetched.from;
         cache.sites.note(&request.site);
-        if let (Coverage::Complete, verified) = cache.locate(request, &selection, LOOKAHEAD).await {
+        if let (Coverage::Complete, verified) = cache.locate(request, &selection, lookahead(&selection)).await
+        {
             // Another reader or another URL has brought these bytes.
             let headers = discard(fetched.response).await;
             cache.records.insert(&request.http, &record, request.began).await;
             self.confirm(&record, from).await;
-            return self.serve(&selection, &verified, headers, Outcome::Revalidated).await;
+            return self
+                .serve(&selection, &verified, Coverage::Complete, headers, Outcome::Revalidated)
+                .await;
         }
         let Some(memory) = cache.reserve(TRANSFER_BYTES.min(selection.range.end - selection.range.start))
         else {
@@ -101,15 +104,20 @@ impl Get<'_> {
         }
         let status = fetched.response.status();
         let headers = fetched.response.headers().clone();
-        self.remember(&selection, &None, &headers);
-        let body = Reader::follow(cache, request, &selection, fetched, memory).body(None);
+        self.remember(&selection, &headers);
+        let is_incomplete = request.is_incomplete(&fetched);
+        let mut reader = Reader::follow(cache, request, &selection, fetched, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         cache
             .records
             .insert_in(Some(request.keep(&record, from)), &request.http, &record, request.began)
             .await;
         self.confirm(&record, from).await;
-        Ok(self.respond(&selection, status, headers, (from, body), Outcome::Miss(miss)))
+        if is_incomplete && let Err(error) = reader.secure().await {
+            drop(reader);
+            return self.serve_unreadable(error).await;
+        }
+        Ok(self.respond(&selection, status, headers, (from, reader.body(None)), Outcome::Miss(miss)))
     }
 }
 

@@ -14,11 +14,13 @@ use fabric_web::{Outcome, Part, Reason, Record, fields};
 use super::fetched::{Fetched, PeerFacts};
 use super::reader::Reader;
 use super::request::ByName;
-use super::serve::{Allowed, Found, Get, Served};
+use super::serve::{Allowed, Answer, Found, Get};
 
 /// A peer's body that is arriving, and is withheld from the client.
 pub(super) struct Withheld {
     reader: Reader,
+    /// Whether other sources must send some of the bytes.
+    is_incomplete: bool,
     from: FetchedFrom,
     /// The peer's members of `Cache-Status`.
     cache_status: Vec<HeaderValue>,
@@ -57,19 +59,23 @@ impl Get<'_> {
         }
         let memory = cache.reserve(TRANSFER_BYTES.min(part.range.end - part.range.start))?;
         let cache_status = response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
+        let coverage = if facts.cached_end.is_some() { Coverage::Start } else { Coverage::Complete };
+        let is_incomplete = request.is_incomplete(&fetched);
         let reader = Reader::follow(cache, request, &selection, fetched, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         if is_current {
             cache.records.insert_in(Some(request.keep(&record, from)), http, &record, request.began).await;
         }
-        let found =
-            Found { cached: self.cached(selection, Coverage::Complete), verified: None, is_borrowed: false };
-        Some((found, Withheld { reader, from, cache_status }))
+        Some((self.found(selection, coverage), Withheld { reader, is_incomplete, from, cache_status }))
     }
 
     /// Gives the client a withheld body.
-    pub(super) fn release(self, withheld: Withheld, allowed: Allowed, miss: Reason) -> Served {
-        let Withheld { reader, from, cache_status } = withheld;
+    pub(super) async fn release(self, withheld: Withheld, allowed: Allowed, miss: Reason) -> Answer {
+        let Withheld { mut reader, is_incomplete, from, cache_status } = withheld;
+        if is_incomplete && let Err(error) = reader.secure().await {
+            drop(reader);
+            return self.serve_unreadable(error).await;
+        }
         let Allowed { selection, mut headers, outcome, facts } = allowed;
         // A further node would take the peer's `hit` for a response that the origin has not confirmed.
         if !self.request.is_from_peer || outcome != Outcome::Revalidated {
@@ -81,6 +87,6 @@ impl Get<'_> {
         let mut served =
             self.respond(&selection, selection.status(), headers, (from, reader.body(None)), outcome);
         served.facts = PeerFacts { stripe: served.facts.stripe, ..facts };
-        served
+        Ok(served)
     }
 }

@@ -8,11 +8,11 @@ use axum::http::{Method, header};
 use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Selection, Verdict};
 use fabric_web::{Access, Outcome, Part, Reason, Record};
 
-use super::cache::{Cache, LOOKAHEAD};
+use super::cache::{Cache, lookahead};
 use super::error::UpstreamError;
 use super::fetched::Fetched;
 use super::public;
-use super::request::{ByName, Request};
+use super::request::{ByName, Request, Role};
 use super::response::discard;
 use super::serve::{Allowed, Found, Get};
 
@@ -62,25 +62,32 @@ impl Get<'_> {
         };
         let selection =
             decision::select(&request.http, &record).filter(|_| !request.by_name.excludes(&record))?;
-        let (coverage, verified) = cache.locate(request, &selection, LOOKAHEAD).await;
-        let mut cached = self.cached(selection, coverage);
+        let (coverage, verified) = cache.locate(request, &selection, lookahead(&selection)).await;
+        let mut found = Found { verified, is_borrowed, ..self.found(selection, coverage) };
         // A token for one repository must not open a blob that came from another.
-        cached.is_permitted &= !is_borrowed;
-        Some(Found { cached, verified, is_borrowed })
+        found.cached.is_permitted &= !is_borrowed;
+        Some(found)
     }
 
     /// Adds the lifetime and the origin's recent permissions to a selection.
-    pub(super) fn cached(self, selection: Selection, coverage: Coverage) -> Cached {
+    pub(super) fn found(self, selection: Selection, coverage: Coverage) -> Found {
         let Self { cache, request, stamp } = self;
-        let (http, permits, record) = (&request.http, &request.site.permits, &selection.record);
-        Cached {
-            confirmed: permits.confirmed(http, record, stamp),
+        let Request { http, site, client, .. } = &**request;
+        let record = &selection.record;
+        let permit = if request.role == Role::Client {
+            site.permits.permit(http, *client, &selection, stamp)
+        } else {
+            None
+        };
+        let cached = Cached {
+            confirmed: site.permits.confirmed(http, record, stamp),
             freshness: record.freshness.and_then(|freshness| freshness.at(SystemTime::now())),
-            is_permitted: permits.covers(http, request.client, record, stamp)
-                && !cache.records.was_written(&http.key),
+            is_permitted: permit.is_some()
+                || site.permits.covers(http, *client, record, stamp) && !cache.records.was_written(&http.key),
             selection,
             coverage,
-        }
+        };
+        Found { cached, permit, verified: None, is_borrowed: false }
     }
 
     /// Decides whether the request gets the body of a record.
@@ -91,6 +98,10 @@ impl Get<'_> {
             _ if self.serves_by_name(found).await => {
                 let mut allowed = self.allow_alone(found, Outcome::Hit);
                 allowed.facts.record = Some(Arc::clone(record));
+                // With a lifetime, the peer would promise its client the missing bytes without asking the origin.
+                if cached.coverage != Coverage::Complete {
+                    allowed.facts.freshness = None;
+                }
                 return Authorization::Allowed(allowed);
             }
             Plan::Hit if self.needs_no_origin(&cached.selection).await => {
@@ -143,13 +154,20 @@ impl Get<'_> {
     async fn needs_no_origin(self, selection: &Selection) -> bool {
         let (Self { cache, request, .. }, Selection { record, range, .. }) = (self, selection);
         !cache.records.is_superseded(&request.http, record).await
-            && (range.end - range.start <= LOOKAHEAD
+            && (range.end - range.start <= lookahead(selection)
                 || cache.locate(request, selection, u64::MAX).await.0 == Coverage::Complete)
     }
 
     async fn serves_by_name(self, found: &Found) -> bool {
         let (Self { cache, request, .. }, record) = (self, &found.cached.selection.record);
         if request.by_name == ByName::Never || found.is_borrowed {
+            return false;
+        }
+        // This node would fetch the gaps of a version that nobody has confirmed.
+        if request.by_name == ByName::Any
+            && request.role != Role::Holder
+            && found.cached.coverage != Coverage::Complete
+        {
             return false;
         }
         let was_granted = cache.grants.find(&request.http, record.body.version()).is_some();

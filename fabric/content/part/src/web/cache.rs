@@ -19,10 +19,15 @@ use super::upstream::Upstream;
 use crate::neighbours::Neighbours;
 use crate::tables::{NameTable, name_table};
 
-/// Bytes at the start of a response that are looked up before it begins. Later gaps are fetched on the way.
-pub(super) const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
+/// The bytes that are looked up before the response to a seek begins. Later gaps are fetched on the way.
+const SEEK_LOOKAHEAD: u64 = 64 * CHUNK_LEN;
 /// The memory for the commits of revisions: about 2,500.
 const COMMIT_BYTES: u64 = 1 << 20;
+
+/// Returns the number of selected bytes that are looked up before their response begins.
+pub(super) fn lookahead(selection: &Selection) -> u64 {
+    if selection.may_be_seek() { SEEK_LOOKAHEAD } else { u64::MAX }
+}
 
 pub(super) struct Cache {
     pub(super) content: Content,

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
@@ -41,6 +41,8 @@ const MAX_REPOSITORIES: usize = 1024;
 const MAX_HASHED_MANIFEST: usize = 128 << 10;
 /// Maximum length of an error of S3 that gets advice.
 const MAX_ERROR: usize = 8 << 10;
+/// Maximum wait for the body of such a manifest or error.
+const BUFFER_TIMEOUT: Duration = Duration::from_secs(5);
 static GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
 /// The server of an origin that this node has in its configuration.
@@ -215,8 +217,9 @@ impl Server {
 
     /// Adds advice to an error of S3. The status shows it too, because the response to a `HEAD` has no text.
     async fn advise(&self, response: &mut Response, advice: String) {
-        if let Some(error) =
-            buffer(response, MAX_ERROR).await.and_then(|error| region::explain(&error, &advice))
+        if let Some(error) = buffer(response, MAX_ERROR, BUFFER_TIMEOUT)
+            .await
+            .and_then(|error| region::explain(&error, &advice))
         {
             response.headers_mut().insert(header::CONTENT_LENGTH, error.len().into());
             *response.body_mut() = error.into();
@@ -278,7 +281,7 @@ impl Server {
             && rules.manifest_of(outgoing.uri.path()).is_some()
             && registry::lacks_digest(response.headers())
             && response.extensions().get::<EndsWithConnection>().is_none()
-            && let Some(manifest) = Box::pin(buffer(&mut response, MAX_HASHED_MANIFEST)).await
+            && let Some(manifest) = Box::pin(buffer(&mut response, MAX_HASHED_MANIFEST, BUFFER_TIMEOUT)).await
         {
             registry::add_digest(&manifest, response.headers_mut());
         }

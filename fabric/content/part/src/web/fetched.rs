@@ -19,6 +19,8 @@ pub(super) struct PeerResponse {
 pub(super) struct PeerFacts {
     /// The only stripe that the body has of the bytes that the headers describe.
     pub(super) stripe: Option<Stripe>,
+    /// The byte at which the body will break off, because a holder has only the start of the range.
+    pub(super) cached_end: Option<u64>,
     /// The lifetime that is left, if the response comes from the sender's cache.
     pub(super) freshness: Option<Freshness>,
     /// The sender's record, if the body comes by name. Nobody has checked that the client may read such a body.

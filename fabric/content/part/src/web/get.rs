@@ -2,11 +2,13 @@
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::Object;
+use fabric_content::sources::{Remedy, Retries};
 use fabric_web::decision::{self, MAX_UNSHARED_BYTES, Plan, Verdict};
 use fabric_web::{Outcome, Reason, fields, registry};
 
@@ -18,11 +20,14 @@ use super::error::UpstreamError;
 use super::fetched::Fetched;
 use super::gate::{self, Gate, Turn};
 use super::request::{ByName, Request, Role};
-use super::response::{holding, respond};
+use super::response::{holding, respond, retry_after};
 use super::serve::{Answer, Found, Get, Served, not_cached};
 
 /// Maximum number of times that a miss waits for another reader or takes a body by name. Either may bring an outdated version.
 const MAX_SHARED_ATTEMPTS: usize = 2;
+/// How long transient errors are retried after the origin has answered a request, as it does when a revalidation finds a new version.
+/// Direct access would not have met them.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 type FetchResult = Result<Fetched, UpstreamError>;
 /// The answer, or the next attempt to get one.
@@ -46,17 +51,31 @@ impl Miss {
 /// Answers a request that may use the cache.
 pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer {
     let get = Get { cache, request, stamp: request.site.permits.now() };
-    match request
-        .site
-        .permits
-        .permit(&request.http, request.client, get.stamp)
-        .filter(|_| request.role == Role::Client)
-    {
-        Some(permit) => {
-            get.serve(&permit.selection, &permit.verified, permit.headers.clone(), Outcome::Hit).await
+    let mut retries = Retries::new(RETRY_TIMEOUT);
+    loop {
+        // This future is large. Without the box, each of its callers would copy it.
+        let answer = Box::pin(get.run()).await;
+        if !request.is_answered() || !retries.wait(remedy(&answer)).await {
+            return answer;
         }
-        // This future is large. Without the box, each request would allocate and copy it.
-        None => Box::pin(get.run()).await,
+    }
+}
+
+/// Returns whether a further try may give a better answer, and when.
+fn remedy(answer: &Answer) -> Remedy {
+    match answer {
+        Err(UpstreamError::Transport(_)) => Remedy::Retry(None),
+        Ok(Served {
+            outcome: Outcome::Bypass(Reason::OriginError | Reason::Unreadable), response, ..
+        }) => {
+            match (response.status(), retry_after(response.headers())) {
+                // Docker Hub answers a `HEAD`, but no `GET` for hours.
+                (StatusCode::TOO_MANY_REQUESTS, None) => Remedy::GiveUp,
+                (status, pause) if decision::is_unavailable(status) => Remedy::Retry(pause),
+                _ => Remedy::GiveUp,
+            }
+        }
+        _ => Remedy::GiveUp,
     }
 }
 
@@ -125,7 +144,7 @@ impl Get<'_> {
     /// Answers with a body that a peer sends by name.
     async fn handle_withheld(self, found: &Found, withheld: Withheld, miss: Reason) -> Step {
         match self.authorize(found).await {
-            Authorization::Allowed(allowed) => Break(Ok(self.release(withheld, allowed, miss))),
+            Authorization::Allowed(allowed) => Break(self.release(withheld, allowed, miss).await),
             other => {
                 drop(withheld);
                 self.handle_unconfirmed(found, other).await

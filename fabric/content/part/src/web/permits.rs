@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::{HeaderMap, Method, header};
-use fabric_content::Object;
 use fabric_web::decision::Selection;
 use fabric_web::fields::{self, directive, has_directive};
 use fabric_web::{Record, Request, Rules, Sha256, registry};
@@ -56,10 +55,12 @@ pub(super) struct Stamp {
     generation: u64,
 }
 
-/// A response that the same client gets again for the same request.
+/// The origin's permission for one version, which holds for the same request of the same client.
 pub(super) struct Permit {
-    pub(super) selection: Selection,
-    pub(super) verified: Option<Object>,
+    object: Name,
+    /// Whether the response had status 206. An origin may ignore a range that the cache serves.
+    is_range: bool,
+    /// The headers that this client got. A record lacks those that are for one user, such as the ones for CORS.
     pub(super) headers: HeaderMap,
     stamp: Stamp,
     ttl: Duration,
@@ -93,9 +94,16 @@ impl Permits {
     }
 
     /// Returns the permit for a request, if `remember_s` has not passed.
-    pub(super) fn permit(&self, request: &Request, client: IpAddr, now: Stamp) -> Option<Arc<Permit>> {
+    pub(super) fn permit(
+        &self,
+        request: &Request,
+        client: IpAddr,
+        selection: &Selection,
+        now: Stamp,
+    ) -> Option<Arc<Permit>> {
         let permit = self.permits.as_ref()?.get(&(client, key(request)?))?;
-        (now.since(permit.stamp)? < permit.ttl).then_some(permit)
+        let is_same = permit.object == selection.record.object.name && permit.is_range == selection.is_range;
+        (is_same && now.since(permit.stamp)? < permit.ttl).then_some(permit)
     }
 
     /// Whether the registry has let this token read in the repository within `remember_s`. It must have served `record` there.
@@ -128,8 +136,13 @@ impl Permits {
         }
     }
 
-    /// Ends the grace period of this URL, and the permission for its repository, for the request's credentials.
+    /// Ends the request's permit. For its credentials, also ends the grace period of the URL and the permission for its repository.
     pub(super) fn revoke(&self, request: &Request, client: IpAddr, record: &Record) {
+        if let Some(permits) = &self.permits
+            && let Some(key) = key(request)
+        {
+            permits.remove(&(client, key));
+        }
         if let Some(confirmations) = &self.confirmations {
             confirmations.remove(&request.fingerprint());
         }
@@ -152,7 +165,7 @@ impl Permits {
         &self,
         request: &Request,
         client: IpAddr,
-        (selection, verified): (&Selection, &Option<Object>),
+        selection: &Selection,
         fresh: &HeaderMap,
         stamp: Stamp,
     ) -> Option<()> {
@@ -163,8 +176,8 @@ impl Permits {
         let is_reusable =
             !headers.contains_key(header::SET_COOKIE) && !has_directive(&headers, &["no-cache", "no-store"]);
         let permit = Permit {
-            selection: selection.clone(),
-            verified: verified.clone(),
+            object: selection.record.object.name.clone(),
+            is_range: selection.is_range,
             headers,
             stamp,
             ttl: self.ttl(request),

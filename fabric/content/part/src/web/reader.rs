@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fabric_content::read::{self, Intent, ReadError, Resolved};
 use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
-use fabric_web::decision::Selection;
+use fabric_web::decision::{Coverage, Selection};
 use futures_util::{StreamExt as _, stream};
 use node_budget::Reservation;
 
@@ -67,6 +67,7 @@ impl Reader {
         request: &Arc<Request>,
         selection: &Selection,
         verified: &Option<Object>,
+        coverage: Coverage,
     ) -> Result<(FetchedFrom, Body), ReadError> {
         let Selection { record, range, .. } = selection;
         let needs_no_check = verified.as_ref().or(record.body.digest().is_none().then_some(&record.object));
@@ -76,6 +77,10 @@ impl Reader {
         // The gaps of a body without a strong validator cannot be filled.
         let may_fetch = request.role != Role::Holder && record.body.validator != Validator::Weak;
         let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
+        // The coverage of a pooled body is that of its first segment.
+        if coverage != Coverage::Complete || request.first_segment(selection) != *range {
+            reader.secure().await?;
+        }
         let (from, first) = Box::pin(reader.engine.next()).await?;
         Ok((from, reader.body(Some(request.deliver(from, first)))))
     }
@@ -92,6 +97,14 @@ impl Reader {
         let reader = Self::new(cache, request, selection, None, true);
         reader.engine.follow(reader.source.run(fetched, selection.range.clone()), memory);
         reader
+    }
+
+    /// Opens the requests for the missing bytes, before the status line promises them.
+    pub(super) async fn secure(&mut self) -> Result<(), ReadError> {
+        if !self.source.request.secures(&self.source.selection) {
+            return Ok(());
+        }
+        Box::pin(self.engine.secure()).await
     }
 
     /// Releases the bytes to the client, after those that were read `first`. An error cuts the connection, so that nobody takes a part

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use axum::http::HeaderMap;
 use fabric_content::tracked::Tracked;
 use fabric_content::{Object, chunk};
 use fabric_store::{Chunk, Keep, Store};
@@ -190,6 +191,21 @@ impl Records {
         for key in keys(request, record) {
             self.mark(&key, access, |known| known.body == record.body && known.is_variant_for(request)).await;
             self.invalidate_if_written(&key, began).await;
+        }
+    }
+
+    /// Gives the stored version of a record the `Cache-Control` of the `response` that has confirmed it.
+    pub(super) async fn update_cache_control(
+        &self,
+        request: &Request,
+        record: &Record,
+        response: &HeaderMap,
+    ) {
+        // The revalidation may have changed the record's access already.
+        if let Some(old) = self.lookup(request).await.filter(|old| old.object == record.object)
+            && let Some(new) = old.with_cache_control(response).map(Arc::new)
+        {
+            self.replace(&request.key, Some(&new), |known| *known == *old || *known == *new).await;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 
@@ -16,7 +17,7 @@ use fabric_content::sources::{Attempt, Requester, Sources};
 use fabric_content::{FetchedFrom, Stripe};
 use fabric_store::Keep;
 use fabric_web::body::Validator;
-use fabric_web::decision::Selection;
+use fabric_web::decision::{Selection, is_unavailable};
 use fabric_web::{Access, Freshness, Part, Record, cookies, fields, hub, name, outcome, range};
 use http_body_util::BodyExt as _;
 use naming::{Digest, Name, NodeId};
@@ -89,6 +90,7 @@ pub(crate) struct Request {
     pub(super) hops: Vec<NodeId>,
     /// The sources of the body, once a miss has needed them.
     pub(super) sources: OnceLock<Sources>,
+    is_answered: AtomicBool,
     /// The owner that a peer has named. The response then ends with its first segment.
     pub(super) owner: Option<NodeId>,
     /// Present if the origin is pooled.
@@ -135,6 +137,7 @@ impl Request {
             can_fetch_alone: false,
             hops: Vec::new(),
             sources: OnceLock::new(),
+            is_answered: AtomicBool::new(false),
             owner: None,
             placement: None,
         })
@@ -154,6 +157,7 @@ impl Request {
             can_fetch_alone: false,
             hops: self.hops.clone(),
             sources: OnceLock::new(),
+            is_answered: AtomicBool::new(false),
             owner: None,
             placement: None,
             ..*self
@@ -181,6 +185,16 @@ impl Request {
 
     pub(super) fn sender(&self) -> Sender<'_> {
         Sender { address: self.client, spelling: &self.spelling, logs_in: false }
+    }
+
+    /// Notes a response of the origin for this request, which may have come through a peer.
+    pub(super) fn note_response(&self, status: StatusCode) {
+        self.is_answered.fetch_or(!is_unavailable(status), Ordering::Relaxed);
+    }
+
+    /// Whether the origin has answered this request, other than with an outage. With direct access, the client would have its response by now.
+    pub(super) fn is_answered(&self) -> bool {
+        self.is_answered.load(Ordering::Relaxed)
     }
 
     /// Returns the time of day at which the request arrived.
@@ -234,7 +248,7 @@ impl Request {
         {
             return part.range.end > placement.segment_end(part.range.start);
         }
-        fetched.facts.stripe.is_some()
+        fetched.facts.stripe.is_some() || fetched.facts.cached_end.is_some()
     }
 
     /// Returns the end of the pooled segment around `position`. A body is not split if the origin has ignored the request's `Range`.
@@ -252,6 +266,14 @@ impl Request {
     pub(super) fn first_segment(&self, selection: &Selection) -> Range<u64> {
         let Range { start, end } = selection.range;
         start..end.min(self.segment_end(selection, start))
+    }
+
+    /// Whether the missing bytes of a selection are requested before its status line.
+    ///
+    /// A client that seeks will probably leave before a gap. So that is requested early only if a token may expire, and if the request
+    /// can skip the cached bytes.
+    pub(super) fn secures(&self, selection: &Selection) -> bool {
+        !selection.may_be_seek() || !self.http.is_anonymous() && !self.http.fixes_range()
     }
 
     /// Whether another node owns the first byte that is wanted.

@@ -4,19 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _, to_bytes};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use node_budget::guarded;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// The longest unwanted body that is read to keep its connection, and how long that may take.
 const MAX_DISCARDED: usize = 64 << 10;
 const DISCARD: Duration = Duration::from_millis(100);
-/// Maximum wait for the next bytes of a body that is buffered.
-const BUFFER: Duration = Duration::from_secs(5);
 
 pub(crate) fn respond(status: StatusCode, headers: HeaderMap, body: Body) -> Response {
     let mut response = Response::new(body);
@@ -33,13 +31,14 @@ pub(super) async fn discard(response: Response) -> HeaderMap {
     head.headers
 }
 
-/// Returns the whole body of a response, unless it exceeds `limit`, stalls or fails. The response keeps its body in any case.
-pub(super) async fn buffer(response: &mut Response, limit: usize) -> Option<Bytes> {
+/// Returns the whole body of a response, unless it exceeds `limit`, is late or fails. The response keeps its body in any case.
+pub(super) async fn buffer(response: &mut Response, limit: usize, within: Duration) -> Option<Bytes> {
+    let deadline = Instant::now() + within;
     let (mut rest, mut start, mut failure) =
         (std::mem::take(response.body_mut()).into_data_stream(), Vec::new(), None);
     while start.len() <= limit
         && failure.is_none()
-        && let Ok(next) = timeout(BUFFER, rest.next()).await
+        && let Ok(next) = timeout_at(deadline, rest.next()).await
     {
         match next {
             Some(Ok(data)) => start.extend_from_slice(&data),
@@ -67,4 +66,10 @@ pub(crate) fn holding(body: Body, guard: impl Send + 'static) -> Body {
 pub(super) fn counted(body: Body, memory: impl Send + Sync + 'static) -> Body {
     let memory = Arc::new(memory);
     Body::new(body.map_frame(move |frame| frame.map_data(|data| guarded(data, Arc::clone(&memory)))))
+}
+
+/// Returns the pause that a response asks for. A date and 0 count as none, which leads to the usual backoff.
+pub(super) fn retry_after(response: &HeaderMap) -> Option<Duration> {
+    let seconds = response.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    (seconds > 0).then(|| Duration::from_secs(seconds))
 }

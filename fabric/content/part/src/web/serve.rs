@@ -1,6 +1,7 @@
 //! Serves a response from the cache, and notes the permission for it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -10,16 +11,24 @@ use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
+use tokio::time::timeout;
 
 use super::cache::Cache;
 use super::error::UpstreamError;
 use super::fetched::{Fetched, PeerFacts};
-use super::permits::Stamp;
+use super::permits::{Permit, Stamp};
 use super::public;
 use super::reader::Reader;
 use super::request::{Request, Role};
-use super::response::{discard, respond};
+use super::response::{buffer, discard, respond};
 use crate::reply::from_copy;
+
+/// Maximum length of an uncacheable body that is taken from a peer.
+const MAX_RELAYED: usize = 128 << 10;
+/// Maximum time for such a body.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum wait for the origin while a peer's response is open. Some servers answer one request at a time.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) type Answer = Result<Served, UpstreamError>;
 
@@ -39,6 +48,8 @@ impl Served {
 /// The result of a lookup.
 pub(super) struct Found {
     pub(super) cached: Cached,
+    /// Present if the origin has allowed the same request within `remember_s`.
+    pub(super) permit: Option<Arc<Permit>>,
     /// The object with the verified bytes of the same digest.
     pub(super) verified: Option<Object>,
     /// Whether the record comes from another URL with the same digest, and is not stored for this one.
@@ -88,8 +99,14 @@ impl Get<'_> {
             headers = selection.headers(fresh);
         }
         let fresh = discard(fetched.response).await;
+        // A client with credentials may get stricter headers than the anonymous clients of a public record.
+        if (request.http.is_anonymous() || !selection.record.is_public)
+            && selection.record.with_cache_control(&fresh).is_some()
+        {
+            Box::pin(cache.records.update_cache_control(&request.http, &selection.record, &fresh)).await;
+        }
         self.confirm(&selection.record, FetchedFrom::Origin).await;
-        self.remember(&selection, &found.verified, &fresh);
+        self.remember(&selection, &fresh);
         let outcome =
             if found.cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
         Allowed { selection, headers, outcome, facts: PeerFacts::default() }
@@ -108,24 +125,21 @@ impl Get<'_> {
         }
     }
 
-    pub(super) fn remember(self, selection: &Selection, verified: &Option<Object>, fresh: &HeaderMap) {
+    pub(super) fn remember(self, selection: &Selection, fresh: &HeaderMap) {
         let request = self.request;
         // A peer's hit must not begin a new period.
         if request.role == Role::Client && !outcome::is_unconfirmed(fresh) {
-            request.site.permits.remember(
-                &request.http,
-                request.client,
-                (selection, verified),
-                fresh,
-                self.stamp,
-            );
+            request.site.permits.remember(&request.http, request.client, selection, fresh, self.stamp);
         }
     }
 
     /// Returns the permission for a record without a response of the origin.
     pub(super) fn allow_alone(self, found: &Found, outcome: Outcome) -> Allowed {
         let Cached { selection, confirmed, freshness, .. } = &found.cached;
-        let mut headers = selection.headers(&HeaderMap::new());
+        let mut headers = match &found.permit {
+            Some(permit) => permit.headers.clone(),
+            None => selection.headers(&HeaderMap::new()),
+        };
         headers.extend(
             freshness.map(Freshness::age).or(*confirmed).map(|age| (header::AGE, age.as_secs().into())),
         );
@@ -144,10 +158,16 @@ impl Get<'_> {
             request.http.rules.drop_fields(&mut headers);
             return Ok(Served::new(outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
         }
-        let mut served = self.serve(&selection, &found.verified, headers, outcome).await?;
+        let mut served =
+            self.serve(&selection, &found.verified, found.cached.coverage, headers, outcome).await?;
         if request.is_from_peer && request.http.method == Method::GET && served.outcome == outcome {
             cache.grants.insert(&request.http, &selection.record);
             served.facts = PeerFacts { stripe: served.facts.stripe, ..facts };
+            if request.role == Role::Holder && found.cached.coverage == Coverage::Start {
+                let object = found.verified.as_ref().unwrap_or(&selection.record.object);
+                let end = cache.content.objects().cached_until(object, selection.range.clone()).await;
+                served.facts.cached_end = (end < selection.range.end).then_some(end);
+            }
         }
         Ok(served)
     }
@@ -157,6 +177,7 @@ impl Get<'_> {
         self,
         selection: &Selection,
         verified: &Option<Object>,
+        coverage: Coverage,
         mut headers: HeaderMap,
         outcome: Outcome,
     ) -> Answer {
@@ -170,16 +191,24 @@ impl Get<'_> {
             // With a length, the peer might take an index for an object whose ranges can be fetched.
             headers.remove(header::CONTENT_LENGTH);
         }
-        match Reader::read(cache, request, selection, verified).await {
+        match Reader::read(cache, request, selection, verified, coverage).await {
             Ok((from, body)) => {
                 Ok(self.respond(selection, selection.status(), headers, (from, body), outcome))
             }
-            Err(_) if request.role == Role::Holder => Ok(not_cached()),
-            Err(error @ ReadError::WrongDigest) => Ok(Served::new(
+            Err(error) => self.serve_unreadable(error).await,
+        }
+    }
+
+    /// Answers a request whose bytes cannot be read or completed. Its status line has not been sent.
+    pub(super) async fn serve_unreadable(self, error: ReadError) -> Answer {
+        let Self { cache, request, .. } = self;
+        match error {
+            _ if request.role == Role::Holder => Ok(not_cached()),
+            ReadError::WrongDigest => Ok(Served::new(
                 Outcome::Bypass(Reason::Inconsistent),
                 (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
             )),
-            Err(error) => {
+            _ => {
                 tracing::debug!(path = request.http.path, %error, "cached bytes cannot be read; the request is relayed");
                 Box::pin(bypass(cache, request, Reason::Unreadable, Body::empty())).await
             }
@@ -201,12 +230,34 @@ impl Get<'_> {
     }
 
     /// Passes a response on without caching it. One stripe or segment is no body for a client, so the request is then relayed anew.
-    pub(super) async fn pass(self, fetched: Fetched, reason: Reason) -> Answer {
+    pub(super) async fn pass(self, mut fetched: Fetched, reason: Reason) -> Answer {
         if self.request.is_incomplete(&fetched) {
             drop(fetched);
             return Box::pin(bypass(self.cache, self.request, reason, Body::empty())).await;
         }
+        if matches!(fetched.from, FetchedFrom::Node(_)) && reason != Reason::NoMemory {
+            fetched = Box::pin(self.leave_peer(fetched)).await;
+        }
         Ok(Served::new(Outcome::Bypass(reason), self.request.pass(fetched.response, fetched.from)))
+    }
+
+    /// Makes an uncacheable response independent of its peer, because nothing could resume it. A short body is read at once, and a
+    /// long one is requested from the origin. The peer's response stays if that fails, as it does for a URL that works only once.
+    async fn leave_peer(self, mut relayed: Fetched) -> Fetched {
+        let Self { cache, request, .. } = self;
+        let status = relayed.response.status();
+        // The last node with the origin on the way to the client does this.
+        let is_last = request.site.server.is_some() && !request.can_fetch_alone;
+        if !is_last
+            || !status.is_success()
+            || buffer(&mut relayed.response, MAX_RELAYED, RELAY_TIMEOUT).await.is_some()
+        {
+            return relayed;
+        }
+        match timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty())).await {
+            Ok(Ok(direct)) if direct.response.status() == status => direct,
+            _ => relayed,
+        }
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) struct Site {
 pub(super) struct State {
     pub(super) metrics: Arc<OriginMetrics>,
     pub(super) health: Health,
-    limiter: Arc<Limiter>,
+    pub(super) limiter: Arc<Limiter>,
 }
 
 /// The origin that a request is for.

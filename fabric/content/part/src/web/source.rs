@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
@@ -11,7 +10,7 @@ use fabric_content::parallel::ConnectionLimit;
 use fabric_content::read::{self, PartError, Parts, ReadError, Retention, Run, Upstream};
 use fabric_content::sources::{Attempt, AttemptError, Remedy, Sources};
 use fabric_content::{Fault, OriginError};
-use fabric_web::decision::Selection;
+use fabric_web::decision::{self, Selection};
 use fabric_web::{Part, fields};
 use futures_util::future::BoxFuture;
 use headers::HeaderMapExt as _;
@@ -20,6 +19,7 @@ use super::cache::Cache;
 use super::feed::Feed;
 use super::fetched::Fetched;
 use super::request::{ByName, Request, Role};
+use super::response::retry_after;
 use super::tunnel::Tunneled;
 
 /// The bytes that a client reads, with the request by which the missing ones are fetched.
@@ -61,6 +61,14 @@ impl Upstream for Source {
             && !self.request.is_owned_elsewhere()
             && self.selection.range.end <= self.cache.max_unattended
             && self.is_authorized.load(Ordering::Relaxed)
+    }
+
+    fn may_expire(&self) -> bool {
+        !self.request.http.is_anonymous()
+    }
+
+    fn is_throttled(&self) -> bool {
+        self.request.site.state.limiter.is_saturated()
     }
 
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
@@ -118,7 +126,9 @@ impl Source {
             fetched = self.send(&http.headers, &attempt).await?;
         }
         let status = fetched.response.status();
-        let Some(sent) = self.bytes_in(&fetched).filter(|sent| sent.contains(&range.start)) else {
+        let is_cached = fetched.facts.cached_end.is_none_or(|end| range.start < end);
+        let Some(sent) = self.bytes_in(&fetched).filter(|sent| is_cached && sent.contains(&range.start))
+        else {
             return Err(self.reject(fetched, &attempt).await);
         };
         let mut run = self.run(fetched, sent);
@@ -141,15 +151,28 @@ impl Source {
     /// Returns the failure for a response that lacks the requested bytes.
     async fn reject(&self, fetched: Fetched, attempt: &Attempt) -> AttemptError<ReadError> {
         let (head, _) = fetched.response.into_parts();
-        if matches!(head.status.as_u16(), 429 | 503) {
+        if decision::is_unavailable(head.status) {
             return refusal(head.status, Remedy::Retry(retry_after(&head.headers)));
         }
         // A peer may have another version than the origin.
         if head.status.is_success() && attempt.peer.is_some() {
             return refusal(head.status, Remedy::FailOver(Fault::Lacking));
         }
-        self.cache.records.expire(&self.request.http.key, &self.selection.record).await;
-        refusal(head.status, Remedy::GiveUp)
+        // The next request for the URL must reach the origin.
+        let Request { http, site, client, .. } = &*self.request;
+        let record = &self.selection.record;
+        self.cache.records.expire(&http.key, record).await;
+        site.permits.revoke(http, *client, record);
+        match Part::of(head.status, &head.headers) {
+            Ok(part) if part.body.may_be_replica_of(&record.body) => {
+                AttemptError { error: OriginError::Changed.into(), remedy: Remedy::OTHER_REPLICA }
+            }
+            // The client's own `If-Match` has failed.
+            _ if head.status == StatusCode::PRECONDITION_FAILED => {
+                refusal(head.status, Remedy::OTHER_REPLICA)
+            }
+            _ => refusal(head.status, Remedy::GiveUp),
+        }
     }
 
     /// Returns the client's headers, with `range` in place of its own if the request `narrows`.
@@ -168,7 +191,7 @@ impl Source {
     }
 
     /// Takes the body of a response with the bytes `rest`.
-    pub(super) fn run(&self, fetched: Fetched, rest: Range<u64>) -> Run {
+    pub(super) fn run(&self, fetched: Fetched, mut rest: Range<u64>) -> Run {
         let Fetched { response, from, facts, attempt } = fetched;
         let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
             || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
@@ -176,6 +199,13 @@ impl Source {
         // The request may have followed the tree of another version.
         if self.request.sources.get().is_some() {
             attempt.continue_in(self.sources(rest.start));
+        }
+        if let Some(end) = facts.cached_end.filter(|end| (rest.start + 1..rest.end).contains(end))
+            && facts.stripe.is_none()
+            && self.request.secures(&self.selection)
+        {
+            rest.end = end;
+            attempt.note_partial();
         }
         Run {
             body: read::Body::Bytes(Box::new(Feed::of(response))),
@@ -192,10 +222,4 @@ impl Source {
 fn refusal(status: StatusCode, remedy: Remedy) -> AttemptError<ReadError> {
     let text = format!("the origin does not send the rest of this version: it answers {status}");
     AttemptError { error: OriginError::Unavailable(text).into(), remedy }
-}
-
-/// Returns the pause that a response asks for. A date and 0 count as none, which leads to the usual backoff.
-fn retry_after(response: &HeaderMap) -> Option<Duration> {
-    let seconds = response.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
-    (seconds > 0).then(|| Duration::from_secs(seconds))
 }

@@ -120,6 +120,8 @@ pub(super) struct ResponseHeader {
     fetch_alone: bool,
     #[prost(bool, tag = "9")]
     has_rules: bool,
+    #[prost(uint64, optional, tag = "10")]
+    cached_end: Option<u64>,
 }
 
 impl RequestHeader {
@@ -138,6 +140,7 @@ impl ResponseHeader {
             freshness: facts.freshness,
             can_narrow: true,
             has_rules: facts.has_rules,
+            cached_end: facts.cached_end,
             record: facts.record.as_ref().map(|record| record.encode()),
             fetch_alone: facts.fetch_alone,
         };
@@ -160,6 +163,7 @@ impl ResponseHeader {
             record: self.record.as_deref().map(Record::decode).transpose()?.map(Arc::new),
             fetch_alone: self.fetch_alone,
             has_rules: self.has_rules,
+            cached_end: self.cached_end,
         };
         Ok(PeerResponse { response: respond(status, headers, Body::empty()), facts })
     }

@@ -71,7 +71,10 @@ impl Upstream {
         let can_fetch_alone = request.site.server.is_some();
         let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
         let send = |attempt| Box::pin(self.send_attempt(tunneled, attempt));
-        Box::pin(sources.open(need, RetryPolicy::default(), send)).await
+        // A peer that names a version is in the middle of a download.
+        let hedges = request.is_answered() || matches!(request.by_name, ByName::Version(_));
+        let policy = RetryPolicy { hedges, ..RetryPolicy::default() };
+        Box::pin(sources.open(need, policy, send)).await
     }
 
     /// Sends a request to the source of one attempt.
@@ -95,7 +98,7 @@ impl Upstream {
             Some(node) => self.ask_peer(node, tunneled).await?,
             None => {
                 let sent = self.toward_origin(tunneled, Body::empty()).await;
-                sent.map_err(|error| AttemptError { error, remedy: Remedy::GiveUp })?
+                sent.map_err(|error| AttemptError { error, remedy: Remedy::Retry(None) })?
             }
         };
         Ok(Fetched { attempt: Some(attempt), ..fetched })
@@ -173,6 +176,7 @@ impl Upstream {
             let response =
                 Box::pin(server.exchange(&request.http, request.sender(), method, headers, body)).await?;
             request.site.state.health.responded();
+            request.note_response(response.status());
             return Ok(response);
         }
         let tunneled =
@@ -274,6 +278,9 @@ impl Upstream {
         if tunneled.role == Role::Client {
             tunneled.request.site.state.health.responded();
         }
+        if !answer.facts.fetch_alone && !outcome::is_unconfirmed(answer.response.headers()) {
+            tunneled.request.note_response(answer.response.status());
+        }
         Ok(Fetched::from_peer(node, answer))
     }
 
@@ -317,6 +324,7 @@ impl Upstream {
             match tunneled.send(&self.neighbours, &self.pipes, node, std::mem::take(&mut body)).await {
                 Ok(answer) => {
                     site.state.health.responded();
+                    tunneled.request.note_response(answer.response.status());
                     return Ok(Fetched::from_peer(node, answer));
                 }
                 Err(error @ UpstreamError::Peer { .. }) if is_repeatable => failure = error,

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_chunk::Buffer;
-use tokio::time::{Instant, timeout_at};
+use node_budget::Priority;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Transfer;
 use crate::chunk::{self, CHUNK_LEN};
 use crate::read::plan::AHEAD_DIVISOR;
-use crate::read::{Intent, Run, SEEK_BYTES, STALL, Segment};
+use crate::read::{Intent, Run, SEEK_BYTES, STALL, Segment, Upstream};
+use crate::sources::{Attempt, Need, RETRY_TIMEOUT, RetryPolicy, Sources};
 
 /// How long readers wait for a whole segment before they get its start.
 const PARTIAL: Duration = Duration::from_millis(100);
@@ -76,6 +78,50 @@ impl Transfer {
             }
         }
         true
+    }
+
+    /// Discards at least a chunk of the bytes that the run is to skip. `None` if the body breaks off.
+    pub(super) async fn skip_chunk(&self, run: &mut Run) -> Option<()> {
+        let _waiting = self.waiting(run);
+        let left = run.skip.saturating_sub(CHUNK_LEN);
+        let mut unused = chunk::empty(0);
+        while run.skip > left {
+            timeout(STALL, self.append(run, &mut unused)).await.ok()??;
+        }
+        Some(())
+    }
+
+    /// Returns a second request to the origin, which fetches the segment `range` anew. `None` if no reader would gain from it.
+    pub(super) fn challenge(
+        &self,
+        range: &Range<u64>,
+    ) -> Option<impl Future<Output = Option<(Run, Buffer)>>> {
+        let waiter = self.progress.newest_waiter().filter(|waiter| !waiter.is_throttled())?;
+        let memory = self.read.content.budget().try_reserve(range.end - range.start, Priority::Transfer)?;
+        let own = self.read.upstream().ok()?;
+        Some(async move {
+            let _memory = memory;
+            // The transfer's own token may have expired, and the waiter's request may be signed for another range.
+            match self.fetch_segment(&*waiter, range).await {
+                None if !std::ptr::addr_eq(own, &*waiter) => self.fetch_segment(own, range).await,
+                fetched => fetched,
+            }
+        })
+    }
+
+    /// Opens a run at the origin for the rest of the transfer, and reads its first segment `range`.
+    async fn fetch_segment(&self, upstream: &dyn Upstream, range: &Range<u64>) -> Option<(Run, Buffer)> {
+        let rest = range.start..self.range.end;
+        let policy = RetryPolicy { timeout: RETRY_TIMEOUT, ..RetryPolicy::default() };
+        let send = |attempt| upstream.open(rest.clone(), attempt);
+        let mut run = Sources::default().open(Need::Range(rest.clone()), policy, send).await.ok()?;
+        // The tree hears only of the run that wins.
+        run.attempt = Attempt::default();
+        let mut buffer = chunk::empty((range.end - range.start) as usize);
+        while run.rest.start < range.end {
+            self.append(&mut run, &mut buffer).await?;
+        }
+        Some((run, buffer))
     }
 
     /// Skips the body's next bytes, or appends them to `buffer`. `None` if the body breaks off. Cancel safe.

@@ -46,8 +46,13 @@ impl Transfer {
         timeout(FRAME_TIMEOUT, frames.ready()).await.map_err(too_late).flatten().map_err(judge)?;
         // A full lane is no fault of the source.
         let lane = self.read.content.lane(self.read.object(), self.read.keep());
-        let permit =
-            timeout(FRAME_TIMEOUT, lane.acquire(range.end - range.start)).await.map_err(|_| late())?;
+        let acquire = lane.acquire(range.end - range.start);
+        // Only a read that has not begun is refused. The queue always moves, because each frame has a timeout.
+        let permit = if range.start > self.read.resolved.range.start {
+            acquire.await
+        } else {
+            timeout(FRAME_TIMEOUT, acquire).await.map_err(|_| late())?
+        };
         let horizon = self.progress.fastest().unwrap_or_default().saturating_add(ahead);
         Ok((
             timeout(FRAME_TIMEOUT, frames.next(horizon)).await.map_err(too_late).flatten().map_err(judge)?,

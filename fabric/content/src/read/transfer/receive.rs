@@ -1,13 +1,16 @@
-//! Receives one segment, and replaces the run if it breaks off or its source is lost.
+//! Receives one segment, and replaces the run if it breaks off, if it stalls, or if its source is lost.
 
 use std::ops::Range;
 use std::time::Duration;
 
+use fabric_chunk::Buffer;
+use tokio::time::timeout;
+
 use super::bytes::Partial;
-use super::{Received, Stop, Transfer};
+use super::{MIN_CACHED_RUN, OPEN_TIMEOUT, Received, Stop, Transfer};
 use crate::chunk::CHUNK_LEN;
 use crate::read::{Body, ReadError, Run, RunError};
-use crate::sources::{Loss, RETRY_TIMEOUT, Remedy, Retries};
+use crate::sources::{Hedge, Loss, RETRY_TIMEOUT, Remedy, Retries};
 use crate::{Fault, Stripe};
 
 /// The shortest rest of a range for which a transfer splits into stripes.
@@ -15,8 +18,13 @@ const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
 /// The end of a wait for a segment.
 enum Event {
-    Taken(Result<Received, RunError>),
+    Received(Received),
+    /// A chunk of the unwanted bytes in front of the segment has passed, so the run has not stalled.
+    Skipped,
+    Failed(RunError),
     Lost(Loss),
+    /// A hedged request has brought the segment first.
+    Overtaken(Run, Buffer),
 }
 
 impl Transfer {
@@ -26,9 +34,12 @@ impl Transfer {
         run: &mut Run,
         range: &Range<u64>,
         partial: &mut Option<Partial>,
+        hedge: &mut Hedge,
     ) -> Result<Received, Stop> {
         if self.read.is_framed() && (run.skip > 0 || run.rest.is_empty()) {
             self.replace(run).await?;
+        } else if run.can_seek && run.skip >= MIN_CACHED_RUN {
+            timeout(OPEN_TIMEOUT, self.try_replace(run)).await.unwrap_or(Ok(false))?;
         }
         self.follow_tree(run, range.start).await?;
         let mut retries = Retries::new(RETRY_TIMEOUT);
@@ -36,24 +47,37 @@ impl Transfer {
             let before = run.rest.start;
             let attempt = run.attempt.clone();
             let stripes = self.followed_stripes(run, range.start);
+            let is_origin_response = attempt.peer.is_none() && !self.read.is_framed();
             let event = tokio::select! {
                 biased;
-                taken = self.take(run, range, partial) => Event::Taken(taken),
+                event = self.take(run, range, partial) => event.unwrap_or_else(Event::Failed),
                 loss = attempt.lost(stripes) => Event::Lost(loss),
+                (faster, bytes) = hedge.run(|| self.challenge(range)), if is_origin_response => {
+                    Event::Overtaken(faster, bytes)
+                }
             };
             match event {
-                Event::Taken(Ok(received)) => return Ok(received),
-                Event::Taken(Err(RunError::Origin(error))) => return Err(Stop::Failed(error.into())),
-                Event::Taken(Err(RunError::Broken(fault))) => {
+                Event::Received(received) => return Ok(received),
+                Event::Skipped => {}
+                Event::Failed(RunError::Origin(error)) => return Err(Stop::Failed(error.into())),
+                Event::Failed(RunError::Broken(fault)) => {
                     attempt.report(fault);
+                    let remedy =
+                        if is_origin_response { Remedy::Retry(None) } else { Remedy::FailOver(fault) };
                     if run.rest.start > before {
                         retries = Retries::new(RETRY_TIMEOUT);
-                    } else if !retries.wait(Remedy::FailOver(fault)).await {
+                    } else if !retries.wait(remedy).await {
                         return Err(ReadError::Broken.into());
                     }
                     self.replace(run).await?;
                 }
-                Event::Lost(Loss::Silent | Loss::Moved) => self.replace(run).await?,
+                Event::Lost(Loss::Silent) => self.replace(run).await?,
+                Event::Lost(Loss::Moved) => self.follow_move(run).await?,
+                Event::Overtaken(faster, bytes) => {
+                    *run = Run { attempt, ..faster };
+                    self.note_received(run, range.start, (range.end - range.start) as usize);
+                    return Ok(Received::Bytes(bytes));
+                }
             }
         }
     }
@@ -65,11 +89,13 @@ impl Transfer {
             return Ok(());
         }
         let can_split = self.stripe.is_none() && run.can_seek && self.range.end - position > MIN_STRIPED;
-        if can_split && run.attempt.is_split() {
+        // A split closes the run before its successors are open. The origin may not repeat a response, but a peer does.
+        let is_repeatable = self.read.is_framed() || run.attempt.peer.is_some();
+        if can_split && is_repeatable && run.attempt.is_split() {
             return Err(Stop::Regroup(&[Some(Stripe::Even), Some(Stripe::Odd)]));
         }
         if position > self.range.start && run.attempt.has_moved(stripes) {
-            self.replace(run).await?;
+            self.follow_move(run).await?;
         }
         Ok(())
     }
@@ -88,6 +114,27 @@ impl Transfer {
             Stripe::Even => &[Stripe::Even],
             Stripe::Odd => &[Stripe::Odd],
         }
+    }
+
+    /// Goes on at the source that the tree names now. If that refuses, as it does for an expired token, the old response goes on.
+    async fn follow_move(&self, run: &mut Run) -> Result<(), Stop> {
+        if self.read.is_framed() {
+            return self.replace(run).await;
+        }
+        if !self.try_replace(run).await? {
+            run.attempt.leave_tree();
+        }
+        Ok(())
+    }
+
+    /// Replaces a run that still works. Returns `false` if the new request fails, and the run stays.
+    async fn try_replace(&self, run: &mut Run) -> Result<bool, Stop> {
+        match self.request(run.rest.start, Duration::ZERO).await {
+            Ok(new) => *run = new,
+            Err(Stop::Failed(_)) => return Ok(false),
+            Err(stop) => return Err(stop),
+        }
+        Ok(true)
     }
 
     /// Closes a run, and requests the bytes that it has not brought.
@@ -120,12 +167,16 @@ impl Transfer {
         run: &mut Run,
         range: &Range<u64>,
         partial: &mut Option<Partial>,
-    ) -> Result<Received, RunError> {
+    ) -> Result<Event, RunError> {
         if self.read.is_framed() {
-            return self.take_frame(run, range).await.map(Received::Frame);
+            return Ok(Event::Received(Received::Frame(self.take_frame(run, range).await?)));
+        }
+        if run.skip >= CHUNK_LEN {
+            self.skip_chunk(run).await.ok_or(RunError::Broken(Fault::BrokeOff))?;
+            return Ok(Event::Skipped);
         }
         let is_complete = self.copy(run, range, partial.get_or_insert_with(|| Partial::new(range))).await;
         let complete = partial.take_if(|_| is_complete).ok_or(RunError::Broken(Fault::BrokeOff))?;
-        Ok(Received::Bytes(complete.buffer))
+        Ok(Event::Received(Received::Bytes(complete.buffer)))
     }
 }

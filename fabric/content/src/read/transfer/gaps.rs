@@ -1,0 +1,208 @@
+//! Requests the gaps of a partly cached range before their reader arrives.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fabric_chunk::Keep;
+use node_budget::{Priority, Reservation};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use super::ahead::{Ahead, Purpose, reserve, spawn};
+use super::{OPEN_TIMEOUT, follow};
+use crate::chunk::CHUNK_LEN;
+use crate::read::plan::MAX_AHEAD;
+use crate::read::{Intent, Read, ReadError, Retention, Run, Upstream};
+
+/// Maximum distance from the reader at which a gap is requested during a download.
+const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
+/// Maximum number of gaps that are fetched ahead of a reader.
+const MAX_GAPS: usize = 16;
+/// Maximum bytes in the gaps that are requested during a download. A longer gap is requested when its reader arrives.
+const MAX_GAP_BYTES: u64 = 32 * CHUNK_LEN;
+/// Like [`MAX_GAP_BYTES`], for a client that may leave early.
+const MAX_SEEK_GAP_BYTES: u64 = 4 * CHUNK_LEN;
+/// One request fetches all the rest of a range if less than this fraction of it is cached.
+const CACHED_DIVISOR: u64 = 16;
+/// How long transient errors are retried for a gap whose reader has not arrived.
+const EARLY_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The gaps that were requested ahead of one reader.
+pub(in crate::read) struct Gaps {
+    /// The end of the bytes that were searched for gaps.
+    searched: u64,
+    requested: VecDeque<Range<u64>>,
+    /// The requests that have no response yet. They end with their reader.
+    opening: JoinSet<Result<(), ReadError>>,
+}
+
+impl Gaps {
+    pub(in crate::read) fn after(position: u64) -> Self {
+        Self { searched: position, requested: VecDeque::new(), opening: JoinSet::new() }
+    }
+
+    /// Searches anew from `position` on, because the reader has met a gap that was not requested.
+    pub(in crate::read) fn restart(&mut self, position: u64) {
+        self.searched = position;
+        self.requested.clear();
+    }
+
+    /// Requests the gaps in the `rest` of a reader's range as far as the limits allow, and waits for the responses.
+    pub(in crate::read) async fn secure(
+        &mut self,
+        read: &Arc<Read>,
+        rest: &Range<u64>,
+    ) -> Result<(), ReadError> {
+        // The first response shows whether the origin serves ranges at all.
+        self.searched = open_first_gap(read, read.first_segment(rest.clone())).await?;
+        if read.resolved.intent == Intent::Seek || read.retention() != Retention::All {
+            self.request_next(read, rest).await;
+        } else {
+            self.request_until(read, rest, rest.end, u64::MAX).await;
+        }
+        let deadline = Instant::now() + OPEN_TIMEOUT;
+        while let Ok(Some(Ok(opened))) = timeout_at(deadline, self.opening.join_next()).await {
+            opened?;
+        }
+        Ok(())
+    }
+
+    /// Requests the gaps that the reader will reach soon. If such a request fails, the reader repeats it when it arrives.
+    pub(in crate::read) async fn request_next(&mut self, read: &Arc<Read>, rest: &Range<u64>) {
+        while self.opening.try_join_next().is_some() {}
+        let lookahead = LOOKAHEAD.min(read.content.store().room_ahead());
+        let horizon = rest.end.min(rest.start.saturating_add(lookahead));
+        let max_bytes = if read.resolved.intent == Intent::Seek { MAX_SEEK_GAP_BYTES } else { MAX_GAP_BYTES };
+        self.request_until(read, rest, horizon, max_bytes).await;
+    }
+
+    /// Requests gaps that begin before `horizon`, while all requested gaps have at most `max_bytes`.
+    async fn request_until(&mut self, read: &Arc<Read>, rest: &Range<u64>, horizon: u64, max_bytes: u64) {
+        self.requested.retain(|gap| gap.end > rest.start);
+        self.searched = self.searched.max(rest.start);
+        while self.requested.len() < MAX_GAPS {
+            self.searched = first_missing(read, self.searched..horizon).await;
+            if self.searched >= horizon {
+                return;
+            }
+            let gap = read.gap(self.searched..rest.end).await;
+            let bytes: u64 = self.requested.iter().chain([&gap]).map(|gap| gap.end - gap.start).sum();
+            if bytes > max_bytes || self.request_later_gap(read, gap.clone()).is_none() {
+                return;
+            }
+            self.searched = gap.end;
+            self.requested.push_back(gap);
+        }
+    }
+
+    /// Requests a gap in the background. Returns `None` without a free connection or without memory.
+    fn request_later_gap(&mut self, read: &Arc<Read>, gap: Range<u64>) -> Option<()> {
+        let (limit, _) = read.parallel()?;
+        let slot = limit.try_acquire(Instant::now())?;
+        let memory = reserve(read, &gap, Priority::Speed)?;
+        let alone = read.download.request_lock(gap.start).try_lock_owned().ok()?;
+        let read = Arc::clone(read);
+        self.opening.spawn(async move {
+            let run = read.open(gap.clone(), None, EARLY_RETRY_TIMEOUT).await?;
+            if run.can_seek {
+                fill_ahead(&read, gap, run, memory, Purpose::LaterGap { _slot: slot });
+            }
+            drop(alone);
+            Ok(())
+        });
+        Some(())
+    }
+}
+
+/// Begins a transfer for the first gap of a reader's `range`. Returns the byte from which later gaps are to be searched.
+async fn open_first_gap(read: &Arc<Read>, range: Range<u64>) -> Result<u64, ReadError> {
+    let began = Instant::now();
+    let horizon = match read.resolved.intent {
+        Intent::Seek => range.end.min(range.start.saturating_add(LOOKAHEAD)),
+        Intent::Range | Intent::Whole => range.end,
+    };
+    let mut start = first_missing(read, range.start..horizon).await;
+    let _alone = loop {
+        if start >= horizon {
+            return Ok(start);
+        }
+        let alone = read.download.request_lock(start).lock_owned().await;
+        // Another reader may have requested the gap meanwhile.
+        match first_missing(read, start..horizon).await {
+            missing if missing == start => break alone,
+            missing => start = missing,
+        }
+    };
+    let mut gap = first_request(read, start..range.end).await;
+    // Without memory, the reader relays the rest when it arrives.
+    let Some(memory) = reserve(read, &(start..range.end), Priority::Transfer) else { return Ok(range.end) };
+    let run = read.open(gap.clone(), None, EARLY_RETRY_TIMEOUT.saturating_sub(began.elapsed())).await?;
+    if !run.can_seek {
+        // Otherwise each later gap would cost all the bytes before it again.
+        gap.end = range.end;
+    }
+    let searched = if run.can_seek { gap.end.min(run.rest.end) } else { u64::MAX };
+    if start - range.start <= MAX_AHEAD {
+        follow(read, gap, run, memory);
+    } else {
+        fill_ahead(read, gap, run, memory, Purpose::FirstGap);
+    }
+    Ok(searched)
+}
+
+/// Returns the bytes to request for the gap at the start of `rest`: only that gap, or all the rest.
+async fn first_request(read: &Read, rest: Range<u64>) -> Range<u64> {
+    let cached = read.content.objects().cached_len(read.preferred_object(), &rest).await;
+    if cached <= (rest.end - rest.start) / CACHED_DIVISOR {
+        return rest;
+    }
+    let gap = read.gap(rest.clone()).await;
+    let may_expire = read.upstream().is_ok_and(Upstream::may_expire);
+    if may_expire && !can_request_all_gaps(read, gap.end..rest.end).await { rest } else { gap }
+}
+
+/// Whether each gap of a range can get a further connection now.
+async fn can_request_all_gaps(read: &Read, mut range: Range<u64>) -> bool {
+    if read.resolved.intent == Intent::Seek {
+        return false;
+    }
+    let connections = read.parallel().map_or(0, |(limit, _)| limit.available(Instant::now()));
+    for _ in 0..=connections.min(MAX_GAPS as u64) {
+        range.start = first_missing(read, range.clone()).await;
+        if range.is_empty() {
+            return true;
+        }
+        range.start = read.gap(range.clone()).await.end;
+    }
+    false
+}
+
+/// Returns the first byte of `range` that is neither cached nor about to arrive. Without one, the result is at least its end.
+async fn first_missing(read: &Read, range: Range<u64>) -> u64 {
+    let mut position = range.start;
+    while position < range.end {
+        // A transfer stores its bytes before it ends. In this order, the two checks cannot both miss them.
+        let mut end = read.download.plan().brings(position, position).unwrap_or(position);
+        for object in read.resolved.verified.iter().chain([read.object()]) {
+            if end == position {
+                end = read.content.objects().cached_until(object, position..range.end).await;
+            }
+        }
+        if end == position {
+            break;
+        }
+        position = end;
+    }
+    position
+}
+
+fn fill_ahead(read: &Arc<Read>, gap: Range<u64>, run: Run, memory: Reservation, purpose: Purpose) {
+    // Borrowed bytes would be evicted before their reader arrives, and a reader that seeks may never arrive.
+    let may_be_wasted = read.keep_from(run.from) != Keep::Disk
+        || read.resolved.intent == Intent::Seek && matches!(purpose, Purpose::FirstGap);
+    let max_bytes = if may_be_wasted { MAX_AHEAD } else { read.content.store().room_ahead().max(MAX_AHEAD) };
+    let range = gap.start..gap.end.min(run.rest.end);
+    spawn(read, &range, run, memory, Ahead { max_bytes, purpose });
+}

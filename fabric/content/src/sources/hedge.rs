@@ -1,0 +1,41 @@
+//! Second requests for bytes that the origin is slow to send. One connection may stall while all others are fast.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+/// The wait for one chunk or for the headers of a response after which a second request is sent.
+const MIN_DELAY: Duration = Duration::from_secs(5);
+/// The pause before a hedge that was not needed is considered again.
+const RECHECK_PAUSE: Duration = Duration::from_millis(500);
+
+/// The delay of the next hedged request. It doubles with each one that does not win, because the link may be the limit.
+pub(crate) struct Hedge {
+    delay: Duration,
+}
+
+impl Hedge {
+    pub(crate) fn new() -> Self {
+        Self { delay: MIN_DELAY }
+    }
+
+    /// Sends one hedged request after the other, and returns the first result. The caller races this against the original request.
+    ///
+    /// `begin` returns `None` while no hedge is needed. Its future returns `None` if the request fails.
+    pub(crate) async fn run<T, F: Future<Output = Option<T>>>(&mut self, begin: impl Fn() -> Option<F>) -> T {
+        sleep(self.delay).await;
+        loop {
+            let Some(request) = begin().map(Box::pin) else {
+                sleep(RECHECK_PAUSE).await;
+                continue;
+            };
+            self.delay *= 2;
+            let next = Instant::now() + self.delay;
+            if let Ok(Some(result)) = timeout_at(next, request).await {
+                self.delay = MIN_DELAY;
+                return result;
+            }
+            sleep_until(next).await;
+        }
+    }
+}

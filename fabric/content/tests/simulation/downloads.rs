@@ -1,0 +1,211 @@
+//! A download of plain bytes that would finish directly finishes through the nodes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use fabric_content::chunk::CHUNK_LEN;
+use futures_util::future::join_all;
+use test_kit::size::sized;
+use tokio::time::{Instant, sleep};
+
+use crate::http::{Download, Fleet, LENGTH};
+use crate::web_server::Behavior;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn run_with(is_pooled: bool, story: &impl AsyncFn(Arc<Fleet>, fastrand::Rng)) {
+    for seed in crate::seeds(sized(2, 8)) {
+        println!("seed {seed}, pooled: {is_pooled}");
+        crate::simulate(seed, async |mut random| story(Fleet::new(&mut random, is_pooled), random).await);
+    }
+}
+
+fn with_trees(story: impl AsyncFn(Arc<Fleet>, fastrand::Rng)) {
+    run_with(false, &story);
+}
+
+fn with_trees_and_owners(story: impl AsyncFn(Arc<Fleet>, fastrand::Rng)) {
+    run_with(false, &story);
+    run_with(true, &story);
+}
+
+/// Downloads the file at the first `count` nodes at once, and returns the time of the last one.
+async fn crowd(fleet: &Arc<Fleet>, count: usize) -> Duration {
+    join_all((0..count).map(|node| fleet.download(node, 0..LENGTH))).await.into_iter().max().unwrap()
+}
+
+#[test]
+fn a_crowd_costs_the_origin_one_copy() {
+    with_trees_and_owners(async |fleet, _| {
+        crowd(&fleet, 6).await;
+        assert!(fleet.origin_copies() < 1.1, "{} copies", fleet.origin_copies());
+    });
+}
+
+#[test]
+fn a_pool_spreads_one_copy_over_its_disks() {
+    run_with(true, &async |fleet, _| {
+        crowd(&fleet, 3).await;
+        let chunks: Vec<u64> =
+            fleet.world.nodes().iter().map(|node| node.disk.names().len() as u64).collect();
+        let all = LENGTH.div_ceil(CHUNK_LEN);
+        assert!(chunks.iter().sum::<u64>() == all && !chunks.contains(&all), "{chunks:?}");
+    });
+}
+
+#[test]
+fn nodes_fetch_their_own_spans_and_share_them_later() {
+    with_trees(async |fleet, _| {
+        let quarter = |index: usize| LENGTH / 4 * index as u64..LENGTH / 4 * (index as u64 + 1);
+        join_all((0..4).map(|node| fleet.download(node, quarter(node)))).await;
+        assert!(fleet.world.nodes().iter().all(|node| node.up.chunks() == 0.0));
+        sleep(5 * SECOND).await;
+        join_all((0..4).map(|node| fleet.download(node, quarter(3 - node)))).await;
+        assert!(fleet.origin_copies() < 1.1, "{} copies", fleet.origin_copies());
+    });
+}
+
+#[test]
+fn a_throttled_download_uses_several_connections() {
+    with_trees(async |fleet, _| {
+        // One connection needs 47 seconds.
+        fleet.server.set_script(|_| Behavior::Throttle(SECOND / 5));
+        let time = fleet.download(0, 0..LENGTH).await;
+        assert!(
+            time < 12 * SECOND && fleet.origin_copies() < 1.1,
+            "{time:?}, {} copies",
+            fleet.origin_copies()
+        );
+    });
+}
+
+#[test]
+fn a_trickling_connection_delays_a_crowd_by_seconds() {
+    with_trees_and_owners(async |fleet, mut random| {
+        let trickle = Behavior::TrickleAfter(random.u64(1..7 * CHUNK_LEN));
+        fleet.server.set_script(move |request| if request == 0 { trickle } else { Behavior::Send });
+        let time = crowd(&fleet, 3).await;
+        assert!(time < 15 * SECOND, "{time:?}");
+    });
+}
+
+#[test]
+fn a_retry_with_a_new_token_leaves_a_trickling_connection() {
+    with_trees(async |fleet, _| {
+        fleet.server.set_script(|_| Behavior::TrickleAfter(CHUNK_LEN));
+        drop(fleet.begin(0, 0..LENGTH).await);
+        fleet.server.set_script(|_| Behavior::Send);
+        fleet.server.expire_token();
+        let time = fleet.download(0, 0..LENGTH).await;
+        assert!(time < 10 * SECOND, "{time:?}");
+    });
+}
+
+#[test]
+fn a_slow_origin_gets_few_hedged_requests() {
+    with_trees(async |fleet, _| {
+        fleet.server.set_script(|_| Behavior::Throttle(4 * SECOND));
+        fleet.download(0, 0..20 * CHUNK_LEN).await;
+        assert!(fleet.server.requests.load(Relaxed) <= 3);
+    });
+}
+
+#[test]
+fn a_slow_connection_outlasts_its_token() {
+    with_trees(async |fleet, _| {
+        fleet.server.set_script(|_| Behavior::Throttle(4 * SECOND));
+        let download = fleet.begin(0, 0..4 * CHUNK_LEN).await;
+        fleet.server.expire_token();
+        download.finish().await;
+    });
+}
+
+#[test]
+fn a_hanging_request_for_the_rest_is_repeated() {
+    with_trees_and_owners(async |fleet, _| {
+        fleet.server.set_script(|request| match request {
+            0 => Behavior::ResetAfter(CHUNK_LEN),
+            1 => Behavior::Hang,
+            _ => Behavior::Send,
+        });
+        let time = crowd(&fleet, 2).await;
+        assert!(time < 15 * SECOND, "{time:?}");
+    });
+}
+
+#[test]
+fn a_download_outlasts_twenty_seconds_of_errors() {
+    for error in [Behavior::Fail, Behavior::ResetAfter(0)] {
+        with_trees_and_owners(async |fleet, _| {
+            fleet.server.set_script(|_| Behavior::ResetAfter(5 * CHUNK_LEN));
+            let download = fleet.begin(0, 0..LENGTH).await;
+            let end = Instant::now() + 20 * SECOND;
+            fleet.server.set_script(move |_| if Instant::now() < end { error } else { Behavior::Send });
+            download.finish().await;
+        });
+    }
+}
+
+#[test]
+fn cached_ranges_do_not_cut_a_download_whose_token_expires() {
+    for longest in [CHUNK_LEN / 2, 12 * CHUNK_LEN] {
+        with_trees(async |fleet, mut random| {
+            for start in [0, random.u64(..LENGTH / 2), random.u64(..LENGTH / 2)] {
+                fleet.download(0, start..start + random.u64(1..longest)).await;
+            }
+            let download = fleet.begin(0, 0..LENGTH).await;
+            fleet.server.expire_token();
+            download.finish().await;
+        });
+    }
+}
+
+#[test]
+fn more_gaps_than_connections_do_not_cut_a_download_whose_token_expires() {
+    with_trees(async |fleet, _| {
+        for start in (0..24).map(|index| 2 * index * CHUNK_LEN) {
+            fleet.download(0, start..start + CHUNK_LEN).await;
+        }
+        let download = fleet.begin(0, 0..LENGTH).await;
+        fleet.server.expire_token();
+        download.finish().await;
+    });
+}
+
+#[test]
+fn a_range_that_is_cached_meanwhile_does_not_cut_a_download() {
+    with_trees(async |fleet, _| {
+        let download = fleet.begin(0, 0..LENGTH).await;
+        fleet.download(0, 30 * CHUNK_LEN..40 * CHUNK_LEN).await;
+        fleet.server.expire_token();
+        download.finish().await;
+    });
+}
+
+#[test]
+fn downloads_finish_whatever_fails_after_their_status_line() {
+    with_trees_and_owners(async |fleet, mut random| {
+        fleet.server.set_script(|_| Behavior::ResetAfter(3 * CHUNK_LEN));
+        let ranges =
+            [0..LENGTH, 0..LENGTH, random.u64(..LENGTH)..LENGTH, 0..LENGTH, 9..random.u64(10..LENGTH)];
+        let mut downloads =
+            join_all(ranges.into_iter().enumerate().map(|(node, range)| fleet.begin(node, range))).await;
+        let victim = random.usize(..downloads.len());
+        let _unread = downloads.remove(victim);
+        let lifetime = SECOND.mul_f64(2.0 * random.f64());
+        fleet.server.set_script(move |_| match random.u8(..16) {
+            0 => Behavior::Hang,
+            1 => Behavior::TrickleAfter(random.u64(..8 * CHUNK_LEN)),
+            2..4 => Behavior::Fail,
+            4..8 => Behavior::OtherValidator,
+            _ => Behavior::ResetAfter(random.u64(..32 * CHUNK_LEN)),
+        });
+        let death = async {
+            sleep(lifetime).await;
+            fleet.world.pause(victim);
+        };
+        let (times, ()) = tokio::join!(join_all(downloads.into_iter().map(Download::finish)), death);
+        assert!(times.iter().all(|time| *time < 60 * SECOND), "{times:?}");
+    });
+}

@@ -1,0 +1,169 @@
+//! A download that would finish directly finishes through the node.
+
+use std::collections::HashSet;
+use std::io::Read as _;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use crate::client::{Received, begin, get};
+use crate::nodes::Nodes;
+use crate::origin::{Flag, Origin, Reply};
+use crate::support::wait;
+use crate::{MIB, pooled, random};
+
+const ALICE: (&str, &str) = ("authorization", "Bearer alice");
+
+#[test]
+fn readers_in_both_racks_leave_a_connection_that_stalls() {
+    let file = random(1, 4 * MIB);
+    let end_of_test = Flag::new();
+    let origin = Origin::start(move |request| match request.header("range") {
+        "" => request.file("1", file).hold(MIB + 5, end_of_test),
+        _ => request.file("1", file),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let running = [0, 1].map(|node| begin("GET", &nodes.url(node, "web/a"), &[], b"").unwrap());
+    for response in running {
+        Received::read(response).assert(200, file);
+    }
+    // A request after a broken connection would begin five bytes later.
+    let hedge = format!("bytes={MIB}-{}", file.len() - 1);
+    assert!(origin.requests().iter().any(|request| request.header("range") == hedge));
+    end_of_test.set();
+}
+
+#[test]
+fn a_wait_for_the_bandwidth_limit_is_no_stall() {
+    let file = random(1, MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    origin.use_small_buffers();
+    let nodes = Nodes::start(&origin.section("web", "bandwidth = '1MiB'"));
+    let open = |name| begin("GET", &nodes.url(0, &format!("web/{name}")), &[], b"").unwrap();
+    // Each download takes eight seconds for its only chunk.
+    let running: Vec<_> = (0..8).map(open).collect();
+    for response in running.into_iter().rev() {
+        Received::read(response).assert(200, file);
+    }
+    assert_eq!(origin.requests().len(), 8);
+}
+
+#[test]
+fn cached_ranges_at_either_node_do_not_cut_a_download_whose_token_expires() {
+    let file = random(1, 40 * MIB);
+    let expired: &AtomicUsize = Box::leak(Box::default());
+    let origin = Origin::start(move |request| match request.target[1..].parse::<usize>().unwrap() {
+        number if number < expired.load(SeqCst) => Reply::new(401, ""),
+        _ => request.file("1", file),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for (number, (node, mebibytes)) in
+        [(0, 20..21), (0, 20..30), (0, 0..30), (1, 0..30)].into_iter().enumerate()
+    {
+        let path = format!("web/{number}");
+        let range = format!("bytes={}-{}", mebibytes.start * MIB, mebibytes.end * MIB - 1);
+        let before = origin.sent();
+        assert_eq!(get(&nodes.url(node, &path), &[ALICE, ("range", &range)]).status, 206);
+        let running = begin("GET", &nodes.url(0, &path), &[ALICE], b"").unwrap();
+        expired.fetch_add(1, SeqCst);
+        Received::read(running).assert(200, file);
+        assert!(origin.sent() - before < file.len() + 2 * MIB, "{range} at node {node}");
+    }
+}
+
+#[test]
+fn the_request_for_the_rest_outlasts_errors_and_other_replicas() {
+    let file = random(1, 2 * MIB);
+    let requests = AtomicUsize::new(0);
+    let origin = Origin::start(move |request| match requests.fetch_add(1, SeqCst) {
+        0 => request.file("1", file).cut(MIB),
+        1 => Reply::new(500, ""),
+        2 => Reply::new(502, ""),
+        3 => Reply::new(429, "").with("retry-after", 1),
+        4..8 => request.file("of another replica", file),
+        8..12 => request.file("1", file).cut(0),
+        _ => request.file("1", file),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    get(&nodes.url(0, "web/a"), &[]).assert(200, file);
+}
+
+#[test]
+fn an_error_reaches_the_client_only_if_it_answers_the_first_request() {
+    let requests = AtomicUsize::new(0);
+    let origin = Origin::start(move |request| match requests.fetch_add(1, SeqCst) {
+        0 | 3 => Reply::new(500, "error"),
+        1 => request.file("old", b"old"),
+        _ => request.file("new", b"new"),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for (status, body) in [(500, "error"), (200, "old"), (200, "new")] {
+        get(&nodes.url(0, "web/a"), &[]).assert(status, body.as_bytes());
+    }
+}
+
+#[test]
+fn a_file_that_is_replaced_right_after_its_revalidation_arrives_whole() {
+    let old = random(1, 2 * MIB);
+    let new = random(2, 3 * MIB);
+    let origin = Origin::start(move |request| match request.header("range") {
+        "bytes=0-9" | "bytes=0-0" => request.file("old", old),
+        _ => request.file("new", new),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    get(&nodes.url(0, "web/a"), &[("range", "bytes=0-9")]).assert(206, &old[..10]);
+    get(&nodes.url(0, "web/a"), &[]).assert(200, new);
+}
+
+#[test]
+fn a_partly_cached_file_is_no_hit_by_a_permit_or_by_the_lifetime_of_a_peer() {
+    let old = random(1, 2 * MIB);
+    let new = random(2, 3 * MIB);
+    for (key, node) in [("remember_s = 60", 0), ("honor_max_age = true", 1)] {
+        let replaced = Flag::new();
+        let origin = Origin::start(move |request| match replaced.is_set() {
+            true => request.file("new", new),
+            false => request.file("old", old).with("cache-control", "max-age=600").hold(MIB, replaced),
+        });
+        let nodes = Nodes::start(&origin.section("web", key));
+        let open_range = [("range", "bytes=0-")];
+        let first = begin("GET", &nodes.url(0, "web/a"), &open_range, b"").unwrap();
+        first.into_body().into_reader().read_exact(&mut vec![0; MIB]).unwrap();
+        wait("the end of the transfer", || {
+            (nodes[0].metric("smartswitch_buffers_bytes") == 0.0).then_some(())
+        });
+        replaced.set();
+        get(&nodes.url(node, "web/a"), &open_range).assert(206, new);
+    }
+}
+
+/// The other node owns about half of the files.
+#[test]
+fn uncacheable_downloads_outlive_the_other_node() {
+    let file = random(1, MIB);
+    let release = Flag::new();
+    let origin = Origin::start(move |request| {
+        request.file("1", file).with("cache-control", "no-store").hold(MIB / 2, release)
+    });
+    let mut nodes = pooled::start(&origin, "");
+    let open = |name| begin("GET", &nodes.url(0, &format!("web/{name}")), &[], b"").unwrap();
+    let running: Vec<_> = (0..16).map(open).collect();
+    nodes.kill(1);
+    release.set();
+    for response in running {
+        Received::read(response).assert(200, file);
+    }
+}
+
+#[test]
+fn an_uncacheable_url_that_works_only_once_arrives_through_its_owner() {
+    let file = random(1, MIB);
+    let used = Mutex::new(HashSet::new());
+    let origin = Origin::start(move |request| match used.lock().unwrap().insert(request.target.clone()) {
+        true => Reply::new(200, file),
+        false => Reply::new(410, ""),
+    });
+    let nodes = pooled::start(&origin, "");
+    for name in 0..16 {
+        get(&nodes.url(0, &format!("web/{name}")), &[]).assert(200, file);
+    }
+}
