@@ -75,25 +75,46 @@ fn a_crate_that_uses_a_layer_above_it_is_found() {
     assert_eq!(violation("naming/directory/part", "fabric/quic"), None);
 }
 
-#[test]
-fn modules_of_the_http_cache_form_no_cycle() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fabric/content/part/src/web");
-    let read = |path: std::path::PathBuf| {
-        let text = std::fs::read_to_string(&path).unwrap();
-        let imports = text.lines().filter_map(|line| line.strip_prefix("use super::"));
-        // `use super::{a, b};` and `use super::a::{B, c};`
-        let used =
-            imports.flat_map(|import| import.split("::").next().unwrap().split(['{', ',', ' ', '}', ';']));
-        (path.file_stem().unwrap().to_str().unwrap().to_owned(), used.map(str::to_owned).collect::<Vec<_>>())
-    };
-    // In a subfolder, `super` is the module of that name.
-    let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut left: Vec<_> = paths.filter(|path| path.is_file()).map(read).collect();
-    assert!(left.iter().any(|(module, used)| module == "get" && used.iter().any(|used| used == "serve")));
-    while let Some(leaf) =
-        left.iter().position(|(_, used)| left.iter().all(|(module, _)| !used.contains(module)))
-    {
-        left.remove(leaf);
+/// Returns the source text of a module and of all modules inside it.
+fn module_text(module: &Path) -> String {
+    let mut text = std::fs::read_to_string(module.with_extension("rs")).unwrap();
+    for entry in std::fs::read_dir(module).into_iter().flatten() {
+        let path = entry.unwrap().path();
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            text += &module_text(&path.with_extension(""));
+        }
     }
-    assert!(left.is_empty(), "{left:?}");
+    text
+}
+
+/// Returns the names that follow `prefix` in the code, as in `PREFIXa::B` and `PREFIX{a, b}`.
+fn names_after<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {
+    let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let paths = code.filter_map(|line| line.split_once(prefix)?.1.split("::").next());
+    paths.flat_map(|path| path.split(['{', ',', ' ', '}', ';'])).collect()
+}
+
+/// The first table in the documentation of each parent gives the order of its modules.
+#[test]
+fn modules_of_the_content_part_use_only_those_below_them() {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fabric/content/part/src");
+    for (parent, folder, prefix) in [("lib.rs", "", "crate::"), ("http.rs", "http", "crate::http::")] {
+        let documentation = std::fs::read_to_string(source.join(parent)).unwrap();
+        let rows = documentation.lines().skip_while(|line| !line.contains("|---|")).skip(1);
+        let modules: Vec<&str> = rows.map_while(|row| row.split('`').nth(1)).collect();
+        let mut imports = 0;
+        for (index, module) in modules.iter().enumerate() {
+            let path = source.join(folder).join(module);
+            let own_file = std::fs::read_to_string(path.with_extension("rs")).unwrap();
+            let all_files = module_text(&path);
+            for used in [names_after(&own_file, "super::"), names_after(&all_files, prefix)].concat() {
+                assert!(
+                    !modules[..index].contains(&used),
+                    "{module} uses {used}, which is above it in {parent}"
+                );
+                imports += usize::from(modules.contains(&used));
+            }
+        }
+        assert!(imports > modules.len(), "{parent}: {imports} imports between {modules:?}");
+    }
 }

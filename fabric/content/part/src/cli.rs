@@ -25,7 +25,7 @@ pub use jobs::{ForgetOptions, forget};
 pub use list::list;
 
 use crate::UNRESERVED;
-use crate::describe::Description;
+use crate::jobs::describe::Description;
 use crate::reply::{SOURCES, refusal};
 use crate::status::Whereabouts;
 use client::{Client, Headers};

@@ -73,7 +73,7 @@ impl Place {
     /// Tries whether the folder of an origin can be served now.
     pub(crate) fn probe(&self) -> Result<(), String> {
         match self {
-            Self::Folder(path) => crate::origin::Folder::open(path).map(drop),
+            Self::Folder(path) => crate::folder::local::Folder::open(path).map(drop),
             Self::Web(_) => Ok(()),
         }
     }

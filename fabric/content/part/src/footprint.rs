@@ -8,8 +8,8 @@ use node_part::footprint::{Footprint, TLS_BYTES};
 use node_part::http::CONNECTION_BYTES;
 
 use crate::config::{Config, Place};
-use crate::files::DESCRIPTION_BYTES;
-use crate::web::RECORD_BYTES;
+use crate::folder::files::DESCRIPTION_BYTES;
+use crate::http::RECORD_BYTES;
 
 /// The file cache adds its `memory` and these bytes to the default of `buffers` in `[node]`.
 const BUFFER_BYTES: u64 = 128 << 20;

@@ -1,259 +1,192 @@
-//! Files over HTTP: `GET` and `HEAD`, with ranges and conditions, and listings of folders.
+//! The cache for HTTP origins. `fabric-web` decides, and these modules carry the decisions out.
 //!
-//! `http://NODE:9340/models/llama/weights.bin` is the file `llama/weights.bin` of the origin `models`.
+//! Each module uses only those below it.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `peers` | answers the requests of other nodes |
+//! | `commands` | `where`, `ls`, `forget` and pins |
+//! | `hub` | learns which models are public, and finds them in an outage |
+//! | `get` | `GET` and `HEAD`: a hit or a miss |
+//! | `body` | the front end of the read engine |
+//! | `cache` | the state that all requests share, with the cache lock and the downloads that have begun |
+//! | `upstream` | sends a request to the origin, or to a peer over TCP or QUIC |
+//! | `request` | a client's request |
+//! | `sites` | the origins, with their recent permissions and their counters |
+//! | `origin` | the client of an origin |
+//! | `records` | cached responses without their bodies |
+//! | `message` | responses and errors |
+//! | `file_version` | the version of a file in the names of earlier releases |
 
-mod listing;
-mod log;
-mod reader;
-mod reply;
-pub(crate) mod zero_copy;
+mod body;
+mod cache;
+mod commands;
+pub(crate) mod file_version;
+mod get;
+mod hub;
+pub(crate) mod message;
+pub(crate) mod origin;
+pub(crate) mod peers;
+mod records;
+mod request;
+pub(crate) mod sites;
+mod upstream;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
-use axum::extract::Request;
-use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
-use axum::response::{IntoResponse as _, Response};
-use node_part::http::Peer;
-use node_part::sampling::Sampling;
-use opentelemetry::trace::FutureExt as _;
+use axum::http::header;
+use axum::response::Response;
+use fabric_content::Content;
+use fabric_content::pool::Placement;
+use fabric_content::read::{EXTENT_BYTES, SEEK_BYTES};
+use fabric_store::Store;
+use fabric_web::hub::Resource;
+use fabric_web::outcome::CACHE_STATUS;
+use fabric_web::{Outcome, Reason, cookies, decision, seek};
+use futures_util::FutureExt as _;
+use node_budget::limit;
+use node_part::http::OnDemand;
 
-pub(crate) use listing::Listed;
+use crate::bandwidth::Limiter;
+use crate::folder::descriptions::Descriptions;
+use crate::peer::neighbours::Neighbours;
+use crate::peer::purge_barrier::PurgeBarrier;
+use crate::tables::Fill;
+use cache::Cache;
+pub(crate) use commands::CachedEntry;
+use get::serve::{self, Served};
+use message::fetched::PeerResponse;
+use message::spelling;
+pub(crate) use message::spelling::Spelling;
+pub(crate) use records::RECORD_BYTES;
+pub(crate) use request::Request;
+use request::Role;
+use sites::Sites;
+pub(crate) use upstream::tunnel::WEB;
 
-use crate::files::{Files, folder_of};
-use crate::origin::name;
-use crate::trace;
-use crate::web::sites::Target;
-use crate::web::{self, Web};
-use crate::wire::{Failure, Kind, Thing};
+/// The polling interval for the health of the drives.
+const DRIVE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The client of the requests that a node makes for a command.
-pub(crate) const THIS_NODE: Peer =
-    Peer { address: std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), is_encrypted: false, ends: None };
-/// Attempts to open a file that changes all the time.
-const ATTEMPTS: usize = 3;
-/// The interval at which a request checks whether a starting node has learned of its peers.
-const JOINING_POLL: Duration = Duration::from_millis(10);
-
-/// Gives each request to its origin: to the relay, or to a folder.
-pub(crate) struct Frontend {
-    pub(crate) files: Arc<Files>,
-    pub(crate) web: Arc<Web>,
-    /// Which requests are traced.
-    pub(crate) sampling: Sampling,
-    pub(crate) logs_requests: AtomicBool,
-    /// Requests that were for no HTTP origin.
-    pub(crate) folder_requests: AtomicU64,
-    /// The port of the shared address.
-    pub(crate) port: u16,
+/// The HTTP cache of this node.
+pub(crate) struct Web {
+    pub(crate) sites: Arc<Sites>,
+    /// Limits the bytes that other nodes get, also those of folders and HDFS.
+    pub(crate) peer_limiter: Arc<Limiter>,
+    /// Counts the transfers that an upgrade would cut. Each upload between nodes and each intercepted request holds a reference.
+    pub(crate) fragile: Arc<()>,
+    pub(crate) purges: Arc<PurgeBarrier>,
+    cache: Arc<Cache>,
 }
 
-impl Frontend {
-    /// Answers a request. `origin` is the origin that has the address for itself.
-    pub(crate) async fn answer(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
-        let line = self
-            .logs_requests
-            .load(Ordering::Relaxed)
-            .then(|| log::Line::begin(origin, peer.address, &request));
-        let context = trace::request(self.sampling, request.uri().path());
-        let misses_continue =
-            request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
-        let mut reply = self.route(origin, peer, request).with_context(context).await;
-        if misses_continue {
-            // hyper sends no `100 Continue` for an empty body. `aws` then misreads the next reply on the connection.
-            reply.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
-        }
-        match line {
-            Some(line) => line.follow(reply),
-            None => reply,
+impl Web {
+    /// Creates a cache without origins. Fails if the machine's CA certificates cannot be read.
+    pub(crate) fn new(
+        content: Content,
+        store: Store,
+        neighbours: Arc<Neighbours>,
+        config: &crate::Config,
+    ) -> Result<Arc<Self>, rustls::Error> {
+        let sites = Arc::new(Sites::new(
+            Arc::clone(&neighbours),
+            Descriptions(store.clone()),
+            content.budget().clone(),
+        )?);
+        let purges = Arc::clone(&neighbours.purges);
+        let cache = Arc::new(Cache::new(content, store, neighbours, Arc::clone(&sites), config));
+        Ok(Arc::new(Self { sites, peer_limiter: Arc::default(), purges, fragile: Arc::default(), cache }))
+    }
+
+    pub(crate) fn fills(&self) -> [Fill; 2] {
+        let bytes = self.cache.content.objects().table_bytes();
+        [self.cache.records.fill(), Fill { table: "extents", bytes, capacity: limit::scaled(EXTENT_BYTES) }]
+    }
+
+    /// Drops idle records and extents from memory, if a disk can bring them back.
+    pub(crate) fn sweep(&self) {
+        if self.cache.store.status().disk.is_some_and(|disk| disk.bypassed.is_none()) {
+            self.cache.records.sweep();
+            self.cache.content.objects().sweep();
         }
     }
 
-    async fn route(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
-        let (mut request, body) = request.into_parts();
-        self.web.purges.opened().await;
-        // The clients that have waited during an upgrade come first, and must not find the origins of peers missing.
-        while origin.is_none() && self.files.is_joining() && !self.is_own(&request.uri) {
-            Box::pin(tokio::time::sleep(JOINING_POLL)).await;
+    /// Finds the chunks of a drive again when it returns. While it was bypassed, they counted as missing. Never returns.
+    pub(crate) async fn watch_drives(self: Arc<Self>) {
+        let state = || {
+            Vec::from_iter(
+                self.cache
+                    .store
+                    .status()
+                    .drives
+                    .iter()
+                    .map(|drive| (drive.bypasses, drive.bypassed.is_some())),
+            )
+        };
+        let mut before = state();
+        loop {
+            tokio::time::sleep(DRIVE_PAUSE).await;
+            if std::mem::replace(&mut before, state()) != before {
+                self.cache.records.forget_misses();
+                self.cache.content.objects().forget_lists();
+            }
         }
-        // An intercepted request has its target already.
-        let given = request.extensions.remove::<Target>();
-        let target = match given.map_or_else(|| self.target(origin, &request.uri), |target| Ok(Some(target)))
+    }
+
+    /// Returns the owners of the bytes of a request, if its origin is pooled.
+    pub(crate) fn placement(&self, request: &Request) -> Option<Placement> {
+        self.cache.upstream.placement(request)
+    }
+
+    /// Answers the request of a client.
+    pub(crate) fn answer(&self, request: Request, body: Body) -> impl Future<Output = Response> {
+        self.answer_with_facts(request, body).map(|answer| answer.response)
+    }
+
+    /// Answers a request of a client or of another node, and reports its [`Outcome`].
+    async fn answer_with_facts(&self, mut request: Request, body: Body) -> PeerResponse {
+        if body.is_end_stream() {
+            request.http.headers.remove(header::EXPECT);
+        }
+        let passes_peer = request.is_from_peer || request.site.server.is_none();
+        let _upload = (passes_peer && !request.http.method.is_safe()).then(|| Arc::clone(&self.fragile));
+        request.placement = self.placement(&request);
+        let request = Arc::new(request);
+        if request.role == Role::Relay {
+            let relayed = Box::pin(self.cache.upstream.relay(&request, body)).await;
+            return relayed.map_or_else(|error| error.into_response(), |fetched| fetched.response).into();
+        }
+        let bypass =
+            if body.is_end_stream() { decision::bypass(&request.http) } else { Some((Reason::Method, None)) };
+        let (answered, culprit) = match bypass {
+            Some((reason, culprit)) => {
+                (Box::pin(serve::bypass(&self.cache, &request, reason, body)).await, culprit)
+            }
+            None => match Resource::of(&request.http) {
+                Some(resource) => (Box::pin(hub::answer(&self.cache, &request, resource)).await, None),
+                None => (get::answer(&self.cache, &request).await, None),
+            },
+        };
+        let Served { outcome, mut response, facts } = answered
+            .unwrap_or_else(|error| Served::new(Outcome::Bypass(error.reason()), error.into_response()));
+        get::point_at_blob(&request, &mut response);
+        response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
+        response.extensions_mut().insert(outcome);
+        if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_))
+            && seek::may_answer_seek(response.headers())
         {
-            Ok(None) if self.files.is_cut_off() => {
-                Box::pin(self.web.sites.by_note(&request.uri, |name| self.files.is_folder(name))).await
+            response.extensions_mut().insert(OnDemand(SEEK_BYTES));
+        }
+        if !request.is_from_peer {
+            if response.headers().contains_key(header::SET_COOKIE)
+                && self.sites.are_several()
+                && !request.has_host_of_origin()
+            {
+                cookies::mark(&request.site.identity, response.headers_mut());
             }
-            Ok(target) => target,
-            Err(failure) => return refuse(&failure),
-        };
-        let Some(target) = target else {
-            return match self.web.sites.refuse_unlisted(&request.uri) {
-                Some(text) if !self.files.is_folder("v2") => refuse(&Failure::gone(text)),
-                _ => Box::pin(answer_file(self, &request)).await,
-            };
-        };
-        if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
-            return to_folder(&request.uri);
+            spelling::restore(&mut response).await;
+            request.site.state.metrics.count_request(outcome, request.began.elapsed());
         }
-        if target.is_bare_tarball(&request.uri) {
-            fabric_web::npm::drop_foreign_login(&mut request.headers);
-        }
-        match web::Request::new(request.method, target, request.headers, peer) {
-            Some(mut relayed) => {
-                relayed.spelling = web::Spelling(request.extensions);
-                self.web.answer(relayed, body).await
-            }
-            None => (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response(),
-        }
-    }
-
-    /// Whether a URL is for an origin in this node's configuration.
-    fn is_own(&self, uri: &Uri) -> bool {
-        match self.target(None, uri) {
-            Ok(Some(target)) => target.is_own(),
-            _ => name(uri.path()).is_ok_and(|name| self.files.is_own(name.as_name())),
-        }
-    }
-
-    /// Returns the HTTP origin that a URL is for. `None`: it is for a folder.
-    fn target(&self, origin: Option<&str>, uri: &Uri) -> Result<Option<Target>, Failure> {
-        let sites = &self.web.sites;
-        if !uri.path().starts_with('/') {
-            return Err(Failure::gone("the node opens no tunnels: ask it for URLs with http://"));
-        }
-        if let Some(name) = origin {
-            return sites
-                .alone(name, uri)
-                .map(Some)
-                .ok_or_else(|| Failure::gone("this origin has been removed"));
-        }
-        if let Some(host) = uri.authority() {
-            match sites.by_host(host.as_str(), uri) {
-                Some(target) => return Ok(Some(target)),
-                // A client may name the node itself in this way.
-                None if host.port_u16() == Some(self.port) => {}
-                None => {
-                    return Err(Failure::gone(
-                        "the node is a proxy for its own origins only: add an [[origin]] with this `url`",
-                    ));
-                }
-            }
-        }
-        Ok(sites
-            .by_namespace(uri)
-            .or_else(|| sites.by_tarball(uri))
-            .or_else(|| sites.by_path(uri, |name| self.files.is_folder(name))))
-    }
-
-    /// Like [`Self::web_request`], for another node's origin that only this node's disk knows, as just after a start.
-    pub(crate) async fn noted_web_request(&self, path: &str) -> Option<web::Request> {
-        let target = self.web.sites.by_note(&path.parse().ok()?, |name| self.files.is_folder(name)).await?;
-        web::Request::new(Method::GET, target, HeaderMap::new(), THIS_NODE)
-    }
-
-    /// Answers a `HEAD` without credentials for `/ORIGIN/PATH`. Returns `None` if that is no HTTP origin.
-    pub(crate) async fn web_head(&self, path: &str) -> Option<Response> {
-        let target = self.target(None, &path.parse().ok()?).ok()??;
-        let request = web::Request::new(Method::HEAD, target, HeaderMap::new(), THIS_NODE)?;
-        Some(self.web.answer(request, Body::empty()).await)
-    }
-
-    /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.
-    pub(crate) fn web_request(&self, path: &str) -> Option<web::Request> {
-        self.web_request_with(path, HeaderMap::new())
-    }
-
-    /// The same with headers.
-    pub(crate) fn web_request_with(&self, path: &str, headers: HeaderMap) -> Option<web::Request> {
-        let target = self.target(None, &path.parse().ok()?).ok()??;
-        web::Request::new(Method::GET, target, headers, THIS_NODE)
-    }
-}
-
-async fn answer_file(frontend: &Frontend, request: &Parts) -> Response {
-    frontend.folder_requests.fetch_add(1, Ordering::Relaxed);
-    if !matches!(request.method, Method::GET | Method::HEAD) {
-        let text = "files can only be read here: GET and HEAD\n";
-        return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response();
-    }
-    read(frontend, request).await.unwrap_or_else(|failure| refuse(&failure))
-}
-
-async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure> {
-    let (files, uri) = (&frontend.files, &request.uri);
-    let name = name(uri.path()).map_err(Failure::gone)?;
-    if name.as_name().len() < 2 {
-        return Ok(listing::listing(request, folder_of(files.origins()).into()));
-    }
-    for _ in 0..ATTEMPTS {
-        let thing = match files.find_unchanged(name.as_name()) {
-            Some(file) => Arc::new(Thing { file: Some(file), entries: Vec::new() }),
-            None => Box::pin(files.find(name.as_name())).await?,
-        };
-        // The directory may have told of an HTTP origin while this request waited. Only the relay may answer for it.
-        if frontend.target(None, uri)?.is_some() {
-            return Err(Failure::unavailable("this node has just learned of the origin; try again"));
-        }
-        let Some(file) = thing.file else {
-            if !uri.path().ends_with('/') {
-                return Ok(to_folder(uri));
-            }
-            return Ok(listing::listing(request, thing));
-        };
-        if uri.path().ends_with('/') {
-            return Err(Failure::gone("this is a file: ask without the slash at the end"));
-        }
-        if resumes_blindly(&request.headers) && files.was_cut(&name) {
-            let text =
-                "the file has changed while it was read: remove the part that you have, and begin anew\n";
-            return Ok((StatusCode::CONFLICT, text).into_response());
-        }
-        let found = files.open(name.as_name(), file)?;
-        match reply::reply(files, found, name.as_name(), request).await {
-            // The next description has the new version.
-            Err(failure) if failure.kind() == Kind::Changed => {}
-            replied => return replied,
-        }
-    }
-    Err(Failure::unavailable("the file changes all the time"))
-}
-
-/// Whether a request asks for the rest of a file without naming the version of its beginning, as `wget` and `curl -C` do.
-fn resumes_blindly(headers: &HeaderMap) -> bool {
-    let is_rest = |range: &header::HeaderValue| range.as_bytes().ends_with(b"-") && range != "bytes=0-";
-    let conditions = [header::IF_MATCH, header::IF_RANGE, header::IF_UNMODIFIED_SINCE];
-    headers.get(header::RANGE).is_some_and(is_rest)
-        && !conditions.iter().any(|name| headers.contains_key(name))
-}
-
-/// Links in a listing are relative, so its URL has to end with a slash.
-fn to_folder(uri: &Uri) -> Response {
-    // `//models/` would be another server.
-    let location = format!("/{}/", uri.path().trim_start_matches('/'));
-    (StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, location)]).into_response()
-}
-
-fn refuse(failure: &Failure) -> Response {
-    let status = match failure.kind() {
-        Kind::Gone => StatusCode::NOT_FOUND,
-        Kind::Refused => StatusCode::FORBIDDEN,
-        Kind::Unavailable | Kind::Changed => StatusCode::BAD_GATEWAY,
-    };
-    (status, format!("{}\n", failure.text)).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_become_names() {
-        let name = |path| name(path).map(|name| name.to_string());
-        assert_eq!(name("/models//llama/a%20b").unwrap(), "/files/models/llama/a%20b");
-        assert_eq!(name("/").unwrap(), "/files");
-        assert!(name(&"/a".repeat(100)).is_err());
+        PeerResponse { response, facts }
     }
 }

@@ -31,8 +31,8 @@ use tokio::io::{AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::sync::Semaphore;
 
-use crate::http::Frontend;
-use crate::neighbours::{Neighbours, Station};
+use crate::peer::neighbours::{Neighbours, Station};
+use crate::server::frontend::Frontend;
 use host::Host;
 
 /// The longest question with its length in front. The kernel writes as much to a pipe at once, or nothing (`PIPE_BUF`).

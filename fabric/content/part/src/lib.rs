@@ -1,68 +1,54 @@
 //! Files over HTTP, from the nearest copy.
 //!
 //! ```text
-//!  curl ──► http ──► files ──► fabric-content ──► store (memory, disk)
-//!                      │             ├──► neighbours ──► other nodes with a copy
-//!                      └─────────────┴──► origin: a folder, or the node that has it
+//!  curl ──► server ──┬──► http ────┬──► fabric-content ──► store (memory, disk)
+//!                    └──► folder ──┘          └──► peer ──► other nodes with a copy
 //! ```
+//!
+//! Each of these folders uses only those below it:
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`kind`] | how the program makes this part |
-//! | [`config`] | `[content]` and `[[origin]]` |
-//! | `footprint` | the most memory that the part can take |
-//! | `tables` | the memory of tables that grow with use |
-//! | `listeners` | the addresses for clients |
-//! | `intercept` | requests that clients have sent to an origin's own server |
-//! | `http` | the HTTP server: ranges, conditions, listings |
-//! | `files` | which origin has a file, and its current version |
-//! | `origin` | folders as origins of the read engine |
-//! | `web` | the cache for HTTP origins |
-//! | `neighbours` | other nodes and the directory |
-//! | `republish` | publishes the disk again if the directory has lost this node's copies |
-//! | `pools` | the nodes that pool their disks for an origin, and the shares of origins |
-//! | `serve` | answers to other nodes |
-//! | `compat` | the protocols and names of earlier releases |
-//! | `reply` | headers and texts that all replies share |
-//! | `orders` | prefetches, pins or purges a file on many nodes |
-//! | `purge_barrier` | holds requests back until the node has executed the purges that it missed |
-//! | `describe` | tells commands what a path stands for |
-//! | `bandwidth` | limits toward origins and peers |
-//! | `census` | asks all nodes how much of an object they have |
-//! | `wire` | messages between nodes |
-//! | [`interests`] | Interests of NDN clients on the packet path |
-//! | `trace` | one trace for each read, over all nodes |
-//! | `status` | status, metrics and routes of the admin server |
-//! | `report` | traffic and transfers for the view of the fleet |
 //! | [`cli`] | `smartswitch get`, `ls`, `where` and `forget` |
+//! | `jobs` | prefetches, pins, purges or counts a file on many nodes |
+//! | [`interests`] | Interests of NDN clients on the packet path |
+//! | `server` | the HTTP server for clients |
+//! | `http` | the cache for HTTP origins |
+//! | `folder` | folders as origins |
+//! | `peer` | other nodes and the directory |
+//!
+//! These modules make them a part of a node, or serve all of them:
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`kind`] | how the binary makes this part |
+//! | [`config`] | `[content]` and `[[origin]]` |
+//! | `channels` | each channel on which the part answers other nodes |
+//! | `pools` | the nodes that pool their disks for an origin, and the shares of origins |
+//! | `status`, `report` | status, metrics and routes of the admin server, and the view of the fleet |
+//! | `footprint`, `tables` | the maximum memory of the part, and that of tables that grow with use |
+//! | `bandwidth` | limits toward origins and peers |
+//! | `reply` | headers and texts that all replies share |
+//! | `trace` | one trace for each read, over all nodes |
 
 mod bandwidth;
-mod census;
+mod channels;
 pub mod cli;
-mod compat;
 pub mod config;
-mod describe;
-mod files;
+mod folder;
 mod footprint;
 mod http;
-mod intercept;
 pub mod interests;
+mod jobs;
 pub mod kind;
-mod listeners;
-mod neighbours;
-mod orders;
-mod origin;
+mod peer;
 mod pools;
-mod purge_barrier;
 mod reply;
 mod report;
-mod republish;
-mod serve;
+mod server;
 mod status;
 mod tables;
 mod trace;
-mod web;
-mod wire;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -85,19 +71,19 @@ use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
+pub use channels::Channels;
 pub use config::Config;
-pub use serve::Channels;
 
 use config::{DiskPolicy, Place};
-use files::{Files, OwnOrigins, open_origins};
-use http::Frontend;
-use intercept::Intercepted;
+use folder::files::{Files, OwnOrigins, open_origins};
+use http::Web;
 use interests::Interests;
-use listeners::{Bound, Listeners};
-use neighbours::Neighbours;
-use orders::{LogWriter, RecentPurges, Replay};
+use jobs::{LogWriter, RecentPurges, Replay};
+use peer::neighbours::Neighbours;
 use pools::Pools;
-use web::Web;
+use server::frontend::Frontend;
+use server::intercept::Intercepted;
+use server::listeners::{Bound, Listeners};
 
 /// Characters that stay as they are in a part of a URL: RFC 3986, "unreserved".
 const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -266,7 +252,11 @@ impl ContentPart {
         let prober = Arc::clone(&self);
         tasks.spawn(async move { prober.neighbours.watch_outages(prober.files.published()).await });
         if let Some(directory) = self.neighbours.directory().filter(|_| !self.config.disks.is_empty()) {
-            tasks.spawn(republish::keep(Arc::clone(directory), self.content.clone(), self.store.clone()));
+            tasks.spawn(peer::republish::keep(
+                Arc::clone(directory),
+                self.content.clone(),
+                self.store.clone(),
+            ));
         }
         let member = Arc::clone(&self);
         tasks.spawn(async move { member.pools.run().await });

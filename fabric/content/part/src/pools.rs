@@ -19,7 +19,7 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::config::{Config, DiskPolicy, Place};
-use crate::neighbours::{Neighbours, copies};
+use crate::peer::neighbours::{Neighbours, copies};
 
 /// The polling interval for this node's capacity and for the cached entries of the directory.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -99,7 +99,7 @@ impl Pools {
     pub(crate) fn configure(&self, config: &Config) {
         let origins = config.policies.iter().filter_map(|(name, &policy)| {
             let (prefix, is_own_folder) = match config.origins.get(name)? {
-                Place::Folder(_) => (crate::origin::name(name), true),
+                Place::Folder(_) => (crate::folder::origin::name(name), true),
                 Place::Web(web) => (fabric_web::name::prefix_of(&web.identity(name)), false),
             };
             Some((prefix.ok()?, Origin { label: name.clone(), policy, is_own_folder }))

@@ -20,12 +20,12 @@ use node_part::metrics::Metrics;
 use percent_encoding::percent_encode;
 use serde::{Deserialize, Serialize};
 
-use crate::compat::http_files;
-use crate::describe::{PathQuery, describe};
-use crate::origin::object;
+use crate::folder::origin::object;
+use crate::http::file_version;
+use crate::jobs::describe::{PathQuery, describe};
 use crate::pools::PoolStatus;
 use crate::tables::Fill;
-use crate::{ContentPart, UNRESERVED, orders};
+use crate::{ContentPart, UNRESERVED, jobs};
 
 /// The content of a node, in `/api/status`.
 #[derive(Serialize)]
@@ -77,11 +77,11 @@ struct Asked {
 pub(crate) fn router(part: Arc<ContentPart>) -> Router {
     Router::new()
         .route("/api/content/where", get(whereabouts))
-        .route("/api/content/get", post(orders::get))
-        .route("/api/content/pin", post(orders::pin))
+        .route("/api/content/get", post(jobs::get))
+        .route("/api/content/pin", post(jobs::pin))
         .route("/api/content/describe", get(describe))
         .route("/api/content/cached", get(cached).post(cached))
-        .route("/api/content/forget", post(orders::forget))
+        .route("/api/content/forget", post(jobs::forget))
         .with_state(part)
 }
 
@@ -227,7 +227,7 @@ impl ContentPart {
                 let Some(ContentLength(length)) = response.headers().typed_get::<ContentLength>() else {
                     return Err(format!("the origin does not tell the length of {name}"));
                 };
-                http_files::describe(response.headers(), length)
+                file_version::describe(response.headers(), length)
             }
             None => {
                 let thing = self.files.find(name).await.map_err(|failure| failure.text)?;

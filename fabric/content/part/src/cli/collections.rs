@@ -19,7 +19,7 @@ use percent_encoding::utf8_percent_encode;
 use super::client::{Client, Headers};
 use super::{GetOptions, encode, refusal};
 use crate::UNRESERVED;
-use crate::describe::Description;
+use crate::jobs::describe::Description;
 
 /// Files and folders of one collection, at most.
 const MAX_FILES: usize = 1_000_000;

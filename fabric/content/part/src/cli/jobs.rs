@@ -12,7 +12,7 @@ use node_part::admin::Admin;
 use super::collections::{self, Collection, File};
 use super::progress::Progress;
 use super::{GetOptions, NodeOptions, encode};
-use crate::orders::{Report, UNCACHEABLE};
+use crate::jobs::{Report, UNCACHEABLE};
 
 /// Files that are ordered at a time. All nodes work on the same few, so that each spreads from node to node.
 const CONCURRENCY: usize = 4;

@@ -10,9 +10,9 @@ use node_part::admin::Admin;
 use node_part::terminal::{say, say_error};
 
 use super::{PathOptions, encode};
-use crate::describe::Description;
-use crate::http::Listed;
-use crate::web::CachedEntry;
+use crate::http::CachedEntry;
+use crate::jobs::describe::Description;
+use crate::server::frontend::Listed;
 
 /// Lists a folder.
 ///

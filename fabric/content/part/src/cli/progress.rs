@@ -10,7 +10,7 @@ use node_part::terminal::{Escaped, say, say_error};
 
 use super::PROGRESS;
 use super::collections::File;
-use crate::orders::{Report, UNCACHEABLE};
+use crate::jobs::{Report, UNCACHEABLE};
 
 /// Nodes that get a line each. More nodes share a line if their outcome is the same.
 const MAX_LINES: usize = 16;

@@ -14,10 +14,10 @@ use tokio::time::Instant;
 
 use super::Station;
 use super::host::Read;
-use crate::files::Files;
-use crate::neighbours::Neighbours;
-use crate::origin::NUMBER_BITS;
-use crate::wire::{File, Kind};
+use crate::folder::files::Files;
+use crate::folder::numbering::NUMBER_BITS;
+use crate::peer::neighbours::Neighbours;
+use crate::peer::wire::{File, Kind};
 
 /// How long a replaced version stays readable after its last use. A folder keeps a replaced file open for as long.
 const VERSION_LIFETIME: Duration = Duration::from_secs(600);

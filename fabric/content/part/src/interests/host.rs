@@ -15,8 +15,8 @@ use super::Station;
 use super::folders::Folders;
 use super::servers::Servers;
 use crate::UNRESERVED;
-use crate::http::Frontend;
-use crate::neighbours::Neighbours;
+use crate::peer::neighbours::Neighbours;
+use crate::server::frontend::Frontend;
 
 /// How long workers use an answer, and how long forwarders may take a packet for the newest version.
 const LIFETIME: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Reads the files of HTTP origins for Interests. Each read is an anonymous request to the [HTTP cache](crate::web).
+//! Reads the files of HTTP origins for Interests. Each read is an anonymous request to the [HTTP cache](crate::http).
 //!
 //! | response | Interests get |
 //! |---|---|
@@ -28,9 +28,9 @@ use node_part::http::Peer;
 use reqwest::Url;
 
 use super::host::Read;
-use crate::compat::http_files::describe;
-use crate::http::Frontend;
-use crate::origin::Numbering;
+use crate::folder::numbering::Numbering;
+use crate::http::file_version::describe;
+use crate::server::frontend::Frontend;
 
 /// Redirects within the node that a read follows.
 const MAX_REDIRECTS: usize = 5;

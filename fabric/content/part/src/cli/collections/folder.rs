@@ -3,7 +3,7 @@
 use node_part::BoxError;
 
 use super::{Collection, File, Origin, check_count, encode, encode_part};
-use crate::http::Listed;
+use crate::server::frontend::Listed;
 
 /// Levels of folders, at most.
 const MAX_DEPTH: usize = 32;

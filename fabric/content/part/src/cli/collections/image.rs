@@ -159,7 +159,7 @@ impl Login {
         let client = if url.starts_with("http:") {
             client.tls_certs_only([])
         } else {
-            client.tls_backend_preconfigured(crate::web::trust::client_config()?)
+            client.tls_backend_preconfigured(crate::http::origin::trust::client_config()?)
         }
         .build()?;
         let request = self

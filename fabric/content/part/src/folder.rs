@@ -1,0 +1,17 @@
+//! Folders as origins, at this node or at another one.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `files` | finds the origin of a file, and its current version |
+//! | `local` | a folder of this machine |
+//! | `remote` | a folder of other nodes |
+//! | `origin` | the interface of both, and the names of their files |
+//! | `descriptions` | the last known versions of other nodes' files, on this node's disk |
+//! | `numbering` | version numbers for NDN |
+
+pub(crate) mod descriptions;
+pub(crate) mod files;
+pub(crate) mod local;
+pub(crate) mod numbering;
+pub(crate) mod origin;
+mod remote;

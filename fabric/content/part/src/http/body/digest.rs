@@ -1,0 +1,155 @@
+//! Checks the SHA-256 digest of a body on another thread, while its next chunk is received.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::extents::chunk_around;
+use fabric_content::read::{ReadError, Segment, Verifier};
+use fabric_store::hash_beside;
+use fabric_web::sha256::Check;
+use fabric_web::{Record, Sha256};
+use futures_util::future::BoxFuture;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::http::cache::Cache;
+use crate::http::sites::Site;
+
+/// Lets other URLs use a body that has its digest, and removes one that has not.
+pub(super) struct BodyVerifier {
+    cache: Arc<Cache>,
+    site: Arc<Site>,
+    record: Arc<Record>,
+    digest: Sha256,
+    check: DigestCheck,
+}
+
+impl BodyVerifier {
+    /// Returns `None` if the body has no digest.
+    pub(super) fn of(
+        cache: &Arc<Cache>,
+        site: &Arc<Site>,
+        record: &Arc<Record>,
+    ) -> Option<Arc<dyn Verifier>> {
+        let (digest, check) = (record.body.digest()?, DigestCheck::default());
+        Some(Arc::new(Self {
+            cache: Arc::clone(cache),
+            site: Arc::clone(site),
+            record: Arc::clone(record),
+            digest,
+            check,
+        }))
+    }
+}
+
+impl Verifier for BodyVerifier {
+    fn begin(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let Some(name) = self.site.digest_name(Some(self.digest)) {
+                self.cache
+                    .records
+                    .replace(&name, None, |verified| verified.object == self.record.object)
+                    .await;
+            }
+        })
+    }
+
+    fn check<'a>(&'a self, segment: &'a Segment) -> BoxFuture<'a, Result<(), ReadError>> {
+        Box::pin(async {
+            let (cache, object) = (&self.cache, &self.record.object);
+            if segment.range() != chunk_around(object, segment.start) {
+                return Ok(());
+            }
+            let fed = self.check.feed(self.digest, segment.start / CHUNK_LEN, object.chunks(), &segment.data);
+            let Some(verdict) = fed.await else { return Ok(()) };
+            if verdict.is_wrong {
+                if verdict.is_new {
+                    cache.store.remove_below(object.name.as_name()).await;
+                    cache.upstream.discard_at_owners(object).await;
+                    cache.content.downloads().abandon(object);
+                }
+                return Err(ReadError::WrongDigest);
+            }
+            if verdict.is_new
+                && let Some(name) = self.site.digest_name(Some(self.digest))
+            {
+                cache.records.replace(&name, Some(&self.record), |_| true).await;
+            }
+            Ok(())
+        })
+    }
+
+    fn has_failed(&self) -> BoxFuture<'_, bool> {
+        Box::pin(self.check.has_failed())
+    }
+}
+
+/// The check that all readers and transfers of an object feed. Each chunk is hashed once, in order.
+#[derive(Default)]
+struct DigestCheck {
+    /// Locked while a chunk is hashed.
+    check: Arc<Mutex<Option<Check>>>,
+    /// The index of the first chunk whose hashing has not begun.
+    next: AtomicU64,
+}
+
+/// The result of a check. Others wait for it until this is dropped.
+struct Verdict {
+    is_wrong: bool,
+    /// Whether this call has completed the check.
+    is_new: bool,
+    _lock: OwnedMutexGuard<Option<Check>>,
+}
+
+impl DigestCheck {
+    /// Hashes chunk `index` of a body with so many `chunks`, if it is the next one. Only the last chunk waits, and gets a verdict.
+    async fn feed(&self, wanted: Sha256, index: u64, chunks: u64, data: &Bytes) -> Option<Verdict> {
+        let (is_last, is_next) = (index + 1 == chunks, || self.next.load(Ordering::Relaxed) == index);
+        (is_last || is_next()).then_some(())?;
+        let mut lock = Arc::clone(&self.check).lock_owned().await;
+        let check = lock.get_or_insert_with(|| Check::new(wanted, chunks));
+        if is_last {
+            let is_new = check.feed(index, data);
+            return Some(Verdict { is_wrong: check.has_failed(), is_new, _lock: lock });
+        }
+        if is_next() {
+            self.next.store(index + 1, Ordering::Relaxed);
+            let data = data.clone();
+            hash_beside(data.len(), move || _ = lock.as_mut().map(|check| check.feed(index, &data)));
+        }
+        None
+    }
+
+    /// Whether the body has another digest. Waits for the chunk that is being hashed.
+    async fn has_failed(&self) -> bool {
+        self.check.lock().await.as_ref().is_some_and(Check::has_failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn each_reader_of_the_last_chunk_gets_the_verdict_on_all_chunks() {
+        let abc = Sha256::parse("ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad").unwrap();
+        for (second, is_wrong) in [("b", false), ("x", true)] {
+            let check = DigestCheck::default();
+            let feed = async |index, data: &'static str| {
+                check
+                    .feed(abc, index, 3, &data.into())
+                    .await
+                    .map(|verdict| (verdict.is_wrong, verdict.is_new))
+            };
+            for (index, data) in [(1, "early"), (0, "a"), (0, "again"), (1, second)] {
+                assert_eq!(feed(index, data).await, None);
+            }
+            assert_eq!(
+                [feed(2, "c").await, feed(2, "c").await],
+                [Some((is_wrong, true)), Some((is_wrong, false))]
+            );
+            assert_eq!(check.has_failed().await, is_wrong);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Passes the selected bytes of a response to the read engine, and makes a body of them.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use axum::body::Body;
+use bytes::Bytes;
+use fabric_content::read::{self, Intent, ReadError, Resolved};
+use fabric_content::{FetchedFrom, Object};
+use fabric_web::body::Validator;
+use fabric_web::decision::{Coverage, Selection};
+use futures_util::{StreamExt as _, stream};
+use node_budget::Reservation;
+
+use super::digest::BodyVerifier;
+use super::source::Source;
+use crate::http::cache::Cache;
+use crate::http::message::fetched::Fetched;
+use crate::http::request::{Request, Role};
+
+pub(crate) struct Reader {
+    source: Arc<Source>,
+    engine: read::Reader,
+}
+
+impl Reader {
+    fn new(
+        cache: &Arc<Cache>,
+        request: &Arc<Request>,
+        selection: &Selection,
+        verified: Option<Object>,
+        may_fetch: bool,
+    ) -> Self {
+        let source = Arc::new(Source {
+            cache: Arc::clone(cache),
+            request: Arc::clone(request),
+            selection: selection.clone(),
+            is_authorized: AtomicBool::new(false),
+            sources: OnceLock::new(),
+        });
+        let resolved = Resolved {
+            object: selection.record.object.clone(),
+            range: if request.owner.is_some() {
+                request.first_segment(selection)
+            } else {
+                selection.range.clone()
+            },
+            stripe: request.stripe_of(selection),
+            intent: match selection.is_range {
+                false => Intent::Whole,
+                // Only the download of a whole object requests stripes.
+                true if selection.may_be_seek() && request.stripe.is_none() => Intent::Seek,
+                true => Intent::Range,
+            },
+            upstream: may_fetch.then(|| Arc::clone(&source) as _),
+            framing: None,
+            verifier: BodyVerifier::of(cache, &request.site, &selection.record),
+            verified,
+        };
+        Self { source, engine: read::Reader::new(&cache.content, resolved) }
+    }
+
+    /// Returns the body with the selected bytes, and the source of the first ones. These are read now, so that a failure can still
+    /// become a response.
+    pub(crate) async fn read(
+        cache: &Arc<Cache>,
+        request: &Arc<Request>,
+        selection: &Selection,
+        verified: &Option<Object>,
+        coverage: Coverage,
+    ) -> Result<(FetchedFrom, Body), ReadError> {
+        let Selection { record, range, .. } = selection;
+        let needs_no_check = verified.as_ref().or(record.body.digest().is_none().then_some(&record.object));
+        if let Some(bytes) = needs_no_check.and_then(|object| cache.content.lend(object, range)) {
+            return Ok((FetchedFrom::Memory, request.deliver(FetchedFrom::Memory, bytes).into()));
+        }
+        // The gaps of a body without a strong validator cannot be filled.
+        let may_fetch = request.role != Role::Holder && record.body.validator != Validator::Weak;
+        let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
+        // The coverage of a pooled body is that of its first segment.
+        if coverage != Coverage::Complete || request.first_segment(selection) != *range {
+            reader.secure().await?;
+        }
+        let (from, first) = Box::pin(reader.engine.next()).await?;
+        Ok((from, reader.body(Some(request.deliver(from, first)))))
+    }
+
+    /// Lets a response with just the selected bytes fill the object.
+    pub(crate) fn follow(
+        cache: &Arc<Cache>,
+        request: &Arc<Request>,
+        selection: &Selection,
+        fetched: Fetched,
+        memory: Reservation,
+    ) -> Self {
+        cache.grants.insert(&request.http, &selection.record);
+        let reader = Self::new(cache, request, selection, None, true);
+        reader.engine.follow(reader.source.run(fetched, selection.range.clone()), memory);
+        reader
+    }
+
+    /// Opens the requests for the missing bytes, before the status line promises them.
+    pub(crate) async fn secure(&mut self) -> Result<(), ReadError> {
+        if !self.source.request.secures(&self.source.selection) {
+            return Ok(());
+        }
+        Box::pin(self.engine.secure()).await
+    }
+
+    /// Releases the bytes to the client, after those that were read `first`. An error cuts the connection, so that nobody takes a part
+    /// for the whole.
+    pub(crate) fn body(self, first: Option<Bytes>) -> Body {
+        self.source.is_authorized.store(true, Ordering::Relaxed);
+        let rest = stream::try_unfold(self, async |mut reader| {
+            if reader.engine.rest().is_empty() {
+                return Ok::<_, ReadError>(None);
+            }
+            let request = &reader.source.request;
+            let (from, bytes) = reader.engine.next().await.inspect_err(|error| {
+                if request.role != Role::Holder {
+                    tracing::warn!(origin = request.site.name, path = request.http.path, %error, "a reader gets only a part of a file");
+                }
+            })?;
+            Ok(Some((request.deliver(from, bytes), reader)))
+        });
+        Body::from_stream(stream::iter(first.map(Ok)).chain(rest))
+    }
+}

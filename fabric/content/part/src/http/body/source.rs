@@ -1,0 +1,225 @@
+//! Opens runs for the read engine, with the client's own request.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use axum::body::Body;
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use fabric_content::parallel::ConnectionLimit;
+use fabric_content::read::{self, PartError, Parts, ReadError, Retention, Run, Upstream};
+use fabric_content::sources::{Attempt, AttemptError, Remedy, Sources};
+use fabric_content::{Fault, OriginError};
+use fabric_web::decision::{self, Selection};
+use fabric_web::{Part, fields};
+use futures_util::future::BoxFuture;
+use headers::HeaderMapExt as _;
+
+use crate::http::cache::Cache;
+use crate::http::message::feed::Feed;
+use crate::http::message::fetched::Fetched;
+use crate::http::message::response::retry_after;
+use crate::http::request::{ByName, Request, Role};
+use crate::http::upstream::tunnel::Tunneled;
+
+/// The bytes that a client reads, with the request by which the missing ones are fetched.
+pub(super) struct Source {
+    pub(super) cache: Arc<Cache>,
+    pub(super) request: Arc<Request>,
+    pub(super) selection: Selection,
+    /// Whether the client may get the bytes. Until then they may be outdated, and are not worth fetching without a reader.
+    pub(super) is_authorized: AtomicBool,
+    /// The sources of this version, once a miss has needed them.
+    pub(super) sources: OnceLock<Sources>,
+}
+
+impl Upstream for Source {
+    fn sources(&self, _: u64) -> &Sources {
+        let Selection { record, range, .. } = &self.selection;
+        let of_url = self.cache.upstream.sources(&self.request);
+        self.sources.get_or_init(|| of_url.of_version(Some(record.body.version()), range.start))
+    }
+
+    fn open(
+        &self,
+        range: Range<u64>,
+        attempt: Attempt,
+    ) -> BoxFuture<'_, Result<Run, AttemptError<ReadError>>> {
+        Box::pin(self.request_range(range, attempt))
+    }
+
+    fn retention(&self) -> Retention {
+        if self.request.placement.is_some() { Retention::Owned } else { Retention::All }
+    }
+
+    fn segment_end(&self, position: u64) -> u64 {
+        self.request.segment_end(&self.selection, position)
+    }
+
+    fn outlives_readers(&self) -> bool {
+        !self.selection.is_range
+            && !self.request.is_owned_elsewhere()
+            && self.selection.range.end <= self.cache.max_unattended
+            && self.is_authorized.load(Ordering::Relaxed)
+    }
+
+    fn may_expire(&self) -> bool {
+        !self.request.http.is_anonymous()
+    }
+
+    fn is_throttled(&self) -> bool {
+        self.request.site.state.limiter.is_saturated()
+    }
+
+    fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
+        Some((&self.request.site.server.as_ref()?.parallel, self))
+    }
+}
+
+impl Parts for Source {
+    fn are_useful(&self) -> bool {
+        // The client of a range may leave at any byte. But a blob is of use only as a whole, even if it is requested as a range.
+        let may_leave = self.selection.is_range && self.request.http.digest().is_none();
+        !may_leave
+            && self.request.placement.is_none()
+            && self.cache.store.status().disk.is_none_or(|disk| disk.bypassed.is_none())
+    }
+
+    fn open_part(&self, range: Range<u64>) -> BoxFuture<'_, Result<Run, PartError>> {
+        Box::pin(async move {
+            let sent = self.cache.upstream.send(
+                &self.request,
+                Method::GET,
+                self.headers(&range, true),
+                Body::empty(),
+            );
+            let response = sent.await.or(Err(PartError::Refused))?;
+            if matches!(response.status().as_u16(), 429 | 503) {
+                return Err(PartError::Throttled);
+            }
+            let fetched = Fetched::from_origin(response);
+            let sent = self.bytes_in(&fetched).filter(|sent| sent.start == range.start);
+            Ok(self.run(fetched, sent.ok_or(PartError::Refused)?))
+        })
+    }
+}
+
+impl Source {
+    /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
+    async fn request_range(
+        &self,
+        range: Range<u64>,
+        attempt: Attempt,
+    ) -> Result<Run, AttemptError<ReadError>> {
+        let http = &self.request.http;
+        // A parent may still wait for its own response. Only an equal request waits with it.
+        let is_whole_stripe = fields::range(&http.headers).is_none()
+            && attempt.stripe.is_some_and(|stripe| range == (stripe.next(0)..self.selection.range.end));
+        let mut narrows = !http.fixes_range() && !is_whole_stripe;
+        let mut fetched = self.send(&self.headers(&range, narrows), &attempt).await?;
+        if narrows && matches!(fetched.response.status().as_u16(), 400 | 403 | 416 | 501) {
+            // An owner would send only the first segment of the client's own range.
+            if attempt.owner().is_some() {
+                return Err(refusal(fetched.response.status(), Remedy::FailOver(Fault::Lacking)));
+            }
+            narrows = false;
+            fetched = self.send(&http.headers, &attempt).await?;
+        }
+        let status = fetched.response.status();
+        let is_cached = fetched.facts.cached_end.is_none_or(|end| range.start < end);
+        let Some(sent) = self.bytes_in(&fetched).filter(|sent| is_cached && sent.contains(&range.start))
+        else {
+            return Err(self.reject(fetched, &attempt).await);
+        };
+        let mut run = self.run(fetched, sent);
+        run.seek(range.start);
+        run.can_seek &= is_whole_stripe || narrows && status == StatusCode::PARTIAL_CONTENT;
+        Ok(run)
+    }
+
+    /// Sends a request for more bytes of this version. A peer needs no new permission for them.
+    async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
+        let by_name = ByName::Version(self.selection.record.body.version());
+        let tunneled = Tunneled { headers, by_name, ..Tunneled::unchanged(&self.request, Role::Client) };
+        let sent = self.cache.upstream.send_attempt(tunneled, attempt.clone()).await;
+        sent.map_err(|AttemptError { error, remedy }| AttemptError {
+            error: OriginError::Unavailable(error.to_string()).into(),
+            remedy,
+        })
+    }
+
+    /// Returns the failure for a response that lacks the requested bytes.
+    async fn reject(&self, fetched: Fetched, attempt: &Attempt) -> AttemptError<ReadError> {
+        let (head, _) = fetched.response.into_parts();
+        if decision::is_unavailable(head.status) {
+            return refusal(head.status, Remedy::Retry(retry_after(&head.headers)));
+        }
+        // A peer may have another version than the origin.
+        if head.status.is_success() && attempt.peer.is_some() {
+            return refusal(head.status, Remedy::FailOver(Fault::Lacking));
+        }
+        // The next request for the URL must reach the origin.
+        let Request { http, site, client, .. } = &*self.request;
+        let record = &self.selection.record;
+        self.cache.records.expire(&http.key, record).await;
+        site.permits.revoke(http, *client, record);
+        match Part::of(head.status, &head.headers) {
+            Ok(part) if part.body.may_be_replica_of(&record.body) => {
+                AttemptError { error: OriginError::Changed.into(), remedy: Remedy::OTHER_REPLICA }
+            }
+            // The client's own `If-Match` has failed.
+            _ if head.status == StatusCode::PRECONDITION_FAILED => {
+                refusal(head.status, Remedy::OTHER_REPLICA)
+            }
+            _ => refusal(head.status, Remedy::GiveUp),
+        }
+    }
+
+    /// Returns the client's headers, with `range` in place of its own if the request `narrows`.
+    fn headers(&self, range: &Range<u64>, narrows: bool) -> HeaderMap {
+        let mut headers = self.request.http.headers.clone();
+        if let Some(range) = headers::Range::bytes(range.clone()).ok().filter(|_| narrows) {
+            headers.typed_insert(range);
+        }
+        headers
+    }
+
+    /// Returns the bytes of this version that a response has.
+    fn bytes_in(&self, fetched: &Fetched) -> Option<Range<u64>> {
+        let part = Part::of(fetched.response.status(), fetched.response.headers()).ok()?;
+        (part.body == self.selection.record.body).then_some(part.range)
+    }
+
+    /// Takes the body of a response with the bytes `rest`.
+    pub(super) fn run(&self, fetched: Fetched, mut rest: Range<u64>) -> Run {
+        let Fetched { response, from, facts, attempt } = fetched;
+        let has_ranges = response.status() == StatusCode::PARTIAL_CONTENT
+            || response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
+        let mut attempt = attempt.unwrap_or_default();
+        // The request may have followed the tree of another version.
+        if self.request.sources.get().is_some() {
+            attempt.continue_in(self.sources(rest.start));
+        }
+        if let Some(end) = facts.cached_end.filter(|end| (rest.start + 1..rest.end).contains(end))
+            && facts.stripe.is_none()
+            && self.request.secures(&self.selection)
+        {
+            rest.end = end;
+            attempt.note_partial();
+        }
+        Run {
+            body: read::Body::Bytes(Box::new(Feed::of(response))),
+            from,
+            stripe: facts.stripe,
+            rest,
+            skip: 0,
+            can_seek: has_ranges && !self.request.http.fixes_range(),
+            attempt,
+        }
+    }
+}
+
+fn refusal(status: StatusCode, remedy: Remedy) -> AttemptError<ReadError> {
+    let text = format!("the origin does not send the rest of this version: it answers {status}");
+    AttemptError { error: OriginError::Unavailable(text).into(), remedy }
+}

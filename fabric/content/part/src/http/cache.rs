@@ -1,0 +1,170 @@
+//! The state that all requests share.
+
+pub(super) mod gate;
+pub(super) mod grants;
+
+use std::sync::Arc;
+
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::{Content, Object};
+use fabric_store::Store;
+use fabric_web::body::Validator;
+use fabric_web::decision::{Coverage, Selection};
+use fabric_web::{Record, Sha256};
+use node_budget::{Priority, Reservation};
+
+use super::records::Records;
+use super::request::{ByName, Request, Role};
+use super::sites::Sites;
+use super::upstream::Upstream;
+use crate::peer::neighbours::Neighbours;
+use crate::tables::{NameTable, name_table};
+use gate::Gates;
+use grants::Grants;
+
+/// The bytes that are looked up before the response to a seek begins. Later gaps are fetched on the way.
+const SEEK_LOOKAHEAD: u64 = 64 * CHUNK_LEN;
+/// The memory for the commits of revisions: about 2,500.
+const COMMIT_BYTES: u64 = 1 << 20;
+
+/// Returns the number of selected bytes that are looked up before their response begins.
+pub(super) fn lookahead(selection: &Selection) -> u64 {
+    if selection.may_be_seek() { SEEK_LOOKAHEAD } else { u64::MAX }
+}
+
+pub(super) struct Cache {
+    pub(super) content: Content,
+    pub(super) store: Store,
+    pub(super) sites: Arc<Sites>,
+    pub(super) records: Arc<Records>,
+    pub(super) gates: Arc<Gates>,
+    pub(super) grants: Grants,
+    pub(super) upstream: Upstream,
+    /// The commit in each cached description of a hub's revision, by the name of its object.
+    pub(super) commits: NameTable<Option<String>>,
+    /// The length up to which a whole object is fetched to its end although its readers have left. It limits an index too.
+    pub(super) max_unattended: u64,
+}
+
+impl Cache {
+    pub(super) fn new(
+        content: Content,
+        store: Store,
+        neighbours: Arc<Neighbours>,
+        sites: Arc<Sites>,
+        config: &crate::Config,
+    ) -> Self {
+        let records = Arc::new(Records::new(store.clone()));
+        Self {
+            upstream: Upstream::new(content.clone(), neighbours, Arc::clone(&sites), Arc::clone(&records)),
+            gates: Arc::default(),
+            grants: Grants::new(),
+            commits: name_table(COMMIT_BYTES),
+            max_unattended: config.capacity() / 4,
+            content,
+            store,
+            sites,
+            records,
+        }
+    }
+
+    /// Reserves memory for a transfer. `None` if the budget is used up.
+    pub(super) fn reserve(&self, bytes: u64) -> Option<Reservation> {
+        self.content.budget().try_reserve(bytes, Priority::Transfer)
+    }
+
+    /// Returns the record of the body that was found to have a digest. It may belong to another URL.
+    pub(super) async fn verified(&self, request: &Request, digest: Option<Sha256>) -> Option<Arc<Record>> {
+        self.records.all(&request.site.digest_name(digest)?).await.next()
+    }
+
+    /// Whether an object is public at the URL from which it was fetched.
+    pub(super) async fn is_public(&self, object: &Object) -> bool {
+        let Some(key) = object.name.as_name().parent() else { return false };
+        self.records.all(&key.to_name()).await.any(|record| record.is_public && record.object == *object)
+    }
+
+    /// Returns how many of the selected bytes are cached, and the verified object if that is to be read first. Looks at
+    /// the first `lookahead` bytes.
+    pub(super) async fn locate(
+        &self,
+        request: &Request,
+        selection: &Selection,
+        lookahead: u64,
+    ) -> (Coverage, Option<Object>) {
+        let record = &selection.record;
+        if request.placement.is_some() && record.body.validator != Validator::Weak {
+            return (self.pooled_coverage(request, selection, lookahead).await, None);
+        }
+        if let Some(verified) =
+            self.verified(request, record.body.digest()).await.filter(|verified| verified.body == record.body)
+            && let coverage @ (Coverage::Start | Coverage::Complete) =
+                self.coverage(request, &verified.object, selection, lookahead).await
+        {
+            return (coverage, Some(verified.object.clone()));
+        }
+        (self.coverage(request, &record.object, selection, lookahead).await, None)
+    }
+
+    /// Returns the coverage of the first segment. The owners of the others answer for themselves.
+    async fn pooled_coverage(&self, request: &Request, selection: &Selection, lookahead: u64) -> Coverage {
+        let (object, first) = (
+            &selection.record.object,
+            Selection { range: request.first_segment(selection), ..selection.clone() },
+        );
+        match self.coverage(request, object, &first, lookahead).await {
+            Coverage::Complete => Coverage::Complete,
+            // A reader of this node may be requesting the same segment now. The read engine lets them share it.
+            _ if matches!(request.by_name, ByName::Version(_)) && self.content.downloads().has(object) => {
+                Coverage::Start
+            }
+            // Only the owner knows whether the request needs the origin.
+            _ if request.is_owned_elsewhere() => Coverage::Nothing,
+            coverage => coverage,
+        }
+    }
+
+    async fn coverage(
+        &self,
+        request: &Request,
+        object: &Object,
+        selection: &Selection,
+        lookahead: u64,
+    ) -> Coverage {
+        let Selection { record, range, .. } = selection;
+        // The gaps of a body without a strong validator cannot be filled.
+        let end = if record.body.validator == Validator::Weak {
+            range.end
+        } else {
+            range.end.min(range.start.saturating_add(lookahead))
+        };
+        let mut position = range.start;
+        loop {
+            position = self.content.objects().cached_until(object, position..end).await;
+            if position == end {
+                return Coverage::Complete;
+            }
+            match self
+                .content
+                .downloads()
+                .brings(object, range.start, position)
+                .filter(|_| request.role != Role::Holder)
+            {
+                Some(coming) => position = coming.min(end),
+                // A transfer may have stored these bytes just before it ended.
+                None if self.content.objects().cached_until(object, position..position + 1).await
+                    > position => {}
+                None => break,
+            }
+        }
+        if position > range.start {
+            Coverage::Start
+        } else if request.role != Role::Holder
+            && self.content.objects().gap_end(object, range.clone()).await < range.end
+        {
+            Coverage::Later
+        } else {
+            Coverage::Nothing
+        }
+    }
+}

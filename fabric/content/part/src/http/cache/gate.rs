@@ -1,0 +1,108 @@
+//! First readers of a URL wait until one of them has a reply. Then they know the body's name, and share its transfer.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::http::HeaderValue;
+use naming::Name;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long readers wait for the first one. Its request may be one that the origin holds on purpose.
+pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Peers wait longer. The first reader may be deep in a distribution tree, where each level waits for the origin.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// A URL and a range.
+type Key = (Name, Option<HeaderValue>);
+
+#[derive(Default)]
+pub(crate) struct Gates(Mutex<HashMap<Key, watch::Sender<bool>>>);
+
+/// Held by the reader that asks. The others go on when it is dropped.
+pub(crate) struct Gate {
+    gates: Arc<Gates>,
+    key: Key,
+}
+
+/// The part that a reader has at a gate.
+pub(crate) enum Turn {
+    /// It is the first one.
+    First(Gate),
+    /// It has waited for the first one.
+    Waited,
+    /// It has waited, and goes straight to the origin if nothing was cached for it.
+    Released,
+}
+
+impl Turn {
+    pub(crate) fn first(self) -> Option<Gate> {
+        if let Self::First(gate) = self { Some(gate) } else { None }
+    }
+}
+
+impl Gate {
+    /// Lets the waiters get [`Turn::Released`] when the gate is dropped.
+    pub(crate) fn release_waiters(&self) {
+        if let Some(is_released) = self.gates.0.lock().unwrap_or_else(PoisonError::into_inner).get(&self.key)
+        {
+            is_released.send_replace(true);
+        }
+    }
+}
+
+impl Gates {
+    /// Returns the gate to the first reader. Others wait until that reader has a reply.
+    pub(crate) async fn enter(
+        self: &Arc<Self>,
+        url: &Name,
+        range: Option<&HeaderValue>,
+        within: Duration,
+    ) -> Turn {
+        let key = (url.clone(), range.cloned());
+        let mut first = match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.clone()) {
+            Entry::Occupied(first) => first.get().subscribe(),
+            Entry::Vacant(free) => {
+                free.insert(watch::Sender::default());
+                return Turn::First(Gate { gates: Arc::clone(self), key });
+            }
+        };
+        _ = timeout(within, first.wait_for(|_| false)).await;
+        if *first.borrow() { Turn::Released } else { Turn::Waited }
+    }
+}
+
+impl Drop for Gate {
+    fn drop(&mut self) {
+        self.gates.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn readers_of_the_same_range_wait_for_the_first() {
+        let (gates, url) = (Arc::<Gates>::default(), "/web/host/a".parse::<Name>().unwrap());
+        let first = gates.enter(&url, None, CLIENT_TIMEOUT).await.first().expect("nobody else is there");
+        assert!(
+            gates
+                .enter(&url, Some(&HeaderValue::from_static("bytes=1-")), CLIENT_TIMEOUT)
+                .await
+                .first()
+                .is_some()
+        );
+        let mut second = Box::pin(gates.enter(&url, None, CLIENT_TIMEOUT));
+        assert!(second.as_mut().now_or_never().is_none());
+        first.release_waiters();
+        assert!(second.as_mut().now_or_never().is_none());
+        drop(first);
+        assert!(matches!(second.now_or_never(), Some(Turn::Released)));
+        assert!(gates.enter(&url, None, CLIENT_TIMEOUT).await.first().is_some());
+    }
+}

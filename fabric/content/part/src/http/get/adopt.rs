@@ -1,0 +1,92 @@
+//! Takes a body that a peer sends by name. It fills the cache at once, and the client gets none of it before this node has authorized it.
+//!
+//! So the levels of a distribution tree revalidate at the same time, and not one after the other.
+
+use std::sync::Arc;
+
+use axum::http::HeaderValue;
+use fabric_content::FetchedFrom;
+use fabric_content::read::TRANSFER_BYTES;
+use fabric_web::decision::{self, Coverage};
+use fabric_web::outcome::CACHE_STATUS;
+use fabric_web::{Outcome, Part, Reason, Record, fields};
+
+use super::serve::{Allowed, Answer, Found, Get};
+use crate::http::body::reader::Reader;
+use crate::http::message::fetched::{Fetched, PeerFacts};
+use crate::http::request::ByName;
+
+/// A peer's body that is arriving, and is withheld from the client.
+pub(super) struct Withheld {
+    reader: Reader,
+    /// Whether other sources must send some of the bytes.
+    is_incomplete: bool,
+    from: FetchedFrom,
+    /// The peer's members of `Cache-Status`.
+    cache_status: Vec<HeaderValue>,
+}
+
+impl Get<'_> {
+    /// Whether a miss gains from a body by name. Otherwise the peer revalidates.
+    pub(super) fn takes_by_name(self) -> bool {
+        let Self { cache, request, .. } = self;
+        // Only a node with the origin knows its rules. A client with a cache of its own probably gets a 304.
+        request.site.server.is_some()
+            && !fields::revalidates(&request.http.headers)
+            && !cache.records.was_written(&request.http.key)
+    }
+
+    /// Caches the record of a response that comes by name, and begins to receive its body. Returns `None` if this node cannot use them.
+    pub(super) async fn adopt(self, fetched: Fetched, asked: ByName) -> Option<(Found, Withheld)> {
+        let Self { cache, request, .. } = self;
+        let (http, known) = (&request.http, cache.records.lookup(&request.http).await);
+        let Fetched { ref response, ref facts, from, .. } = fetched;
+        let mut record = Record::clone(facts.record.as_ref()?).adopted_by(http)?;
+        record.freshness = facts.freshness.map(|left| left.received(request.arrival()));
+        // A peer may continue the download of a former version. Only its grant then has the record.
+        let is_current = known.is_none() || asked == ByName::Any || asked != request.by_name;
+        let record = match known {
+            // This node may have seen a refusal that the peer has not.
+            Some(known) if known.body == record.body => known,
+            // Either version may be the newer one.
+            Some(_) if asked == ByName::Any => return None,
+            _ => Arc::new(record),
+        };
+        let (selection, part) =
+            (decision::select(http, &record)?, Part::of(response.status(), response.headers()).ok()?);
+        if (&part.body, &part.range) != (&record.body, &selection.range) {
+            return None;
+        }
+        let memory = cache.reserve(TRANSFER_BYTES.min(part.range.end - part.range.start))?;
+        let cache_status = response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
+        let coverage = if facts.cached_end.is_some() { Coverage::Start } else { Coverage::Complete };
+        let is_incomplete = request.is_incomplete(&fetched);
+        let reader = Reader::follow(cache, request, &selection, fetched, memory);
+        // The record comes second, so that a reader who finds it also finds the transfer.
+        if is_current {
+            cache.records.insert_in(Some(request.keep(&record, from)), http, &record, request.began).await;
+        }
+        Some((self.found(selection, coverage), Withheld { reader, is_incomplete, from, cache_status }))
+    }
+
+    /// Gives the client a withheld body.
+    pub(super) async fn release(self, withheld: Withheld, allowed: Allowed, miss: Reason) -> Answer {
+        let Withheld { mut reader, is_incomplete, from, cache_status } = withheld;
+        if is_incomplete && let Err(error) = reader.secure().await {
+            drop(reader);
+            return self.serve_unreadable(error).await;
+        }
+        let Allowed { selection, mut headers, outcome, facts } = allowed;
+        // A further node would take the peer's `hit` for a response that the origin has not confirmed.
+        if !self.request.is_from_peer || outcome != Outcome::Revalidated {
+            for member in cache_status {
+                headers.append(CACHE_STATUS, member);
+            }
+        }
+        let outcome = if matches!(outcome, Outcome::Stale(_)) { outcome } else { Outcome::Miss(miss) };
+        let mut served =
+            self.respond(&selection, selection.status(), headers, (from, reader.body(None)), outcome);
+        served.facts = PeerFacts { stripe: served.facts.stripe, ..facts };
+        Ok(served)
+    }
+}

@@ -1,0 +1,241 @@
+//! Finds the record for a request, and decides whether the request may have its body: by its lifetime, or by a revalidation.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::body::Body;
+use axum::http::{Method, header};
+use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Selection, Verdict};
+use fabric_web::{Access, Outcome, Part, Reason, Record};
+
+use super::public;
+use super::serve::{Allowed, Found, Get};
+use crate::http::cache::{Cache, lookahead};
+use crate::http::message::error::UpstreamError;
+use crate::http::message::fetched::Fetched;
+use crate::http::message::response::discard;
+use crate::http::request::{ByName, Request, Role};
+
+/// The result for a request that has a record.
+pub(super) enum Authorization {
+    /// The request gets the cached body.
+    Allowed(Allowed),
+    /// The request gets this response of the origin, which is a miss for this reason.
+    Forward(Fetched, Reason),
+    /// The origin is unavailable, and the cache may not stand in.
+    Unavailable(Result<Fetched, UpstreamError>, Reason),
+    /// The wanted bytes are not cached.
+    Missing,
+    /// The origin has another body for this client. It is described if the response has told it.
+    Outdated(Option<fabric_web::Body>),
+}
+
+impl Get<'_> {
+    /// Returns the record for this request, with what the cache has of its bytes.
+    pub(super) async fn lookup(self) -> Option<Found> {
+        let Self { cache, request, .. } = self;
+        let mut known = cache.records.lookup(&request.http).await;
+        if let (None, Some(former)) = (&known, &request.former_key) {
+            Box::pin(cache.records.adopt(former, &request.http.key)).await;
+            known = cache.records.lookup(&request.http).await;
+        }
+        if let ByName::Version(version) = request.by_name
+            && known.as_ref().is_none_or(|known| request.by_name.excludes(known))
+        {
+            // The download began before the file was replaced.
+            known =
+                cache.grants.find(&request.http, version).map(|former| former.with_access(Access::Private));
+        }
+        let is_borrowed = known.is_none();
+        let record = match known {
+            Some(record) => record.rebased(&request.http),
+            None => {
+                let digest =
+                    cache.records.expected(&request.http).filter(|_| request.http.method == Method::GET);
+                let verified = cache.verified(request, digest).await?;
+                let mut record = verified.borrowed_by(&request.http)?;
+                // Images share layers, and a client pulls each of them from only one repository.
+                record.is_public =
+                    request.http.rules.is_blob(&request.http.path) && cache.is_public(&verified.object).await;
+                Arc::new(record)
+            }
+        };
+        let selection =
+            decision::select(&request.http, &record).filter(|_| !request.by_name.excludes(&record))?;
+        let (coverage, verified) = cache.locate(request, &selection, lookahead(&selection)).await;
+        let mut found = Found { verified, is_borrowed, ..self.found(selection, coverage) };
+        // A token for one repository must not open a blob that came from another.
+        found.cached.is_permitted &= !is_borrowed;
+        Some(found)
+    }
+
+    /// Adds the lifetime and the origin's recent permissions to a selection.
+    pub(super) fn found(self, selection: Selection, coverage: Coverage) -> Found {
+        let Self { cache, request, stamp } = self;
+        let Request { http, site, client, .. } = &**request;
+        let record = &selection.record;
+        let permit = if request.role == Role::Client {
+            site.permits.permit(http, *client, &selection, stamp)
+        } else {
+            None
+        };
+        let cached = Cached {
+            confirmed: site.permits.confirmed(http, record, stamp),
+            freshness: record.freshness.and_then(|freshness| freshness.at(SystemTime::now())),
+            is_permitted: permit.is_some()
+                || site.permits.covers(http, *client, record, stamp) && !cache.records.was_written(&http.key),
+            selection,
+            coverage,
+        };
+        Found { cached, permit, verified: None, is_borrowed: false }
+    }
+
+    /// Decides whether the request gets the body of a record.
+    pub(super) async fn authorize(self, found: &Found) -> Authorization {
+        let (cached, request, record) = (&found.cached, self.request, &found.cached.selection.record);
+        let probe = match decision::plan(&request.http, cached) {
+            Plan::Miss => return Authorization::Missing,
+            _ if self.serves_by_name(found).await => {
+                let mut allowed = self.allow_alone(found, Outcome::Hit);
+                allowed.facts.record = Some(Arc::clone(record));
+                // With a lifetime, the peer would promise its client the missing bytes without asking the origin.
+                if cached.coverage != Coverage::Complete {
+                    allowed.facts.freshness = None;
+                }
+                return Authorization::Allowed(allowed);
+            }
+            Plan::Hit if self.needs_no_origin(&cached.selection).await => {
+                return Authorization::Allowed(self.allow_alone(found, Outcome::Hit));
+            }
+            Plan::Hit => decision::probe(&request.http, &cached.selection),
+            Plan::Revalidate(probe) => probe,
+        };
+        let may_serve_stale = decision::may_serve_stale(&request.http, cached, SystemTime::now());
+        let revalidation = revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe);
+        let result = if may_serve_stale {
+            request.site.state.health.guard(revalidation).await
+        } else {
+            Box::pin(revalidation).await
+        };
+        let (reason, failure) = match result {
+            Ok((Verdict::Confirmed { headers, renews }, fetched)) => {
+                return Authorization::Allowed(self.allow_confirmed(found, headers, renews, fetched).await);
+            }
+            Ok((Verdict::Forward, fetched)) => {
+                let response = &fetched.response;
+                let miss = match record {
+                    _ if record.has_body_of(response.status(), response.headers()) => Reason::NotCached,
+                    _ if record.has_validator() => Reason::Changed,
+                    _ => Reason::NoValidator,
+                };
+                return Authorization::Forward(fetched, miss);
+            }
+            Ok((Verdict::Refetch | Verdict::Retry(_), Fetched { response, .. })) => {
+                let status = response.status();
+                let new =
+                    Part::of(status, &discard(response).await).ok().filter(|new| new.body != record.body);
+                return Authorization::Outdated(new.map(|new| new.body));
+            }
+            Ok((Verdict::Unavailable, mut fetched)) => {
+                if probe == Probe::Head {
+                    fetched.response.headers_mut().remove(header::CONTENT_LENGTH);
+                }
+                (Reason::OriginError, Ok(fetched))
+            }
+            Err(error) => (error.reason(), Err(error)),
+        };
+        match self.allow_stale(found, reason).await {
+            Some(allowed) => Authorization::Allowed(allowed),
+            None => Authorization::Unavailable(failure, reason),
+        }
+    }
+
+    /// Whether a selection whose start is cached can be served alone. A later gap would cut the response if the origin refuses it.
+    async fn needs_no_origin(self, selection: &Selection) -> bool {
+        let (Self { cache, request, .. }, Selection { record, range, .. }) = (self, selection);
+        !cache.records.is_superseded(&request.http, record).await
+            && (range.end - range.start <= lookahead(selection)
+                || cache.locate(request, selection, u64::MAX).await.0 == Coverage::Complete)
+    }
+
+    async fn serves_by_name(self, found: &Found) -> bool {
+        let (Self { cache, request, .. }, record) = (self, &found.cached.selection.record);
+        if request.by_name == ByName::Never || found.is_borrowed {
+            return false;
+        }
+        // This node would fetch the gaps of a version that nobody has confirmed.
+        if request.by_name == ByName::Any
+            && request.role != Role::Holder
+            && found.cached.coverage != Coverage::Complete
+        {
+            return false;
+        }
+        let was_granted = cache.grants.find(&request.http, record.body.version()).is_some();
+        decision::may_serve_by_name(&request.http, record, was_granted)
+            && (request.by_name != ByName::Any || !cache.records.is_superseded(&request.http, record).await)
+    }
+
+    /// Returns the permission for a record while the origin is unavailable.
+    pub(super) async fn allow_stale(self, found: &Found, reason: Reason) -> Option<Allowed> {
+        if !decision::may_serve_stale(&self.request.http, &found.cached, SystemTime::now())
+            || !self.needs_no_origin(&found.cached.selection).await
+        {
+            return None;
+        }
+        Some(self.allow_alone(found, Outcome::Stale(reason)))
+    }
+}
+
+/// Sends probes to the origin until one settles what the client gets.
+async fn revalidate(
+    cache: Arc<Cache>,
+    request: Arc<Request>,
+    cached: Cached,
+    mut probe: Probe,
+) -> Result<(Verdict, Fetched), UpstreamError> {
+    let record = &cached.selection.record;
+    loop {
+        let (method, headers) = probe.request(&request.http, record);
+        let response = cache.upstream.send(&request, method, headers, Body::empty()).await?;
+        match decision::judge(&request.http, &cached, probe, response.status(), response.headers()) {
+            Verdict::Retry(next) => {
+                discard(response).await;
+                probe = next;
+            }
+            verdict => {
+                let fetched = Fetched::from_origin(response);
+                observe(&cache, &request, record, &verdict, &fetched).await;
+                return Ok((verdict, fetched));
+            }
+        }
+    }
+}
+
+/// Notes what a response tells about who may get a record without the origin.
+pub(super) fn observe<'a>(
+    cache: &'a Arc<Cache>,
+    request: &'a Arc<Request>,
+    record: &'a Record,
+    verdict: &Verdict,
+    fetched: &Fetched,
+) -> impl Future<Output = ()> + use<'a> {
+    let http = &request.http;
+    let status = fetched.response.status();
+    let headers = fetched.response.headers();
+    if decision::revokes(record, verdict, status, headers) {
+        request.site.permits.revoke(http, request.client, record);
+    }
+    let access = decision::is_public(http, record, verdict, status, headers)
+        .map(|is_public| if is_public { request.public_access(record, fetched) } else { Access::Private });
+    // The future cannot borrow the response, whose body is not `Sync`.
+    async move {
+        let Some(access) = access.filter(|access| !record.has_access(*access)) else { return };
+        Box::pin(cache.records.set_access(http, record, access, request.began)).await;
+        // A registry may have refused only this client's token, or only a `HEAD`.
+        if !http.is_anonymous()
+            && let Some(closed) = cache.records.lookup(http).await
+        {
+            Box::pin(public::recheck(cache, request, &closed)).await;
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Objects that version 0.1.0 has stored. It named them by origin and path, and by what a `HEAD` said: `/files/ORIGIN/PATH/v=VERSION`.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, Method};
+use fabric_web::{Part, Record};
+
+use crate::folder::origin;
+use crate::http::cache::Cache;
+use crate::http::file_version::describe;
+use crate::http::request::Request;
+
+/// Makes a record for such an object, if the origin still has the same version.
+pub(super) async fn adopt(cache: &Cache, request: &Request) -> Option<()> {
+    let http = &request.http;
+    if http.query.is_some() || http.path.ends_with('/') || cache.records.all(&http.key).await.next().is_some()
+    {
+        return None;
+    }
+    let file = origin::name(&format!("/{}{}", request.site.name, http.path)).ok()?;
+    cache.store.list(file.as_name(), 1).await.first()?;
+    // That version read without a client's credentials, too.
+    let anonymous = fabric_web::Request { headers: HeaderMap::new(), ..http.clone() };
+    let response = cache.upstream.send(request, Method::HEAD, HeaderMap::new(), Body::empty()).await.ok()?;
+    let (status, headers) = (response.status(), response.headers());
+    let mut record = Record::new(&anonymous, Part::of(status, headers).ok()?.body, status, headers).ok()?;
+    record.object = origin::object(file.as_name(), describe(headers, record.body.length)).ok()?;
+    cache.store.has(record.object.chunk(0).ok()?.as_name()).await.then_some(())?;
+    cache.records.insert(&anonymous, &Arc::new(record), request.began).await;
+    Some(())
+}

@@ -1,0 +1,124 @@
+//! Caches a body without a length or a strong validator while it passes to its client. It counts only if it arrives whole.
+
+use std::sync::Arc;
+
+use axum::body::{Body, BodyDataStream};
+use axum::response::Response;
+use fabric_content::FetchedFrom;
+use fabric_content::chunk::{self, CHUNK_LEN};
+use fabric_store::Keep;
+use fabric_web::{Access, Record};
+use futures_util::{StreamExt as _, stream};
+use headers::{ContentLength, HeaderMapExt as _};
+use naming::Digest;
+use node_budget::Reservation;
+
+use crate::http::cache::Cache;
+use crate::http::request::Request;
+use crate::http::sites::permits::Stamp;
+
+/// The memory that an index holds while it passes.
+pub(super) const INDEX_BYTES: u64 = 2 * CHUNK_LEN;
+
+/// An index that is being cached.
+pub(super) struct Index {
+    cache: Arc<Cache>,
+    request: Arc<Request>,
+    record: Arc<Record>,
+    from: FetchedFrom,
+    stamp: Stamp,
+    /// Identifies the object, once its first chunk is stored.
+    id: Option<Vec<u8>>,
+    stored: u64,
+    /// The bytes behind the stored ones.
+    buffer: Vec<u8>,
+    _memory: Reservation,
+}
+
+impl Index {
+    pub(super) fn new(
+        cache: &Arc<Cache>,
+        request: &Arc<Request>,
+        record: Arc<Record>,
+        from: FetchedFrom,
+        stamp: Stamp,
+        memory: Reservation,
+    ) -> Self {
+        let (cache, request) = (Arc::clone(cache), Arc::clone(request));
+        Self { cache, request, record, from, stamp, id: None, stored: 0, buffer: Vec::new(), _memory: memory }
+    }
+
+    /// Returns the response with a body that fills the index as it is read.
+    pub(super) async fn follow(self, response: Response) -> Response {
+        let length = response.headers().typed_get().map(|ContentLength(length)| length);
+        if length == Some(0) {
+            // hyper never polls an empty body.
+            Box::pin(self.store(true)).await;
+            return response;
+        }
+        let pass = move |(mut body, mut index): (BodyDataStream, Option<Self>)| async move {
+            let data = body.next().await.transpose()?;
+            if let Some(mut filling) = index.take() {
+                filling.buffer.extend_from_slice(data.as_deref().unwrap_or_default());
+                // hyper does not read a body beyond its length.
+                let is_complete =
+                    data.is_none() || length == Some(filling.stored + filling.buffer.len() as u64);
+                index = filling.store(is_complete).await;
+            }
+            Ok::<_, axum::Error>(data.map(|data| (data, (body, index))))
+        };
+        response
+            .map(|body| Body::from_stream(stream::try_unfold((body.into_data_stream(), Some(self)), pass)))
+    }
+
+    /// Stores the full chunks, and at the end the rest and the record. Returns `None` if nothing more is to be stored.
+    async fn store(mut self, is_complete: bool) -> Option<Self> {
+        while self.buffer.len() as u64 > CHUNK_LEN {
+            // The content of a long index is not known in time to name it.
+            self.id.get_or_insert_with(|| fastrand::u128(..).to_le_bytes().to_vec());
+            self.store_chunk().await?;
+        }
+        if !is_complete {
+            return Some(self);
+        }
+        self.id.get_or_insert_with(|| Digest::of(&self.buffer).as_bytes().to_vec());
+        let record = self.store_chunk().await?;
+        let Self { cache, request, from, stamp, .. } = self;
+        let known = cache.records.lookup(&request.http).await;
+        let mut record = record.succeeding(known.as_ref());
+        if self.record.is_public {
+            record = record.with_access(Access::Public(self.record.freshness));
+        }
+        cache.records.insert(&request.http, &record, request.began).await;
+        if from == FetchedFrom::Origin {
+            request.site.permits.confirm(&request.http, request.client, &record, stamp);
+        }
+        // An origin without validators sends a long index anew for each request. Its old versions would push out other objects.
+        if let Some(old) = known.filter(|known| {
+            known.object != record.object && known.object.chunks() > 1 && !known.has_validator()
+        }) {
+            (0..old.object.chunks())
+                .filter_map(|index| old.object.chunk(index).ok())
+                .for_each(|name| cache.store.remove(name.as_name()));
+        }
+        None
+    }
+
+    /// Stores the next chunk. Returns the record of a body that ends with it.
+    async fn store_chunk(&mut self) -> Option<Record> {
+        let length = self.buffer.len().min(CHUNK_LEN as usize);
+        let range = self.stored..self.stored + length as u64;
+        let record = self.record.with_content(&self.request.http.key, self.id.as_ref()?, range.end)?;
+        let objects = self.cache.content.objects();
+        (range.end <= self.cache.max_unattended).then_some(())?;
+        // An unchanged index is there already. The read counts as a use, which keeps it cached.
+        if length > 0 && objects.read(&record.object, range.start).await.is_none() {
+            let mut bytes = chunk::empty(length);
+            bytes.extend_from_slice(&self.buffer[..length]);
+            objects.write(&record.object, range.start, bytes.freeze(), self.from, Keep::Disk).await?;
+        }
+        self.buffer.drain(..length);
+        self.stored = range.end;
+        Some(record)
+    }
+}

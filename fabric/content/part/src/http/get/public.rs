@@ -1,0 +1,120 @@
+//! Asks a registry whether a manifest or a blob is public: by a request with the token that anybody gets.
+//!
+//! Each manifest is checked. The result for a blob also holds for the further blobs that the same token reads in that repository.
+//! So a pull costs few checks, and an image that was pushed after its repository became private inherits nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime};
+
+use axum::body::Body;
+use axum::http::{HeaderValue, Method, header};
+use fabric_web::{Access, Freshness, Record, decision, fields, registry};
+use tokio::sync::OnceCell;
+use tokio::time::timeout;
+
+use crate::http::cache::Cache;
+use crate::http::message::response::discard;
+use crate::http::origin::client::STALL;
+use crate::http::origin::exchange::{PublicCheck, Sender, Server};
+use crate::http::request::Request;
+
+/// Maximum time for which a check holds up clients. With a near registry, even a short pull is then ready for an outage when it ends.
+const WAIT: Duration = Duration::from_millis(50);
+/// How long the result of a check is used.
+pub(crate) const RECHECK: Duration = Duration::from_secs(60);
+
+/// Whether a public record has no lifetime left, and a check would give it a new one.
+pub(crate) fn has_expired(request: &Request, record: &Record) -> bool {
+    let now = SystemTime::now();
+    record.freshness.and_then(|freshness| freshness.at(now)).is_none()
+        && Freshness::after_check(&request.http, record, now).is_some()
+}
+
+/// Marks a record that the registry has just served as public, if its repository is.
+pub(crate) async fn check(cache: &Arc<Cache>, request: &Arc<Request>, record: &Arc<Record>) -> Option<()> {
+    if record.is_public && (request.http.is_anonymous() || !has_expired(request, record)) {
+        return None;
+    }
+    let (checks, pull) = (&request.site.server.as_ref()?.checks, request.http.repository_fingerprint()?);
+    let new = new_check(record)?;
+    let is_manifest = request.http.manifest_of().is_some();
+    checks.remove_if(&(pull, is_manifest), |last| {
+        last.began.elapsed() >= RECHECK
+            || is_manifest && last.digest != new.digest
+            || last.is_public.get() == Some(&None)
+    });
+    let check = checks.get_or_insert_with(&(pull, is_manifest), || Ok::<_, ()>(new)).ok()?;
+    apply(cache, request, record, check).await
+}
+
+/// Marks a record that the registry has refused to a client as public again, if an anonymous client gets it.
+pub(crate) async fn recheck(cache: &Arc<Cache>, request: &Arc<Request>, record: &Arc<Record>) -> Option<()> {
+    apply(cache, request, record, new_check(record)?).await
+}
+
+fn new_check(record: &Record) -> Option<Arc<PublicCheck>> {
+    Some(Arc::new(PublicCheck {
+        began: Instant::now(),
+        digest: record.body.digest()?,
+        is_public: OnceCell::new(),
+    }))
+}
+
+/// Gives a record the result of a check in the background. The first record of a check runs it.
+async fn apply(
+    cache: &Arc<Cache>,
+    request: &Arc<Request>,
+    record: &Arc<Record>,
+    check: Arc<PublicCheck>,
+) -> Option<()> {
+    let repository = registry::repository(&request.http)?.to_owned();
+    if request.site.server.as_ref()?.private.get(&repository).is_some_and(|at| at.elapsed() < RECHECK) {
+        return None;
+    }
+    // An image is ready for an outage when its prefetch ends.
+    let wait = if request.is_own || check.is_public.initialized() {
+        STALL
+    } else {
+        WAIT.saturating_sub(check.began.elapsed())
+    };
+    let (cache, request, record) = (Arc::clone(cache), Arc::clone(request), Arc::clone(record));
+    let task = async move {
+        let (server, http) = (request.site.server.as_ref()?, &request.http);
+        let run = async { timeout(STALL, is_public(server, &request, &record)).await.ok()? };
+        if (*check.is_public.get_or_init(|| run).await)? {
+            let freshness = Freshness::after_check(http, &record, SystemTime::now() - check.began.elapsed());
+            cache.records.set_access(http, &record, Access::Public(freshness), request.began).await;
+        } else {
+            server.private.insert(repository, check.began);
+            cache.records.set_access(http, &record, Access::Private, request.began).await;
+        }
+        Some(())
+    };
+    timeout(wait, tokio::spawn(task)).await.ok()?.ok()?
+}
+
+/// Returns whether an anonymous client gets the body of a record, or `None` if the registry does not tell.
+async fn is_public(server: &Server, request: &Request, record: &Record) -> Option<bool> {
+    let probe = async |method: Method| {
+        let mut headers = fields::only(&request.http.headers, |name, _| name == header::ACCEPT);
+        if method == Method::GET {
+            headers.insert(header::RANGE, HeaderValue::from_static("bytes=0-0"));
+        }
+        let sender = Sender { logs_in: true, ..request.sender() };
+        let response = server.exchange(&request.http, sender, method, headers, Body::empty()).await.ok()?;
+        let (status, headers) = (response.status(), discard(response).await);
+        let is_refused = decision::is_refusal(status) || status.is_redirection();
+        if is_refused { Some(false) } else { record.has_body_of(status, &headers).then_some(true) }
+    };
+    if request.http.manifest_of().is_some() {
+        return probe(Method::HEAD).await;
+    }
+    // The registry answers a `HEAD` itself, but may redirect a `GET`.
+    if !server.refuses_head.load(Ordering::Relaxed) && probe(Method::HEAD).await == Some(true) {
+        return Some(true);
+    }
+    let is_public = probe(Method::GET).await?;
+    server.refuses_head.fetch_or(is_public, Ordering::Relaxed);
+    Some(is_public)
+}

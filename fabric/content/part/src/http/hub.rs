@@ -1,0 +1,200 @@
+//! Lets the public models of a Hugging Face hub outlast an outage, for clients with a token and for clients that name a branch.
+//!
+//! The node repeats a request that had a token without it, and so learns what is public. A gated repository has a public listing and
+//! private files, so each URL counts alone. In an outage a substitute answers: the anonymous request, or the one for the branch's commit.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use fabric_content::Object;
+use fabric_web::decision::{is_refusal, is_unavailable};
+use fabric_web::hub::{self, Kind, Resource};
+use fabric_web::{Access, Outcome, Reason, body, collection, fields};
+use futures_util::StreamExt as _;
+use tokio::time::timeout;
+
+use super::cache::Cache;
+use super::cache::gate::CLIENT_TIMEOUT;
+use super::get;
+use super::get::public::{RECHECK, has_expired};
+use super::get::serve::{Answer, Served};
+use super::message::error::UpstreamError;
+use super::origin::client::STALL;
+use super::request::{Request, Role};
+
+/// Maximum length of the description of a revision that is read for its commit. It lists all files.
+const MAX_REVISION_BYTES: u64 = 16 << 20;
+
+/// Answers a `GET` or `HEAD` for a hub.
+pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>, resource: Resource<'_>) -> Answer {
+    let served = match substitute(cache, request, resource).await {
+        Some(substitute) => answer_or_substitute(cache, request, &Arc::new(substitute)).await?,
+        None => get::answer(cache, request).await?,
+    };
+    if !request.http.is_anonymous()
+        && !matches!(served.outcome, Outcome::Hit | Outcome::Stale(_))
+        && let Some(check) =
+            public_check(cache, request, resource, served.response.status(), served.response.headers()).await
+    {
+        let checking = tokio::spawn(timeout(STALL, run_check(Arc::clone(cache), Arc::new(check))));
+        // A model is ready for an outage when its prefetch ends. Other clients do not wait for that.
+        if request.is_own {
+            _ = checking.await;
+        }
+    }
+    Ok(served)
+}
+
+async fn answer_or_substitute(
+    cache: &Arc<Cache>,
+    request: &Arc<Request>,
+    substitute: &Arc<Request>,
+) -> Answer {
+    let answer =
+        request.site.state.health.guard(answer_with_origin(Arc::clone(cache), Arc::clone(request))).await;
+    let reason = match &answer {
+        Ok(Served { outcome: Outcome::Bypass(Reason::OriginError), .. }) => Reason::OriginError,
+        Ok(Served { response, .. }) => {
+            // The repository may have become private or gated, and this URL has no record that could note it.
+            if request.http.is_anonymous()
+                && is_denied(response.status())
+                && let Some(record) = cache.records.lookup(&substitute.http).await
+            {
+                cache.records.set_access(&substitute.http, &record, Access::Private, request.began).await;
+            }
+            return answer;
+        }
+        Err(error) => error.reason(),
+    };
+    match get::answer_stale(cache, substitute, reason).await {
+        Some(stale) => stale,
+        None if matches!(answer, Err(UpstreamError::Timeout(_))) => get::answer(cache, request).await,
+        None => answer,
+    }
+}
+
+/// Answers a request. If a peer wants only a cached response and there is none, a `HEAD` shows whether the origin is unavailable.
+async fn answer_with_origin(cache: Arc<Cache>, request: Arc<Request>) -> Answer {
+    let mut served = get::answer(&cache, &request).await?;
+    if served.outcome == Outcome::Bypass(Reason::NotCached) {
+        let head = cache.upstream.send(&request, Method::HEAD, request.http.headers.clone(), Body::empty());
+        if is_unavailable(head.await?.status()) {
+            served.outcome = Outcome::Bypass(Reason::OriginError);
+        }
+    }
+    Ok(served)
+}
+
+/// Returns the request whose public record can answer in an outage, if `request` has none itself.
+async fn substitute(cache: &Cache, request: &Request, resource: Resource<'_>) -> Option<Request> {
+    let http = &request.http;
+    if cache.records.lookup(http).await.is_some_and(|own| own.is_public) {
+        return None;
+    }
+    let mut substitute = request.anonymous(&http.path, http.query.as_deref())?;
+    // The branch's commit counts only if the URL has no record of its own, public or not.
+    if cache.records.lookup(&substitute.http).await.is_none() {
+        let revision = match (resource.kind, resource.has_commit()) {
+            (Kind::Revision, false) => resource.revision.to_owned(),
+            (_, false) => commit(cache, request, &resource.revision_path(resource.revision)).await?,
+            (Kind::Revision, true)
+                if commit(cache, request, &resource.revision_path("main")).await? == resource.revision =>
+            {
+                "main".to_owned()
+            }
+            (_, true) => return None,
+        };
+        substitute = request.anonymous(&resource.path_at(&revision), http.query.as_deref())?;
+    }
+    let record = cache.records.lookup(&substitute.http).await?;
+    (hub::holds_for_all(&record) && !cache.records.is_superseded(http, &record).await).then_some(substitute)
+}
+
+/// Returns the commit in the cached description of a revision.
+async fn commit(cache: &Cache, request: &Request, path: &str) -> Option<String> {
+    let record = cache.records.lookup(&request.anonymous(path, None)?.http).await?;
+    let object = &record.object;
+    if !record.is_public || object.length > MAX_REVISION_BYTES {
+        return None;
+    }
+    let read = async {
+        let (_memory, mut json) = (cache.reserve(object.length).ok_or(())?, Vec::new());
+        while (json.len() as u64) < object.length {
+            let rest = json.len() as u64..object.length;
+            json.extend_from_slice(
+                &cache.content.objects().read(object, rest.start).await.ok_or(())?.slice(&rest),
+            );
+        }
+        Ok::<_, ()>(collection::commit(&json).ok())
+    };
+    cache.commits.get_or_insert_async(&object.name, read).await.ok()?
+}
+
+/// Returns the anonymous request that shows whether a response is public. Returns `None` if that is known, or of no use.
+async fn public_check(
+    cache: &Cache,
+    request: &Request,
+    resource: Resource<'_>,
+    status: StatusCode,
+    response: &HeaderMap,
+) -> Option<Request> {
+    let mut check = request.anonymous(&request.http.path, request.http.query.as_deref())?;
+    let known = cache.records.lookup(&check.http).await;
+    // Users share the bytes of a file, so a `HEAD` settles it. Each user has a listing of their own.
+    let needs_body = status == StatusCode::OK && (resource.kind != Kind::File || body::is_empty(response));
+    let refused = request.site.server.as_ref()?.private.get(&scope(resource));
+    let is_needed = match &known {
+        _ if is_unavailable(status) || !check.http.is_anonymous() => false,
+        Some(known) if known.is_public => {
+            !hub::agrees(known, status, response)
+                || has_expired(request, known)
+                || needs_body && !keep_body(cache, &known.object).await
+        }
+        _ if refused.is_some_and(|at| at.elapsed() < RECHECK) => false,
+        _ if status.is_success() => needs_body || known.is_some(),
+        _ => status == StatusCode::NOT_FOUND || response.contains_key(header::LOCATION),
+    };
+    check.http.method = if needs_body { Method::GET } else { Method::HEAD };
+    check.http.headers =
+        fields::only(&check.http.headers, |name, _| matches!(*name, header::HOST | header::USER_AGENT));
+    // Like a peer's request, the check does not count as a client's traffic.
+    (check.role, check.is_from_peer, check.stripe) = (Role::Parent, true, None);
+    is_needed.then_some(check)
+}
+
+/// Makes the public body of a listing hot, because clients with a token read only their own. Returns whether it is still cached.
+async fn keep_body(cache: &Cache, object: &Object) -> bool {
+    for name in (0..object.chunks()).filter_map(|index| object.chunk(index).ok()) {
+        cache.store.make_hot(name.as_name());
+    }
+    cache.content.objects().cached_until(object, 0..object.length).await == object.length
+}
+
+/// Sends an anonymous request through the cache, which notes the response as it does for any client.
+async fn run_check(cache: Arc<Cache>, check: Arc<Request>) -> Option<()> {
+    let _first = cache
+        .gates
+        .enter(&check.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)
+        .await
+        .first()?;
+    let Served { response, .. } = get::answer(&cache, &check).await.ok()?;
+    // Anonymous clients share their rate limit with these checks.
+    if is_denied(response.status()) || response.status() == StatusCode::TOO_MANY_REQUESTS {
+        check.site.server.as_ref()?.private.insert(scope(Resource::of(&check.http)?), Instant::now());
+    }
+    let mut body = response.into_body().into_data_stream();
+    while let Some(Ok(_)) = body.next().await {}
+    Some(())
+}
+
+/// Whether a status denies access. A 404 is usually about one missing file.
+fn is_denied(status: StatusCode) -> bool {
+    is_refusal(status) && status != StatusCode::NOT_FOUND
+}
+
+/// Returns the name of the resources that count as private for a while, once one of them has refused a check.
+fn scope(resource: Resource<'_>) -> String {
+    format!("{:?} {}", resource.kind, resource.repository)
+}

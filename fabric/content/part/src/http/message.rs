@@ -1,0 +1,15 @@
+//! Responses, their bodies and their errors, whoever has sent them.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `fetched` | a response with its sender, and the facts that a peer adds |
+//! | `feed` | reads a body into chunks |
+//! | `response` | builds, buffers and drops responses |
+//! | `spelling` | the case of header names |
+//! | `error` | the ways in which a request fails |
+
+pub(crate) mod error;
+pub(crate) mod feed;
+pub(crate) mod fetched;
+pub(crate) mod response;
+pub(crate) mod spelling;

@@ -1,0 +1,18 @@
+//! The client of an HTTP origin.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `exchange`, `redirect` | one request with the origin's rules: redirects, digests and links |
+//! | `login` | the node's own tokens for a registry |
+//! | `health`, `recent` | the circuit breaker, and recent problems for the status |
+//! | `client`, `connector`, `dial`, `trust` | connections, also through a proxy, and their certificates |
+
+pub(crate) mod client;
+pub(crate) mod connector;
+mod dial;
+pub(crate) mod exchange;
+pub(crate) mod health;
+pub(crate) mod login;
+pub(crate) mod recent;
+mod redirect;
+pub(crate) mod trust;

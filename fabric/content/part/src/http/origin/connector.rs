@@ -1,0 +1,163 @@
+//! Opens connections to origins, directly or through a proxy, and counts the bytes that they receive.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::http::Uri;
+use axum::http::uri::Scheme;
+use futures_util::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
+use hyper_rustls::builderstates::WantsProtocols1;
+use hyper_rustls::{HttpsConnectorBuilder, MaybeHttpsStream};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::client::proxy::matcher::{Intercept, Matcher};
+use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
+use node_part::BoxError;
+use rustls::ClientConfig;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpStream, lookup_host};
+use tower::util::{BoxCloneSyncService, ServiceExt as _, service_fn};
+
+use super::{dial, trust};
+
+/// How often the other end of a silent connection is asked whether it still lives.
+pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(30);
+
+/// Opens the connection below an origin's own TLS. The connection to a proxy may have TLS too.
+pub(crate) type Route = BoxCloneSyncService<Uri, Stream, BoxError>;
+type Stream = MaybeHttpsStream<TokioIo<Counted>>;
+
+/// The settings that the connections of all origins share.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    tls: Arc<ClientConfig>,
+    received: Arc<AtomicU64>,
+}
+
+impl Connector {
+    /// Reads the machine's CA certificates.
+    pub(crate) fn new() -> Result<Self, rustls::Error> {
+        Ok(Self { tls: Arc::new(trust::client_config()?), received: Arc::default() })
+    }
+
+    /// Returns the bytes that all origins have sent, headers included.
+    pub(crate) fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// Begins a connector that adds TLS for `https` URLs.
+    pub(crate) fn tls(&self) -> HttpsConnectorBuilder<WantsProtocols1> {
+        HttpsConnectorBuilder::new().with_tls_config((*self.tls).clone()).https_or_http()
+    }
+
+    /// Returns the route to origins with these proxies. A proxy gets `CONNECT` for `https` URLs, and whole URLs otherwise.
+    pub(crate) fn route(&self, proxies: Arc<Matcher>) -> Route {
+        let connector = self.clone();
+        BoxCloneSyncService::new(service_fn(move |origin: Uri| {
+            connector.connect(proxies.intercept(&origin), origin)
+        }))
+    }
+
+    fn connect(&self, proxy: Option<Intercept>, origin: Uri) -> BoxFuture<'static, Result<Stream, BoxError>> {
+        let Some(proxy) = proxy else {
+            return self.tcp(false).oneshot(origin).map_ok(MaybeHttpsStream::Http).boxed();
+        };
+        let (is_tunnel, url) = (origin.scheme() == Some(&Scheme::HTTPS), proxy.uri().clone());
+        let to_proxy = self.tls().enable_http1().wrap_connector(self.tcp(!is_tunnel));
+        let connected = if is_tunnel {
+            let tunnel = proxy
+                .basic_auth()
+                .into_iter()
+                .cloned()
+                .fold(Tunnel::new(url.clone(), to_proxy), Tunnel::with_auth);
+            tunnel.oneshot(origin).err_into().boxed()
+        } else {
+            to_proxy.oneshot(url.clone()).boxed()
+        };
+        connected.map_err(|source| ProxyError { proxy: url, source }).err_into().boxed()
+    }
+
+    fn tcp(&self, takes_whole_urls: bool) -> BoxCloneSyncService<Uri, TokioIo<Counted>, BoxError> {
+        let received = Arc::clone(&self.received);
+        let counted = move |stream| TokioIo::new(Counted { stream, received, takes_whole_urls });
+        BoxCloneSyncService::new(service_fn(open).map_response(counted))
+    }
+}
+
+/// Connects to the host of a URL.
+async fn open(uri: Uri) -> Result<TcpStream, BoxError> {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let port = uri.port_u16().unwrap_or(if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
+    let addresses = lookup_host((host, port)).await.map_err(|error| format!("{host}: {error}"))?;
+    let tcp = dial::connect(addresses).await?;
+    tcp.set_nodelay(true)?;
+    setsockopt(&tcp, sockopt::KeepAlive, &true)?;
+    setsockopt(&tcp, sockopt::TcpKeepIdle, &(KEEP_ALIVE.as_secs() as u32))?;
+    Ok(tcp)
+}
+
+/// A proxy that cannot be reached, or that refuses a tunnel.
+#[derive(Debug, thiserror::Error)]
+#[error("proxy {proxy}")]
+struct ProxyError {
+    /// Its URL, without the password.
+    proxy: Uri,
+    source: BoxError,
+}
+
+/// A connection to an origin or a proxy.
+pub(crate) struct Counted {
+    stream: TcpStream,
+    received: Arc<AtomicU64>,
+    takes_whole_urls: bool,
+}
+
+impl Connection for Counted {
+    fn connected(&self) -> Connected {
+        self.stream.connected().proxy(self.takes_whole_urls)
+    }
+}
+
+impl AsyncRead for Counted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        self.received.fetch_add((buf.filled().len() - before) as u64, Ordering::Relaxed);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Counted {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bytes)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,370 @@
+//! A request to the origin, with the origin's rules applied: redirects are followed, links lead to the node, and a digest stands in
+//! `Repr-Digest`. So nodes without the origin need no rules to cache the response.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::parallel::ConnectionLimit;
+use fabric_web::hub::{self, Resource};
+use fabric_web::links::{Links, Rewriter};
+use fabric_web::page::{MAX_PIECE, Page};
+use fabric_web::rules::add_redirect;
+use fabric_web::sha256::REPR_DIGEST;
+use fabric_web::{Place, Request, Rules, Sha256, cookies, fields, name, region, registry};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use headers::{ContentLength, ContentRange, HeaderMapExt as _};
+use naming::Digest;
+use node_part::BoxError;
+use quick_cache::sync::Cache;
+use tokio::sync::{OnceCell, Semaphore};
+
+use super::client::{Client, EndsWithConnection, Outgoing};
+use super::login::Login;
+use super::recent::Recent;
+use super::redirect::follow;
+use crate::http::message::error::UpstreamError;
+use crate::http::message::response::{buffer, respond};
+use crate::http::message::spelling::{self, Spelling};
+
+/// Requests that may wait for one origin. So an origin that hangs leaves connections for the others.
+const MAX_WAITING: usize = 2048;
+/// Maximum number of repositories that are remembered as private, and of checks.
+const MAX_REPOSITORIES: usize = 1024;
+/// Maximum length of a manifest that the node hashes itself. A longer one is cached without its digest.
+const MAX_HASHED_MANIFEST: usize = 128 << 10;
+/// Maximum length of an error of S3 that gets advice.
+const MAX_ERROR: usize = 8 << 10;
+/// Maximum wait for the body of such a manifest or error.
+const BUFFER_TIMEOUT: Duration = Duration::from_secs(5);
+static GZIP: HeaderValue = HeaderValue::from_static("gzip");
+
+/// The server of an origin that this node has in its configuration.
+pub(crate) struct Server {
+    pub(crate) place: Place,
+    client: Client,
+    pub(crate) login: Login,
+    pub(crate) parallel: ConnectionLimit,
+    /// The time at which each repository last refused an anonymous request of the node.
+    pub(crate) private: Cache<String, Instant>,
+    /// The last check whether a repository is public, by the [fingerprint](Request::repository_fingerprint) of the pull that caused it,
+    /// and by whether it was for a manifest. A registry may show manifests to anybody, but not their blobs.
+    pub(crate) checks: Cache<(Digest, bool), Arc<PublicCheck>>,
+    /// Whether the registry refuses the `HEAD` of a blob that it serves, as ECR Public does.
+    pub(crate) refuses_head: AtomicBool,
+    /// The challenge of a registry that wants a password with each request.
+    pub(crate) basic_challenge: OnceLock<HeaderValue>,
+    /// The advice for the last bucket that was requested in the wrong region.
+    pub(crate) wrong_region: Recent,
+    /// Limits the requests that wait for the headers of a response.
+    waiting: Semaphore,
+    /// Whether the log has told of a redirect that the node does not follow.
+    has_told_redirect: AtomicBool,
+}
+
+/// An anonymous request of the node for a manifest or a blob.
+pub(crate) struct PublicCheck {
+    pub(crate) began: Instant,
+    pub(crate) digest: Sha256,
+    /// Holds `None` if the registry did not tell.
+    pub(crate) is_public: OnceCell<Option<bool>>,
+}
+
+/// The client on whose behalf a request goes to the origin.
+#[derive(Clone, Copy)]
+pub(crate) struct Sender<'a> {
+    /// The client's address.
+    pub(crate) address: IpAddr,
+    /// The case of the client's header names.
+    pub(crate) spelling: &'a Spelling,
+    /// Whether the node gets a registry's token itself, even without a password.
+    pub(crate) logs_in: bool,
+}
+
+impl Server {
+    pub(crate) fn new(place: Place, client: Client, parallel_ranges: u64) -> Self {
+        Self {
+            parallel: ConnectionLimit::new(parallel_ranges),
+            login: Login::new(place.clone()),
+            place,
+            client,
+            private: Cache::new(MAX_REPOSITORIES),
+            checks: Cache::new(MAX_REPOSITORIES),
+            refuses_head: AtomicBool::new(false),
+            basic_challenge: OnceLock::new(),
+            wrong_region: Recent::default(),
+            waiting: Semaphore::new(MAX_WAITING),
+            has_told_redirect: AtomicBool::new(false),
+        }
+    }
+
+    /// Sends a request for the URL of `request`.
+    pub(crate) async fn exchange(
+        &self,
+        request: &Request,
+        sender: Sender<'_>,
+        method: Method,
+        mut headers: HeaderMap,
+        body: Body,
+    ) -> Result<Response, UpstreamError> {
+        let Ok(_waiting) = self.waiting.try_acquire() else {
+            let text = format!("{MAX_WAITING} requests wait for this origin already: it is slow, or hangs\n");
+            return Ok((StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], text).into_response());
+        };
+        if fields::is_circling(&headers) {
+            return Ok((
+                StatusCode::LOOP_DETECTED,
+                "the `url` or the proxy of this origin leads back to a node\n",
+            )
+                .into_response());
+        }
+        if !method.is_safe() && self.place.has_credentials() || method == Method::TRACE {
+            let text = "the node uses the credentials in the `url` of an origin only for reading, and relays no TRACE\n";
+            return Ok((StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response());
+        }
+        let rules = &*request.rules;
+        let links = Links { origin: &self.place, rules, node: &request.node, front: &request.front };
+        let (place, path) = links.resolve(&request.path);
+        let uri = match place.url(path, request.query.as_deref()) {
+            Ok(uri) => uri,
+            Err(error) => return Ok((StatusCode::BAD_REQUEST, format!("{error}\n")).into_response()),
+        };
+        let logs_in = rules.is_registry
+            && (rules.has_password || sender.logs_in)
+            && *place == self.place
+            && !headers.contains_key(header::AUTHORIZATION)
+            && body.is_end_stream();
+        if logs_in && registry::is_ping(request) {
+            return Ok(respond(StatusCode::OK, registry::api_headers(), "{}".into()));
+        }
+        // The node's own revalidation for an anonymous client has only standard headers, whose case is not worth a copy.
+        let is_plain_probe =
+            fields::revalidates(&headers) && !fields::revalidates(&request.headers) && request.is_anonymous();
+        let spelling = if is_plain_probe { Spelling::default() } else { sender.spelling.clone() };
+        self.prepare(request, place, &mut headers);
+        fields::add_proxy(&mut headers, sender.address);
+        let is_metadata = request.is_page() || rules.is_registry && !request.path.contains("/blobs/");
+        let mut outgoing = Outgoing { method, uri, headers, spelling, is_metadata };
+        let mut result = match logs_in {
+            true => Box::pin(self.login.send(&self.client, &mut outgoing)).await,
+            false => self.client.send(&outgoing, body).await,
+        };
+        if matches!(outgoing.method, Method::GET | Method::HEAD) {
+            result = self.complete(rules, &outgoing, result?).await;
+        }
+        let finish = |headers: &mut HeaderMap| {
+            fields::leave_connection(headers);
+            cookies::drop_bot_cookies(headers);
+            rules.drop_fields(headers);
+            if Resource::of(request).is_some() {
+                hub::normalize_response(headers);
+            }
+            links.rewrite_fields(place, headers);
+        };
+        if let Err(UpstreamError::Redirect { headers, .. }) = &mut result {
+            finish(headers);
+        }
+        let mut response = result?;
+        finish(response.headers_mut());
+        Ok(self.adapt(request, &links, outgoing.method == Method::HEAD, response).await)
+    }
+
+    /// Notes what a response tells about the origin, and gives it the body that clients get.
+    async fn adapt(
+        &self,
+        request: &Request,
+        links: &Links<'_>,
+        is_head: bool,
+        mut response: Response,
+    ) -> Response {
+        let rules = links.rules;
+        if matches!(response.status().as_u16(), 429 | 503) {
+            self.parallel.back_off(Instant::now().into());
+        }
+        if let Some(challenge) =
+            rules.is_registry.then(|| registry::basic_challenge(response.headers())).flatten()
+        {
+            self.basic_challenge.get_or_init(|| challenge.clone());
+        }
+        // The 304 for a revalidation lacks most headers, so the record's spelling stays.
+        if response.status() != StatusCode::NOT_MODIFIED {
+            Box::pin(spelling::record(&mut response)).await;
+        }
+        if let Some(advice) = region::advice(response.status(), response.headers()) {
+            Box::pin(self.advise(&mut response, advice)).await;
+        }
+        let rewriter = || {
+            if request.has_links() {
+                links.rewriter(links.resolve(&request.path).0)
+            } else {
+                Rewriter::new(Vec::new(), &rules.drop_keys)
+            }
+        };
+        if response.status() == StatusCode::OK
+            && request.is_page()
+            && let Some(rewriter) = rewriter()
+        {
+            response = rewrite(response, rewriter, is_head);
+        }
+        response
+    }
+
+    /// Adds advice to an error of S3. The status shows it too, because the response to a `HEAD` has no text.
+    async fn advise(&self, response: &mut Response, advice: String) {
+        if let Some(error) = buffer(response, MAX_ERROR, BUFFER_TIMEOUT)
+            .await
+            .and_then(|error| region::explain(&error, &advice))
+        {
+            response.headers_mut().insert(header::CONTENT_LENGTH, error.len().into());
+            *response.body_mut() = error.into();
+        }
+        self.wrong_region.note(format!("{} refuses a bucket: {advice}", self.place.host()));
+    }
+
+    /// Changes the headers of a request for the server at `place`.
+    fn prepare(&self, request: &Request, place: &Place, headers: &mut HeaderMap) {
+        let is_linked = *place != self.place;
+        if is_linked || !request.rules.host_of_client {
+            headers.remove(header::HOST);
+        }
+        if is_linked && !request.rules.link_credentials {
+            *headers = fields::only(headers, |name, _| {
+                fields::is_harmless(name) || name.as_str().starts_with("content-") || name == header::EXPECT
+            });
+        } else if is_linked && name::is_signed(request.query()) {
+            // Stores refuse two kinds of credentials.
+            headers.remove(header::AUTHORIZATION);
+        } else if let Some(password) = place.authorization().filter(|_| !request.may_yield_token()) {
+            headers.entry(header::AUTHORIZATION).or_insert(password.clone());
+        }
+        if let Some(resource) = Resource::of(request) {
+            resource.normalize_request(headers);
+        }
+        if request.is_page() {
+            // The node can rewrite no other encoding.
+            let accepts_gzip = fields::accepts(headers, header::ACCEPT_ENCODING, &GZIP);
+            headers.insert(
+                header::ACCEPT_ENCODING,
+                if accepts_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") },
+            );
+            headers.remove(header::RANGE);
+        }
+    }
+
+    /// Follows the redirects of a response, and finds the digest of its body.
+    async fn complete(
+        &self,
+        rules: &Rules,
+        outgoing: &Outgoing,
+        mut response: Response,
+    ) -> Result<Response, UpstreamError> {
+        let mut redirect = None;
+        if response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED {
+            (response, redirect) =
+                Box::pin(follow(&self.client, &self.place, rules, outgoing, response)).await?;
+        }
+        if !matches!(
+            response.status(),
+            StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED
+        ) {
+            self.tell_redirect(response.headers());
+            return Ok(response);
+        }
+        if outgoing.method == Method::GET
+            && response.status() == StatusCode::OK
+            && rules.manifest_of(outgoing.uri.path()).is_some()
+            && registry::lacks_digest(response.headers())
+            && response.extensions().get::<EndsWithConnection>().is_none()
+            && let Some(manifest) = Box::pin(buffer(&mut response, MAX_HASHED_MANIFEST, BUFFER_TIMEOUT)).await
+        {
+            registry::add_digest(&manifest, response.headers_mut());
+        }
+        let told = redirect.as_ref().unwrap_or(response.headers());
+        let mut digest = rules.digest(outgoing.uri.path(), told, response.headers());
+        if digest.is_none() && outgoing.method == Method::GET {
+            digest = self.digest_at_head(rules, outgoing, response.headers()).await;
+        }
+        digest.inspect(|digest| digest.set(response.headers_mut()));
+        redirect.inspect(|redirect| add_redirect(redirect, response.headers_mut()));
+        Ok(response)
+    }
+
+    /// Asks for the digest of a large body that has no validator. Some mirrors of hubs tell it only in the response to a `HEAD`.
+    async fn digest_at_head(
+        &self,
+        rules: &Rules,
+        outgoing: &Outgoing,
+        response: &HeaderMap,
+    ) -> Option<Sha256> {
+        let Outgoing { uri, headers, .. } = outgoing;
+        if rules.digest_headers.is_empty()
+            || response.contains_key(header::ETAG)
+            || length(response)? < CHUNK_LEN
+        {
+            return None;
+        }
+        let mut headers = headers.clone();
+        headers.remove(header::RANGE);
+        let head = Outgoing::new(Method::HEAD, uri.clone(), headers);
+        let head = Box::pin(self.client.send(&head, Body::empty())).await.ok()?;
+        let is_same = head.status() == StatusCode::OK && length(head.headers()) == length(response);
+        is_same.then(|| rules.digest(uri.path(), head.headers(), response))?
+    }
+
+    /// Tells the log once that the origin sends its clients to a store, past the node.
+    fn tell_redirect(&self, response: &HeaderMap) {
+        if let Some(place) =
+            response.get(header::LOCATION).and_then(|place| Uri::try_from(place.as_bytes()).ok())
+            && let Some(host) =
+                place.host().filter(|_| place.authority().is_some_and(|host| host != self.place.host()))
+            && !self.has_told_redirect.swap(true, Ordering::Relaxed)
+        {
+            let origin = self.place.host();
+            tracing::info!(
+                origin,
+                host,
+                "an origin redirects clients past the node; if this host has its files, add it to `follow`"
+            );
+        }
+    }
+}
+
+/// Returns the length of the whole body.
+fn length(response: &HeaderMap) -> Option<u64> {
+    match response.typed_get::<ContentRange>() {
+        Some(range) => range.bytes_len(),
+        None => response.typed_get().map(|ContentLength(length)| length),
+    }
+}
+
+/// Rewrites a page while it passes. It keeps its validators and its compression, and loses its length.
+fn rewrite(mut response: Response, rewriter: Rewriter, is_head: bool) -> Response {
+    let mut page = match response.headers().get(header::CONTENT_ENCODING) {
+        Some(encoding) if encoding != GZIP => return response,
+        encoding => Page::new(rewriter, encoding.is_some() && !is_head),
+    };
+    for name in [header::ACCEPT_RANGES, header::CONTENT_LENGTH, REPR_DIGEST] {
+        response.headers_mut().remove(name);
+    }
+    let cut = |data: Bytes| {
+        let starts = (0..data.len()).step_by(MAX_PIECE);
+        stream::iter(starts.map(move |start| Ok(Some(data.slice(start..data.len().min(start + MAX_PIECE))))))
+    };
+    response.map(|body| {
+        let pieces = body
+            .into_data_stream()
+            .map_err(BoxError::from)
+            .map_ok(cut)
+            .try_flatten()
+            .chain(stream::iter([Ok(None)]));
+        Body::from_stream(pieces.map(move |piece: Result<Option<Bytes>, BoxError>| {
+            Ok::<_, BoxError>(page.rewrite(piece?.as_deref())?)
+        }))
+    })
+}

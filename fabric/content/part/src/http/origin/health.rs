@@ -1,0 +1,87 @@
+//! A circuit breaker for an origin that hangs. It applies only to requests that the cache can answer without the origin.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::client::STALL;
+use crate::http::message::error::UpstreamError;
+
+/// How long such a request waits for the origin.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// While the origin hangs, one request in each `PROBE_INTERVAL` tries it, and waits for `PROBE_TIMEOUT`.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(crate) struct Health {
+    responses: AtomicU64,
+    /// The number of the response for which a request has waited in vain. The origin hangs until that one comes.
+    overdue: AtomicU64,
+    last_probe: Mutex<Option<Instant>>,
+}
+
+impl Health {
+    /// Notes any response of the origin.
+    pub(crate) fn responded(&self) {
+        self.responses.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Runs a request to the origin with a timeout. After the timeout it goes on in the background, so that a late refusal still counts.
+    pub(crate) async fn guard<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T, UpstreamError>> + Send + 'static,
+    ) -> Result<T, UpstreamError> {
+        let (began, next) = (Instant::now(), self.responses.load(Ordering::Relaxed) + 1);
+        let hangs = self.overdue.load(Ordering::Relaxed) == next;
+        if hangs && !self.may_probe(began) {
+            return Err(UpstreamError::Timeout(TIMEOUT));
+        }
+        let mut request = Box::pin(request);
+        let result =
+            timeout(if hangs { PROBE_TIMEOUT } else { TIMEOUT }, &mut request).await.unwrap_or_else(|_| {
+                tokio::spawn(timeout(STALL, request));
+                Err(UpstreamError::Timeout(TIMEOUT))
+            });
+        // A connection that is refused at once costs nothing, and needs no breaker.
+        if result.is_err() && began.elapsed() >= PROBE_TIMEOUT {
+            self.overdue.fetch_max(next, Ordering::Relaxed);
+        }
+        result
+    }
+
+    fn may_probe(&self, now: Instant) -> bool {
+        let mut last = self.last_probe.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = last.is_none_or(|last| now >= last + PROBE_INTERVAL);
+        if is_due {
+            *last = Some(now);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    async fn wait_for_hanging_origin(health: &Health) -> Duration {
+        let began = Instant::now();
+        assert!(health.guard(pending::<Result<(), _>>()).await.is_err());
+        began.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hanging_origin_costs_one_timeout_until_it_responds() {
+        let health = Health::default();
+        for expected in [TIMEOUT, PROBE_TIMEOUT, Duration::ZERO, Duration::ZERO] {
+            assert_eq!(wait_for_hanging_origin(&health).await, expected);
+        }
+        health.responded();
+        assert!(health.guard(ready(Ok(()))).await.is_ok());
+        assert_eq!(wait_for_hanging_origin(&health).await, TIMEOUT);
+    }
+}

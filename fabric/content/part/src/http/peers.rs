@@ -1,0 +1,139 @@
+//! Answers the requests of other nodes.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use bytes::Bytes;
+use fabric_quic::{ChunkSender, IncomingStream};
+use fabric_web::{Sha256, fields};
+use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _, stream};
+use naming::{Digest, NodeId};
+use node_budget::{Lane, limit};
+use node_part::BoxError;
+use node_part::http::Peer;
+use opentelemetry::trace::FutureExt as _;
+use prost::Message as _;
+use tokio::sync::{mpsc, oneshot};
+
+use super::Web;
+use super::message::fetched::PeerResponse;
+use super::message::spelling::Spelling;
+use super::origin::client::before_reading;
+use super::request::{ByName, Request, Role};
+use super::sites::Target;
+use super::upstream::pipe::{self, Pipe, Side, Window, send_over_tcp};
+use super::upstream::tunnel::{RequestHeader, ResponseHeader};
+use crate::trace;
+
+/// Answers the requests of other nodes.
+pub(crate) async fn serve_requests(mut streams: mpsc::Receiver<IncomingStream>, web: Arc<Web>) {
+    let uploads = Lane::new(web.cache.content.budget(), limit::scaled_len(pipe::LANE_SLOTS));
+    while let Some(stream) = streams.recv().await {
+        tokio::spawn(serve_one(stream, Arc::clone(&web), uploads.clone()));
+    }
+}
+
+/// An error resets the stream, which tells the other node.
+async fn serve_one(stream: IncomingStream, web: Arc<Web>, uploads: Lane) -> Result<(), BoxError> {
+    let mut header = RequestHeader::decode(stream.opening)?;
+    header.hops.push(stream.from.get());
+    if stream.sender.is_tcp() {
+        return Box::pin(serve_over_tcp(stream.sender, web, header)).await;
+    }
+    let upload = header.has_body.then(|| fields::decode(header.fields.clone())).flatten();
+    let _memory = pipe::reserve(&uploads, upload.as_ref().map_or(0, pipe::memory_for)).await?;
+    let (pipe, body) = Pipe::new(stream.sender, stream.receiver);
+    let (expects_continue, (reads, is_read)) = (header.expects_continue, oneshot::channel());
+    let body =
+        if header.has_body { before_reading(body, async move { _ = reads.send(()) }) } else { Body::empty() };
+    let window = Window::new(header.is_narrow);
+    let mut response =
+        Box::pin(respond(Arc::clone(&web), header, body).map(move |response| chunks(web, response)));
+    let with_interim = async move {
+        tokio::select! {
+            biased;
+            response = &mut response => response.boxed(),
+            Ok(()) = is_read, if expects_continue => {
+                let interim = ResponseHeader::encoded(StatusCode::CONTINUE, &Default::default(), &Default::default());
+                stream::iter([Ok(interim)]).chain(stream::once(response).flatten()).boxed()
+            }
+        }
+    };
+    pipe.run(stream::once(with_interim).flatten().boxed(), Side::Replies, window).await
+}
+
+async fn serve_over_tcp(sender: ChunkSender, web: Arc<Web>, header: RequestHeader) -> Result<(), BoxError> {
+    let response = tokio::select! {
+        biased;
+        response = respond(Arc::clone(&web), header, Body::empty()) => response,
+        () = sender.closed() => return Ok(()),
+    };
+    send_over_tcp(sender, chunks(web, response).boxed()).await
+}
+
+async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> PeerResponse {
+    // With status 502 the asking node would serve what it has cached of the former origin.
+    let unknown = || {
+        (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
+            .into_response()
+            .into()
+    };
+    answer(&web, header, body).await.unwrap_or_else(unknown)
+}
+
+/// Returns the header of a response, and then its body.
+fn chunks(
+    web: Arc<Web>,
+    PeerResponse { response, facts }: PeerResponse,
+) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+    let (head, body) = response.into_parts();
+    let body = web.peer_limiter.limit(body);
+    let body = body.into_data_stream().inspect_ok(move |data| web.cache.content.count_sent(data.len()));
+    stream::iter([Ok(ResponseHeader::encoded(head.status, &head.headers, &facts))]).chain(body)
+}
+
+/// Answers the request of another node. `None` if it is not for an origin that this node knows, or if this node has missed a purge.
+async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResponse> {
+    let mut role = Role::try_from(header.role).ok()?;
+    if role != Role::Relay && !web.purges.admits_peer(header.last_purge).await {
+        if role != Role::Client {
+            return None;
+        }
+        // The asker has no other path to the origin.
+        role = Role::Relay;
+    }
+    let site = web.sites.named(&header.origin)?;
+    let is_known = [site.identity, site.former_identity]
+        .iter()
+        .any(|identity| identity.as_bytes()[..] == header.identity)
+        && (site.server.is_some() || matches!(role, Role::Holder | Role::Parent));
+    if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
+        return None;
+    }
+    let stripe = header.wanted_stripe();
+    let target = Target { site, front: header.front, path: header.path, query: header.query };
+    let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
+    let mut request =
+        Request::new(header.method.parse().ok()?, target, fields::decode(header.fields)?, peer)?;
+    (request.role, request.is_from_peer, request.is_own) = (role, true, false);
+    request.hops = header.hops.into_iter().filter_map(NodeId::new).collect();
+    request.stripe = stripe;
+    request.by_name = match header.by_name.as_deref() {
+        None => ByName::Never,
+        Some([]) => ByName::Any,
+        Some(version) => ByName::Version(Digest::from_bytes(version.try_into().ok()?)),
+    };
+    (request.can_fetch_alone, request.owner) = (header.can_fetch_alone, NodeId::new(header.owner));
+    web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
+    let context = trace::answer(request.http.key.as_name(), &header.trace);
+    request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;
+    let has_rules = request.site.server.is_some();
+    let mut answer = web.answer_with_facts(request, body).with_context(context).await;
+    answer.facts.has_rules = has_rules;
+    if header.spelling.is_none() {
+        answer.response.headers_mut().remove(fields::SPELLING);
+    }
+    Some(answer)
+}

@@ -1,0 +1,378 @@
+//! A client's request for an HTTP origin.
+
+use std::net::IpAddr;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Instant, SystemTime};
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::header::{self, HeaderMap};
+use axum::http::{Method, StatusCode};
+use axum::response::Response;
+use bytes::Bytes;
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::pool::{Placement, SEGMENT_LEN};
+use fabric_content::sources::{Attempt, Requester, Sources};
+use fabric_content::{FetchedFrom, Stripe};
+use fabric_store::Keep;
+use fabric_web::body::Validator;
+use fabric_web::decision::{Selection, is_unavailable};
+use fabric_web::{Access, Freshness, Part, Record, cookies, fields, hub, name, outcome, range};
+use http_body_util::BodyExt as _;
+use naming::{Digest, Name, NodeId};
+use node_part::http::Peer;
+
+use super::message::fetched::Fetched;
+use super::message::response::respond;
+use super::message::spelling::Spelling;
+use super::origin::exchange::Sender;
+use super::sites::{Site, Target};
+use crate::reply::{SOURCES, frame};
+
+/// The sources that a node may use for a request. The numbers are part of the protocol between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub(super) enum Role {
+    /// Any source.
+    Client = 0,
+    /// Any source, for a child in the distribution tree. The origin is asked for its permission each time.
+    Parent = 1,
+    /// Only bytes that this node has stored already, with the origin's permission.
+    Holder = 2,
+    /// Only the origin.
+    Relay = 3,
+}
+
+/// The versions that a peer may send [by name](fabric_web::decision::may_serve_by_name).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ByName {
+    /// None. The peer revalidates, as all nodes up to version 0.3.0 do.
+    Never,
+    /// The one that the peer has.
+    Any,
+    /// Only this [version](fabric_web::Body::version).
+    Version(Digest),
+}
+
+impl ByName {
+    /// Whether another version than that of `record` is wanted.
+    pub(super) fn excludes(self, record: &Record) -> bool {
+        matches!(self, Self::Version(wanted) if wanted != record.body.version())
+    }
+}
+
+/// A request without its body.
+pub(crate) struct Request {
+    /// The request as the decisions see it.
+    pub(super) http: fabric_web::Request,
+    /// The case of its header names.
+    pub(crate) spelling: Spelling,
+    pub(super) site: Arc<Site>,
+    pub(super) client: IpAddr,
+    /// The time at which the request arrived.
+    pub(super) began: Instant,
+    /// The cache key that records of format 0 had, if that was another one.
+    pub(super) former_key: Option<Name>,
+    pub(super) role: Role,
+    pub(super) is_from_peer: bool,
+    /// Whether the node makes the request itself, as for a prefetch.
+    pub(super) is_own: bool,
+    /// Whether the client wants frames that tell where the bytes come from.
+    with_sources: bool,
+    /// The only stripe that the peer wants.
+    pub(super) stripe: Option<Stripe>,
+    /// The versions that the peer takes by name.
+    pub(super) by_name: ByName,
+    /// Whether the peer can go to the origin itself, if the response turns out to be of no use to others.
+    pub(super) can_fetch_alone: bool,
+    /// The nodes that have passed the request on.
+    pub(super) hops: Vec<NodeId>,
+    /// The sources of the body, once a miss has needed them.
+    pub(super) sources: OnceLock<Sources>,
+    is_answered: AtomicBool,
+    /// The owner that a peer has named. The response then ends with its first segment.
+    pub(super) owner: Option<NodeId>,
+    /// Present if the origin is pooled.
+    pub(super) placement: Option<Placement>,
+}
+
+impl Request {
+    /// Returns `None` if `Host` is no name of a host. It is written into links, and must stay a part of them.
+    pub(crate) fn new(method: Method, target: Target, mut headers: HeaderMap, peer: Peer) -> Option<Self> {
+        let Target { site, front, path, query } = target;
+        fields::leave_connection(&mut headers);
+        cookies::filter(&site.identity, &mut headers);
+        site.rules.credentials.filter(&method, &mut headers);
+        let with_sources = headers.remove(SOURCES).is_some();
+        let host = headers.get(header::HOST).map_or(Ok("localhost"), |host| host.to_str()).ok()?;
+        if !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte)) {
+            return None;
+        }
+        let node = [if peer.is_encrypted { "https://" } else { "http://" }, host].concat();
+        let (key, former_key) = keys(&site, host, &path, query.as_deref().unwrap_or_default())?;
+        let http = fabric_web::Request {
+            method,
+            path,
+            query,
+            headers,
+            node,
+            front,
+            key,
+            rules: Arc::clone(&site.rules),
+        };
+        Some(Self {
+            http,
+            spelling: Spelling::default(),
+            site,
+            client: peer.address,
+            began: Instant::now(),
+            former_key,
+            role: Role::Client,
+            is_from_peer: false,
+            is_own: peer.ends.is_none(),
+            with_sources,
+            stripe: None,
+            by_name: ByName::Never,
+            can_fetch_alone: false,
+            hops: Vec::new(),
+            sources: OnceLock::new(),
+            is_answered: AtomicBool::new(false),
+            owner: None,
+            placement: None,
+        })
+    }
+
+    /// Returns this request for a URL of the same origin, without its credentials.
+    pub(super) fn anonymous(&self, path: &str, query: Option<&str>) -> Option<Self> {
+        let (key, former_key) = self.keys_of(path, query.unwrap_or_default())?;
+        let headers = fields::only(&self.http.headers, |name, _| fields::is_harmless(name));
+        let (path, query) = (path.to_owned(), query.map(str::to_owned));
+        Some(Self {
+            http: fabric_web::Request { path, query, headers, key, ..self.http.clone() },
+            spelling: self.spelling.clone(),
+            site: Arc::clone(&self.site),
+            former_key,
+            by_name: ByName::Never,
+            can_fetch_alone: false,
+            hops: self.hops.clone(),
+            sources: OnceLock::new(),
+            is_answered: AtomicBool::new(false),
+            owner: None,
+            placement: None,
+            ..*self
+        })
+    }
+
+    /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
+    pub(super) fn has_host_of_origin(&self) -> bool {
+        self.site.server.as_ref().is_some_and(|server| server.place.host() == self.host())
+    }
+
+    fn host(&self) -> &str {
+        self.http.node.rsplit('/').next().unwrap_or_default()
+    }
+
+    /// Returns the cache key of another URL of the same origin, and its former key if that differs.
+    pub(super) fn keys_of(&self, path: &str, query: &str) -> Option<(Name, Option<Name>)> {
+        keys(&self.site, self.host(), path, query)
+    }
+
+    /// Returns the prefix of the names of this URL's records.
+    pub(crate) fn record_prefix(&self) -> Option<Name> {
+        fabric_web::record::prefix(&self.http.key).ok()
+    }
+
+    pub(super) fn sender(&self) -> Sender<'_> {
+        Sender { address: self.client, spelling: &self.spelling, logs_in: false }
+    }
+
+    /// Notes a response of the origin for this request, which may have come through a peer.
+    pub(super) fn note_response(&self, status: StatusCode) {
+        self.is_answered.fetch_or(!is_unavailable(status), Ordering::Relaxed);
+    }
+
+    /// Whether the origin has answered this request, other than with an outage. With direct access, the client would have its response by now.
+    pub(super) fn is_answered(&self) -> bool {
+        self.is_answered.load(Ordering::Relaxed)
+    }
+
+    /// Returns the time of day at which the request arrived.
+    pub(super) fn arrival(&self) -> SystemTime {
+        SystemTime::now() - self.began.elapsed()
+    }
+
+    /// Returns the access that a response with a public body gives its record.
+    pub(super) fn public_access(&self, record: &Record, fetched: &Fetched) -> Access {
+        let Fetched { response, from, facts, .. } = fetched;
+        Access::Public(match from {
+            // A lifetime must not begin anew at each node.
+            FetchedFrom::Node(_) if outcome::is_unconfirmed(response.headers()) => {
+                facts.freshness.map(|left| left.received(self.arrival()))
+            }
+            _ => Freshness::of(&self.http, record, response.headers(), self.arrival()),
+        })
+    }
+
+    /// Gives the record of a response its lifetime, if this request is anonymous.
+    pub(super) fn with_lifetime(&self, record: Arc<Record>, fetched: &Fetched) -> Arc<Record> {
+        if !self.http.is_anonymous() {
+            return record;
+        }
+        let access = self.public_access(&record, fetched);
+        record.with_access(access)
+    }
+
+    /// Returns the first byte that is wanted. For the last bytes of a body, that is a position beyond all others.
+    pub(super) fn first_byte(&self) -> u64 {
+        range::requested(&self.http.headers).map_or(0, |range| range.start)
+    }
+
+    /// Returns the facts that restrict the sources of this request.
+    pub(super) fn requester(&self) -> Requester {
+        let is_fixed = self.http.fixes_range();
+        let range = range::requested(&self.http.headers);
+        Requester {
+            hops: self.hops.clone(),
+            uses_spans: !is_fixed || range.is_some(),
+            first_byte: (!self.is_from_peer).then(|| self.first_byte()),
+            fixed_range: is_fixed.then(|| range.unwrap_or(0..u64::MAX)),
+        }
+    }
+
+    /// Whether a peer's body lacks some of the bytes that its headers describe. It is then of use only to the read engine.
+    pub(super) fn is_incomplete(&self, fetched: &Fetched) -> bool {
+        if let Some(placement) = &self.placement
+            && fetched.attempt.as_ref().and_then(Attempt::owner).is_some()
+            && let Ok(part) = Part::of(fetched.response.status(), fetched.response.headers())
+        {
+            return part.range.end > placement.segment_end(part.range.start);
+        }
+        fetched.facts.stripe.is_some() || fetched.facts.cached_end.is_some()
+    }
+
+    /// Returns the end of the pooled segment around `position`. A body is not split if the origin has ignored the request's `Range`.
+    pub(super) fn segment_end(&self, selection: &Selection, position: u64) -> u64 {
+        let has_ranges = selection.is_range || fields::range(&self.http.headers).is_none();
+        match &self.placement {
+            Some(placement) if has_ranges && selection.record.body.validator != Validator::Weak => {
+                placement.segment_end(position)
+            }
+            _ => u64::MAX,
+        }
+    }
+
+    /// Returns the selected bytes that have the owner of the first one.
+    pub(super) fn first_segment(&self, selection: &Selection) -> Range<u64> {
+        let Range { start, end } = selection.range;
+        start..end.min(self.segment_end(selection, start))
+    }
+
+    /// Whether the missing bytes of a selection are requested before its status line.
+    ///
+    /// A client that seeks will probably leave before a gap. So that is requested early only if a token may expire, and if the request
+    /// can skip the cached bytes.
+    pub(super) fn secures(&self, selection: &Selection) -> bool {
+        !selection.may_be_seek() || !self.http.is_anonymous() && !self.http.fixes_range()
+    }
+
+    /// Whether another node owns the first byte that is wanted.
+    pub(super) fn is_owned_elsewhere(&self) -> bool {
+        self.placement.as_ref().is_some_and(|placement| placement.owner(self.first_byte()).is_some())
+    }
+
+    /// Returns where the record of a new response is kept. The disk needs none for a file that only its owner stores.
+    pub(super) fn keep(&self, record: &Record, from: FetchedFrom) -> Keep {
+        let is_elsewhere =
+            self.placement.is_some() && from != FetchedFrom::Origin && record.body.length <= SEGMENT_LEN;
+        if is_elsewhere { Keep::Memory } else { Keep::Disk }
+    }
+
+    /// Returns the stripe that a peer gets in place of all selected bytes.
+    pub(super) fn stripe_of(&self, selection: &Selection) -> Option<Stripe> {
+        let Selection { record, range, .. } = selection;
+        let has_both = range.end > (range.start / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
+        self.stripe.filter(|_| has_both && record.body.validator != Validator::Weak)
+    }
+
+    /// Returns the label of the request's route. A path that any client has read with credentials stays hidden, as it does in `ls`.
+    pub(super) fn label(&self, present: Option<String>) -> String {
+        match self.http.is_anonymous() {
+            true => present.unwrap_or_else(|| format!("/{}{}", self.site.name, self.http.path)),
+            false => format!("/{} (a private path)", self.site.name),
+        }
+    }
+
+    /// Counts bytes of the body, and returns them as the client gets them.
+    pub(super) fn deliver(&self, from: FetchedFrom, bytes: Bytes) -> Bytes {
+        self.count(from, &bytes);
+        if self.with_sources { frame(from, bytes) } else { bytes }
+    }
+
+    fn count(&self, from: FetchedFrom, bytes: &Bytes) {
+        if !self.is_from_peer {
+            self.site.state.metrics.count_bytes(from, bytes.len());
+        }
+    }
+
+    /// Returns a response whose body has passed [`deliver`](Self::deliver).
+    pub(super) fn respond(&self, status: StatusCode, mut headers: HeaderMap, body: Body) -> Response {
+        if self.with_sources
+            && let Some(length) = headers.remove(header::CONTENT_LENGTH)
+        {
+            headers.insert(SOURCES, length);
+        }
+        respond(status, headers, body)
+    }
+
+    /// Passes a response on as it came.
+    pub(super) fn pass(self: &Arc<Self>, response: Response, from: FetchedFrom) -> Response {
+        let (request, (head, mut body)) = (Arc::clone(self), response.into_parts());
+        if (from != FetchedFrom::Origin || self.site.server.is_none()) && !body.is_end_stream() {
+            let state = Arc::clone(&self.site.state);
+            body = Body::new(body.inspect_frame(move |frame| {
+                state.metrics.count_relayed(frame.data_ref().map_or(0, Bytes::len));
+            }));
+        }
+        if self.with_sources && head.status == StatusCode::OK {
+            let framed = futures_util::TryStreamExt::map_ok(body.into_data_stream(), move |data| {
+                request.deliver(from, data)
+            });
+            return self.respond(head.status, head.headers, Body::from_stream(framed));
+        }
+        let count = move |frame: &hyper::body::Frame<Bytes>| {
+            _ = frame.data_ref().inspect(|data| request.count(from, data))
+        };
+        let body = if body.is_end_stream() { body } else { Body::new(body.inspect_frame(count)) };
+        let mut response = respond(head.status, head.headers, body);
+        // A 304 has the case of its header names in hyper's extension. Other responses have it in a header.
+        if let Some(Spelling(extensions)) = head.extensions.get::<Spelling>() {
+            response.extensions_mut().extend(extensions.clone());
+        }
+        response
+    }
+}
+
+/// Returns the cache key of a URL, and its former key if that differs.
+///
+/// `BUCKET.HOST/PATH` and `HOST/BUCKET/PATH` have one key, and so have requests with and without `x-id`.
+fn keys(site: &Site, host: &str, path: &str, query: &str) -> Option<(Name, Option<Name>)> {
+    let place = site
+        .server
+        .as_ref()
+        .map(|server| &server.place)
+        .filter(|place| site.rules.host_of_client && place.host() != host);
+    let (virtual_host, bucket) = (place.map(|_| host), place.and_then(|place| place.bucket(host)));
+    let plain_query =
+        if site.rules.is_hub { hub::without_referrer(path, query) } else { name::without_operation(query) };
+    let has_former = bucket.is_some() || plain_query.is_some() || site.former_identity != site.identity;
+    let plain_query = plain_query.as_deref().unwrap_or(query);
+    let key = match bucket {
+        Some(bucket) => name::of_url(&site.identity, None, &format!("/{bucket}{path}"), plain_query),
+        None => name::of_url(&site.identity, virtual_host, path, plain_query),
+    };
+    Some((
+        key.ok()?,
+        has_former.then(|| name::of_url(&site.former_identity, virtual_host, path, query).ok()).flatten(),
+    ))
+}

@@ -1,0 +1,353 @@
+//! The HTTP origins of this node and of other nodes, and which of them a request is for.
+
+pub(super) mod metrics;
+pub(super) mod permits;
+mod registries;
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
+
+use axum::http::Uri;
+use fabric_web::{Rules, Sha256, name, npm};
+use naming::{Component, Digest, Name, NodeId, Rack};
+use node_budget::Budget;
+use node_part::metrics::Metrics;
+use node_part::report::Traffic;
+use percent_encoding::percent_decode_str;
+
+use super::origin::client::Client;
+use super::origin::connector::Connector;
+use super::origin::exchange::Server;
+use super::origin::health::Health;
+use super::origin::recent::Recent;
+use crate::bandwidth::Limiter;
+use crate::config::WebOrigin;
+use crate::folder::descriptions::Descriptions;
+use crate::peer::neighbours::Neighbours;
+use crate::peer::wire::MARK;
+use metrics::OriginMetrics;
+use permits::Permits;
+use registries::Patterns;
+
+/// An HTTP origin.
+pub(crate) struct Site {
+    /// The name in front of its paths.
+    pub(super) name: String,
+    /// The same at all nodes that have the origin.
+    pub(super) identity: Digest,
+    /// The identity in earlier releases. It differs if the `url` has credentials.
+    pub(super) former_identity: Digest,
+    /// The same for all origins that share bodies with equal digests.
+    group: Digest,
+    pub(super) rules: Arc<Rules>,
+    /// `None` if only other nodes have the origin.
+    pub(super) server: Option<Server>,
+    /// The rack of the server, if the operator has named it.
+    pub(super) rack: Option<Rack>,
+    pub(super) permits: Arc<Permits>,
+    pub(super) state: Arc<State>,
+}
+
+/// The state of an origin that outlasts a reload.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) metrics: Arc<OriginMetrics>,
+    pub(super) health: Health,
+    pub(super) limiter: Arc<Limiter>,
+}
+
+/// The origin that a request is for.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(super) site: Arc<Site>,
+    /// The path in front of the origin's paths at this node.
+    pub(super) front: String,
+    /// The path below the origin. Empty, or begins with a slash.
+    pub(crate) path: String,
+    pub(super) query: Option<String>,
+}
+
+impl Site {
+    /// Returns the name under which the body with a digest is noted once it is checked.
+    pub(super) fn digest_name(&self, digest: Option<Sha256>) -> Option<Name> {
+        name::of_digest(&self.group, digest?).ok()
+    }
+}
+
+impl Target {
+    /// Whether this node reaches the origin itself.
+    pub(crate) fn is_own(&self) -> bool {
+        self.site.server.is_some()
+    }
+
+    /// Whether [`Sites::by_tarball`] has found this target for a URL.
+    pub(crate) fn is_bare_tarball(&self, uri: &Uri) -> bool {
+        self.front.strip_prefix('/') == Some(npm::PUBLIC_REGISTRY) && self.path == uri.path()
+    }
+
+    fn new(site: Arc<Site>, front: String, path: &str, uri: &Uri) -> Self {
+        Self { site, front, path: path.to_owned(), query: uri.query().map(str::to_owned) }
+    }
+}
+
+/// All HTTP origins.
+pub(crate) struct Sites {
+    own: RwLock<BTreeMap<String, Arc<Site>>>,
+    patterns: RwLock<Vec<Patterns>>,
+    /// Requests of containerd for registries that no origin mirrors, and the last such registry.
+    unlisted_requests: AtomicU64,
+    unlisted: Recent,
+    states: Mutex<BTreeMap<String, Arc<State>>>,
+    connector: Connector,
+    budget: Budget,
+    neighbours: Arc<Neighbours>,
+    /// The identities of other nodes' origins, on this node's disk.
+    noted: Descriptions,
+}
+
+impl Sites {
+    pub(super) fn new(
+        neighbours: Arc<Neighbours>,
+        noted: Descriptions,
+        budget: Budget,
+    ) -> Result<Self, rustls::Error> {
+        Ok(Self {
+            own: RwLock::default(),
+            patterns: RwLock::default(),
+            unlisted_requests: AtomicU64::new(0),
+            unlisted: Recent::default(),
+            states: Mutex::default(),
+            connector: Connector::new()?,
+            budget,
+            neighbours,
+            noted,
+        })
+    }
+
+    /// Replaces the origins of this node. Requests under way keep theirs.
+    pub(crate) fn set<'a>(&self, origins: impl Iterator<Item = (&'a String, &'a WebOrigin)>) {
+        let sites = origins
+            .map(|(name, origin)| {
+                let permits = Arc::new(Permits::new(origin.remember, &origin.rules));
+                (name.clone(), self.configured(name, origin, self.state(name), permits))
+            })
+            .collect();
+        *self.own.write().unwrap_or_else(PoisonError::into_inner) = sites;
+    }
+
+    fn configured(
+        &self,
+        name: &str,
+        origin: &WebOrigin,
+        state: Arc<State>,
+        permits: Arc<Permits>,
+    ) -> Arc<Site> {
+        let identity = origin.identity(name);
+        state.limiter.set(origin.bandwidth);
+        let client =
+            Client::new(&self.connector, &origin.proxy, Arc::clone(&state.limiter), self.budget.clone());
+        Arc::new(Site {
+            name: name.to_owned(),
+            identity,
+            former_identity: origin.former_identity(),
+            group: origin
+                .group
+                .as_ref()
+                .map_or(identity, |group| Digest::of(format!("group {group}").as_bytes())),
+            rules: Arc::new(origin.rules.clone()),
+            server: Some(Server::new(origin.place.clone(), client, origin.parallel_ranges)),
+            permits,
+            rack: origin.rack.clone(),
+            state,
+        })
+    }
+
+    /// Returns an origin that only other nodes have.
+    fn elsewhere(&self, name: &str, identity: Digest) -> Arc<Site> {
+        if let Ok(noted) = name::of_origin(name) {
+            self.noted.make_hot(noted.as_name(), &identity.as_bytes().to_vec());
+        }
+        let rules = Arc::<Rules>::default();
+        let (permits, state) = (Arc::new(Permits::new(Duration::ZERO, &rules)), self.state(name));
+        Arc::new(Site {
+            name: name.to_owned(),
+            identity,
+            former_identity: identity,
+            group: identity,
+            rules,
+            server: None,
+            rack: None,
+            permits,
+            state,
+        })
+    }
+
+    fn state(&self, name: &str) -> Arc<State> {
+        Arc::clone(
+            self.states.lock().unwrap_or_else(PoisonError::into_inner).entry(name.to_owned()).or_default(),
+        )
+    }
+
+    /// Whether the node has or has served more than one HTTP origin.
+    pub(super) fn are_several(&self) -> bool {
+        let has_patterns = !self.patterns.read().unwrap_or_else(PoisonError::into_inner).is_empty();
+        has_patterns || self.states.lock().unwrap_or_else(PoisonError::into_inner).len() > 1
+    }
+
+    /// Returns the bytes that all origins have sent, headers included.
+    pub(crate) fn received(&self) -> u64 {
+        self.connector.received()
+    }
+
+    /// Adds the traffic of all origins.
+    pub(crate) fn add_to(&self, traffic: &mut Traffic) {
+        traffic.origin_bytes += self.received();
+        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        states.values().for_each(|state| state.metrics.add_to(traffic));
+    }
+
+    /// Adds the metrics of each origin.
+    pub(crate) fn collect(&self, metrics: &mut Metrics) {
+        let help = "Requests of containerd for registries that no origin mirrors.";
+        metrics.counter(
+            "smartswitch_content_unlisted_registry_requests_total",
+            help,
+            &[],
+            self.unlisted_requests.load(Ordering::Relaxed),
+        );
+        for (name, state) in &*self.states.lock().unwrap_or_else(PoisonError::into_inner) {
+            state.metrics.collect(name, metrics);
+        }
+    }
+
+    /// Names the origins whose registries refuse the password in the `url`.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        let is_refused =
+            |site: &&Arc<Site>| site.server.as_ref().is_some_and(|server| server.login.is_refused());
+        let fault = |site: &Arc<Site>| {
+            format!(
+                "the registry of origin {} refuses the node's password; correct it in the origin's `url`",
+                site.name
+            )
+        };
+        self.own().values().filter(is_refused).map(fault).collect()
+    }
+
+    /// Names the recent requests that need another origin.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        self.own()
+            .values()
+            .filter_map(|site| site.server.as_ref()?.wrong_region.last())
+            .chain(self.unlisted.last())
+            .collect()
+    }
+
+    fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Site>>> {
+        self.own.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the origin with a name, of this node or else of another node.
+    pub(super) fn named(&self, name: &str) -> Option<Arc<Site>> {
+        if let Some(site) = self.own().get(name) {
+            return Some(Arc::clone(site));
+        }
+        if let Some(site) = self.matching(name) {
+            return Some(site);
+        }
+        // An origin whose nodes are all down still has its copies here.
+        let others = self.published(name).filter(|(_, node)| !self.neighbours.is_this(*node));
+        let (identity, _) =
+            others.max_by_key(|(identity, node)| (self.neighbours.living([*node]).len(), *identity))?;
+        Some(self.elsewhere(name, identity))
+    }
+
+    /// Notes the identity of another node's origin, so that its copies are found after a restart without the directory.
+    pub(super) fn note(&self, site: &Site) {
+        if site.server.is_none()
+            && let Ok(name) = name::of_origin(&site.name)
+        {
+            let (noted, identity) = (self.noted.clone(), site.identity.as_bytes().to_vec());
+            tokio::spawn(async move { noted.keep(name.as_name(), Some(identity)).await });
+        }
+    }
+
+    /// Finds the target of `/NAME/PATH` among the noted origins, unless the name `is_folder`.
+    pub(crate) async fn by_note(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
+        let (origin, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
+        let identity: Vec<u8> = self.noted.find(name::of_origin(&origin).ok()?.as_name()).await?;
+        let site = self.elsewhere(&origin, Digest::from_bytes(identity.try_into().ok()?));
+        Some(Target::new(site, format!("/{origin}"), path, uri))
+    }
+
+    /// Returns the nodes that have an origin in their configuration.
+    pub(super) fn nodes(&self, site: &Site) -> impl Iterator<Item = NodeId> {
+        self.published(&site.name).filter(|(identity, _)| *identity == site.identity).map(|(_, node)| node)
+    }
+
+    /// Returns the HTTP origins with a name that the directory knows, each with a node that has it.
+    fn published(&self, name: &str) -> impl Iterator<Item = (Digest, NodeId)> + use<> {
+        let prefix = Name::of(["origin", name].map(|part| Component::generic(part.as_bytes()))).ok();
+        let listed = prefix.and_then(|prefix| self.neighbours.origins(prefix.as_name()));
+        listed.into_iter().flatten().filter_map(|(name, node)| {
+            let mut parts = name.as_name().components().skip(2);
+            let identity = Digest::from_bytes(parts.next()?.value().try_into().ok()?);
+            (parts.next()?.value() == MARK).then_some((identity, node))
+        })
+    }
+
+    /// Finds the target of a request to an origin's own address.
+    pub(crate) fn alone(&self, name: &str, uri: &Uri) -> Option<Target> {
+        Some(Target::new(Arc::clone(self.own().get(name)?), String::new(), uri.path(), uri))
+    }
+
+    /// Finds the target of a request that was sent to the server of the origin `name`. `None`: it is for another host or path there.
+    pub(crate) fn at_server(&self, name: &str, host: &str, uri: &Uri) -> Option<Target> {
+        let site = Arc::clone(self.own().get(name).filter(|_| uri.authority().is_none())?);
+        let place = &site.server.as_ref()?.place;
+        let path = place.below(if site.rules.host_of_client { place.host() } else { host }, uri.path())?;
+        let front = place.path().to_owned();
+        (!path.is_empty() && place.url(path, None).is_ok())
+            .then(|| Target::new(Arc::clone(&site), front, path, uri))
+    }
+
+    /// Finds the target of `/NAME/PATH`, unless the name `is_folder`.
+    pub(crate) fn by_path(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
+        let (name, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
+        Some(Target::new(self.named(&name)?, format!("/{name}"), path, uri))
+    }
+
+    /// Finds the target of a tarball of npm's public registry, whose path lacks the origin's name.
+    pub(crate) fn by_tarball(&self, uri: &Uri) -> Option<Target> {
+        if !npm::is_bare_tarball(uri.path()) {
+            return None;
+        }
+        Some(Target::new(
+            self.named(npm::PUBLIC_REGISTRY)?,
+            format!("/{}", npm::PUBLIC_REGISTRY),
+            uri.path(),
+            uri,
+        ))
+    }
+
+    /// Finds the target of a path at the origin's own `host`, as clients of a proxy ask for it. `BUCKET.HOST` counts as `HOST`
+    /// if the origin gets the client's `Host`.
+    pub(crate) fn by_host(&self, host: &str, uri: &Uri) -> Option<Target> {
+        let target = |site: &Arc<Site>| {
+            let place = &site.server.as_ref()?.place;
+            let host =
+                if site.rules.host_of_client && place.bucket(host).is_some() { place.host() } else { host };
+            Some(Target::new(Arc::clone(site), place.path().to_owned(), place.below(host, uri.path())?, uri))
+        };
+        self.own().values().filter_map(target).min_by_key(|target| target.path.len())
+    }
+}
+
+/// Splits `/NAME/PATH` into `NAME` and `/PATH`.
+fn split(uri: &Uri) -> Option<(Cow<'_, str>, &str)> {
+    let path = uri.path().trim_start_matches('/');
+    let (name, path) = path.split_at(path.find('/').unwrap_or(path.len()));
+    Some((percent_decode_str(name).decode_utf8().ok()?, path))
+}

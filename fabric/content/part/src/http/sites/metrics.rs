@@ -1,0 +1,110 @@
+//! The counters of one HTTP origin.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use fabric_content::FetchedFrom;
+use fabric_web::Outcome;
+use node_part::metrics::Metrics;
+use node_part::report::Traffic;
+
+/// The upper bounds of the latency histogram, in seconds.
+const BUCKETS: [f64; 9] = [0.001, 0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0];
+const SOURCES: [&str; 4] = ["memory", "disk", "nodes", "origin"];
+
+#[derive(Default)]
+pub(crate) struct OriginMetrics {
+    requests: Mutex<BTreeMap<Outcome, Latencies>>,
+    /// In the order of [`SOURCES`].
+    bytes: [AtomicU64; SOURCES.len()],
+    /// Bytes that other nodes relayed, and that were not cached here.
+    relayed_bytes: AtomicU64,
+}
+
+#[derive(Clone, Default)]
+struct Latencies {
+    counts: [u64; BUCKETS.len() + 1],
+    seconds: f64,
+}
+
+impl OriginMetrics {
+    /// Counts a request whose response headers are ready after `latency`.
+    pub(crate) fn count_request(&self, outcome: Outcome, latency: Duration) {
+        let seconds = latency.as_secs_f64();
+        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let latencies = requests.entry(outcome).or_default();
+        latencies.counts[BUCKETS.partition_point(|bound| *bound < seconds)] += 1;
+        latencies.seconds += seconds;
+    }
+
+    /// Counts bytes of a body that a client gets.
+    pub(crate) fn count_bytes(&self, from: FetchedFrom, bytes: usize) {
+        let source = match from {
+            FetchedFrom::Memory => 0,
+            FetchedFrom::Disk => 1,
+            FetchedFrom::Node(_) => 2,
+            FetchedFrom::Origin => 3,
+        };
+        self.bytes[source].fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Counts bytes of a body that another node has relayed, and that is not cached here.
+    pub(crate) fn count_relayed(&self, bytes: usize) {
+        self.relayed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Adds the requests, the bypasses, and the bytes that clients got.
+    pub(crate) fn add_to(&self, traffic: &mut Traffic) {
+        traffic.served_bytes += self.bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<u64>();
+        traffic.peer_bytes += self.relayed_bytes.load(Ordering::Relaxed);
+        for (outcome, latencies) in &*self.requests.lock().unwrap_or_else(PoisonError::into_inner) {
+            let count: u64 = latencies.counts.iter().sum();
+            traffic.requests += count;
+            if let Outcome::Bypass(reason) = outcome {
+                *traffic.bypasses.entry(reason.name().to_owned()).or_default() += count;
+            }
+        }
+    }
+
+    pub(crate) fn collect(&self, origin: &str, metrics: &mut Metrics) {
+        for (source, bytes) in SOURCES.into_iter().zip(&self.bytes) {
+            let help = "Bytes of bodies that clients of an HTTP origin got, by their source.";
+            let labels = [("origin", origin), ("from", source)];
+            metrics.counter(
+                "smartswitch_content_served_bytes_total",
+                help,
+                &labels,
+                bytes.load(Ordering::Relaxed),
+            );
+        }
+        let mut by_outcome = BTreeMap::<&str, Latencies>::new();
+        for (outcome, latencies) in self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+            let reason = outcome.reason().map_or("", |reason| reason.name());
+            let labels = [("origin", origin), ("outcome", outcome.name()), ("reason", reason)];
+            let help = "Requests for an HTTP origin, by what the cache did and why.";
+            metrics.counter(
+                "smartswitch_content_requests_total",
+                help,
+                &labels,
+                latencies.counts.iter().sum(),
+            );
+            let sum = by_outcome.entry(outcome.name()).or_default();
+            sum.counts.iter_mut().zip(latencies.counts).for_each(|(sum, count)| *sum += count);
+            sum.seconds += latencies.seconds;
+        }
+        for (outcome, Latencies { counts, seconds }) in by_outcome {
+            let help = "Latency of requests for an HTTP origin, up to the headers of the response.";
+            let labels = [("origin", origin), ("outcome", outcome)];
+            metrics.histogram(
+                "smartswitch_content_request_seconds",
+                help,
+                &labels,
+                &BUCKETS,
+                &counts,
+                seconds,
+            );
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The recent permissions of one origin. They spare a revalidation (`remember_s`), or bridge an outage (`grace_s`).
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use axum::http::{HeaderMap, Method, header};
+use fabric_web::decision::Selection;
+use fabric_web::fields::{self, directive, has_directive};
+use fabric_web::{Record, Request, Rules, Sha256, registry};
+use naming::{Digest, Name};
+use node_budget::limit;
+use quick_cache::sync::Cache;
+
+/// Entries of each table. The least used ones are evicted.
+const MAX_PERMITS: usize = 16_384;
+const MAX_CONFIRMATIONS: usize = 100_000;
+/// The initial size in bytes of the buffer in which a request is hashed.
+const USUAL_REQUEST: usize = 1024;
+
+pub(crate) struct Permits {
+    remember: Duration,
+    /// By the client's address and the digest of its request. `None` without `remember_s`.
+    permits: Option<Cache<(IpAddr, Digest), Arc<Permit>>>,
+    /// The permissions of a registry, each with its TTL. `None` without `remember_s`.
+    repositories: Option<Cache<Scope, (Stamp, Duration)>>,
+    /// By the [fingerprint](Request::fingerprint) of a request. `None` without `grace_s`.
+    confirmations: Option<Cache<Digest, Confirmed>>,
+    /// Rises with each write through this node, which ends all earlier permissions.
+    generation: AtomicU64,
+}
+
+/// The content of a registry that a permission covers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Scope {
+    client: IpAddr,
+    /// The [fingerprint](Request::repository_fingerprint) of the repository and the token.
+    repository: Digest,
+    /// `None` stands for all blobs. Each manifest counts alone, because a registry may block single images.
+    manifest: Option<Sha256>,
+}
+
+impl Scope {
+    fn of(request: &Request, client: IpAddr, record: &Record) -> Option<Self> {
+        let manifest = Some(record.body.digest()?).filter(|_| request.manifest_of().is_some());
+        Some(Self { client, repository: request.repository_fingerprint()?, manifest })
+    }
+}
+
+/// The moment before a request went to the origin. A permission counts from then, not from the response.
+#[derive(Clone, Copy)]
+pub(crate) struct Stamp {
+    time: Instant,
+    generation: u64,
+}
+
+/// The origin's permission for one version, which holds for the same request of the same client.
+pub(crate) struct Permit {
+    object: Name,
+    /// Whether the response had status 206. An origin may ignore a range that the cache serves.
+    is_range: bool,
+    /// The headers that this client got. A record lacks those that are for one user, such as the ones for CORS.
+    pub(crate) headers: HeaderMap,
+    stamp: Stamp,
+    ttl: Duration,
+}
+
+#[derive(Clone)]
+struct Confirmed {
+    object: Name,
+    stamp: Stamp,
+}
+
+impl Permits {
+    pub(crate) fn new(remember: Duration, rules: &Rules) -> Self {
+        Self {
+            remember,
+            permits: (!remember.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
+            repositories: (rules.is_registry && !remember.is_zero())
+                .then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
+            confirmations: (!rules.grace.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_CONFIRMATIONS))),
+            generation: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Stamp {
+        Stamp { time: Instant::now(), generation: self.generation.load(Ordering::SeqCst) }
+    }
+
+    /// Ends all permissions.
+    pub(crate) fn invalidate(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Returns the permit for a request, if `remember_s` has not passed.
+    pub(crate) fn permit(
+        &self,
+        request: &Request,
+        client: IpAddr,
+        selection: &Selection,
+        now: Stamp,
+    ) -> Option<Arc<Permit>> {
+        let permit = self.permits.as_ref()?.get(&(client, key(request)?))?;
+        let is_same = permit.object == selection.record.object.name && permit.is_range == selection.is_range;
+        (is_same && now.since(permit.stamp)? < permit.ttl).then_some(permit)
+    }
+
+    /// Whether the registry has let this token read in the repository within `remember_s`. It must have served `record` there.
+    pub(crate) fn covers(&self, request: &Request, client: IpAddr, record: &Record, now: Stamp) -> bool {
+        let Some(repositories) = &self.repositories else { return false };
+        let last = Scope::of(request, client, record).and_then(|scope| repositories.get(&scope));
+        request.digest().is_some()
+            && !reloads(request)
+            && last.is_some_and(|(stamp, ttl)| now.since(stamp).is_some_and(|age| age < ttl))
+    }
+
+    /// Returns the time since the origin last confirmed a record for the same credentials.
+    pub(crate) fn confirmed(&self, request: &Request, record: &Record, now: Stamp) -> Option<Duration> {
+        let last = self.confirmations.as_ref()?.get(&request.fingerprint())?;
+        now.since(last.stamp).filter(|_| last.object == record.object.name)
+    }
+
+    /// Notes that the origin has confirmed a record for a request.
+    pub(crate) fn confirm(&self, request: &Request, client: IpAddr, record: &Record, stamp: Stamp) {
+        if let Some(confirmations) = &self.confirmations {
+            confirmations
+                .insert(request.fingerprint(), Confirmed { object: record.object.name.clone(), stamp });
+        }
+        if let Some(repositories) = &self.repositories
+            && let Some(scope) = Scope::of(request, client, record)
+        {
+            let permission = (stamp, self.ttl(request));
+            repositories.insert(scope, permission);
+            repositories.insert(Scope { manifest: None, ..scope }, permission);
+        }
+    }
+
+    /// Ends the request's permit. For its credentials, also ends the grace period of the URL and the permission for its repository.
+    pub(crate) fn revoke(&self, request: &Request, client: IpAddr, record: &Record) {
+        if let Some(permits) = &self.permits
+            && let Some(key) = key(request)
+        {
+            permits.remove(&(client, key));
+        }
+        if let Some(confirmations) = &self.confirmations {
+            confirmations.remove(&request.fingerprint());
+        }
+        if let Some(repositories) = &self.repositories
+            && let Some(scope) = Scope::of(request, client, record)
+        {
+            repositories.remove(&scope);
+            repositories.remove(&Scope { manifest: None, ..scope });
+        }
+    }
+
+    /// Returns `remember_s`, or the time until the request's token expires if that is shorter.
+    fn ttl(&self, request: &Request) -> Duration {
+        let left = |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
+        registry::token_expiry(&request.headers).map_or(Duration::MAX, left).min(self.remember)
+    }
+
+    /// Remembers a response for its client, unless it is meant for one use.
+    pub(crate) fn remember(
+        &self,
+        request: &Request,
+        client: IpAddr,
+        selection: &Selection,
+        fresh: &HeaderMap,
+        stamp: Stamp,
+    ) -> Option<()> {
+        let (permits, key) = (self.permits.as_ref()?, key(request)?);
+        // Copies the headers: the originals point into the connection's read buffer, and would keep all of it alive.
+        let mut headers = fields::decode(fields::encode(&selection.headers(fresh)))?;
+        headers.remove(fabric_web::outcome::CACHE_STATUS);
+        let is_reusable =
+            !headers.contains_key(header::SET_COOKIE) && !has_directive(&headers, &["no-cache", "no-store"]);
+        let permit = Permit {
+            object: selection.record.object.name.clone(),
+            is_range: selection.is_range,
+            headers,
+            stamp,
+            ttl: self.ttl(request),
+        };
+        is_reusable.then(|| permits.insert((client, key), Arc::new(permit)))
+    }
+}
+
+impl Stamp {
+    /// Returns the time since an earlier stamp. `None` if a write lies between them.
+    fn since(self, earlier: Self) -> Option<Duration> {
+        (self.generation == earlier.generation).then(|| self.time.saturating_duration_since(earlier.time))
+    }
+}
+
+fn reloads(request: &Request) -> bool {
+    has_directive(&request.headers, &["no-cache"])
+        || directive(&request.headers, "max-age") == Some(Duration::ZERO)
+}
+
+/// Returns the digest of a whole request. `None` if the request must reach the origin.
+fn key(request: &Request) -> Option<Digest> {
+    if reloads(request) || request.method != Method::GET || request.is_tag() {
+        return None;
+    }
+    let texts = [&request.node, &request.front, &request.path, request.query()].map(str::as_bytes);
+    let headers =
+        request.headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
+    let mut lines = Vec::with_capacity(USUAL_REQUEST);
+    for line in texts.into_iter().chain(headers) {
+        lines.extend_from_slice(line);
+        lines.push(b'\n');
+    }
+    Some(Digest::of(&lines))
+}

@@ -1,0 +1,88 @@
+//! Finds the origin for the registry that containerd names. A registry that fits a pattern becomes an origin at its first request, with
+//! its host as its name.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+use axum::http::Uri;
+use fabric_web::namespace;
+use quick_cache::sync::Cache;
+
+use super::{Permits, Site, Sites, State, Target};
+use crate::config::Registries;
+use crate::peer::wire;
+
+/// Maximum number of registries of one section whose connections and tokens are kept. Cached content does not depend on it.
+const MAX_REGISTRIES: usize = 256;
+
+/// A section with `registries`.
+pub(super) struct Patterns {
+    config: Registries,
+    state: Arc<State>,
+    permits: Arc<Permits>,
+    sites: Cache<String, Arc<Site>>,
+}
+
+impl Sites {
+    /// Replaces the sections with `registries`.
+    pub(crate) fn set_registries<'a>(&self, sections: impl Iterator<Item = (&'a String, &'a Registries)>) {
+        let patterns = sections.map(|(name, config)| Patterns {
+            config: config.clone(),
+            state: self.state(name),
+            permits: Arc::new(Permits::new(config.template.remember, &config.template.rules)),
+            sites: Cache::new(MAX_REGISTRIES),
+        });
+        *self.patterns.write().unwrap_or_else(PoisonError::into_inner) = patterns.collect();
+    }
+
+    /// Returns the origin for a registry that a pattern allows.
+    pub(super) fn matching(&self, registry: &str) -> Option<Arc<Site>> {
+        self.patterns.read().unwrap_or_else(PoisonError::into_inner).iter().find_map(|patterns| {
+            let create = || {
+                let origin = patterns.config.origin(registry).ok_or(())?;
+                // The registries share their counters and their bandwidth, but each fails alone.
+                let State { metrics, limiter, .. } = &*patterns.state;
+                let state =
+                    State { metrics: Arc::clone(metrics), limiter: Arc::clone(limiter), ..State::default() };
+                Ok::<_, ()>(self.configured(
+                    registry,
+                    &origin,
+                    Arc::new(state),
+                    Arc::clone(&patterns.permits),
+                ))
+            };
+            patterns.sites.get_or_insert_with(registry, create).ok()
+        })
+    }
+
+    /// Describes a registry that a pattern allows, for commands.
+    pub(crate) fn describe_registry(&self, registry: &str) -> Option<wire::Server> {
+        Some(wire::Server {
+            kind: "registry".to_owned(),
+            url: self.matching(registry)?.server.as_ref()?.place.root(),
+        })
+    }
+
+    /// Finds the target of containerd's request to a mirror: `/v2/...?ns=REGISTRY`.
+    pub(crate) fn by_namespace(&self, uri: &Uri) -> Option<Target> {
+        let (registry, query) = namespace::of(uri)?;
+        let (site, path) = match self.by_host(namespace::server(&registry), uri) {
+            Some(Target { site, path, .. }) => (site, path),
+            // The link to the token server would lead to the other origin with this name.
+            None if self.own().contains_key(&registry) => return None,
+            None => (self.matching(&registry)?, uri.path().to_owned()),
+        };
+        // Links in the reply have no `ns`, so they need the origin's name.
+        Some(Target { front: format!("/{}", site.name), site, path, query })
+    }
+
+    /// Counts a request without a target if it names a registry, and returns the text of its refusal. containerd then pulls directly.
+    pub(crate) fn refuse_unlisted(&self, uri: &Uri) -> Option<String> {
+        let (registry, _) = namespace::of(uri)?;
+        let registry = if namespace::is_host(&registry) { &registry } else { "a registry" };
+        let text = format!("pulls from {registry} bypass the cache; add it to `registries` of an [[origin]]");
+        self.unlisted_requests.fetch_add(1, Ordering::Relaxed);
+        self.unlisted.note(text.clone());
+        Some(text)
+    }
+}

@@ -1,0 +1,346 @@
+//! Sends a request upstream: to one of its [`Sources`], or straight to the origin.
+
+pub(super) mod pipe;
+pub(super) mod tunnel;
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::Response;
+use fabric_content::claim::Demand;
+use fabric_content::pool::Placement;
+use fabric_content::sources::{Attempt, AttemptError, Need, PeerRole, Remedy, RetryPolicy, Sources};
+use fabric_content::{Content, Directory as _, Fault, Object, Route, Stripe};
+use fabric_web::{Sha256, fields, outcome, range, write};
+use http_body_util::BodyExt as _;
+use naming::{Name, NodeId};
+use node_budget::{Lane, limit};
+use tokio::time::timeout;
+
+use super::message::error::UpstreamError;
+use super::message::fetched::{Fetched, PeerResponse};
+use super::records::Records;
+use super::request::{ByName, Request, Role};
+use super::sites::Sites;
+use crate::peer::neighbours::Neighbours;
+use tunnel::Tunneled;
+
+/// How long a peer that answers pings may take for the header of its response. Each node above it may have to ask the origin first.
+const PEER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Holders that are asked for the response to a `HEAD` during an outage.
+const MAX_HOLDERS: usize = 2;
+
+pub(super) struct Upstream {
+    content: Content,
+    neighbours: Arc<Neighbours>,
+    sites: Arc<Sites>,
+    records: Arc<Records>,
+    /// Requests that go to peers over QUIC reserve their memory here.
+    pipes: Lane,
+}
+
+impl Upstream {
+    pub(super) fn new(
+        content: Content,
+        neighbours: Arc<Neighbours>,
+        sites: Arc<Sites>,
+        records: Arc<Records>,
+    ) -> Self {
+        Self {
+            pipes: Lane::new(content.budget(), limit::scaled_len(pipe::LANE_SLOTS)),
+            content,
+            neighbours,
+            sites,
+            records,
+        }
+    }
+
+    /// Sends the client's `GET` or `HEAD` to the nearest source of its response.
+    pub(super) async fn fetch(&self, request: &Request, by_name: ByName) -> Result<Fetched, UpstreamError> {
+        let need = match (range::requested(&request.http.headers), request.stripe) {
+            (range, Some(stripe)) => Need::Stripe(range.unwrap_or(0..u64::MAX), stripe),
+            (Some(range), None) => Need::Range(range),
+            (None, None) => Need::Whole,
+        };
+        let version = match by_name {
+            ByName::Version(version) => Some(version),
+            ByName::Any | ByName::Never => None,
+        };
+        let sources = self.sources(request).of_version(version, request.first_byte());
+        let can_fetch_alone = request.site.server.is_some();
+        let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
+        let send = |attempt| Box::pin(self.send_attempt(tunneled, attempt));
+        // A peer that names a version is in the middle of a download.
+        let hedges = request.is_answered() || matches!(request.by_name, ByName::Version(_));
+        let policy = RetryPolicy { hedges, ..RetryPolicy::default() };
+        Box::pin(sources.open(need, policy, send)).await
+    }
+
+    /// Sends a request to the source of one attempt.
+    pub(super) async fn send_attempt(
+        &self,
+        mut tunneled: Tunneled<'_>,
+        attempt: Attempt,
+    ) -> Result<Fetched, AttemptError<UpstreamError>> {
+        tunneled.expected = self.records.expected(&tunneled.request.http);
+        tunneled.stripe = attempt.stripe;
+        tunneled.owner = attempt.owner();
+        tunneled.role = match attempt.peer {
+            Some((_, PeerRole::Holder)) => Role::Holder,
+            Some((_, PeerRole::Parent | PeerRole::Pooled { .. })) => Role::Parent,
+            // The arbiter does not know that this request may pass a gateway, and may have made that gateway a child of this node.
+            // Its cache would then wait for this very request.
+            None if self.sources(tunneled.request).is_tree() => Role::Relay,
+            Some((_, PeerRole::Gateway)) | None => Role::Client,
+        };
+        let fetched = match attempt.node() {
+            Some(node) => self.ask_peer(node, tunneled).await?,
+            None => {
+                let sent = self.toward_origin(tunneled, Body::empty()).await;
+                sent.map_err(|error| AttemptError { error, remedy: Remedy::Retry(None) })?
+            }
+        };
+        Ok(Fetched { attempt: Some(attempt), ..fetched })
+    }
+
+    /// Returns the peers that the directory lists for the URL, the nearest first.
+    pub(super) async fn holders(&self, request: &Request) -> Vec<NodeId> {
+        if !may_use_peers(request) {
+            return Vec::new();
+        }
+        let holders = self.neighbours.holders(&self.names(request)).await.unwrap_or_default();
+        self.neighbours.living(holders).iter().take(MAX_HOLDERS).map(|holder| holder.node).collect()
+    }
+
+    /// Sends the client's request to the peers that have cached its URL, one after the other, until one can answer.
+    pub(super) async fn ask_holders(&self, request: &Request, holders: &[NodeId]) -> Option<Fetched> {
+        let tunneled = Tunneled::unchanged(request, Role::Holder);
+        for &node in holders {
+            if let Ok(fetched) = self.ask_peer(node, tunneled).await {
+                return Some(fetched);
+            }
+        }
+        None
+    }
+
+    /// Sends the client's request to the origin as it came. No cache answers it.
+    pub(super) async fn relay(&self, request: &Request, body: Body) -> Result<Fetched, UpstreamError> {
+        if request.http.method.is_safe() {
+            return self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
+        }
+        self.relay_write(request, body).await
+    }
+
+    /// Relays a write, and invalidates the URLs that it has changed before the client learns of its success.
+    async fn relay_write(&self, request: &Request, mut body: Body) -> Result<Fetched, UpstreamError> {
+        let bulk_delete = Arc::new(Mutex::new(Vec::new()));
+        if write::is_bulk_delete(&request.http) {
+            let copy = Arc::clone(&bulk_delete);
+            body = Body::new(body.inspect_frame(move |frame| {
+                let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
+                if let Some(data) = frame.data_ref().filter(|_| copy.len() < write::MAX_DELETE_BYTES) {
+                    copy.extend_from_slice(data);
+                }
+            }));
+        }
+        let relayed = self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
+        request.site.permits.invalidate();
+        let fetched = relayed?;
+        let status = fetched.response.status();
+        if status.is_success() || status.is_redirection() {
+            let changed = write::changed(
+                &request.http,
+                &bulk_delete.lock().unwrap_or_else(PoisonError::into_inner),
+                fetched.response.headers(),
+            );
+            for (path, query) in changed {
+                let Some((key, former)) = request.keys_of(&path, &query) else { continue };
+                for key in former.into_iter().chain([key]) {
+                    self.records.invalidate(&key).await;
+                }
+            }
+        }
+        Ok(fetched)
+    }
+
+    /// Sends another request for the client's URL to the origin. No cache answers it.
+    pub(super) async fn send(
+        &self,
+        request: &Request,
+        method: Method,
+        headers: HeaderMap,
+        body: Body,
+    ) -> Result<Response, UpstreamError> {
+        if let Some(server) = &request.site.server {
+            let response =
+                Box::pin(server.exchange(&request.http, request.sender(), method, headers, body)).await?;
+            request.site.state.health.responded();
+            request.note_response(response.status());
+            return Ok(response);
+        }
+        let tunneled =
+            Tunneled { method: &method, headers: &headers, ..Tunneled::unchanged(request, Role::Relay) };
+        Ok(Box::pin(self.through_peer(tunneled, body)).await?.response)
+    }
+
+    /// Makes this node the fetcher of a URL and of its body's digest, because other nodes may know only one of them.
+    pub(super) async fn claim_both(&self, request: &Request, digest: Sha256) {
+        for name in request.site.digest_name(Some(digest)).into_iter().chain([request.http.key.clone()]) {
+            let demand = Demand { names: vec![name], ..Demand::default() };
+            if let Some(route) = self.content.routes().and_then(|routes| routes.open(demand, 0)) {
+                route.source(Stripe::Even).await;
+            }
+        }
+    }
+
+    /// Returns the name of the body's digest, if that is known, and the URL's.
+    fn names(&self, request: &Request) -> Vec<Name> {
+        let digest = request.site.digest_name(self.records.expected(&request.http));
+        digest.into_iter().chain([request.http.key.clone()]).collect()
+    }
+
+    /// Returns the sources of a request, for all versions of its URL.
+    pub(super) fn sources<'a>(&self, request: &'a Request) -> &'a Sources {
+        request.sources.get_or_init(|| match &request.placement {
+            Some(placement) => Sources::owners(placement.clone(), request.requester()),
+            None => {
+                self.route(request).map(|route| Sources::tree(route, request.requester())).unwrap_or_default()
+            }
+        })
+    }
+
+    /// Returns the placement of a request. `None` if its origin is not pooled, or if no peer can help with it.
+    pub(super) fn placement(&self, request: &Request) -> Option<Placement> {
+        let routes = self.content.routes()?;
+        let http = &request.http;
+        if http.method != Method::GET || request.stripe.is_some() || request.site.server.is_none() {
+            return None;
+        }
+        let placement = match request.owner {
+            Some(owner) => routes.placement_at(&http.key, owner),
+            None => routes.placement(&http.key)?,
+        };
+        if request.owner.is_none() && !self.may_share(request) {
+            return None;
+        }
+        Some(if http.fixes_range() { placement.anchored(request.first_byte()) } else { placement })
+    }
+
+    /// Has the owners remove an object with a wrong digest. None of them sees all of its bytes.
+    pub(super) async fn discard_at_owners(&self, object: &Object) {
+        if let Some(placement) = self.content.routes().and_then(|routes| routes.placement(&object.name)) {
+            self.neighbours.discard(placement.peers().collect(), &object.name).await;
+        }
+    }
+
+    /// Whether a peer may have the body of a request, or could fetch it for several nodes.
+    fn may_share(&self, request: &Request) -> bool {
+        may_use_peers(request)
+            && request.http.method == Method::GET
+            && self.records.may_collapse(&request.http)
+    }
+
+    /// Returns the route of a request. `None` if no peer can help with it.
+    fn route(&self, request: &Request) -> Option<Route> {
+        if !self.may_share(request) {
+            return None;
+        }
+        let Request { http, site, .. } = request;
+        let gateways = site.server.is_none().then(|| self.neighbours.living(self.sites.nodes(site)));
+        let demand = Demand {
+            names: self.names(request),
+            may_stripe: fields::range(&http.headers).is_none() || request.stripe.is_some(),
+            origin_node: gateways.and_then(|gateways| Some(gateways.first()?.node)),
+            origin_rack: site.rack.clone(),
+        };
+        let route = self.content.routes()?.open(demand, request.first_byte())?;
+        route.set_label(|present| request.label(present));
+        Some(route)
+    }
+
+    async fn ask_peer(
+        &self,
+        node: NodeId,
+        tunneled: Tunneled<'_>,
+    ) -> Result<Fetched, AttemptError<UpstreamError>> {
+        let failure = |error, fault| AttemptError { error, remedy: Remedy::FailOver(fault) };
+        let sent = Box::pin(tunneled.send(&self.neighbours, &self.pipes, node, Body::empty()));
+        let answer = match timeout(PEER_TIMEOUT, sent).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) => return Err(failure(error, Fault::Failed)),
+            Err(_) => return Err(failure(UpstreamError::Timeout(PEER_TIMEOUT), Fault::Late)),
+        };
+        if !self.is_usable(&tunneled, &answer) {
+            let error = UpstreamError::Peer { node, error: "it does not have the response".into() };
+            return Err(failure(error, Fault::Lacking));
+        }
+        if tunneled.role == Role::Client {
+            tunneled.request.site.state.health.responded();
+        }
+        if !answer.facts.fetch_alone && !outcome::is_unconfirmed(answer.response.headers()) {
+            tunneled.request.note_response(answer.response.status());
+        }
+        Ok(Fetched::from_peer(node, answer))
+    }
+
+    /// Whether a peer's response settles a request. Otherwise another source is asked.
+    fn is_usable(&self, tunneled: &Tunneled<'_>, PeerResponse { response, facts }: &PeerResponse) -> bool {
+        // A gateway's report of an outage is final, because this node has no other path to the origin.
+        let is_gateway = tunneled.role == Role::Client;
+        // S3 throttles with 503. A reader that went past the owner would add a request, and store a second copy.
+        let is_throttled = tunneled.owner.is_some() && response.status() == StatusCode::SERVICE_UNAVAILABLE;
+        let lacks =
+            matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway && !is_throttled
+                || response.status() == StatusCode::MISDIRECTED_REQUEST;
+        // Other peers have not seen the writes that passed this node.
+        let may_be_outdated = !is_gateway
+            && self.records.was_written(&tunneled.request.http.key)
+            && outcome::is_unconfirmed(response.headers())
+            && facts.record.is_none();
+        // A peer of version 0.3.0 may have rewritten a file, which then has no length.
+        let may_be_rewritten = response.status() == StatusCode::OK
+            && !response.headers().contains_key(header::CONTENT_LENGTH)
+            && !facts.has_rules
+            && tunneled.request.http.resembles_page();
+        !(lacks || may_be_outdated || may_be_rewritten)
+    }
+
+    /// Sends a request to the origin, or to a peer that has the origin.
+    async fn toward_origin(&self, tunneled: Tunneled<'_>, body: Body) -> Result<Fetched, UpstreamError> {
+        let Tunneled { request, method, headers, .. } = tunneled;
+        if request.site.server.is_none() {
+            return Box::pin(self.through_peer(tunneled, body)).await;
+        }
+        self.send(request, method.clone(), headers.clone(), body).await.map(Fetched::from_origin)
+    }
+
+    async fn through_peer(&self, tunneled: Tunneled<'_>, mut body: Body) -> Result<Fetched, UpstreamError> {
+        let is_repeatable = tunneled.method.is_safe() && body.is_end_stream();
+        let (site, mut failure) = (&tunneled.request.site, UpstreamError::NoNode);
+        let gateways = self.neighbours.living(self.sites.nodes(site));
+        let mut nodes = VecDeque::from_iter(gateways.into_iter().map(|holder| holder.node));
+        while let Some(node) = nodes.pop_front() {
+            match tunneled.send(&self.neighbours, &self.pipes, node, std::mem::take(&mut body)).await {
+                Ok(answer) => {
+                    site.state.health.responded();
+                    tunneled.request.note_response(answer.response.status());
+                    return Ok(Fetched::from_peer(node, answer));
+                }
+                Err(error @ UpstreamError::Peer { .. }) if is_repeatable => failure = error,
+                Err(error) => return Err(error),
+            }
+            if self.neighbours.awaits_upgrade(node).await {
+                nodes.push_back(node);
+            }
+        }
+        Err(failure)
+    }
+}
+
+fn may_use_peers(request: &Request) -> bool {
+    // The links in a page lead to the node that has rewritten them.
+    request.role <= Role::Parent && !request.http.has_links()
+}

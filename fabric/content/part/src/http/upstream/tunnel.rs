@@ -1,0 +1,300 @@
+//! Requests and replies between nodes, each on a stream of the fabric: first a header, then the body.
+//!
+//! A request without a body that is safe to repeat uses TCP. All others, and those for a peer that TCP does not reach, use a [`Pipe`] on QUIC.
+//!
+//! Bodies of HTTP origins leave a node only this way. The request is the reader's own, with its credentials. The node with the copy
+//! revalidates it, unless it may send the body [by name](fabric_web::decision::may_serve_by_name).
+
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use bytes::Bytes;
+use fabric_content::Stripe;
+use fabric_quic::{Streams, TcpReply};
+use fabric_web::fields::{self, Field};
+use fabric_web::record::FORMAT;
+use fabric_web::{Freshness, Record, Sha256};
+use futures_util::{TryFutureExt as _, TryStreamExt as _};
+use naming::NodeId;
+use node_budget::Lane;
+use node_part::BoxError;
+use prost::Message;
+
+use super::pipe::{self, Pipe, Side, Window};
+use crate::http::message::error::UpstreamError;
+use crate::http::message::feed;
+use crate::http::message::fetched::{PeerFacts, PeerResponse};
+use crate::http::message::response::{counted, respond};
+use crate::http::origin::client::after_continue;
+use crate::http::request::{ByName, Request, Role};
+use crate::peer::neighbours::Neighbours;
+use crate::trace;
+
+/// Requests for HTTP origins. The number is part of the protocol between nodes.
+pub(crate) const WEB: Streams = Streams::new(19, "content-web").concurrent(4096);
+
+/// The header of a request. [`Request`] describes the fields.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct RequestHeader {
+    #[prost(string, tag = "1")]
+    pub(crate) origin: String,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) identity: Vec<u8>,
+    #[prost(enumeration = "Role", tag = "3")]
+    pub(crate) role: i32,
+    #[prost(string, tag = "4")]
+    pub(crate) method: String,
+    #[prost(string, tag = "5")]
+    pub(crate) front: String,
+    #[prost(string, tag = "6")]
+    pub(crate) path: String,
+    #[prost(string, optional, tag = "7")]
+    pub(crate) query: Option<String>,
+    #[prost(message, repeated, tag = "8")]
+    pub(crate) fields: Vec<Field>,
+    #[prost(string, tag = "9")]
+    pub(crate) client: String,
+    #[prost(bool, tag = "10")]
+    pub(crate) is_encrypted: bool,
+    #[prost(bool, tag = "11")]
+    pub(crate) has_body: bool,
+    /// The place in a [trace], if there is one.
+    #[prost(bytes = "vec", tag = "12")]
+    pub(crate) trace: Vec<u8>,
+    /// The digest that a `HEAD` has told for the URL, if any.
+    #[prost(bytes = "vec", tag = "13")]
+    pub(crate) expected: Vec<u8>,
+    /// Whether the body waits for a response header with status 100.
+    #[prost(bool, tag = "14")]
+    pub(crate) expects_continue: bool,
+    /// The index of the only stripe that the asker wants.
+    #[prost(uint32, optional, tag = "15")]
+    pub(crate) stripe: Option<u32>,
+    /// The nodes that have passed the request on, without its last sender.
+    #[prost(uint64, repeated, tag = "16")]
+    pub(crate) hops: Vec<u64>,
+    /// Whether the pipe has the narrow [`Window`].
+    #[prost(bool, tag = "17")]
+    pub(crate) is_narrow: bool,
+    // Version 0.3.0 has used tag 18.
+    /// The [list](super::spelling) of the header names with capital letters. It is absent if the asker cannot restore those of the response.
+    #[prost(bytes = "vec", optional, tag = "19")]
+    pub(crate) spelling: Option<Vec<u8>>,
+    /// The version that may come by name. It is empty for any version, and absent for none.
+    #[prost(bytes = "vec", optional, tag = "20")]
+    pub(crate) by_name: Option<Vec<u8>>,
+    #[prost(bool, tag = "21")]
+    pub(crate) can_fetch_alone: bool,
+    /// The [owner](fabric_content::pool) of the first byte. It is 0 unless the origin is pooled.
+    #[prost(uint64, tag = "22")]
+    pub(crate) owner: u64,
+    /// The number of the last [purge](crate::peer::purge_barrier) that the asker has executed.
+    #[prost(uint64, tag = "23")]
+    pub(crate) last_purge: u64,
+}
+
+/// The header of a response. [`PeerFacts`] describes the fields.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ResponseHeader {
+    #[prost(uint32, tag = "1")]
+    status: u32,
+    #[prost(message, repeated, tag = "2")]
+    fields: Vec<Field>,
+    /// The format of the sender's records, which tells by which rules it shares bodies.
+    #[prost(uint32, tag = "3")]
+    format: u32,
+    /// Whether the body has only the wanted stripe of the bytes that the headers describe.
+    #[prost(bool, tag = "4")]
+    is_striped: bool,
+    /// Always `true`. Versions 0.3.0 and 0.4.0 use [`RequestHeader::is_narrow`] only if it is.
+    #[prost(bool, tag = "5")]
+    can_narrow: bool,
+    /// The lifetime that is left, if the response comes from the sender's cache.
+    #[prost(message, optional, tag = "6")]
+    freshness: Option<Freshness>,
+    /// The record of a body that comes by name.
+    #[prost(bytes = "vec", optional, tag = "7")]
+    record: Option<Vec<u8>>,
+    #[prost(bool, tag = "8")]
+    fetch_alone: bool,
+    #[prost(bool, tag = "9")]
+    has_rules: bool,
+    #[prost(uint64, optional, tag = "10")]
+    cached_end: Option<u64>,
+}
+
+impl RequestHeader {
+    pub(crate) fn wanted_stripe(&self) -> Option<Stripe> {
+        Stripe::BOTH.get(self.stripe? as usize).copied()
+    }
+}
+
+impl ResponseHeader {
+    pub(crate) fn encoded(status: StatusCode, headers: &HeaderMap, facts: &PeerFacts) -> Bytes {
+        let header = Self {
+            status: status.as_u16().into(),
+            fields: fields::encode(headers),
+            format: FORMAT,
+            is_striped: facts.stripe.is_some(),
+            freshness: facts.freshness,
+            can_narrow: true,
+            has_rules: facts.has_rules,
+            cached_end: facts.cached_end,
+            record: facts.record.as_ref().map(|record| record.encode()),
+            fetch_alone: facts.fetch_alone,
+        };
+        header.encode_to_vec().into()
+    }
+
+    /// Returns the response to `request`, without a body.
+    fn into_response(self, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
+        if self.format == 0 {
+            return Err("it runs a version before 0.3.0, which may serve one user's body to another".into());
+        }
+        if self.record.is_some() && request.by_name.is_none() {
+            return Err("it sent a body by name, although it was to revalidate".into());
+        }
+        let headers = fields::decode(self.fields).ok_or("its response has a damaged header")?;
+        let status = StatusCode::from_u16(self.status.try_into()?)?;
+        let facts = PeerFacts {
+            stripe: if self.is_striped { request.wanted_stripe() } else { None },
+            freshness: self.freshness,
+            record: self.record.as_deref().map(Record::decode).transpose()?.map(Arc::new),
+            fetch_alone: self.fetch_alone,
+            has_rules: self.has_rules,
+            cached_end: self.cached_end,
+        };
+        Ok(PeerResponse { response: respond(status, headers, Body::empty()), facts })
+    }
+}
+
+/// A request for a peer.
+#[derive(Clone, Copy)]
+pub(crate) struct Tunneled<'a> {
+    pub(crate) request: &'a Request,
+    pub(crate) role: Role,
+    pub(crate) method: &'a Method,
+    pub(crate) headers: &'a HeaderMap,
+    /// The digest that the body is expected to have.
+    pub(crate) expected: Option<Sha256>,
+    /// The only stripe that is wanted.
+    pub(crate) stripe: Option<Stripe>,
+    pub(crate) by_name: ByName,
+    /// Whether the caller handles [`PeerFacts::fetch_alone`].
+    pub(crate) can_fetch_alone: bool,
+    /// The owner of the first byte, if the origin is pooled.
+    pub(crate) owner: Option<NodeId>,
+}
+
+impl<'a> Tunneled<'a> {
+    /// Returns the client's request as it came.
+    pub(crate) fn unchanged(request: &'a Request, role: Role) -> Self {
+        let fabric_web::Request { method, headers, .. } = &request.http;
+        Self {
+            request,
+            role,
+            method,
+            headers,
+            expected: None,
+            stripe: None,
+            by_name: ByName::Never,
+            can_fetch_alone: false,
+            owner: None,
+        }
+    }
+
+    /// Sends the request. Returns the response before its body has come.
+    pub(crate) async fn send(
+        &self,
+        neighbours: &Neighbours,
+        pipes: &Lane,
+        node: NodeId,
+        body: Body,
+    ) -> Result<PeerResponse, UpstreamError> {
+        let Self { request, role, method, headers, expected, stripe, by_name, can_fetch_alone, owner } =
+            *self;
+        let context = trace::question(node);
+        let spelling = Box::pin(request.spelling.clone().into_list(headers)).await;
+        let header = RequestHeader {
+            origin: request.site.name.clone(),
+            identity: request.site.identity.as_bytes().to_vec(),
+            role: role.into(),
+            method: method.to_string(),
+            front: request.http.front.clone(),
+            path: request.http.path.clone(),
+            query: request.http.query.clone(),
+            fields: fields::encode(headers),
+            client: request.client.to_string(),
+            is_encrypted: request.http.node.starts_with("https:"),
+            has_body: !body.is_end_stream(),
+            expected: expected.map(|digest| digest.0.to_vec()).unwrap_or_default(),
+            trace: trace::place(&context),
+            expects_continue: headers.contains_key(header::EXPECT),
+            stripe: stripe.map(|stripe| stripe.index() as u32),
+            hops: request.hops.iter().copied().map(NodeId::get).collect(),
+            is_narrow: false,
+            by_name: match by_name {
+                ByName::Never => None,
+                ByName::Any => Some(Vec::new()),
+                ByName::Version(version) => Some(version.as_bytes().to_vec()),
+            },
+            can_fetch_alone,
+            owner: owner.map_or(0, NodeId::get),
+            last_purge: neighbours.purges.executed(),
+            spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
+        };
+        let failed = |error| UpstreamError::Peer { node, error };
+        let exchange = |header, body| exchange_over_quic(neighbours, node, header, body).map_err(failed);
+        let hold = |answer: PeerResponse, memory| PeerResponse {
+            response: answer.response.map(|body| counted(body, memory)),
+            facts: answer.facts,
+        };
+        if !method.is_safe() || header.has_body {
+            let bytes = if header.has_body { pipe::memory_for(headers) } else { 0 };
+            let memory = pipe::reserve(pipes, bytes).await?;
+            return Ok(hold(exchange(header, body).await?, memory));
+        }
+        if let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await.map_err(failed)? {
+            return receive(reply, &header).await.map_err(failed);
+        }
+        // Most responses are short, so they are not held up by a reservation for the longest.
+        let exchanged = exchange(header.clone(), body).await?;
+        let has_body = method != Method::HEAD && exchanged.response.status() != StatusCode::NOT_MODIFIED;
+        let bytes = if has_body { pipe::memory_for(exchanged.response.headers()) } else { 0 };
+        if let Some(memory) = pipes.try_acquire(bytes) {
+            return Ok(hold(exchanged, memory));
+        }
+        drop(exchanged);
+        exchange(RequestHeader { is_narrow: true, ..header }, Body::empty()).await
+    }
+}
+
+async fn receive(mut reply: TcpReply, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
+    let header = reply.next(|len| vec![0; len]).await?.ok_or("it sent no response")?;
+    let mut answer = ResponseHeader::decode(Bytes::from(header))?.into_response(request)?;
+    feed::attach(&mut answer.response, reply);
+    Ok(answer)
+}
+
+async fn exchange_over_quic(
+    neighbours: &Neighbours,
+    node: NodeId,
+    header: RequestHeader,
+    body: Body,
+) -> Result<PeerResponse, BoxError> {
+    let (sender, receiver) = neighbours.open(node, &WEB, &header).await?;
+    let (pipe, incoming) = Pipe::new(sender, receiver);
+    let (body, go_on) = after_continue(body, header.expects_continue);
+    tokio::spawn(pipe.run(body.into_data_stream(), Side::Asks, Window::new(header.is_narrow)));
+    let mut incoming = incoming.into_data_stream();
+    loop {
+        let head = ResponseHeader::decode(incoming.try_next().await?.ok_or("it sent no response")?)?;
+        let mut answer = head.into_response(&header)?;
+        if answer.response.status() != StatusCode::CONTINUE {
+            *answer.response.body_mut() = Body::from_stream(incoming);
+            return Ok(answer);
+        }
+        go_on.notify_one();
+    }
+}

@@ -1,0 +1,11 @@
+//! The HTTP server for clients.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `listeners` | the addresses for clients |
+//! | `intercept` | requests that clients have sent to an origin's own server |
+//! | `frontend` | passes each request to a folder or to the HTTP cache |
+
+pub(crate) mod frontend;
+pub(crate) mod intercept;
+pub(crate) mod listeners;

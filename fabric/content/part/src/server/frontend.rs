@@ -1,0 +1,259 @@
+//! Files over HTTP: `GET` and `HEAD`, with ranges and conditions, and listings of folders.
+//!
+//! `http://NODE:9340/models/llama/weights.bin` is the file `llama/weights.bin` of the origin `models`.
+
+mod listing;
+mod log;
+mod reader;
+mod reply;
+pub(crate) mod zero_copy;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody as _};
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse as _, Response};
+use node_part::http::Peer;
+use node_part::sampling::Sampling;
+use opentelemetry::trace::FutureExt as _;
+
+pub(crate) use listing::Listed;
+
+use crate::folder::files::{Files, folder_of};
+use crate::folder::origin::name;
+use crate::http::sites::Target;
+use crate::http::{self, Web};
+use crate::peer::wire::{Failure, Kind, Thing};
+use crate::trace;
+
+/// The client of the requests that a node makes for a command.
+pub(crate) const THIS_NODE: Peer =
+    Peer { address: std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), is_encrypted: false, ends: None };
+/// Attempts to open a file that changes all the time.
+const ATTEMPTS: usize = 3;
+/// The interval at which a request checks whether a starting node has learned of its peers.
+const JOINING_POLL: Duration = Duration::from_millis(10);
+
+/// Gives each request to its origin: to the relay, or to a folder.
+pub(crate) struct Frontend {
+    pub(crate) files: Arc<Files>,
+    pub(crate) web: Arc<Web>,
+    /// Which requests are traced.
+    pub(crate) sampling: Sampling,
+    pub(crate) logs_requests: AtomicBool,
+    /// Requests that were for no HTTP origin.
+    pub(crate) folder_requests: AtomicU64,
+    /// The port of the shared address.
+    pub(crate) port: u16,
+}
+
+impl Frontend {
+    /// Answers a request. `origin` is the origin that has the address for itself.
+    pub(crate) async fn answer(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
+        let line = self
+            .logs_requests
+            .load(Ordering::Relaxed)
+            .then(|| log::Line::begin(origin, peer.address, &request));
+        let context = trace::request(self.sampling, request.uri().path());
+        let misses_continue =
+            request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
+        let mut reply = self.route(origin, peer, request).with_context(context).await;
+        if misses_continue {
+            // hyper sends no `100 Continue` for an empty body. `aws` then misreads the next reply on the connection.
+            reply.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
+        }
+        match line {
+            Some(line) => line.follow(reply),
+            None => reply,
+        }
+    }
+
+    async fn route(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
+        let (mut request, body) = request.into_parts();
+        self.web.purges.opened().await;
+        // The clients that have waited during an upgrade come first, and must not find the origins of peers missing.
+        while origin.is_none() && self.files.is_joining() && !self.is_own(&request.uri) {
+            Box::pin(tokio::time::sleep(JOINING_POLL)).await;
+        }
+        // An intercepted request has its target already.
+        let given = request.extensions.remove::<Target>();
+        let target = match given.map_or_else(|| self.target(origin, &request.uri), |target| Ok(Some(target)))
+        {
+            Ok(None) if self.files.is_cut_off() => {
+                Box::pin(self.web.sites.by_note(&request.uri, |name| self.files.is_folder(name))).await
+            }
+            Ok(target) => target,
+            Err(failure) => return refuse(&failure),
+        };
+        let Some(target) = target else {
+            return match self.web.sites.refuse_unlisted(&request.uri) {
+                Some(text) if !self.files.is_folder("v2") => refuse(&Failure::gone(text)),
+                _ => Box::pin(answer_file(self, &request)).await,
+            };
+        };
+        if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
+            return to_folder(&request.uri);
+        }
+        if target.is_bare_tarball(&request.uri) {
+            fabric_web::npm::drop_foreign_login(&mut request.headers);
+        }
+        match http::Request::new(request.method, target, request.headers, peer) {
+            Some(mut relayed) => {
+                relayed.spelling = http::Spelling(request.extensions);
+                self.web.answer(relayed, body).await
+            }
+            None => (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response(),
+        }
+    }
+
+    /// Whether a URL is for an origin in this node's configuration.
+    fn is_own(&self, uri: &Uri) -> bool {
+        match self.target(None, uri) {
+            Ok(Some(target)) => target.is_own(),
+            _ => name(uri.path()).is_ok_and(|name| self.files.is_own(name.as_name())),
+        }
+    }
+
+    /// Returns the HTTP origin that a URL is for. `None`: it is for a folder.
+    fn target(&self, origin: Option<&str>, uri: &Uri) -> Result<Option<Target>, Failure> {
+        let sites = &self.web.sites;
+        if !uri.path().starts_with('/') {
+            return Err(Failure::gone("the node opens no tunnels: ask it for URLs with http://"));
+        }
+        if let Some(name) = origin {
+            return sites
+                .alone(name, uri)
+                .map(Some)
+                .ok_or_else(|| Failure::gone("this origin has been removed"));
+        }
+        if let Some(host) = uri.authority() {
+            match sites.by_host(host.as_str(), uri) {
+                Some(target) => return Ok(Some(target)),
+                // A client may name the node itself in this way.
+                None if host.port_u16() == Some(self.port) => {}
+                None => {
+                    return Err(Failure::gone(
+                        "the node is a proxy for its own origins only: add an [[origin]] with this `url`",
+                    ));
+                }
+            }
+        }
+        Ok(sites
+            .by_namespace(uri)
+            .or_else(|| sites.by_tarball(uri))
+            .or_else(|| sites.by_path(uri, |name| self.files.is_folder(name))))
+    }
+
+    /// Like [`Self::web_request`], for another node's origin that only this node's disk knows, as just after a start.
+    pub(crate) async fn noted_web_request(&self, path: &str) -> Option<http::Request> {
+        let target = self.web.sites.by_note(&path.parse().ok()?, |name| self.files.is_folder(name)).await?;
+        http::Request::new(Method::GET, target, HeaderMap::new(), THIS_NODE)
+    }
+
+    /// Answers a `HEAD` without credentials for `/ORIGIN/PATH`. Returns `None` if that is no HTTP origin.
+    pub(crate) async fn web_head(&self, path: &str) -> Option<Response> {
+        let target = self.target(None, &path.parse().ok()?).ok()??;
+        let request = http::Request::new(Method::HEAD, target, HeaderMap::new(), THIS_NODE)?;
+        Some(self.web.answer(request, Body::empty()).await)
+    }
+
+    /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.
+    pub(crate) fn web_request(&self, path: &str) -> Option<http::Request> {
+        self.web_request_with(path, HeaderMap::new())
+    }
+
+    /// The same with headers.
+    pub(crate) fn web_request_with(&self, path: &str, headers: HeaderMap) -> Option<http::Request> {
+        let target = self.target(None, &path.parse().ok()?).ok()??;
+        http::Request::new(Method::GET, target, headers, THIS_NODE)
+    }
+}
+
+async fn answer_file(frontend: &Frontend, request: &Parts) -> Response {
+    frontend.folder_requests.fetch_add(1, Ordering::Relaxed);
+    if !matches!(request.method, Method::GET | Method::HEAD) {
+        let text = "files can only be read here: GET and HEAD\n";
+        return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response();
+    }
+    read(frontend, request).await.unwrap_or_else(|failure| refuse(&failure))
+}
+
+async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure> {
+    let (files, uri) = (&frontend.files, &request.uri);
+    let name = name(uri.path()).map_err(Failure::gone)?;
+    if name.as_name().len() < 2 {
+        return Ok(listing::listing(request, folder_of(files.origins()).into()));
+    }
+    for _ in 0..ATTEMPTS {
+        let thing = match files.find_unchanged(name.as_name()) {
+            Some(file) => Arc::new(Thing { file: Some(file), entries: Vec::new() }),
+            None => Box::pin(files.find(name.as_name())).await?,
+        };
+        // The directory may have told of an HTTP origin while this request waited. Only the relay may answer for it.
+        if frontend.target(None, uri)?.is_some() {
+            return Err(Failure::unavailable("this node has just learned of the origin; try again"));
+        }
+        let Some(file) = thing.file else {
+            if !uri.path().ends_with('/') {
+                return Ok(to_folder(uri));
+            }
+            return Ok(listing::listing(request, thing));
+        };
+        if uri.path().ends_with('/') {
+            return Err(Failure::gone("this is a file: ask without the slash at the end"));
+        }
+        if resumes_blindly(&request.headers) && files.was_cut(&name) {
+            let text =
+                "the file has changed while it was read: remove the part that you have, and begin anew\n";
+            return Ok((StatusCode::CONFLICT, text).into_response());
+        }
+        let found = files.open(name.as_name(), file)?;
+        match reply::reply(files, found, name.as_name(), request).await {
+            // The next description has the new version.
+            Err(failure) if failure.kind() == Kind::Changed => {}
+            replied => return replied,
+        }
+    }
+    Err(Failure::unavailable("the file changes all the time"))
+}
+
+/// Whether a request asks for the rest of a file without naming the version of its beginning, as `wget` and `curl -C` do.
+fn resumes_blindly(headers: &HeaderMap) -> bool {
+    let is_rest = |range: &header::HeaderValue| range.as_bytes().ends_with(b"-") && range != "bytes=0-";
+    let conditions = [header::IF_MATCH, header::IF_RANGE, header::IF_UNMODIFIED_SINCE];
+    headers.get(header::RANGE).is_some_and(is_rest)
+        && !conditions.iter().any(|name| headers.contains_key(name))
+}
+
+/// Links in a listing are relative, so its URL has to end with a slash.
+fn to_folder(uri: &Uri) -> Response {
+    // `//models/` would be another server.
+    let location = format!("/{}/", uri.path().trim_start_matches('/'));
+    (StatusCode::MOVED_PERMANENTLY, [(header::LOCATION, location)]).into_response()
+}
+
+fn refuse(failure: &Failure) -> Response {
+    let status = match failure.kind() {
+        Kind::Gone => StatusCode::NOT_FOUND,
+        Kind::Refused => StatusCode::FORBIDDEN,
+        Kind::Unavailable | Kind::Changed => StatusCode::BAD_GATEWAY,
+    };
+    (status, format!("{}\n", failure.text)).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_become_names() {
+        let name = |path| name(path).map(|name| name.to_string());
+        assert_eq!(name("/models//llama/a%20b").unwrap(), "/files/models/llama/a%20b");
+        assert_eq!(name("/").unwrap(), "/files");
+        assert!(name(&"/a".repeat(100)).is_err());
+    }
+}

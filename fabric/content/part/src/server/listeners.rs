@@ -1,0 +1,168 @@
+//! The addresses at which clients read: the shared one, and those for one origin alone. A reload opens and closes them.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::body::Body;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use node_part::BoxError;
+use node_part::http::{Server, Versions};
+use node_part::listen::{self, ListenError};
+use node_part::tls::Acceptor;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::frontend::Frontend;
+use super::frontend::zero_copy::ZeroCopy;
+use crate::config::{Config, Place};
+
+/// The configured address. Several origins may ask for a free port, so port 0 has the origin's name beside it.
+type Key = (SocketAddr, Option<Arc<str>>);
+
+/// The settings of an address.
+#[derive(Clone)]
+struct Settings {
+    /// `None` for the shared address.
+    origin: Option<Arc<str>>,
+    tls: Option<Arc<Acceptor>>,
+}
+
+struct Listener {
+    address: SocketAddr,
+    settings: watch::Sender<Settings>,
+    /// Dropping it closes the address. Requests under way are answered.
+    _open: watch::Sender<bool>,
+}
+
+/// The addresses of a configuration, each with its socket if it is new.
+pub(crate) struct Bound(BTreeMap<Key, (Settings, Option<TcpListener>)>);
+
+#[derive(Default)]
+pub(crate) struct Listeners {
+    open: BTreeMap<Key, Listener>,
+    tasks: JoinSet<()>,
+}
+
+impl Listeners {
+    /// Opens the new addresses of a configuration, and reads all certificates. Changes nothing yet.
+    pub(crate) fn bind(&self, config: &Config) -> Result<Bound, BoxError> {
+        let mut wanted = vec![(
+            config.listen,
+            None,
+            &config.tls,
+            "`listen` in [content] (--listen for --mirror)",
+            "[content.tls]",
+        )];
+        for (name, place) in &config.origins {
+            if let Place::Web(web) = place
+                && let Some(address) = web.listen
+            {
+                wanted.push((
+                    address,
+                    Some(Arc::from(name.as_str())),
+                    &web.tls,
+                    "`listen` in [[origin]]",
+                    "[origin.tls]",
+                ));
+            }
+        }
+        let mut bound = BTreeMap::new();
+        for (address, origin, tls, listen_key, tls_section) in wanted {
+            let key = (address, origin.clone().filter(|_| address.port() == 0));
+            let tls = tls.as_ref().map(|tls| Acceptor::open(tls, tls_section).map(Arc::new)).transpose()?;
+            let socket = (!self.open.contains_key(&key)).then(|| listen::open(address)).transpose();
+            let socket =
+                socket.map_err(|source| ListenError::new("files", address, "tcp", listen_key, source))?;
+            bound.insert(key, (Settings { origin, tls }, socket));
+        }
+        Ok(Bound(bound))
+    }
+
+    /// Serves these addresses, and closes all others.
+    pub(crate) fn serve(
+        &mut self,
+        bound: Bound,
+        versions: Versions,
+        server: &Arc<Server>,
+        frontend: &Arc<Frontend>,
+    ) {
+        self.open.retain(|key, _| bound.0.contains_key(key));
+        for (key, (settings, socket)) in bound.0 {
+            let Some(socket) = socket else {
+                self.open.entry(key).and_modify(|open| _ = open.settings.send_replace(settings));
+                continue;
+            };
+            let (settings, open) = (watch::Sender::new(settings), watch::Sender::new(false));
+            let address = socket.local_addr().unwrap_or(key.0);
+            self.tasks.spawn(serve(
+                Arc::clone(server),
+                socket,
+                versions,
+                settings.subscribe(),
+                Arc::clone(frontend),
+                open.subscribe(),
+            ));
+            self.open.insert(key, Listener { address, settings, _open: open });
+        }
+    }
+
+    /// Returns the shared address.
+    pub(crate) fn shared(&self) -> Option<SocketAddr> {
+        self.open.values().find(|open| open.settings.borrow().origin.is_none()).map(|open| open.address)
+    }
+
+    /// Whether the address for all origins has TLS.
+    pub(crate) fn shared_has_tls(&self) -> bool {
+        self.open
+            .values()
+            .any(|open| matches!(*open.settings.borrow(), Settings { origin: None, tls: Some(_) }))
+    }
+
+    /// Names each address with its URL, the shared one first.
+    pub(crate) fn describe(&self) -> Vec<String> {
+        let describe = |open: &Listener| {
+            let Settings { origin, tls } = open.settings.borrow().clone();
+            let scheme = if tls.is_some() { "https" } else { "http" };
+            let text = format!("{} {scheme}://{}/", origin.as_deref().unwrap_or("files"), open.address);
+            (origin, text)
+        };
+        self.open.values().map(describe).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    /// Closes all addresses. The returned tasks end when their requests are answered.
+    pub(crate) fn close(&mut self) -> JoinSet<()> {
+        self.open.clear();
+        std::mem::take(&mut self.tasks)
+    }
+}
+
+async fn serve(
+    server: Arc<Server>,
+    socket: TcpListener,
+    versions: Versions,
+    settings: watch::Receiver<Settings>,
+    frontend: Arc<Frontend>,
+    closed: watch::Receiver<bool>,
+) {
+    let current = settings.clone();
+    let service = move |peer| {
+        let current = current.clone();
+        service_fn(move |request: hyper::Request<Incoming>| {
+            let frontend = Arc::clone(&frontend);
+            let current = current.clone();
+            async move {
+                frontend.web.purges.opened().await;
+                // A reload may give the address to another origin while the connection is open.
+                let origin = current.borrow().origin.clone();
+                Ok::<_, Infallible>(frontend.answer(origin.as_deref(), peer, request.map(Body::new)).await)
+            }
+        })
+    };
+    server
+        .serve_over(socket, || settings.borrow().tls.clone(), ZeroCopy::new, versions, service, closed)
+        .await;
+}
