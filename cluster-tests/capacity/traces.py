@@ -9,7 +9,7 @@ from cache import RACKS, USABLE_DISK_BYTES
 from origins import MIB
 
 FILE_BYTES = 4 * MIB
-# A file of this length has three segments, whose owners may differ.
+# A file of this length has three slices, whose owners may differ.
 LARGE_FILE_BYTES = 40 * MIB
 ZIPF_EXPONENT = 0.9
 

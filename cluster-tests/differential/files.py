@@ -9,7 +9,7 @@ from email.utils import formatdate
 from enum import StrEnum
 
 from clock import Period, now
-from origins import MIB, SEGMENT, content
+from origins import MIB, SLICE, content
 from settings import MAX_AGE_S, Fault, Origin, Settings
 from tokens import ANONYMOUS
 
@@ -19,11 +19,11 @@ LENGTH_CLASSES = {
     (150_000, 300_000): 26,
     (MIB - 1, MIB, MIB + 1): 15,
     (2_500_000, 2_500_000, 5 * MIB + 3): 8,
-    (9 * MIB, SEGMENT + 1, SEGMENT + 3 * MIB): 2,
-    (2 * SEGMENT + 5, 2 * SEGMENT + 7 * MIB): 1,
+    (9 * MIB, SLICE + 1, SLICE + 3 * MIB): 2,
+    (2 * SLICE + 5, 2 * SLICE + 7 * MIB): 1,
 }
 # The lengths of the files for long downloads.
-LARGE_LENGTHS = (3 * MIB, 3 * MIB + 1, 5 * MIB, 5 * MIB + 3, 7 * MIB, 9 * MIB, SEGMENT + MIB, 2 * SEGMENT + MIB)
+LARGE_LENGTHS = (3 * MIB, 3 * MIB + 1, 5 * MIB, 5 * MIB + 3, 7 * MIB, 9 * MIB, SLICE + MIB, 2 * SLICE + MIB)
 # Files with this number or a higher one begin with one of LARGE_LENGTHS.
 FIRST_LARGE_FILE = 100_000_000
 # The Unix time of each file's first version. Only an old `Last-Modified` is a strong validator.

@@ -10,7 +10,7 @@ from origins import HOST
 from settings import REMEMBER_S, Origin
 from status import NOTICE_S, wait_until
 
-# The number of cache directories of each node. Node 4 caches only in memory, and so owns no segment of the disk pool.
+# The number of cache directories of each node. Node 4 caches only in memory, and so owns no slice of the disk pool.
 DRIVES = {1: 1, 2: 2, 3: 1, 4: 0}
 
 

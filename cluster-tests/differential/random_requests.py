@@ -6,7 +6,7 @@ from clock import now
 from download import Request
 from files import Access, File
 from history import REQUEST_ID
-from origins import MIB, SEGMENT
+from origins import MIB, SLICE
 from settings import Fault
 from tokens import ANONYMOUS, ROTATION_S, Token, expiring_token, parse_token
 
@@ -55,8 +55,8 @@ def random_token(file: File, faults: frozenset[Fault], choices: random.Random) -
 def random_range(file_length: int, choices: random.Random) -> str:
     anywhere = choices.randint(0, file_length)
     chunk_start = anywhere // MIB * MIB
-    near_segment_end = max(0, min(file_length, SEGMENT) - 9)
-    first = choices.choice([0, anywhere, anywhere, chunk_start, near_segment_end])
+    near_slice_end = max(0, min(file_length, SLICE) - 9)
+    first = choices.choice([0, anywhere, anywhere, chunk_start, near_slice_end])
     length = choices.choice(RANGE_LENGTHS)
     if choices.random() < 0.6:
         return f"bytes={first}-{first + length - 1}"

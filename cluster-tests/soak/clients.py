@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import BinaryIO
 
 from nodes import FILES_PORT, NUMBERS, POOL_PORT, Node
-from origins import LARGE, LENGTHS, POOLED_LENGTHS, SEGMENT, Origins, content, is_content
+from origins import LARGE, LENGTHS, POOLED_LENGTHS, SLICE, Origins, content, is_content
 from report import Report
 
 # A request hangs if it takes longer than the longest fault and the recovery from it.
@@ -178,7 +178,7 @@ class PooledFiles(Client):
     """Reads pooled files of one to three segments: new ones, which other nodes read at about the same time, and older ones."""
 
     pause_s = 1
-    lengths = (SMALL, LARGE, SEGMENT + 1, 2 * SEGMENT + LARGE)
+    lengths = (SMALL, LARGE, SLICE + 1, 2 * SLICE + LARGE)
 
     def request(self) -> int:
         number = int(time.monotonic() / 2) - random.choice([0, 0, 5, 150])

@@ -20,9 +20,9 @@ POOLED_ORIGIN_PORT = 82
 LENGTHS = [0, 1, 700, 65536, 300_000, MIB - 1, MIB, MIB + 1, 2_500_000]
 LARGE = 4 * MIB + 17
 # With `pool_disks`, each segment of this length has one owner.
-SEGMENT = 16 * MIB
+SLICE = 16 * MIB
 # The lengths of the pooled files that change. All but the first have two segments.
-POOLED_LENGTHS = [SEGMENT + length for length in LENGTHS]
+POOLED_LENGTHS = [SLICE + length for length in LENGTHS]
 # Maximum length of a file.
 MAX_LENGTH = 40 * MIB
 # Each file is a slice of these bytes, at an offset that its name decides. So bytes of another file, version or offset differ.

@@ -1,4 +1,4 @@
-//! A client's right to read a block, as its node passes it to the node that owns a segment of the block.
+//! A client's right to read a block, as its node passes it to the node that owns a slice of the block.
 
 use prost::Message;
 

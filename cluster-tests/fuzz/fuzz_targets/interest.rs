@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use fabric_interests::packet::write_nack;
-use fabric_interests::{Chunk, Interest, Known, Question, Request};
+use fabric_interests::{Chunk, Interest, Known, Lookup, Question};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|datagram: &[u8]| {
@@ -15,7 +15,7 @@ fuzz_target!(|datagram: &[u8]| {
     assert!(nack.ends_with(interest.packet));
     assert!(Interest::read(&nack).is_none());
 
-    let Some(Request { subject, segment, .. }) = Request::read(&interest) else { return };
+    let Some(Lookup { subject, segment, .. }) = Lookup::read(&interest) else { return };
     let (question, mut encoded) =
         (Question { subject, client: Ipv4Addr::LOCALHOST, may_pass_on: true }, Vec::new());
     question.write(&mut encoded);

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `chunk` | [`Chunk`], and where it is kept |
 //! | `buffer`, [`pages`] | the memory of chunks: a [`Buffer`] to fill, and the [`Lender`] of its pages |
-//! | [`placement`] | chooses the node or the drive for a segment of an object |
+//! | [`placement`] | chooses the node or the drive for a slice of an object |
 //! | `store` | the trait [`Store`] |
 
 mod buffer;

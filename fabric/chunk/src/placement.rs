@@ -1,20 +1,20 @@
-//! Weighted rendezvous hashing: each segment of an object goes to the node or the drive with the lowest cost.
+//! Weighted rendezvous hashing: each slice of an object goes to the node or the drive with the lowest cost.
 //!
-//! A candidate that comes or goes changes only its own segments. The function is part of the protocol between nodes.
+//! A candidate that comes or goes changes only its own slices. The function is part of the protocol between nodes.
 
 use naming::{Digest, NameRef};
 
 /// The number of consecutive chunks that are placed together.
-pub const SEGMENT_CHUNKS: u64 = 16;
+pub const SLICE_CHUNKS: u64 = 16;
 
-/// The hash of one segment of an object.
+/// The hash of one slice of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct SegmentKey(u64);
+pub struct SliceKey(u64);
 
-impl SegmentKey {
-    /// Returns the key of the segment that has the chunk with this index.
+impl SliceKey {
+    /// Returns the key of the slice that has the chunk with this index.
     pub fn new(object: NameRef<'_>, chunk: u64) -> Self {
-        Self(mix(hash(object.as_bytes()), chunk / SEGMENT_CHUNKS))
+        Self(mix(hash(object.as_bytes()), chunk / SLICE_CHUNKS))
     }
 
     /// Returns the cost of a candidate. Costs are exponentially distributed, so each candidate wins in proportion to its weight.
@@ -47,8 +47,8 @@ mod tests {
     #[test]
     fn candidates_win_in_proportion_to_their_weights() {
         let (object, mut wins) = ("/a".parse::<Name>().unwrap(), [0_u64; 5]);
-        for segment in 0..20_000 {
-            let key = SegmentKey::new(object.as_name(), segment * SEGMENT_CHUNKS);
+        for slice in 0..20_000 {
+            let key = SliceKey::new(object.as_name(), slice * SLICE_CHUNKS);
             wins[(0..5).min_by_key(|id| key.cost(*id, id << 40)).unwrap() as usize] += 1;
         }
         assert!(wins[0] == 0 && (1..5).all(|id| wins[id].abs_diff(id as u64 * 2000) < 250), "{wins:?}");

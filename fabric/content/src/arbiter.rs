@@ -11,7 +11,7 @@ use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 use tokio::time::Instant;
 
-use crate::claim::{Claim, Source, Sources};
+use crate::claim::{Assignment, Claim, Source};
 use crate::outside::Fabric;
 use crate::span::{Location, Query};
 use crate::tree::versions::Versions;
@@ -48,7 +48,7 @@ impl Arbiter {
     }
 
     /// Returns the sources for the node that has sent `claim`.
-    pub(crate) async fn answer(&self, fabric: &Fabric, from: NodeId, claim: &Claim) -> Sources {
+    pub(crate) async fn answer(&self, fabric: &Fabric, from: NodeId, claim: &Claim) -> Assignment {
         let names = &claim.demand.names;
         let Some(key) = names.first() else { return [Source::Origin; 2] };
         let racks = |node| fabric.peers.rack(node);

@@ -20,7 +20,7 @@ pub enum Source {
 }
 
 /// An arbiter's answer: the source of each [stripe](crate::Stripe).
-pub type Sources = [Source; 2];
+pub type Assignment = [Source; 2];
 
 impl Source {
     /// Returns the node, unless the source is the origin.
@@ -224,7 +224,7 @@ pub(crate) fn decode_names(names: &[Vec<u8>]) -> Result<Vec<Name>, Malformed> {
 }
 
 /// Returns the bytes of an arbiter's answer.
-pub fn encode_sources(sources: Sources) -> Vec<u8> {
+pub fn encode_sources(sources: Assignment) -> Vec<u8> {
     WireSources { sources: sources.map(Into::into).into() }.encode_to_vec()
 }
 
@@ -232,7 +232,7 @@ pub fn encode_sources(sources: Sources) -> Vec<u8> {
 ///
 /// # Errors
 /// If the bytes do not have two sources.
-pub fn decode_sources(bytes: &[u8]) -> Result<Sources, Malformed> {
+pub fn decode_sources(bytes: &[u8]) -> Result<Assignment, Malformed> {
     let wire = WireSources::decode(bytes).map_err(|_| Malformed)?;
     <[WireSource; 2]>::try_from(wire.sources).map(|sources| sources.map(Into::into)).map_err(|_| Malformed)
 }

@@ -127,11 +127,11 @@ impl Content {
     /// Returns a range that needs no reader: it lies in one chunk in memory, and the budget has room for it.
     pub fn lend(&self, object: &Object, range: &Range<u64>) -> Option<Bytes> {
         let around = Some(chunk_around(object, range.start)).filter(|around| range.end <= around.end)?;
-        let segment = self.objects().in_memory(object, &around)?;
-        let lent = self.budget().lend(&segment.data, segment.slice(range));
+        let fragment = self.objects().in_memory(object, &around)?;
+        let lent = self.budget().lend(&fragment.data, fragment.slice(range));
         (lent.len() as u64 == range.end - range.start)
             .then_some(lent)
-            .inspect(|_| self.counts().hit(&segment))
+            .inspect(|_| self.counts().hit(&fragment))
     }
 
     /// Returns the origin of an object that this node is reading by name.
@@ -139,7 +139,7 @@ impl Content {
         self.routes()?.find(object)?.origin()
     }
 
-    /// Lets this node own segments of the objects whose names begin with the component `space`.
+    /// Lets this node own slices of the objects whose names begin with the component `space`.
     pub fn accept_tickets(&self, space: &'static str, tickets: Weak<dyn Tickets>) {
         lock(&self.0.tickets).insert(space.as_bytes(), tickets);
     }

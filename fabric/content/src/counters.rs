@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use naming::NodeId;
 use serde::Serialize;
 
-use crate::read::Segment;
+use crate::read::Fragment;
 use crate::{Object, lock};
 
 /// Where a chunk came from.
@@ -88,9 +88,9 @@ impl Counts {
         add(counter, bytes);
     }
 
-    /// Counts a segment from the store.
-    pub(crate) fn hit(&self, segment: &Segment) {
-        self.count(segment.from, segment.entry.as_ref().map_or(0, |entry| entry.bytes.len()));
+    /// Counts a fragment from the store.
+    pub(crate) fn hit(&self, fragment: &Fragment) {
+        self.count(fragment.from, fragment.entry.as_ref().map_or(0, |entry| entry.bytes.len()));
     }
 
     /// Counts plain bytes of a run.
@@ -102,12 +102,12 @@ impl Counts {
     }
 
     /// Counts a frame of so many `bytes`.
-    pub(crate) fn framed(&self, object: &Object, segment: &Segment, bytes: usize) {
-        self.count(segment.from, bytes);
+    pub(crate) fn framed(&self, object: &Object, fragment: &Fragment, bytes: usize) {
+        self.count(fragment.from, bytes);
         let Some(space) = object.name.as_name().components().next() else { return };
         let mut spaces = lock(&self.by_space);
         let FetchedBytes { nodes, origin } = spaces.entry(space.value().to_vec()).or_default();
-        *(if segment.from == FetchedFrom::Origin { origin } else { nodes }) += segment.data.len() as u64;
+        *(if fragment.from == FetchedFrom::Origin { origin } else { nodes }) += fragment.data.len() as u64;
     }
 
     pub(crate) fn in_space(&self, space: &str) -> FetchedBytes {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::Stripe;
 use crate::chunk::CHUNK_LEN;
-use crate::claim::{Claim, Demand, Progress, Source, Sources};
+use crate::claim::{Assignment, Claim, Demand, Progress, Source};
 
 /// The shortest time over which throughput is measured.
 const MIN_SAMPLE: Duration = Duration::from_millis(500);
@@ -222,7 +222,7 @@ impl Follower {
     }
 
     /// Applies an arbiter's answer. A peer that has failed since the claim is left out.
-    pub(crate) fn assign(&mut self, now: Instant, sources: Sources) {
+    pub(crate) fn assign(&mut self, now: Instant, sources: Assignment) {
         for (stripe, source) in Stripe::BOTH.into_iter().zip(sources) {
             if !self.has_given_up && source.node().is_none_or(|node| !self.avoids(node)) {
                 self.measured.extend(self.lanes[stripe.index()].set_source(now, Some(source)));

@@ -19,7 +19,7 @@
 //! | [`arbiter`], [`tree`] | names the sources of all readers of an object |
 //! | [`claim`], [`span`] | the messages between a reader and an arbiter |
 //! | [`chunk`], `stripe`, [`topology`] | how objects are cut, and how near racks are |
-//! | [`pool`] | the owners of segments, for origins whose zone pools its disks |
+//! | [`pool`] | the owners of slices, for origins whose zone pools its disks |
 //! | [`parallel`] | when a download uses several connections to its origin |
 //! | [`publish`] | tells the directory which objects this node has and which are gone |
 //! | [`job_log`] | the fleet's log of purges, and the pins that absent nodes have missed |

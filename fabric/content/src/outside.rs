@@ -12,7 +12,7 @@ use naming::{Name, NodeId, Rack};
 use node_budget::Budget;
 
 use crate::chunk::CHUNK_LEN;
-use crate::claim::{Claim, Sources};
+use crate::claim::{Assignment, Claim};
 use crate::read::{Frames, Intent};
 use crate::span::{Location, Query};
 use crate::{Object, Stripe};
@@ -46,7 +46,7 @@ pub trait Peers: Send + Sync {
         node: NodeId,
         claim: &'a Claim,
         within: Duration,
-    ) -> BoxFuture<'a, Result<Sources, PeerError>>;
+    ) -> BoxFuture<'a, Result<Assignment, PeerError>>;
     /// Sends a query to an arbiter, which passes it to [`Routes::locate`](crate::route::Routes::locate).
     fn locate<'a>(
         &'a self,
@@ -75,7 +75,7 @@ pub struct PeerRead {
     pub pooled: Option<(NodeId, Vec<u8>)>,
 }
 
-/// Lets the owner of a segment reach its origin for the reader at another node.
+/// Lets the owner of a slice reach its origin for the reader at another node.
 pub trait Tickets: Send + Sync {
     /// Returns the origin that a [ticket](Origin::ticket) describes. `None` if the ticket is malformed.
     fn redeem(&self, object: &Object, ticket: &[u8]) -> Option<Arc<dyn Origin>>;

@@ -1,6 +1,6 @@
-//! Pools the disks of a zone. Each segment of an object has one owner, which alone fetches it and writes it to disk.
+//! Pools the disks of a zone. Each slice of an object has one owner, which alone fetches it and writes it to disk.
 //!
-//! Other nodes read the segment from its owner, and only [borrow](fabric_chunk::Keep::Borrowed) it.
+//! Other nodes read the slice from its owner, and only [borrow](fabric_chunk::Keep::Borrowed) it.
 //! Neither an arbiter nor the directory takes part in a read.
 
 pub(crate) mod crowds;
@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use fabric_chunk::placement::{SEGMENT_CHUNKS, SegmentKey};
+use fabric_chunk::placement::{SLICE_CHUNKS, SliceKey};
 use naming::{Name, NodeId};
 
 use crate::chunk::CHUNK_LEN;
@@ -19,14 +19,14 @@ use crate::route::Routes;
 use crate::span::{MIN_SPAN, Query};
 
 /// The bytes of an object that have one owner. It is part of the protocol between nodes.
-pub const SEGMENT_LEN: u64 = SEGMENT_CHUNKS * CHUNK_LEN;
+pub const SLICE_LEN: u64 = SLICE_CHUNKS * CHUNK_LEN;
 
 /// The nodes of a pool, each with its capacity in bytes.
 pub type Members = Arc<[(NodeId, u64)]>;
 /// The pools of a node's zone, by the first two components of their objects' names.
 pub type Pools = HashMap<Name, Members>;
 
-/// The owners of one object's segments, for one read.
+/// The owners of one object's slices, for one read.
 #[derive(Clone)]
 pub struct Placement {
     routes: Arc<Routes>,
@@ -74,30 +74,30 @@ impl Placement {
         Self { anchor: Some(position), ..self }
     }
 
-    /// Returns the end of the segment around `position`.
-    pub fn segment_end(&self, position: u64) -> u64 {
+    /// Returns the end of the slice around `position`.
+    pub fn slice_end(&self, position: u64) -> u64 {
         match self.anchor {
             Some(_) => u64::MAX,
-            None => (position / SEGMENT_LEN + 1).saturating_mul(SEGMENT_LEN),
+            None => (position / SLICE_LEN + 1).saturating_mul(SLICE_LEN),
         }
     }
 
     /// Returns the peer that owns the byte at `position`. `None` if this node does, or if no member answers.
     pub fn owner(&self, position: u64) -> Option<NodeId> {
-        // The last bytes of an object of unknown length have a position beyond all files. They go with the first segment.
+        // The last bytes of an object of unknown length have a position beyond all files. They go with the first slice.
         let position =
             Some(self.anchor.unwrap_or(position)).filter(|position| *position <= u64::MAX / 2).unwrap_or(0);
-        let key = SegmentKey::new(self.key.as_name(), position / CHUNK_LEN);
+        let key = SliceKey::new(self.key.as_name(), position / CHUNK_LEN);
         let silent = self.routes.backed_off();
         let members = self.members.iter().filter(|(node, _)| !silent.contains(node));
         let (owner, _) = members.min_by_key(|(node, capacity)| key.cost(node.get(), *capacity))?;
         (*owner != self.routes.fabric.this).then_some(*owner)
     }
 
-    /// Returns the segments that this node owns of an object with `length` bytes.
+    /// Returns the slices that this node owns of an object with `length` bytes.
     pub fn owned(&self, length: u64) -> impl Iterator<Item = Range<u64>> {
-        let starts = (0..length).step_by(SEGMENT_LEN as usize).filter(|start| self.owner(*start).is_none());
-        starts.map(move |start| start..length.min(start.saturating_add(SEGMENT_LEN)))
+        let starts = (0..length).step_by(SLICE_LEN as usize).filter(|start| self.owner(*start).is_none());
+        starts.map(move |start| start..length.min(start.saturating_add(SLICE_LEN)))
     }
 
     /// Returns the other members.
@@ -107,7 +107,7 @@ impl Placement {
 
     /// Asks the owner of a range for a parent: a node that is reading the same range from it.
     pub(crate) async fn parent(&self, owner: NodeId, range: &Range<u64>) -> Option<NodeId> {
-        let range = range.start..range.end.min(self.segment_end(range.start));
+        let range = range.start..range.end.min(self.slice_end(range.start));
         if self.is_direct || range.end - range.start < MIN_SPAN {
             return None;
         }

@@ -5,22 +5,23 @@
 //! ```text
 //!  Reader ──► store ──► gap: a transfer opens a Run at one of its Sources
 //!     ▲                           │
-//!     └─── Download, with its Plan ◄── segments
+//!     └─── Download, with its Plan ◄── fragments
 //! ```
 //!
 //! | module | contents |
 //! |---|---|
 //! | `named` | the upstream of folders and HDFS blocks, and the reads of their peers |
-//! | `reader` | returns the segments of one range |
+//! | `reader` | returns the fragments of one range |
 //! | `transfer` | fills a range from runs |
 //! | `download` | the readers and transfers of one object wait here for each other |
 //! | `plan` | decides without I/O who waits for whom, how far a transfer reads ahead, and which bytes stay in memory |
 //! | `objects`, `loads` | sparse objects in the store, and reads from its disk |
 //! | `pipeline` | makes a run of requests for single chunks |
 //! | [`wire`] | the messages of a run between nodes |
-//! | `run`, `segment` | a streamed range, and a piece of it |
+//! | `run`, `fragment` | a streamed range, and a piece of it |
 
 mod download;
+mod fragment;
 mod loads;
 mod named;
 mod objects;
@@ -28,7 +29,6 @@ mod pipeline;
 mod plan;
 mod reader;
 mod run;
-mod segment;
 mod transfer;
 pub mod wire;
 
@@ -45,12 +45,12 @@ use crate::sources::{Attempt, AttemptError, Need, RetryPolicy, Sources};
 use crate::{Content, FetchedFrom, Object, OriginError, Stripe};
 use download::Download;
 pub use download::Downloads;
+pub use fragment::Fragment;
 pub use objects::{EXTENT_BYTES, Objects};
 pub use pipeline::pipeline;
 pub use plan::{Intent, SEEK_BYTES, TRANSFER_BYTES};
 pub use reader::Reader;
 pub use run::{Body, ByteStream, Frame, Frames, Run, RunError};
-pub use segment::Segment;
 
 /// The smallest page of a [`Framing`].
 pub const MIN_PAGE: u64 = 4 << 10;
@@ -99,7 +99,7 @@ pub trait Upstream: Send + Sync {
         attempt: Attempt,
     ) -> BoxFuture<'_, Result<Run, AttemptError<ReadError>>>;
     /// Returns the byte at which a run from `position` on ends at the latest, because the next one has another owner.
-    fn segment_end(&self, position: u64) -> u64;
+    fn slice_end(&self, position: u64) -> u64;
     /// Returns the bytes that this node writes to its disk.
     fn retention(&self) -> Retention;
     /// Whether a transfer goes on to its end after its readers have left.
@@ -151,8 +151,8 @@ pub enum PartError {
 pub trait Verifier: Send + Sync {
     /// Notes that the object gets bytes that are not verified yet.
     fn begin(&self) -> BoxFuture<'_, ()>;
-    /// Takes a segment before any reader gets it. The last one passes only if the digest is right.
-    fn check<'a>(&'a self, segment: &'a Segment) -> BoxFuture<'a, Result<(), ReadError>>;
+    /// Takes a fragment before any reader gets it. The last one passes only if the digest is right.
+    fn check<'a>(&'a self, fragment: &'a Fragment) -> BoxFuture<'a, Result<(), ReadError>>;
     /// Returns `true` if verification has failed.
     fn has_failed(&self) -> BoxFuture<'_, bool>;
 }
@@ -230,8 +230,8 @@ impl Read {
     }
 
     /// Returns the start of a range that one source can send.
-    fn first_segment(&self, Range { start, end }: Range<u64>) -> Range<u64> {
-        start..self.resolved.upstream.as_ref().map_or(end, |upstream| end.min(upstream.segment_end(start)))
+    fn first_slice(&self, Range { start, end }: Range<u64>) -> Range<u64> {
+        start..self.resolved.upstream.as_ref().map_or(end, |upstream| end.min(upstream.slice_end(start)))
     }
 
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
@@ -282,12 +282,12 @@ impl Read {
         if self.keep() == Keep::Memory {
             return range;
         }
-        range.start..self.content.objects().gap_end(self.preferred_object(), self.first_segment(range)).await
+        range.start..self.content.objects().gap_end(self.preferred_object(), self.first_slice(range)).await
     }
 
-    async fn check(&self, segment: &Segment) -> Result<(), ReadError> {
+    async fn check(&self, fragment: &Fragment) -> Result<(), ReadError> {
         match &self.resolved.verifier {
-            Some(verifier) => verifier.check(segment).await,
+            Some(verifier) => verifier.check(fragment).await,
             None => Ok(()),
         }
     }

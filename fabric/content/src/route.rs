@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use crate::arbiter::{Arbiter, arbiter_of};
-use crate::claim::{Claim, Demand, MAX_LISTED, Progress, Source, Sources};
+use crate::claim::{Assignment, Claim, Demand, MAX_LISTED, Progress, Source};
 use crate::experience::Experience;
 use crate::follower::{Fault, Follower};
 use crate::outside::{Fabric, Origin, PeerError};
@@ -136,7 +136,7 @@ impl Routes {
     }
 
     /// Answers the claim of another node.
-    pub async fn answer(&self, from: NodeId, claim: &Claim) -> Sources {
+    pub async fn answer(&self, from: NodeId, claim: &Claim) -> Assignment {
         self.arbiter.answer(&self.fabric, from, claim).await
     }
 
@@ -199,7 +199,7 @@ impl Routes {
     }
 
     /// Sends a claim to the object's arbiter, which is remembered in `arbiter`. `None` if the arbiter of a running read is silent once.
-    async fn send(&self, claim: &Claim, arbiter: &mut Option<(NodeId, u64)>) -> Option<Sources> {
+    async fn send(&self, claim: &Claim, arbiter: &mut Option<(NodeId, u64)>) -> Option<Assignment> {
         let this = self.fabric.this;
         let mut silent = 0;
         loop {
@@ -230,7 +230,7 @@ impl Routes {
         }
     }
 
-    async fn send_to(&self, node: NodeId, claim: &Claim) -> Result<Sources, PeerError> {
+    async fn send_to(&self, node: NodeId, claim: &Claim) -> Result<Assignment, PeerError> {
         if node == self.fabric.this {
             return Ok(self.answer(node, claim).await);
         }

@@ -21,7 +21,7 @@ use naming::{NodeId, Rack};
 use tokio::time::Instant;
 
 use crate::Stripe;
-use crate::claim::{Claim, Progress, Source, Sources};
+use crate::claim::{Assignment, Claim, Progress, Source};
 
 /// The pause between two claims of a node that is reading.
 pub const PERIOD: Duration = Duration::from_secs(1);
@@ -222,7 +222,7 @@ impl Tree {
     }
 
     /// Notes the claim of `node`, and returns its sources.
-    pub fn claim(&mut self, now: Instant, node: NodeId, claim: &Claim, racks: Racks<'_>) -> Sources {
+    pub fn claim(&mut self, now: Instant, node: NodeId, claim: &Claim, racks: Racks<'_>) -> Assignment {
         self.sweep(now);
         self.is_shared |= claim.demand.may_stripe;
         self.blame_former_parents(now, node, claim, racks);

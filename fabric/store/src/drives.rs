@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use std::{future, io};
 
-use fabric_chunk::placement::{SegmentKey, hash};
+use fabric_chunk::placement::{SliceKey, hash};
 use futures_util::future::{join_all, select_all};
 use naming::component::ComponentType;
 use naming::{Name, NameRef};
@@ -48,7 +48,7 @@ impl Drives {
     fn in_order(&self, name: NameRef<'_>) -> Vec<&Running> {
         let mut drives: Vec<_> = self.allocated().collect();
         if drives.len() > 1 {
-            let key = segment_of(name);
+            let key = slice_of(name);
             drives.sort_by_cached_key(|Running { disk, .. }| {
                 key.cost(hash(disk.settings.path.as_os_str().as_encoded_bytes()), disk.capacity())
             });
@@ -249,10 +249,10 @@ fn concat<T>(answers: Vec<Option<Vec<T>>>) -> Option<Vec<T>> {
         .then(|| answers.into_iter().flatten().flatten().collect())
 }
 
-/// Returns the segment of a chunk. Metadata go with the first one, so that a small file needs only one drive.
-fn segment_of(name: NameRef<'_>) -> SegmentKey {
+/// Returns the slice of a chunk. Metadata go with the first one, so that a small file needs only one drive.
+fn slice_of(name: NameRef<'_>) -> SliceKey {
     let mut kinds = name.components().map(|part| part.kind());
     let file = kinds.position(|kind| kind == ComponentType::VERSION || kind == ComponentType::KEYWORD);
     let chunk = name.components().last().and_then(|last| last.number(ComponentType::SEGMENT));
-    SegmentKey::new(file.map_or(name, |len| name.prefix(len)), chunk.unwrap_or(0))
+    SliceKey::new(file.map_or(name, |len| name.prefix(len)), chunk.unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! Loads a range of a block, segment by segment.
+//! Loads a range of a block, fragment by fragment.
 //!
 //! The name of a chunk has no length, and a block that grows keeps its generation stamp. A snapshot shows such a block with an earlier
 //! length. So a cached chunk may be shorter or longer than a reader's, but one is always the beginning of the other. A longer chunk is cut
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fabric_content::chunk::{self, CHUNK_LEN};
 use fabric_content::outside::Tickets;
-use fabric_content::read::{self, Intent, MIN_PAGE, Segment};
+use fabric_content::read::{self, Fragment, Intent, MIN_PAGE};
 use fabric_content::{Object, Origin, OriginError};
 use fabric_store::Chunk;
 use hdfs_bridge::checksums::Checksums;
@@ -50,10 +50,10 @@ impl Loaded {
         self.start..self.start + self.data.len() as u64
     }
 
-    /// `None` unless the segment has its checksums, and begins and ends where one does.
-    pub(crate) fn of(segment: Segment, block: &Object) -> Option<Self> {
-        let (Range { start, end }, entry) = (segment.range(), segment.entry?.bytes);
-        let (data, stored) = (segment.data, chunk::data(&entry)?.len());
+    /// `None` unless the fragment has its checksums, and begins and ends where one does.
+    pub(crate) fn of(fragment: Fragment, block: &Object) -> Option<Self> {
+        let (Range { start, end }, entry) = (fragment.range(), fragment.entry?.bytes);
+        let (data, stored) = (fragment.data, chunk::data(&entry)?.len());
         let mut checksums = Checksums::read(&chunk::appendix(&entry)?, stored)?;
         if stored > data.len() {
             checksums.values = checksums.format.shorten(&data, &checksums.values);
@@ -128,15 +128,15 @@ impl Reading {
         Loaded::of(self.reader.peek().await?, self.object()).ok_or_else(damaged)
     }
 
-    /// Loads a range that was one segment before. After an eviction it may come in several.
+    /// Loads a range that was one fragment before. After an eviction it may come in several.
     pub(crate) async fn reload(&mut self, range: Range<u64>) -> Result<Loaded, OriginError> {
         self.reader.consume(range.start.max(self.start));
-        let mut segment = self.reader.peek().await?;
-        while segment.range().end < range.end {
-            self.reader.consume(segment.range().end);
-            segment = joined(segment, self.reader.peek().await?).ok_or_else(damaged)?;
+        let mut fragment = self.reader.peek().await?;
+        while fragment.range().end < range.end {
+            self.reader.consume(fragment.range().end);
+            fragment = joined(fragment, self.reader.peek().await?).ok_or_else(damaged)?;
         }
-        Loaded::of(segment, self.object()).ok_or_else(damaged)
+        Loaded::of(fragment, self.object()).ok_or_else(damaged)
     }
 
     /// Brings the next chunk into the store, and returns the bytes that were fetched for it. `None` at the end.
@@ -181,11 +181,15 @@ impl Tickets for HdfsPart {
 }
 
 /// Appends the rest of `next`, which has the byte behind `first`.
-fn joined(first: Segment, next: Segment) -> Option<Segment> {
+fn joined(first: Fragment, next: Fragment) -> Option<Fragment> {
     let (overlap, len) = (first.range().end - next.start, next.range().end - first.start);
     let rest = overlap as usize..chunk::data(&next.entry.as_ref()?.bytes)?.len();
     let bytes = chunk::join(&[(first.entry?.bytes, 0..first.data.len()), (next.entry?.bytes, rest)])?;
-    Some(Segment { data: chunk::data(&bytes)?.slice(..len as usize), entry: Some(Chunk::of(bytes)), ..first })
+    Some(Fragment {
+        data: chunk::data(&bytes)?.slice(..len as usize),
+        entry: Some(Chunk::of(bytes)),
+        ..first
+    })
 }
 
 fn damaged() -> OriginError {

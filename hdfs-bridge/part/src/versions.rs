@@ -79,8 +79,8 @@ impl HdfsPart {
         let mut digest = Md5::new();
         let mut position = 0;
         while position < object.length {
-            let segment = self.content.objects().find(&object, position).await?;
-            let loaded = Loaded::of(segment, &object).filter(|loaded| loaded.start == position)?;
+            let fragment = self.content.objects().find(&object, position).await?;
+            let loaded = Loaded::of(fragment, &object).filter(|loaded| loaded.start == position)?;
             digest.update(&loaded.checksums.values);
             position = loaded.range().end;
         }

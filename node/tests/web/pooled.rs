@@ -8,7 +8,7 @@ use crate::support::{assert_has, wait};
 use crate::{MD5, MIB, random};
 
 const POOLED: &str = "pool_disks = 'row'";
-/// Five segments.
+/// Five slices.
 const LENGTH: usize = 64 * MIB + 5;
 
 pub(crate) fn start(origin: &Origin, more: &str) -> Nodes {
@@ -44,7 +44,7 @@ fn the_origin_authorizes_each_reader_and_decides_the_version() {
     get(&nodes.url(0, "web/a"), &[good]).assert(200, old);
     let sent = origin.sent();
     for url in [1, 0].map(|node| nodes.url(node, "web/a")) {
-        for start in (1..5).map(|segment| segment * 16 * MIB - 3) {
+        for start in (1..5).map(|slice| slice * 16 * MIB - 3) {
             let range = ("range", &*format!("bytes={start}-{}", start + 5));
             get(&url, &[good, range]).assert(206, &old[start..start + 6]);
             get(&url, &[("authorization", "Bearer bad"), range]).assert(403, b"no");

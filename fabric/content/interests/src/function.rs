@@ -17,7 +17,7 @@ use crate::host::{Answer, Answers, AskHost, Known, Question};
 use crate::packet::Interest;
 use crate::pending::Pending;
 use crate::reply::Scratch;
-use crate::request::{Part, Request, Subject};
+use crate::request::{Lookup, Part, Subject};
 use crate::segment::{CHUNK_LEN, segment_len};
 use crate::table::Table;
 
@@ -108,7 +108,7 @@ impl Interests {
             self.counters.malformed += 1;
             return Verdict::Drop;
         };
-        let Some(request) = Request::read(&interest) else {
+        let Some(request) = Lookup::read(&interest) else {
             self.counters.not_found += 1;
             return self.scratch.nack(&interest).replace(packet, &udp);
         };
@@ -205,7 +205,7 @@ impl Interests {
 
 /// Whether a request shows that a reader goes through a chunk. The first segment does not: it also serves to discover a version.
 #[inline]
-fn is_second_of_chunk(request: &Request<'_>) -> bool {
+fn is_second_of_chunk(request: &Lookup<'_>) -> bool {
     segment_len(request.subject.name).is_some_and(|len| request.segment & (CHUNK_LEN / len - 1) == 1)
 }
 

@@ -25,7 +25,7 @@ mod table;
 pub use function::{Interests, Node};
 pub use host::{Answer, Answers, AskHost, Known, Question};
 pub use packet::{Data, Interest};
-pub use request::{Request, Subject, Wanted};
+pub use request::{Lookup, Subject, Wanted};
 pub use segment::Chunk;
 
 /// The UDP port of NDN.

@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::host::{Answer, Known};
 use crate::packet::{Interest, write_link_header, write_nack};
-use crate::request::Request;
+use crate::request::Lookup;
 
 /// The payload of a datagram in two parts.
 pub(crate) struct Reply<'a> {
@@ -32,7 +32,7 @@ impl Scratch {
     pub(crate) fn reply<'a>(
         &'a mut self,
         interest: &Interest<'_>,
-        request: &Request<'_>,
+        request: &Lookup<'_>,
         answer: &'a Answer,
     ) -> Reply<'a> {
         let data = match &answer.known {

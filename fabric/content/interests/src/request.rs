@@ -25,7 +25,7 @@ const METADATA: &[u8] = b"metadata";
 
 /// The meaning of an Interest for a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Request<'a> {
+pub struct Lookup<'a> {
     /// The entry that answers it.
     pub subject: Subject<'a>,
     /// The number of the segment, if the subject is a chunk.
@@ -81,7 +81,7 @@ pub enum Form {
     Segments,
 }
 
-impl<'a> Request<'a> {
+impl<'a> Lookup<'a> {
     /// Reads the name of an Interest. `None` if no packet can have that name.
     #[inline]
     pub fn read(interest: &Interest<'a>) -> Option<Self> {
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     fn wanted(name: &[u8], can_be_prefix: bool) -> Option<Wanted<'_>> {
-        Request::read(&Interest { name, can_be_prefix, token: &[], packet: &[] })?.subject.wanted()
+        Lookup::read(&Interest { name, can_be_prefix, token: &[], packet: &[] })?.subject.wanted()
     }
 
     #[test]

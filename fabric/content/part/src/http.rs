@@ -61,7 +61,7 @@ use message::fetched::PeerResponse;
 use message::spelling;
 pub(crate) use message::spelling::Spelling;
 pub(crate) use records::RECORD_BYTES;
-pub(crate) use request::Request;
+pub(crate) use request::ClientRequest;
 use request::Role;
 use sites::Sites;
 pub(crate) use upstream::tunnel::WEB;
@@ -134,17 +134,17 @@ impl Web {
     }
 
     /// Returns the owners of the bytes of a request, if its origin is pooled.
-    pub(crate) fn placement(&self, request: &Request) -> Option<Placement> {
+    pub(crate) fn placement(&self, request: &ClientRequest) -> Option<Placement> {
         self.cache.upstream.placement(request)
     }
 
     /// Answers the request of a client.
-    pub(crate) fn answer(&self, request: Request, body: Body) -> impl Future<Output = Response> {
+    pub(crate) fn answer(&self, request: ClientRequest, body: Body) -> impl Future<Output = Response> {
         self.answer_with_facts(request, body).map(|answer| answer.response)
     }
 
     /// Answers a request of a client or of another node, and reports its [`Outcome`].
-    async fn answer_with_facts(&self, mut request: Request, body: Body) -> PeerResponse {
+    async fn answer_with_facts(&self, mut request: ClientRequest, body: Body) -> PeerResponse {
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }

@@ -93,7 +93,7 @@ pub(crate) struct Report {
     /// Bytes that the node can cache, if the file takes some of them.
     #[prost(uint64, optional, tag = "7")]
     pub(crate) capacity: Option<u64>,
-    /// Whether the node fetches only the segments that it owns.
+    /// Whether the node fetches only the slices that it owns.
     #[prost(bool, tag = "8")]
     pub(crate) is_share: bool,
     /// A remark about the whole order, from the node that has got the command.

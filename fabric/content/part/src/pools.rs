@@ -35,7 +35,7 @@ fn folder_policy(offer: &Offer) -> Option<DiskPolicy> {
 
 /// An origin with a policy.
 #[derive(Clone)]
-struct Origin {
+struct OriginPolicy {
     /// Its name for people.
     label: String,
     policy: DiskPolicy,
@@ -45,21 +45,21 @@ struct Origin {
 #[derive(Default)]
 struct State {
     /// The origins of this node's `[[origin]]` sections, by the prefix of their objects.
-    configured: BTreeMap<Name, Origin>,
+    configured: BTreeMap<Name, OriginPolicy>,
     /// The origins of other parts.
-    added: BTreeMap<Name, Origin>,
+    added: BTreeMap<Name, OriginPolicy>,
     /// The entries of all nodes, each with the prefix of its origin's objects.
     offers: Vec<(Name, Offer)>,
 }
 
 impl State {
     /// Returns the origins of this node, and the folders of the others.
-    fn origins(&self, this: Option<NodeId>) -> BTreeMap<Name, Origin> {
+    fn origins(&self, this: Option<NodeId>) -> BTreeMap<Name, OriginPolicy> {
         let others = self.offers.iter().filter(|(_, offer)| NodeId::new(offer.node) != this);
         let folders = others.filter_map(|(prefix, offer)| {
             let policy = folder_policy(offer)?;
             let label = prefix.as_name().components().last()?.value().escape_ascii().to_string();
-            Some((prefix.clone(), Origin { label, policy, is_own_folder: false }))
+            Some((prefix.clone(), OriginPolicy { label, policy, is_own_folder: false }))
         });
         folders.chain(self.configured.clone()).chain(self.added.clone()).collect()
     }
@@ -91,7 +91,7 @@ impl Pools {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn origins(&self) -> BTreeMap<Name, Origin> {
+    fn origins(&self) -> BTreeMap<Name, OriginPolicy> {
         self.state().origins(self.neighbours.this())
     }
 
@@ -102,7 +102,7 @@ impl Pools {
                 Place::Folder(_) => (crate::folder::origin::name(name), true),
                 Place::Web(web) => (fabric_web::name::prefix_of(&web.identity(name)), false),
             };
-            Some((prefix.ok()?, Origin { label: name.clone(), policy, is_own_folder }))
+            Some((prefix.ok()?, OriginPolicy { label: name.clone(), policy, is_own_folder }))
         });
         self.state().configured = origins.collect();
         self.apply();
@@ -110,7 +110,7 @@ impl Pools {
 
     /// Sets the policy for the objects of another part.
     pub(crate) fn add(&self, prefix: Name, policy: DiskPolicy) {
-        let origin = Origin { label: prefix.to_string(), policy, is_own_folder: false };
+        let origin = OriginPolicy { label: prefix.to_string(), policy, is_own_folder: false };
         self.state().added.insert(prefix, origin);
         self.apply();
     }
@@ -178,7 +178,7 @@ impl Pools {
     async fn publish(&self, listed: BTreeSet<Name>) -> Result<(), DirectoryError> {
         let (_, node, epoch) = self.neighbours.registered()?;
         let base = Offer { node: node.get(), epoch, ..Offer::default() };
-        let entry = |(prefix, Origin { policy, is_own_folder, .. })| {
+        let entry = |(prefix, OriginPolicy { policy, is_own_folder, .. })| {
             let offer = match is_own_folder {
                 true => {
                     Offer { pool: policy.pool.map(Into::into), share: policy.share.map(Into::into), ..base }
@@ -197,7 +197,7 @@ impl Pools {
     }
 
     pub(crate) fn status(&self) -> Vec<PoolStatus> {
-        let describe = |(prefix, Origin { label, policy, .. })| {
+        let describe = |(prefix, OriginPolicy { label, policy, .. })| {
             let members = self.members(&prefix, policy.pool?, &self.neighbours.this().into_iter().collect());
             let capacity = members.iter().map(|(_, capacity)| *capacity).fold(0, u64::saturating_add);
             Some(PoolStatus { origin: label, nodes: members.len(), capacity })

@@ -16,12 +16,12 @@ const ENTRY_BYTES: u64 = 256;
 const NAME_BYTES: u64 = 128;
 
 /// A table with small values. Clients choose the names, so long ones count for more.
-pub(crate) type NameTable<V> = Cache<Name, V, ByName>;
+pub(crate) type NameTable<V> = Cache<Name, V, ByNameLength>;
 
 #[derive(Clone)]
-pub(crate) struct ByName;
+pub(crate) struct ByNameLength;
 
-impl<V> Weighter<Name, V> for ByName {
+impl<V> Weighter<Name, V> for ByNameLength {
     fn weight(&self, name: &Name, _: &V) -> u64 {
         ENTRY_BYTES + name.as_bytes().len() as u64
     }
@@ -30,7 +30,7 @@ impl<V> Weighter<Name, V> for ByName {
 /// Creates a table of `capacity` bytes, or a smaller one under a memory limit.
 pub(crate) fn name_table<V: Clone>(capacity: u64) -> NameTable<V> {
     let capacity = limit::scaled(capacity);
-    Cache::with_weighter((capacity / (ENTRY_BYTES + NAME_BYTES)) as usize, capacity, ByName)
+    Cache::with_weighter((capacity / (ENTRY_BYTES + NAME_BYTES)) as usize, capacity, ByNameLength)
 }
 
 /// The estimated memory of a table, and its limit, in bytes.

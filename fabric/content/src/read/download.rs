@@ -10,8 +10,8 @@ use naming::NodeId;
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 
+use super::fragment::Fragment;
 use super::plan::{Arrival, Coming, Memory, Plan};
-use super::segment::Segment;
 use super::{Upstream, Verifier};
 use crate::{FetchedFrom, Object, OriginError, Stripe, lock};
 
@@ -184,7 +184,7 @@ impl Progress {
     }
 
     /// Gives readers further bytes that are not stored yet.
-    pub(super) fn show(&self, partial: Segment) {
+    pub(super) fn show(&self, partial: Fragment) {
         self.update(|coming| coming.partial.push(partial));
     }
 
@@ -193,9 +193,9 @@ impl Progress {
         self.update(|coming| coming.range.start = next);
     }
 
-    /// Passes a newly cached segment to the waiting readers, and moves the transfer to the byte offset `next`.
-    pub(super) fn advance(&self, segment: Segment, next: u64, memory: Memory) {
-        self.download.plan().advance(self.number, segment, next, memory);
+    /// Passes a newly cached fragment to the waiting readers, and moves the transfer to the byte offset `next`.
+    pub(super) fn advance(&self, fragment: Fragment, next: u64, memory: Memory) {
+        self.download.plan().advance(self.number, fragment, next, memory);
         self.download.arrived.notify_waiters();
     }
 
@@ -292,8 +292,8 @@ mod tests {
     use crate::read::plan::REACH;
 
     const END: u64 = 100 * CHUNK_LEN;
-    const ABC: Segment =
-        Segment { from: FetchedFrom::Origin, start: 2, data: Bytes::from_static(b"abc"), entry: None };
+    const ABC: Fragment =
+        Fragment { from: FetchedFrom::Origin, start: 2, data: Bytes::from_static(b"abc"), entry: None };
 
     fn download() -> Arc<Download> {
         Arc::<Downloads>::default().of(&Object { name: "/web/host/a/v=1".parse().unwrap(), length: END })
@@ -333,12 +333,12 @@ mod tests {
     }
 
     #[test]
-    fn the_segments_of_a_slow_reader_stay_within_the_reservation_and_keep_it() {
+    fn the_fragments_of_a_slow_reader_stay_within_the_reservation_and_keep_it() {
         let (download, memory) = (download(), memory(6));
         let reader = download.add_reader(&(0..END));
         let transfer = download.add_transfer(2..11, None, CHUNK_LEN);
         for start in [2, 5, 8] {
-            transfer.advance(Segment { start, ..ABC }, start + 3, Memory::Transfer(Arc::clone(&memory)));
+            transfer.advance(Fragment { start, ..ABC }, start + 3, Memory::Transfer(Arc::clone(&memory)));
         }
         drop(transfer);
         assert_eq!([2, 5, 8].map(|position| download.plan().brings(0, position)), [None, Some(8), Some(11)]);
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_stays_until_its_reader_has_passed() {
+    fn a_fragment_stays_until_its_reader_has_passed() {
         let download = download();
         let mut reader = download.add_reader(&(0..END));
         download.add_transfer(2..5, None, CHUNK_LEN).advance(ABC, 5, Memory::Transfer(memory(3)));
@@ -418,7 +418,7 @@ mod tests {
         transfer.show(ABC);
         assert_eq!(wait(&download, 4).now_or_never(), Some(Some(Arrival::Held(ABC))));
         assert_eq!(wait(&download, 5).now_or_never(), None);
-        transfer.show(Segment { start: 5, ..ABC });
+        transfer.show(Fragment { start: 5, ..ABC });
         let starts =
             [4, 5].map(|position| wait(&download, position).now_or_never().flatten().unwrap().range().start);
         assert_eq!(starts, [2, 5]);

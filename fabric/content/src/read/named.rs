@@ -112,8 +112,8 @@ impl Upstream for NamedUpstream {
         Box::pin(async { Ok(run) })
     }
 
-    fn segment_end(&self, position: u64) -> u64 {
-        self.placement.as_ref().map_or(u64::MAX, |placement| placement.segment_end(position))
+    fn slice_end(&self, position: u64) -> u64 {
+        self.placement.as_ref().map_or(u64::MAX, |placement| placement.slice_end(position))
     }
 
     fn retention(&self) -> Retention {
@@ -143,12 +143,12 @@ impl Content {
         let range = chunk_around(origin.object(), index.saturating_mul(CHUNK_LEN));
         let mut reader = self.read(origin, range.clone(), Intent::Range);
         while !reader.rest().is_empty() {
-            let segment = reader.peek().await?;
-            if segment.range() == range {
-                return segment.entry.ok_or(OriginError::Gone);
+            let fragment = reader.peek().await?;
+            if fragment.range() == range {
+                return fragment.entry.ok_or(OriginError::Gone);
             }
             // The last missing page completes the chunk.
-            reader.consume(segment.range().end);
+            reader.consume(fragment.range().end);
         }
         Err(OriginError::Gone)
     }

@@ -10,8 +10,8 @@ use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 
 use super::MIN_PAGE;
+use super::fragment::Fragment;
 use super::loads::Loads;
-use super::segment::Segment;
 use crate::chunk::{self, CHUNK_LEN};
 use crate::counters::Counts;
 use crate::extents::{Extent, Extents, chunk_around};
@@ -137,25 +137,25 @@ impl Objects {
     }
 
     /// Returns the cached bytes around `position`, and counts the hit.
-    pub async fn read(&self, object: &Object, position: u64) -> Option<Segment> {
-        self.find(object, position).await.inspect(|segment| self.counts.hit(segment))
+    pub async fn read(&self, object: &Object, position: u64) -> Option<Fragment> {
+        self.find(object, position).await.inspect(|fragment| self.counts.hit(fragment))
     }
 
     /// Returns the cached bytes around `position`.
-    pub async fn find(&self, object: &Object, position: u64) -> Option<Segment> {
+    pub async fn find(&self, object: &Object, position: u64) -> Option<Fragment> {
         let read = async |extent: Extent| {
             let (entry, from) = self.loads.get(extent.name(object).ok()?).await?;
-            let segment = Segment::of(entry, from, &extent.range);
+            let fragment = Fragment::of(entry, from, &extent.range);
             // An HDFS block has grown under the same name.
-            if segment.is_none() {
+            if fragment.is_none() {
                 self.store.remove(extent.name(object).ok()?.as_name());
             }
-            segment
+            fragment
         };
         if let Some(extent) = self.extent_at(object, position).await
-            && let Some(segment) = read(extent).await
+            && let Some(fragment) = read(extent).await
         {
-            return Some(segment);
+            return Some(fragment);
         }
         // The extent may just have become a part of its chunk.
         read(Extent::new(object, chunk_around(object, position))).await
@@ -167,7 +167,7 @@ impl Objects {
         object: &Object,
         wanted: &Range<u64>,
         may_have_grown: bool,
-    ) -> Option<Segment> {
+    ) -> Option<Fragment> {
         let extent = self.with_extents(object, |extents| extents.at(wanted.start).cloned()).await??;
         let Range { start, end } = extent.range;
         let range =
@@ -177,16 +177,16 @@ impl Objects {
             .loads
             .excerpt(extent.name(object).ok()?, offsets, (end - start) as usize, may_have_grown)
             .await?;
-        Segment::of(entry, FetchedFrom::Disk, &range)
+        Fragment::of(entry, FetchedFrom::Disk, &range)
     }
 
-    /// Returns the segment with exactly this range, if it is in memory.
-    pub(crate) fn in_memory(&self, object: &Object, range: &Range<u64>) -> Option<Segment> {
+    /// Returns the fragment with exactly this range, if it is in memory.
+    pub(crate) fn in_memory(&self, object: &Object, range: &Range<u64>) -> Option<Fragment> {
         let name = Extent::new(object, range.clone()).name(object).ok()?;
-        Segment::of(self.store.in_memory(name.as_name())?, FetchedFrom::Memory, range)
+        Fragment::of(self.store.in_memory(name.as_name())?, FetchedFrom::Memory, range)
     }
 
-    /// Removes the segment with exactly this range.
+    /// Removes the fragment with exactly this range.
     pub(super) fn remove(&self, object: &Object, range: Range<u64>) {
         if let Ok(name) = Extent::new(object, range).name(object) {
             self.store.remove(name.as_name());
@@ -201,28 +201,28 @@ impl Objects {
         bytes: Bytes,
         from: FetchedFrom,
         keep: Keep,
-    ) -> Option<Segment> {
+    ) -> Option<Fragment> {
         self.counts.streamed(from, bytes.len());
-        let segment = Segment { from, start, data: chunk::data(&bytes)?, entry: Some(Chunk::of(bytes)) };
-        self.insert(object, segment, keep).await
+        let fragment = Fragment { from, start, data: chunk::data(&bytes)?, entry: Some(Chunk::of(bytes)) };
+        self.insert(object, fragment, keep).await
     }
 
-    /// Stores the entry of a segment. Returns the same bytes, or their whole chunk if they have completed it.
-    pub(super) async fn insert(&self, object: &Object, segment: Segment, keep: Keep) -> Option<Segment> {
-        let (extent, around) = (Extent::new(object, segment.range()), chunk_around(object, segment.start));
+    /// Stores the entry of a fragment. Returns the same bytes, or their whole chunk if they have completed it.
+    pub(super) async fn insert(&self, object: &Object, fragment: Fragment, keep: Keep) -> Option<Fragment> {
+        let (extent, around) = (Extent::new(object, fragment.range()), chunk_around(object, fragment.start));
         let is_chunk = extent.is_chunk();
         if !is_chunk && self.with_extents(object, |extents| extents.has_capacity(around)).await != Some(true)
         {
-            return Some(segment);
+            return Some(fragment);
         }
-        self.store.put(extent.name(object).ok()?, segment.entry.clone()?, keep);
+        self.store.put(extent.name(object).ok()?, fragment.entry.clone()?, keep);
         if keep != Keep::Memory {
             self.add(object, extent).await;
         }
         if is_chunk {
-            return Some(segment);
+            return Some(fragment);
         }
-        Some(self.merge(object, &segment, keep).await.unwrap_or(segment))
+        Some(self.merge(object, &fragment, keep).await.unwrap_or(fragment))
     }
 
     /// Lists a stored extent, and removes those that it makes needless.
@@ -238,8 +238,8 @@ impl Objects {
             .for_each(|name| self.store.remove(name.as_name()));
     }
 
-    /// Joins the extents of the chunk around a `new` segment if they cover it.
-    async fn merge(&self, object: &Object, new: &Segment, keep: Keep) -> Option<Segment> {
+    /// Joins the extents of the chunk around a `new` fragment if they cover it.
+    async fn merge(&self, object: &Object, new: &Fragment, keep: Keep) -> Option<Fragment> {
         let around = chunk_around(object, new.start);
         let parts = self.with_extents(object, |extents| extents.covering(&around)).await??;
         if parts.iter().any(Extent::is_chunk) {
@@ -250,13 +250,13 @@ impl Objects {
             let (entry, _) = self.store.get(part.name(object).ok()?.as_name()).await?;
             pieces.push((
                 entry.bytes.clone(),
-                Segment::of(entry, new.from, &part.range)?.offsets(&(next..around.end)),
+                Fragment::of(entry, new.from, &part.range)?.offsets(&(next..around.end)),
             ));
             next = part.range.end;
         }
         let (entry, extent) = (Chunk::of(chunk::join(&pieces)?), Extent::new(object, around.clone()));
         self.store.put(extent.name(object).ok()?, entry.clone(), keep);
         self.add(object, extent).await;
-        Segment::of(entry, new.from, &around)
+        Fragment::of(entry, new.from, &around)
     }
 }

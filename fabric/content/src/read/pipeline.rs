@@ -30,19 +30,19 @@ struct Pipeline<F> {
     rest: Peekable<StepBy<Range<u64>>>,
     /// The distance between two of these indices.
     step: u64,
-    requested: VecDeque<Request>,
+    requested: VecDeque<ChunkTask>,
     /// The number of recent chunks, and the time that was spent waiting for them.
     sample: (u32, Duration),
 }
 
 /// A request that is cancelled when it is dropped.
-struct Request {
+struct ChunkTask {
     task: JoinHandle<Result<Frame, RunError>>,
     /// `None` for the chunk whose memory the transfer has reserved.
     _memory: Option<Reservation>,
 }
 
-impl Drop for Request {
+impl Drop for ChunkTask {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -83,7 +83,7 @@ impl<F: Fn(u64) -> R + Send, R: Future<Output = Result<Frame, RunError>> + Send 
             }
             self.rest.next();
             let task = tokio::spawn((self.fetch)(index).with_current_context());
-            self.requested.push_back(Request { task, _memory: memory });
+            self.requested.push_back(ChunkTask { task, _memory: memory });
         }
         Box::pin(async move {
             let (began, broken) = (Instant::now(), || RunError::Broken(Fault::BrokeOff));

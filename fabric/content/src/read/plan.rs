@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use node_budget::{Permit, Reservation};
 
-use super::segment::Segment;
+use super::fragment::Fragment;
 use crate::chunk::CHUNK_LEN;
 use crate::{FetchedFrom, Stripe};
 
@@ -73,11 +73,11 @@ impl Pace {
     }
 }
 
-/// The memory of a new segment, which tells how long the plan holds it. A full store may evict a new segment at once.
+/// The memory of a new fragment, which tells how long the plan holds it. A full store may evict a new fragment at once.
 pub(super) enum Memory {
-    /// The reservation of its transfer. The segment stays until the readers close behind it have passed.
+    /// The reservation of its transfer. The fragment stays until the readers close behind it have passed.
     Transfer(Arc<Reservation>),
-    /// A permit that other transfers may be waiting for. The segment stays only for readers that wait for it now.
+    /// A permit that other transfers may be waiting for. The fragment stays only for readers that wait for it now.
     Frame { _permit: Permit },
 }
 
@@ -85,7 +85,7 @@ pub(super) enum Memory {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
     /// The plan holds them.
-    Held(Segment),
+    Held(Fragment),
     /// They wait in the store, unless it has evicted them.
     Stored(Range<u64>, FetchedFrom),
 }
@@ -93,7 +93,7 @@ pub(super) enum Arrival {
 impl Arrival {
     pub(super) fn range(&self) -> Range<u64> {
         match self {
-            Self::Held(segment) => segment.range(),
+            Self::Held(fragment) => fragment.range(),
             Self::Stored(range, _) => range.clone(),
         }
     }
@@ -125,8 +125,8 @@ pub(super) struct Coming {
     pub(super) is_ahead: bool,
     /// Whether it is receiving the frame at the start of `range`.
     is_receiving: bool,
-    /// The pieces of the next segment that have arrived, in order. They are not stored yet.
-    pub(super) partial: Vec<Segment>,
+    /// The pieces of the next fragment that have arrived, in order. They are not stored yet.
+    pub(super) partial: Vec<Fragment>,
 }
 
 impl Coming {
@@ -201,15 +201,15 @@ impl Plan {
         is_free
     }
 
-    /// Notes a stored segment. Its transfer goes on at `next`.
-    pub(super) fn advance(&mut self, transfer: u64, segment: Segment, next: u64, memory: Memory) {
+    /// Notes a stored fragment. Its transfer goes on at `next`.
+    pub(super) fn advance(&mut self, transfer: u64, fragment: Fragment, next: u64, memory: Memory) {
         if let Some(coming) = self.transfer(transfer) {
             (coming.range.start, coming.brought, coming.partial) = (next, next, Vec::new());
             coming.is_receiving = false;
         }
         let reservation =
             if let Memory::Transfer(reservation) = &memory { Some(Arc::clone(reservation)) } else { None };
-        self.recent.push((Arrival::Held(segment), Some(memory)));
+        self.recent.push((Arrival::Held(fragment), Some(memory)));
         self.drop_passed();
         if let Some(reservation) = reservation {
             self.drop_excess(&reservation);
@@ -225,7 +225,7 @@ impl Plan {
             .rfind(|arrival| arrival.range().contains(&position));
         let mut partial = self.transfers.values().flat_map(|coming| coming.partial.iter().rev());
         recent.cloned().or_else(|| {
-            partial.find(|segment| segment.range().contains(&position)).cloned().map(Arrival::Held)
+            partial.find(|fragment| fragment.range().contains(&position)).cloned().map(Arrival::Held)
         })
     }
 
@@ -314,21 +314,21 @@ impl Plan {
         let Self { readers, waiting, recent, .. } = self;
         recent.retain_mut(|(arrival, memory)| {
             let Range { start, end } = arrival.range();
-            if let (Arrival::Held(segment), Some(Memory::Frame { .. })) = (&arrival, &memory)
+            if let (Arrival::Held(fragment), Some(Memory::Frame { .. })) = (&arrival, &memory)
                 && waiting.range((start, 0)..(end, 0)).next().is_none()
             {
-                (*arrival, *memory) = (Arrival::Stored(start..end, segment.from), None);
+                (*arrival, *memory) = (Arrival::Stored(start..end, fragment.from), None);
             }
             let lag = if memory.is_some() { MAX_AHEAD } else { MAX_LAG };
             readers.range((start.saturating_sub(lag), 0)..(end, 0)).any(|(_, wanted)| wanted.end > start)
         });
     }
 
-    /// Drops the oldest segments of a transfer that exceed its reservation. Their readers lag, and find them in the store.
+    /// Drops the oldest fragments of a transfer that exceed its reservation. Their readers lag, and find them in the store.
     fn drop_excess(&mut self, reservation: &Arc<Reservation>) {
         let own_bytes = |recent: &(Arrival, Option<Memory>)| match recent {
-            (Arrival::Held(segment), Some(Memory::Transfer(other))) if Arc::ptr_eq(other, reservation) => {
-                segment.data.len() as u64
+            (Arrival::Held(fragment), Some(Memory::Transfer(other))) if Arc::ptr_eq(other, reservation) => {
+                fragment.data.len() as u64
             }
             _ => 0,
         };

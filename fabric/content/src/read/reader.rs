@@ -1,4 +1,4 @@
-//! Returns a range to one client, segment by segment: from the store, or from a transfer.
+//! Returns a range to one client, fragment by fragment: from the store, or from a transfer.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::download::Position;
 use super::plan::Arrival;
 use super::transfer::{self, Failure, Gaps};
-use super::{FRAME_TIMEOUT, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, Segment, TRANSFER_BYTES, late};
+use super::{FRAME_TIMEOUT, Fragment, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, TRANSFER_BYTES, late};
 use crate::chunk::CHUNK_LEN;
 use crate::counters::add;
 use crate::extents::chunk_around;
@@ -28,13 +28,13 @@ const DISK_AHEAD: u64 = 4;
 /// Maximum length of a range for which the disk reads pages, and not whole chunks.
 const MAX_SHORT: u64 = CHUNK_LEN / 2;
 
-/// Reads a [`Resolved`] range. It holds no segment, so a slow client costs only the bytes that it has been lent.
+/// Reads a [`Resolved`] range. It holds no fragment, so a slow client costs only the bytes that it has been lent.
 pub struct Reader {
     read: Arc<Read>,
     position: Position,
     /// The bytes that are not consumed yet.
     rest: Range<u64>,
-    /// The range of the last segment. While the budget is short, a segment is consumed in pieces.
+    /// The range of the last fragment. While the budget is short, a fragment is consumed in pieces.
     last: Range<u64>,
     /// The next chunks, which the disk reads already, with their indices.
     loading: VecDeque<(u64, JoinHandle<bool>)>,
@@ -60,8 +60,8 @@ impl Reader {
             position.join_transfers(Arc::clone(upstream));
         }
         let read = Arc::new(Read { content: content.clone(), resolved, download });
-        // The owners of the next segments need a round trip to the origin, so they are asked early.
-        let first_end = read.first_segment(rest.clone()).end;
+        // The owners of the next slices need a round trip to the origin, so they are asked early.
+        let first_end = read.first_slice(rest.clone()).end;
         let gaps = (first_end < end && !read.is_framed()).then(|| Gaps::after(first_end));
         let (last, loading, relayed, failure) = Default::default();
         Self { read, position, rest, last, loading, relayed, gaps, failure, counts_hits: true }
@@ -70,7 +70,7 @@ impl Reader {
     /// Fills the range from a run of plain bytes that is open already: the response by which the front end has resolved it.
     pub fn follow(&self, run: Run, memory: Reservation) {
         self.read.download.note_sender(run.from);
-        transfer::follow(&self.read, self.read.first_segment(self.read.resolved.range.clone()), run, memory);
+        transfer::follow(&self.read, self.read.first_slice(self.read.resolved.range.clone()), run, memory);
     }
 
     /// Opens the requests for the missing plain bytes, so that a response can promise them. A later request may meet an expired
@@ -102,29 +102,29 @@ impl Reader {
     /// # Errors
     /// If no source has them.
     pub async fn next(&mut self) -> Result<(FetchedFrom, Bytes), ReadError> {
-        let segment = self.peek().await?;
+        let fragment = self.peek().await?;
         let Range { start, mut end } = self.rest;
         if self.read.resolved.stripe.is_some() {
             end = end.min(chunk_around(self.object(), start).end);
         }
-        let bytes = self.read.content.budget().lend(&segment.data, segment.slice(&(start..end)));
+        let bytes = self.read.content.budget().lend(&fragment.data, fragment.slice(&(start..end)));
         self.consume(start + bytes.len() as u64);
-        Ok((segment.from, bytes))
+        Ok((fragment.from, bytes))
     }
 
-    /// Returns a segment that has the next byte. A further call may return a segment with other borders.
+    /// Returns a fragment that has the next byte. A further call may return a fragment with other borders.
     ///
     /// # Errors
     /// If no source has that byte.
-    pub async fn peek(&mut self) -> Result<Segment, ReadError> {
+    pub async fn peek(&mut self) -> Result<Fragment, ReadError> {
         self.position.set(self.relayed.is_none().then_some(self.rest.start));
         self.request_later_gaps().await;
-        let segment = self.segment(self.rest.start).await?;
+        let fragment = self.fragment(self.rest.start).await?;
         if self.read.resolved.verified.is_none() {
-            self.read.check(&segment).await?;
+            self.read.check(&fragment).await?;
         }
-        self.last = segment.range();
-        Ok(segment)
+        self.last = fragment.range();
+        Ok(fragment)
     }
 
     /// Goes on at `position`.
@@ -132,7 +132,7 @@ impl Reader {
         self.rest.start = self.read.resolved.stripe.map_or(position, |stripe| stripe.next(position));
     }
 
-    /// Brings the next segment into the store, and returns the number of bytes that were fetched for it. Does not read a cached one:
+    /// Brings the next fragment into the store, and returns the number of bytes that were fetched for it. Does not read a cached one:
     /// the store would take a client's first read for a second one.
     ///
     /// # Errors
@@ -154,7 +154,7 @@ impl Reader {
         Ok(if is_new { end - start } else { 0 })
     }
 
-    async fn segment(&mut self, position: u64) -> Result<Segment, ReadError> {
+    async fn fragment(&mut self, position: u64) -> Result<Fragment, ReadError> {
         // A transfer of frames passes over cached bytes. They need not wait for its source.
         let is_queued = self.read.is_framed() && self.read.download.plan().is_queued(position);
         let may_wait = self.read.resolved.upstream.is_some();
@@ -168,23 +168,23 @@ impl Reader {
         loop {
             if let Some(run) = &mut self.relayed {
                 match Box::pin(relay(&self.read.content, run)).await {
-                    Some(segment) => return Ok(segment),
+                    Some(fragment) => return Ok(fragment),
                     None => self.relayed = None,
                 }
                 self.position.set(Some(position));
             }
-            if let Some(segment) = self.position.wait().await.and_then(|arrival| self.take(arrival)) {
-                return Ok(segment);
+            if let Some(fragment) = self.position.wait().await.and_then(|arrival| self.take(arrival)) {
+                return Ok(fragment);
             }
-            if let Some(segment) = self.stored(position).await {
-                return Ok(segment);
+            if let Some(fragment) = self.stored(position).await {
+                return Ok(fragment);
             }
             Box::pin(self.request(&mut attempts, began)).await?;
         }
     }
 
     /// Returns bytes that a transfer has brought, unless they have left the memory.
-    fn take(&mut self, arrival: Arrival) -> Option<Segment> {
+    fn take(&mut self, arrival: Arrival) -> Option<Fragment> {
         let Read { content, download, .. } = &*self.read;
         // The lookup also tells the store that a new chunk has had its first reader.
         let stored = content.objects().in_memory(self.object(), &arrival.range());
@@ -193,8 +193,8 @@ impl Reader {
             add(&content.counts().shared, 1);
         }
         match (arrival, stored) {
-            (Arrival::Held(segment), _) => Some(segment),
-            (Arrival::Stored(_, from), Some(segment)) => Some(Segment { from, ..segment }),
+            (Arrival::Held(fragment), _) => Some(fragment),
+            (Arrival::Stored(_, from), Some(fragment)) => Some(Fragment { from, ..fragment }),
             (evicted, None) => {
                 download.plan().forget(&evicted);
                 self.last = evicted.range();
@@ -228,7 +228,7 @@ impl Reader {
         match is_coming {
             true => {}
             false if read.is_framed() => {
-                // The store has evicted a segment before its use, and would do the same with a further read-ahead.
+                // The store has evicted a fragment before its use, and would do the same with a further read-ahead.
                 let end =
                     if self.last.contains(&rest.start) { rest.end.min(self.last.end) } else { rest.end };
                 self.failure = Some(transfer::fill(&read, rest.start..end));
@@ -276,16 +276,16 @@ impl Reader {
         }
     }
 
-    /// Returns a segment from this node's memory or disk.
-    async fn stored(&mut self, position: u64) -> Option<Segment> {
+    /// Returns a fragment from this node's memory or disk.
+    async fn stored(&mut self, position: u64) -> Option<Fragment> {
         let (read, index) = (Arc::clone(&self.read), position / CHUNK_LEN);
         let (objects, own) = (read.content.objects(), read.object());
         let candidates = || read.resolved.verified.iter().chain([own]);
         let in_memory = |range: &Range<u64>| candidates().find_map(|object| objects.in_memory(object, range));
         if self.last.contains(&position)
-            && let Some(segment) = in_memory(&self.last)
+            && let Some(fragment) = in_memory(&self.last)
         {
-            return Some(segment);
+            return Some(fragment);
         }
         self.loading.retain(|(loading, _)| *loading >= index);
         let was_on_disk = match self.loading.pop_front_if(|(loading, _)| *loading == index) {
@@ -303,23 +303,23 @@ impl Reader {
                 found = Box::pin(objects.find(object, position)).await;
             }
         }
-        let mut segment = found?;
+        let mut fragment = found?;
         // It ends where an HDFS block ended in a snapshot, perhaps inside a checksum.
         if read.is_framed()
-            && segment.range().end < own.length
-            && !segment.range().end.is_multiple_of(MIN_PAGE)
+            && fragment.range().end < own.length
+            && !fragment.range().end.is_multiple_of(MIN_PAGE)
         {
-            objects.remove(own, segment.range());
+            objects.remove(own, fragment.range());
             return None;
         }
-        if was_on_disk || segment.from == FetchedFrom::Disk && !is_short {
-            segment.from = FetchedFrom::Disk;
+        if was_on_disk || fragment.from == FetchedFrom::Disk && !is_short {
+            fragment.from = FetchedFrom::Disk;
             self.load_ahead(candidates().next()?, index);
         }
         if self.counts_hits {
-            read.content.counts().hit(&segment);
+            read.content.counts().hit(&fragment);
         }
-        Some(segment)
+        Some(fragment)
     }
 
     /// Lets the disk read the chunks behind `index`.
@@ -336,7 +336,7 @@ impl Reader {
 }
 
 /// Reads the next piece of a run that is not cached. `None` if it breaks off.
-async fn relay(content: &Content, run: &mut Run) -> Option<Segment> {
+async fn relay(content: &Content, run: &mut Run) -> Option<Fragment> {
     let (start, mut piece) = (run.rest.start, vec![0; PIECE_BYTES]);
     let attempt = run.attempt.clone();
     while run.rest.start == start {
@@ -353,5 +353,5 @@ async fn relay(content: &Content, run: &mut Run) -> Option<Segment> {
     }
     // A copy, because the client's connection may hold many short pieces.
     let data = Bytes::copy_from_slice(&piece[..(run.rest.start - start) as usize]);
-    Some(Segment { from: run.from, start, data, entry: None })
+    Some(Fragment { from: run.from, start, data, entry: None })
 }

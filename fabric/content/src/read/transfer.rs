@@ -1,7 +1,7 @@
 //! Fills a range of an object from runs of the origin or of peers, while its readers read.
 //!
 //! A transfer follows its distribution tree: it continues at another peer after a move, and becomes two transfers if the stripes of the
-//! object come from different peers. `receive` gets one segment, as `bytes` or as `frames`.
+//! object come from different peers. `receive` gets one fragment, as `bytes` or as `frames`.
 //! `ahead` and `gaps` add transfers over further connections.
 
 mod ahead;
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use self::bytes::Partial;
 use super::download::Progress;
 use super::plan::{Memory, Pace};
-use super::{Body, Read, ReadError, Retention, Run, Segment};
+use super::{Body, Fragment, Read, ReadError, Retention, Run};
 use crate::chunk::{self, CHUNK_LEN};
 use crate::extents::chunk_around;
 use crate::parallel::Meter;
@@ -59,7 +59,7 @@ pub(super) fn follow(read: &Arc<Read>, range: Range<u64>, run: Run, memory: Rese
 /// Begins a transfer of frames for the missing bytes of `range`.
 pub(super) fn fill(read: &Arc<Read>, range: Range<u64>) -> Failure {
     let stripe = read.resolved.stripe;
-    let range = read.first_segment(range);
+    let range = read.first_slice(range);
     let range = read.align(read.download.plan().before_next_transfer(range, stripe));
     drive(Transfer::group(read, &range, &[stripe], &None), None)
 }
@@ -111,10 +111,10 @@ impl From<ReadError> for Stop {
     }
 }
 
-/// A segment that is not stored yet.
+/// A fragment that is not stored yet.
 enum Received {
     Bytes(Buffer),
-    Frame((Segment, Permit)),
+    Frame((Fragment, Permit)),
 }
 
 struct Transfer {
@@ -191,7 +191,7 @@ impl Transfer {
         }
     }
 
-    /// Fetches one segment after the other. A segment ends at the next border of a chunk, or before.
+    /// Fetches one fragment after the other. A fragment ends at the next border of a chunk, or before.
     async fn run(&mut self, first: Option<Run>) -> Result<(), Stop> {
         let mut position = self.range.start;
         let mut run = match first {
@@ -226,9 +226,9 @@ impl Transfer {
                 }
             };
             let finding = self.meter.observe(Instant::now(), next.end - next.start, began.elapsed());
-            let (segment, memory) = self.store(position, received, run.from).await?;
+            let (fragment, memory) = self.store(position, received, run.from).await?;
             position = self.next(run.rest.start);
-            self.progress.advance(segment, position, memory);
+            self.progress.advance(fragment, position, memory);
             if position >= self.range.end {
                 return Ok(());
             }
@@ -291,13 +291,13 @@ impl Transfer {
         }
     }
 
-    /// Stores and checks a segment, and returns it for the readers.
+    /// Stores and checks a fragment, and returns it for the readers.
     async fn store(
         &self,
         start: u64,
         received: Received,
         from: FetchedFrom,
-    ) -> Result<(Segment, Memory), ReadError> {
+    ) -> Result<(Fragment, Memory), ReadError> {
         let (objects, object) = (self.read.content.objects(), self.read.object());
         let keep = self.read.keep_from(from);
         if keep == Keep::Disk && self.read.retention() == Retention::Owned {
@@ -305,18 +305,18 @@ impl Transfer {
             self.read.content.store().caught_up().await;
         }
         self.read.ensure_digest().await?;
-        let (segment, memory) = match received {
+        let (fragment, memory) = match received {
             Received::Bytes(buffer) => (
                 objects.write(object, start, buffer.freeze(), from, keep).await,
                 self.memory.clone().map(Memory::Transfer),
             ),
-            Received::Frame((segment, _permit)) => {
-                (objects.insert(object, segment, keep).await, Some(Memory::Frame { _permit }))
+            Received::Frame((fragment, _permit)) => {
+                (objects.insert(object, fragment, keep).await, Some(Memory::Frame { _permit }))
             }
         };
-        let (segment, memory) = segment.zip(memory).ok_or(ReadError::Broken)?;
-        self.read.check(&segment).await?;
-        Ok((segment, memory))
+        let (fragment, memory) = fragment.zip(memory).ok_or(ReadError::Broken)?;
+        self.read.check(&fragment).await?;
+        Ok((fragment, memory))
     }
 
     /// Stores the bytes that had arrived when the last reader left.

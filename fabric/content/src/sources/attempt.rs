@@ -14,7 +14,7 @@ use crate::{Fault, Route, Stripe};
 
 /// How long a peer may send nothing before it is pinged.
 const PING_DELAY: Duration = Duration::from_millis(200);
-/// The number of missed pings in a row after which a node of a pool counts as dead. Leaving an owner costs the origin its segments.
+/// The number of missed pings in a row after which a node of a pool counts as dead. Leaving an owner costs the origin its slices.
 const POOL_PINGS: u32 = 2;
 /// Maximum wait for one chunk from a parent in a pool. After an owner has failed, the parent may be waiting for this node.
 const PARENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -157,7 +157,7 @@ impl Attempt {
         history.failures.truncate(MAX_FAILURES);
     }
 
-    /// Like [`Self::report`], for a request without a usable response. An unreachable owner also loses its segments for a while.
+    /// Like [`Self::report`], for a request without a usable response. An unreachable owner also loses its slices for a while.
     pub(super) fn report_unanswered(&self, fault: Fault) {
         if let Some((node, routes)) = self.node().zip(self.sources.routes())
             && self.owner().is_some()

@@ -80,9 +80,9 @@ async fn read(world: World, node: usize, content: Content, chunks: u64) -> Resul
     let (origin, began) = (world.object(node, 0, chunks), Instant::now());
     let mut reader = content.read(&origin, 0..origin.object().length, Intent::Whole);
     for index in 0..chunks {
-        let segment = reader.peek().await?;
-        assert!(is_content_of(&segment, 0, index));
-        reader.consume(segment.range().end);
+        let fragment = reader.peek().await?;
+        assert!(is_content_of(&fragment, 0, index));
+        reader.consume(fragment.range().end);
     }
     Ok(began.elapsed())
 }

@@ -18,11 +18,11 @@ use futures_util::future::BoxFuture;
 use naming::NodeId;
 use tokio::time::{Instant, timeout};
 
-use crate::network::{LOST, Network, carry_slice};
+use crate::network::{LOST, Network, carry_piece};
 use crate::web_server::{PIECE_LEN, Socket, WebServer, file_bytes};
 use crate::world::{Faults, World, id, racks_of_two};
 
-/// The length of the file. A pool cuts it into four parts.
+/// The length of the file. A pool cuts it into four slices.
 pub(crate) const LENGTH: u64 = 56 * CHUNK_LEN + 5;
 /// A download that takes longer counts as stalled.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
@@ -176,7 +176,7 @@ impl RangeRequest {
             while !reader.rest().is_empty() {
                 let (_, bytes) = reader.next().await.ok()?;
                 for piece in bytes.chunks(PIECE_LEN as usize) {
-                    carry_slice(&[&sender.up, &receiver.down], &[sender, receiver]).await;
+                    carry_piece(&[&sender.up, &receiver.down], &[sender, receiver]).await;
                     pieces.send(bytes.slice_ref(piece)).await.ok()?;
                 }
             }
@@ -235,8 +235,8 @@ impl Upstream for RangeRequest {
         })
     }
 
-    fn segment_end(&self, position: u64) -> u64 {
-        self.placement.as_ref().map_or(u64::MAX, |placement| placement.segment_end(position))
+    fn slice_end(&self, position: u64) -> u64 {
+        self.placement.as_ref().map_or(u64::MAX, |placement| placement.slice_end(position))
     }
 
     fn retention(&self) -> Retention {

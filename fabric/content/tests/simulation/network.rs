@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use fabric_chunk::Stored;
-use fabric_content::claim::{Claim, Sources};
+use fabric_content::claim::{Assignment, Claim};
 use fabric_content::outside::{DirectoryError, PeerError, PeerRead};
 use fabric_content::read::{Frame, Frames, RunError};
 use fabric_content::span::{Location, Query};
@@ -21,8 +21,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::world::{DIGEST, Node, World, id};
 
-/// A chunk crosses a link in so many slices, so that concurrent chunks share the link as streams do.
-pub(crate) const SLICES: u32 = 4;
+/// A chunk crosses a link in so many pieces, so that concurrent chunks share the link as streams do.
+pub(crate) const PIECES: u32 = 4;
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 /// The time after which a lost request is noticed.
 pub(crate) const LOST: Duration = Duration::from_secs(20);
@@ -39,7 +39,7 @@ pub(crate) type Book = BTreeMap<Name, BTreeSet<NodeId>>;
 /// One direction of a node's uplink.
 pub(crate) struct Link {
     chunk_time: Duration,
-    /// When it is free, and the slices that it has carried.
+    /// When it is free, and the pieces that it has carried.
     state: Mutex<(Instant, u32)>,
 }
 
@@ -48,27 +48,27 @@ impl Link {
         Self { chunk_time, state: Mutex::new((Instant::now(), 0)) }
     }
 
-    /// Queues a slice, and returns when it has passed.
+    /// Queues a piece, and returns when it has passed.
     fn queue(&self) -> Instant {
-        let (free_at, slices) = &mut *self.state.lock().unwrap();
-        (*free_at, *slices) = (Instant::now().max(*free_at) + self.chunk_time / SLICES, *slices + 1);
+        let (free_at, pieces) = &mut *self.state.lock().unwrap();
+        (*free_at, *pieces) = (Instant::now().max(*free_at) + self.chunk_time / PIECES, *pieces + 1);
         *free_at
     }
 
     pub(crate) fn chunks(&self) -> f64 {
-        f64::from(self.state.lock().unwrap().1) / f64::from(SLICES)
+        f64::from(self.state.lock().unwrap().1) / f64::from(PIECES)
     }
 }
 
 /// Moves a chunk over links. It never arrives if one of the nodes stops meanwhile.
 pub(crate) async fn carry(links: &[&Link], nodes: &[&Node]) {
-    for _ in 0..SLICES {
-        carry_slice(links, nodes).await;
+    for _ in 0..PIECES {
+        carry_piece(links, nodes).await;
     }
 }
 
-/// Like [`carry`], for one slice of a chunk.
-pub(crate) async fn carry_slice(links: &[&Link], nodes: &[&Node]) {
+/// Like [`carry`], for one piece of a chunk.
+pub(crate) async fn carry_piece(links: &[&Link], nodes: &[&Node]) {
     if nodes.iter().any(|node| node.is_stopped()) {
         std::future::pending().await
     }
@@ -174,7 +174,7 @@ impl Peers for Network {
         node: NodeId,
         claim: &'a Claim,
         within: Duration,
-    ) -> BoxFuture<'a, Result<Sources, PeerError>> {
+    ) -> BoxFuture<'a, Result<Assignment, PeerError>> {
         let to = self.other(node);
         let answer = async move {
             if to.is_old.load(Relaxed) {
@@ -206,16 +206,16 @@ impl Peers for Network {
             let border = (from.zone() != to.zone()).then_some(&to.across_zones);
             let links: Vec<_> = [&from.up, &to.down].into_iter().chain(border).collect();
             while !reader.rest().is_empty() {
-                let segment = reader.peek().await.ok()?;
-                reader.consume(segment.range().end);
-                let (room, mut bytes) = (frames.reserve().await.ok()?, segment.entry?.bytes);
+                let fragment = reader.peek().await.ok()?;
+                reader.consume(fragment.range().end);
+                let (room, mut bytes) = (frames.reserve().await.ok()?, fragment.entry?.bytes);
                 carry(&links, &[from, to]).await;
                 let damages = self.world.damages();
                 if damages == Some(true) {
                     bytes = [&bytes[..], b"x"].concat().into();
                 }
                 // Hashing would be most of the work of a large simulation.
-                room.send(Ok(Frame { start: segment.start, bytes, digest: damages.map(|_| *DIGEST) }));
+                room.send(Ok(Frame { start: fragment.start, bytes, digest: damages.map(|_| *DIGEST) }));
             }
             Some(())
         })

@@ -15,11 +15,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::network::{SLICES, carry_slice};
+use crate::network::{PIECES, carry_piece};
 use crate::world::World;
 
 /// The longest piece in which plain bytes cross a link.
-pub(crate) const PIECE_LEN: u64 = CHUNK_LEN / SLICES as u64;
+pub(crate) const PIECE_LEN: u64 = CHUNK_LEN / PIECES as u64;
 /// The time until the server begins to answer.
 const LATENCY: Duration = Duration::from_millis(100);
 /// The file repeats after this number of bytes. It is a prime, so that bytes from a wrong chunk differ.
@@ -126,7 +126,7 @@ impl WebServer {
             };
             let end = range.end.min(position + len);
             sleep(pause).await;
-            carry_slice(&[&node.down], &[node]).await;
+            carry_piece(&[&node.down], &[node]).await;
             self.sent.fetch_add(end - position, Relaxed);
             pieces.send(file_bytes(position..end)).await.ok()?;
             position = end;
@@ -147,7 +147,7 @@ impl Socket {
     where
         F: Future<Output = Option<()>> + Send + 'static,
     {
-        let (sender, pieces) = mpsc::channel(SLICES as usize);
+        let (sender, pieces) = mpsc::channel(PIECES as usize);
         Self { pieces, unread: Bytes::new(), _sender: JoinSet::from_iter([send(sender)]) }
     }
 

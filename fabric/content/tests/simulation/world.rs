@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::read::{Frame, Frames, Intent, Segment};
+use fabric_content::read::{Fragment, Frame, Frames, Intent};
 use fabric_content::{Content, Fabric, Object, Origin, OriginAt, OriginError, Stripe};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NodeId, Rack};
@@ -39,8 +39,8 @@ fn content_of(object: u64, index: u64) -> Bytes {
     BYTES.slice(start..start + 4 + CHUNK_LEN as usize)
 }
 
-pub(crate) fn is_content_of(segment: &Segment, object: u64, index: u64) -> bool {
-    segment.data.as_ptr() == content_of(object, index)[4..].as_ptr()
+pub(crate) fn is_content_of(fragment: &Fragment, object: u64, index: u64) -> bool {
+    fragment.data.as_ptr() == content_of(object, index)[4..].as_ptr()
 }
 
 pub(crate) fn id(node: usize) -> NodeId {
@@ -186,7 +186,7 @@ impl World {
         node: usize,
         object: u64,
         index: u64,
-    ) -> impl Future<Output = Result<Segment, OriginError>> + Send + use<> {
+    ) -> impl Future<Output = Result<Fragment, OriginError>> + Send + use<> {
         let (content, origin) = (self.nodes()[node].content.clone(), self.object(node, object, SMALL_CHUNKS));
         async move {
             Ok(content

@@ -70,7 +70,7 @@ impl Credentials for Headers {
 }
 
 /// An origin as the command reaches it.
-struct Origin {
+struct OriginClient {
     client: Client,
     /// `/NAME`
     front: String,
@@ -84,7 +84,7 @@ struct Response {
     body: Vec<u8>,
 }
 
-impl Origin {
+impl OriginClient {
     fn new(options: &GetOptions, name: &str) -> Result<Self, BoxError> {
         let node = options.node.url_for_credentials().map_err(|error| error.to_string())?;
         let client = Client::for_lists(node, TIMEOUT)?;
@@ -131,7 +131,7 @@ impl Origin {
 /// Returns the files that the path of a command stands for.
 pub(super) fn expand(options: &GetOptions, description: Option<Description>) -> Result<Collection, BoxError> {
     let (name, path) = split(&options.path);
-    let origin = || Origin::new(options, name);
+    let origin = || OriginClient::new(options, name);
     let collection = match description {
         Some(Description::Folder) => Some(folder::expand(&origin()?, path)?),
         Some(Description::Http(server)) => match server.kind.as_str() {

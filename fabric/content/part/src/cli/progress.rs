@@ -38,7 +38,7 @@ pub(super) struct Progress {
     skipped: BTreeSet<String>,
     /// The first remark about the whole job.
     warning: Option<String>,
-    /// Whether the nodes have fetched only their own segments of some files.
+    /// Whether the nodes have fetched only their own slices of some files.
     pub(super) is_pooled: bool,
 }
 

@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout};
 
 use super::descriptions::Descriptions;
 use super::local::Folder;
-use super::origin::{self, Origin, OriginFile};
+use super::origin::{self, FileTree, OriginFile};
 use super::remote::Remote;
 use crate::config::Place;
 use crate::peer::neighbours::{Holder, Neighbours};
@@ -73,7 +73,7 @@ pub(crate) type OwnOrigins = BTreeMap<String, Arc<Own>>;
 /// An origin of this node.
 pub(crate) struct Own {
     /// `None` for an HTTP origin, which only the [HTTP cache](crate::http) reads.
-    folder: Option<Arc<dyn Origin>>,
+    folder: Option<Arc<dyn FileTree>>,
     pub(crate) place: Place,
     /// Places for questions of other nodes.
     pub(crate) questions: Semaphore,
@@ -90,7 +90,7 @@ pub(crate) fn open_origins(places: &BTreeMap<String, Place>, open: &OwnOrigins) 
 
 fn open_origin(place: &Place) -> Own {
     let folder = match place {
-        Place::Folder(path) => Some(Arc::new(Folder::new(path)) as Arc<dyn Origin>),
+        Place::Folder(path) => Some(Arc::new(Folder::new(path)) as Arc<dyn FileTree>),
         Place::Web(_) => None,
     };
     Own { folder, place: place.clone(), questions: Semaphore::new(MAX_QUESTIONS) }
@@ -294,7 +294,7 @@ impl Files {
     }
 
     /// Returns the origin of a name, and the path there.
-    fn origin<'n>(&self, name: NameRef<'n>) -> Result<(Arc<dyn Origin>, NameRef<'n>), Failure> {
+    fn origin<'n>(&self, name: NameRef<'n>) -> Result<(Arc<dyn FileTree>, NameRef<'n>), Failure> {
         let path = name.strip_prefix(name.prefix(2)).unwrap_or_default();
         if let Some(own) = self.own_origin(name) {
             // A peer asks for an HTTP origin as a folder only until the directory has told it the origin's kind.

@@ -27,7 +27,7 @@ use nix::sys::stat::{SFlag, fstat, fstatat};
 use tokio::sync::Semaphore;
 
 use super::numbering::Numbering;
-use super::origin::Origin;
+use super::origin::FileTree;
 use reading::Reading;
 use unchanged::Unchanged;
 use version::{Version, describe};
@@ -223,7 +223,7 @@ impl Folder {
     }
 }
 
-impl Origin for Folder {
+impl FileTree for Folder {
     fn find<'a>(&'a self, path: NameRef<'a>) -> BoxFuture<'a, Result<Thing, Failure>> {
         let path = path.to_name();
         Box::pin(async move {

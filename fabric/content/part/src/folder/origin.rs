@@ -19,7 +19,7 @@ use prost::Message as _;
 use crate::peer::wire::{Failure, File, Thing};
 
 /// A place with files. Paths are names below the name of the origin.
-pub(crate) trait Origin: Send + Sync {
+pub(crate) trait FileTree: Send + Sync {
     /// Describes a file, or lists a folder.
     fn find<'a>(&'a self, path: NameRef<'a>) -> BoxFuture<'a, Result<Thing, Failure>>;
     /// Describes a file if that needs no waiting.
@@ -43,7 +43,7 @@ pub(crate) trait Origin: Send + Sync {
 
 /// A file at its origin, as the fabric reads it.
 pub(crate) struct OriginFile {
-    pub(crate) origin: Arc<dyn Origin>,
+    pub(crate) origin: Arc<dyn FileTree>,
     /// Below the name of the origin.
     pub(crate) path: Name,
     pub(crate) file: File,

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use naming::{Name, NameRef};
 use prost::Message as _;
 
-use super::origin::Origin;
+use super::origin::FileTree;
 use crate::peer::neighbours::{Holder, Neighbours};
 use crate::peer::wire::{Failure, File, Kind, ORIGINS, Question, Read, Thing, read_answer};
 
@@ -60,7 +60,7 @@ impl Remote {
     }
 }
 
-impl Origin for Remote {
+impl FileTree for Remote {
     fn find<'a>(&'a self, path: NameRef<'a>) -> BoxFuture<'a, Result<Thing, Failure>> {
         Box::pin(async move {
             let answer = self.ask(path, None).await?;

@@ -14,9 +14,9 @@ use fabric_web::{Record, Sha256};
 use node_budget::{Priority, Reservation};
 
 use super::records::Records;
-use super::request::{ByName, Request, Role};
+use super::request::{ByName, ClientRequest, Role};
 use super::sites::Sites;
-use super::upstream::Upstream;
+use super::upstream::Forwarder;
 use crate::peer::neighbours::Neighbours;
 use crate::tables::{NameTable, name_table};
 use gate::Gates;
@@ -39,7 +39,7 @@ pub(super) struct Cache {
     pub(super) records: Arc<Records>,
     pub(super) gates: Arc<Gates>,
     pub(super) grants: Grants,
-    pub(super) upstream: Upstream,
+    pub(super) upstream: Forwarder,
     /// The commit in each cached description of a hub's revision, by the name of its object.
     pub(super) commits: NameTable<Option<String>>,
     /// The length up to which a whole object is fetched to its end although its readers have left. It limits an index too.
@@ -56,7 +56,7 @@ impl Cache {
     ) -> Self {
         let records = Arc::new(Records::new(store.clone()));
         Self {
-            upstream: Upstream::new(content.clone(), neighbours, Arc::clone(&sites), Arc::clone(&records)),
+            upstream: Forwarder::new(content.clone(), neighbours, Arc::clone(&sites), Arc::clone(&records)),
             gates: Arc::default(),
             grants: Grants::new(),
             commits: name_table(COMMIT_BYTES),
@@ -74,7 +74,11 @@ impl Cache {
     }
 
     /// Returns the record of the body that was found to have a digest. It may belong to another URL.
-    pub(super) async fn verified(&self, request: &Request, digest: Option<Sha256>) -> Option<Arc<Record>> {
+    pub(super) async fn verified(
+        &self,
+        request: &ClientRequest,
+        digest: Option<Sha256>,
+    ) -> Option<Arc<Record>> {
         self.records.all(&request.site.digest_name(digest)?).await.next()
     }
 
@@ -88,7 +92,7 @@ impl Cache {
     /// the first `lookahead` bytes.
     pub(super) async fn locate(
         &self,
-        request: &Request,
+        request: &ClientRequest,
         selection: &Selection,
         lookahead: u64,
     ) -> (Coverage, Option<Object>) {
@@ -106,15 +110,20 @@ impl Cache {
         (self.coverage(request, &record.object, selection, lookahead).await, None)
     }
 
-    /// Returns the coverage of the first segment. The owners of the others answer for themselves.
-    async fn pooled_coverage(&self, request: &Request, selection: &Selection, lookahead: u64) -> Coverage {
+    /// Returns the coverage of the first slice. The owners of the others answer for themselves.
+    async fn pooled_coverage(
+        &self,
+        request: &ClientRequest,
+        selection: &Selection,
+        lookahead: u64,
+    ) -> Coverage {
         let (object, first) = (
             &selection.record.object,
-            Selection { range: request.first_segment(selection), ..selection.clone() },
+            Selection { range: request.first_slice(selection), ..selection.clone() },
         );
         match self.coverage(request, object, &first, lookahead).await {
             Coverage::Complete => Coverage::Complete,
-            // A reader of this node may be requesting the same segment now. The read engine lets them share it.
+            // A reader of this node may be requesting the same slice now. The read engine lets them share it.
             _ if matches!(request.by_name, ByName::Version(_)) && self.content.downloads().has(object) => {
                 Coverage::Start
             }
@@ -126,7 +135,7 @@ impl Cache {
 
     async fn coverage(
         &self,
-        request: &Request,
+        request: &ClientRequest,
         object: &Object,
         selection: &Selection,
         lookahead: u64,

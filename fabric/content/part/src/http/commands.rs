@@ -14,7 +14,7 @@ use naming::{Digest, Name, NameRef};
 use percent_encoding::percent_decode;
 use serde::{Deserialize, Serialize};
 
-use super::{Request, Web};
+use super::{ClientRequest, Web};
 
 /// The number of components in a cache key, and in its prefixes for the origin and for the path.
 const KEY: usize = 4;
@@ -36,7 +36,7 @@ pub(crate) struct CachedEntry {
 
 impl Web {
     /// Returns the object that a request is served from, and the prefixes of the records that lead to it.
-    pub(crate) async fn stored(&self, request: &Request) -> Option<(Object, Vec<Name>)> {
+    pub(crate) async fn stored(&self, request: &ClientRequest) -> Option<(Object, Vec<Name>)> {
         let record = self.cache.records.lookup(&request.http).await?;
         let digest = record.body.digest();
         let keys = [
@@ -53,7 +53,7 @@ impl Web {
     }
 
     /// Whether the body for a request lacks a strong validator. The record of such a body is stored only after its last byte.
-    pub(crate) async fn is_index(&self, request: &Request) -> bool {
+    pub(crate) async fn is_index(&self, request: &ClientRequest) -> bool {
         self.cache
             .records
             .lookup(&request.http)
@@ -62,7 +62,7 @@ impl Web {
     }
 
     /// Returns the record whose object has the bytes of `record`. Another URL may have brought the same digest.
-    async fn source(&self, request: &Request, record: Arc<Record>) -> Arc<Record> {
+    async fn source(&self, request: &ClientRequest, record: Arc<Record>) -> Arc<Record> {
         match self
             .cache
             .verified(request, record.body.digest())
@@ -78,7 +78,7 @@ impl Web {
     }
 
     /// Lists the cached file at a path, and the entries of the folder there. `None` if the disk does not answer.
-    pub(crate) async fn list(&self, request: &Request, with_private: bool) -> Option<Vec<CachedEntry>> {
+    pub(crate) async fn list(&self, request: &ClientRequest, with_private: bool) -> Option<Vec<CachedEntry>> {
         let (cache, folder) = (&self.cache, name::plain(request.http.path.trim_end_matches('/')));
         let origin = request.http.key.as_name().prefix(ORIGIN);
         let names = cache.store.names_below(origin).await?;
@@ -108,7 +108,7 @@ impl Web {
     }
 
     /// Returns the object with the body of a URL.
-    pub(crate) async fn object(&self, request: &Request) -> Option<Object> {
+    pub(crate) async fn object(&self, request: &ClientRequest) -> Option<Object> {
         let (cache, http) = (&self.cache, &request.http);
         if let Some(record) = cache.records.all(&http.key).await.next() {
             return Some(
@@ -123,7 +123,7 @@ impl Web {
 
     /// Removes a path with all its queries and variants, a folder with all below it, or the whole origin. Returns the number of chunks, or `None` if
     /// the disk does not answer.
-    pub(crate) async fn forget(&self, request: &Request) -> Option<u64> {
+    pub(crate) async fn forget(&self, request: &ClientRequest) -> Option<u64> {
         let cache = &self.cache;
         let keys = self.keys_below(request).await?;
         let mut prefixes: BTreeSet<Name> = keys.clone();
@@ -158,7 +158,7 @@ impl Web {
     }
 
     /// Returns the cache keys of a path. If the path ends with a slash, or nothing is cached for it, it also counts as a folder.
-    async fn keys_below(&self, request: &Request) -> Option<BTreeSet<Name>> {
+    async fn keys_below(&self, request: &ClientRequest) -> Option<BTreeSet<Name>> {
         let (store, path) = (&self.cache.store, &request.http.path);
         let own = || [&request.http.key].into_iter().chain(&request.former_key).map(Name::as_name);
         let key = |name: &Name| name.as_name().prefix(KEY).to_name();

@@ -35,7 +35,7 @@ use super::cache::gate::{self, Gate, Turn};
 use super::message::error::UpstreamError;
 use super::message::fetched::Fetched;
 use super::message::response::{holding, respond, retry_after};
-use super::request::{ByName, Request, Role};
+use super::request::{ByName, ClientRequest, Role};
 use adopt::Withheld;
 use authorize::{Authorization, observe};
 use serve::{Answer, Found, Get, Served, not_cached};
@@ -66,7 +66,7 @@ impl Miss {
 }
 
 /// Answers a request that may use the cache.
-pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>) -> Answer {
+pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> Answer {
     let get = Get { cache, request, stamp: request.site.permits.now() };
     let mut retries = Retries::new(RETRY_TIMEOUT);
     loop {
@@ -99,7 +99,7 @@ fn remedy(answer: &Answer) -> Remedy {
 /// Answers a request from the cache alone, because the origin is unavailable. Returns `None` if the cache may not.
 pub(super) async fn answer_stale(
     cache: &Arc<Cache>,
-    request: &Arc<Request>,
+    request: &Arc<ClientRequest>,
     reason: Reason,
 ) -> Option<Answer> {
     let get = Get { cache, request, stamp: request.site.permits.now() };
@@ -108,7 +108,7 @@ pub(super) async fn answer_stale(
 }
 
 /// Gives the response with a blob of a registry its own URL as `Location`. ollama reads a blob only from there.
-pub(super) fn point_at_blob(request: &Request, response: &mut Response) {
+pub(super) fn point_at_blob(request: &ClientRequest, response: &mut Response) {
     let http = &request.http;
     if response.status() == StatusCode::OK
         && http.rules.is_blob(&http.path)

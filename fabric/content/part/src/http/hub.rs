@@ -22,13 +22,17 @@ use super::get::public::{RECHECK, has_expired};
 use super::get::serve::{Answer, Served};
 use super::message::error::UpstreamError;
 use super::origin::client::STALL;
-use super::request::{Request, Role};
+use super::request::{ClientRequest, Role};
 
 /// Maximum length of the description of a revision that is read for its commit. It lists all files.
 const MAX_REVISION_BYTES: u64 = 16 << 20;
 
 /// Answers a `GET` or `HEAD` for a hub.
-pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>, resource: Resource<'_>) -> Answer {
+pub(super) async fn answer(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    resource: Resource<'_>,
+) -> Answer {
     let served = match substitute(cache, request, resource).await {
         Some(substitute) => answer_or_substitute(cache, request, &Arc::new(substitute)).await?,
         None => get::answer(cache, request).await?,
@@ -49,8 +53,8 @@ pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<Request>, resource:
 
 async fn answer_or_substitute(
     cache: &Arc<Cache>,
-    request: &Arc<Request>,
-    substitute: &Arc<Request>,
+    request: &Arc<ClientRequest>,
+    substitute: &Arc<ClientRequest>,
 ) -> Answer {
     let answer =
         request.site.state.health.guard(answer_with_origin(Arc::clone(cache), Arc::clone(request))).await;
@@ -76,7 +80,7 @@ async fn answer_or_substitute(
 }
 
 /// Answers a request. If a peer wants only a cached response and there is none, a `HEAD` shows whether the origin is unavailable.
-async fn answer_with_origin(cache: Arc<Cache>, request: Arc<Request>) -> Answer {
+async fn answer_with_origin(cache: Arc<Cache>, request: Arc<ClientRequest>) -> Answer {
     let mut served = get::answer(&cache, &request).await?;
     if served.outcome == Outcome::Bypass(Reason::NotCached) {
         let head = cache.upstream.send(&request, Method::HEAD, request.http.headers.clone(), Body::empty());
@@ -88,7 +92,7 @@ async fn answer_with_origin(cache: Arc<Cache>, request: Arc<Request>) -> Answer 
 }
 
 /// Returns the request whose public record can answer in an outage, if `request` has none itself.
-async fn substitute(cache: &Cache, request: &Request, resource: Resource<'_>) -> Option<Request> {
+async fn substitute(cache: &Cache, request: &ClientRequest, resource: Resource<'_>) -> Option<ClientRequest> {
     let http = &request.http;
     if cache.records.lookup(http).await.is_some_and(|own| own.is_public) {
         return None;
@@ -113,7 +117,7 @@ async fn substitute(cache: &Cache, request: &Request, resource: Resource<'_>) ->
 }
 
 /// Returns the commit in the cached description of a revision.
-async fn commit(cache: &Cache, request: &Request, path: &str) -> Option<String> {
+async fn commit(cache: &Cache, request: &ClientRequest, path: &str) -> Option<String> {
     let record = cache.records.lookup(&request.anonymous(path, None)?.http).await?;
     let object = &record.object;
     if !record.is_public || object.length > MAX_REVISION_BYTES {
@@ -135,11 +139,11 @@ async fn commit(cache: &Cache, request: &Request, path: &str) -> Option<String> 
 /// Returns the anonymous request that shows whether a response is public. Returns `None` if that is known, or of no use.
 async fn public_check(
     cache: &Cache,
-    request: &Request,
+    request: &ClientRequest,
     resource: Resource<'_>,
     status: StatusCode,
     response: &HeaderMap,
-) -> Option<Request> {
+) -> Option<ClientRequest> {
     let mut check = request.anonymous(&request.http.path, request.http.query.as_deref())?;
     let known = cache.records.lookup(&check.http).await;
     // Users share the bytes of a file, so a `HEAD` settles it. Each user has a listing of their own.
@@ -173,7 +177,7 @@ async fn keep_body(cache: &Cache, object: &Object) -> bool {
 }
 
 /// Sends an anonymous request through the cache, which notes the response as it does for any client.
-async fn run_check(cache: Arc<Cache>, check: Arc<Request>) -> Option<()> {
+async fn run_check(cache: Arc<Cache>, check: Arc<ClientRequest>) -> Option<()> {
     let _first = cache
         .gates
         .enter(&check.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)

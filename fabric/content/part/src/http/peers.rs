@@ -21,7 +21,7 @@ use super::Web;
 use super::message::fetched::PeerResponse;
 use super::message::spelling::Spelling;
 use super::origin::client::before_reading;
-use super::request::{ByName, Request, Role};
+use super::request::{ByName, ClientRequest, Role};
 use super::sites::Target;
 use super::upstream::pipe::{self, Pipe, Side, Window, send_over_tcp};
 use super::upstream::tunnel::{RequestHeader, ResponseHeader};
@@ -116,7 +116,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     let target = Target { site, front: header.front, path: header.path, query: header.query };
     let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
     let mut request =
-        Request::new(header.method.parse().ok()?, target, fields::decode(header.fields)?, peer)?;
+        ClientRequest::new(header.method.parse().ok()?, target, fields::decode(header.fields)?, peer)?;
     (request.role, request.is_from_peer, request.is_own) = (role, true, false);
     request.hops = header.hops.into_iter().filter_map(NodeId::new).collect();
     request.stripe = stripe;

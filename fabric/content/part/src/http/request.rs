@@ -12,7 +12,7 @@ use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::pool::{Placement, SEGMENT_LEN};
+use fabric_content::pool::{Placement, SLICE_LEN};
 use fabric_content::sources::{Attempt, Requester, Sources};
 use fabric_content::{FetchedFrom, Stripe};
 use fabric_store::Keep;
@@ -63,7 +63,7 @@ impl ByName {
 }
 
 /// A request without its body.
-pub(crate) struct Request {
+pub(crate) struct ClientRequest {
     /// The request as the decisions see it.
     pub(super) http: fabric_web::Request,
     /// The case of its header names.
@@ -91,13 +91,13 @@ pub(crate) struct Request {
     /// The sources of the body, once a miss has needed them.
     pub(super) sources: OnceLock<Sources>,
     is_answered: AtomicBool,
-    /// The owner that a peer has named. The response then ends with its first segment.
+    /// The owner that a peer has named. The response then ends with its first slice.
     pub(super) owner: Option<NodeId>,
     /// Present if the origin is pooled.
     pub(super) placement: Option<Placement>,
 }
 
-impl Request {
+impl ClientRequest {
     /// Returns `None` if `Host` is no name of a host. It is written into links, and must stay a part of them.
     pub(crate) fn new(method: Method, target: Target, mut headers: HeaderMap, peer: Peer) -> Option<Self> {
         let Target { site, front, path, query } = target;
@@ -246,26 +246,26 @@ impl Request {
             && fetched.attempt.as_ref().and_then(Attempt::owner).is_some()
             && let Ok(part) = Part::of(fetched.response.status(), fetched.response.headers())
         {
-            return part.range.end > placement.segment_end(part.range.start);
+            return part.range.end > placement.slice_end(part.range.start);
         }
         fetched.facts.stripe.is_some() || fetched.facts.cached_end.is_some()
     }
 
-    /// Returns the end of the pooled segment around `position`. A body is not split if the origin has ignored the request's `Range`.
-    pub(super) fn segment_end(&self, selection: &Selection, position: u64) -> u64 {
+    /// Returns the end of the pooled slice around `position`. A body is not split if the origin has ignored the request's `Range`.
+    pub(super) fn slice_end(&self, selection: &Selection, position: u64) -> u64 {
         let has_ranges = selection.is_range || fields::range(&self.http.headers).is_none();
         match &self.placement {
             Some(placement) if has_ranges && selection.record.body.validator != Validator::Weak => {
-                placement.segment_end(position)
+                placement.slice_end(position)
             }
             _ => u64::MAX,
         }
     }
 
     /// Returns the selected bytes that have the owner of the first one.
-    pub(super) fn first_segment(&self, selection: &Selection) -> Range<u64> {
+    pub(super) fn first_slice(&self, selection: &Selection) -> Range<u64> {
         let Range { start, end } = selection.range;
-        start..end.min(self.segment_end(selection, start))
+        start..end.min(self.slice_end(selection, start))
     }
 
     /// Whether the missing bytes of a selection are requested before its status line.
@@ -284,7 +284,7 @@ impl Request {
     /// Returns where the record of a new response is kept. The disk needs none for a file that only its owner stores.
     pub(super) fn keep(&self, record: &Record, from: FetchedFrom) -> Keep {
         let is_elsewhere =
-            self.placement.is_some() && from != FetchedFrom::Origin && record.body.length <= SEGMENT_LEN;
+            self.placement.is_some() && from != FetchedFrom::Origin && record.body.length <= SLICE_LEN;
         if is_elsewhere { Keep::Memory } else { Keep::Disk }
     }
 

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use super::message::error::UpstreamError;
 use super::message::fetched::{Fetched, PeerResponse};
 use super::records::Records;
-use super::request::{ByName, Request, Role};
+use super::request::{ByName, ClientRequest, Role};
 use super::sites::Sites;
 use crate::peer::neighbours::Neighbours;
 use tunnel::Tunneled;
@@ -33,7 +33,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Holders that are asked for the response to a `HEAD` during an outage.
 const MAX_HOLDERS: usize = 2;
 
-pub(super) struct Upstream {
+pub(super) struct Forwarder {
     content: Content,
     neighbours: Arc<Neighbours>,
     sites: Arc<Sites>,
@@ -42,7 +42,7 @@ pub(super) struct Upstream {
     pipes: Lane,
 }
 
-impl Upstream {
+impl Forwarder {
     pub(super) fn new(
         content: Content,
         neighbours: Arc<Neighbours>,
@@ -59,7 +59,11 @@ impl Upstream {
     }
 
     /// Sends the client's `GET` or `HEAD` to the nearest source of its response.
-    pub(super) async fn fetch(&self, request: &Request, by_name: ByName) -> Result<Fetched, UpstreamError> {
+    pub(super) async fn fetch(
+        &self,
+        request: &ClientRequest,
+        by_name: ByName,
+    ) -> Result<Fetched, UpstreamError> {
         let need = match (range::requested(&request.http.headers), request.stripe) {
             (range, Some(stripe)) => Need::Stripe(range.unwrap_or(0..u64::MAX), stripe),
             (Some(range), None) => Need::Range(range),
@@ -107,7 +111,7 @@ impl Upstream {
     }
 
     /// Returns the peers that the directory lists for the URL, the nearest first.
-    pub(super) async fn holders(&self, request: &Request) -> Vec<NodeId> {
+    pub(super) async fn holders(&self, request: &ClientRequest) -> Vec<NodeId> {
         if !may_use_peers(request) {
             return Vec::new();
         }
@@ -116,7 +120,7 @@ impl Upstream {
     }
 
     /// Sends the client's request to the peers that have cached its URL, one after the other, until one can answer.
-    pub(super) async fn ask_holders(&self, request: &Request, holders: &[NodeId]) -> Option<Fetched> {
+    pub(super) async fn ask_holders(&self, request: &ClientRequest, holders: &[NodeId]) -> Option<Fetched> {
         let tunneled = Tunneled::unchanged(request, Role::Holder);
         for &node in holders {
             if let Ok(fetched) = self.ask_peer(node, tunneled).await {
@@ -127,7 +131,7 @@ impl Upstream {
     }
 
     /// Sends the client's request to the origin as it came. No cache answers it.
-    pub(super) async fn relay(&self, request: &Request, body: Body) -> Result<Fetched, UpstreamError> {
+    pub(super) async fn relay(&self, request: &ClientRequest, body: Body) -> Result<Fetched, UpstreamError> {
         if request.http.method.is_safe() {
             return self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
         }
@@ -135,7 +139,7 @@ impl Upstream {
     }
 
     /// Relays a write, and invalidates the URLs that it has changed before the client learns of its success.
-    async fn relay_write(&self, request: &Request, mut body: Body) -> Result<Fetched, UpstreamError> {
+    async fn relay_write(&self, request: &ClientRequest, mut body: Body) -> Result<Fetched, UpstreamError> {
         let bulk_delete = Arc::new(Mutex::new(Vec::new()));
         if write::is_bulk_delete(&request.http) {
             let copy = Arc::clone(&bulk_delete);
@@ -169,7 +173,7 @@ impl Upstream {
     /// Sends another request for the client's URL to the origin. No cache answers it.
     pub(super) async fn send(
         &self,
-        request: &Request,
+        request: &ClientRequest,
         method: Method,
         headers: HeaderMap,
         body: Body,
@@ -187,7 +191,7 @@ impl Upstream {
     }
 
     /// Makes this node the fetcher of a URL and of its body's digest, because other nodes may know only one of them.
-    pub(super) async fn claim_both(&self, request: &Request, digest: Sha256) {
+    pub(super) async fn claim_both(&self, request: &ClientRequest, digest: Sha256) {
         for name in request.site.digest_name(Some(digest)).into_iter().chain([request.http.key.clone()]) {
             let demand = Demand { names: vec![name], ..Demand::default() };
             if let Some(route) = self.content.routes().and_then(|routes| routes.open(demand, 0)) {
@@ -197,13 +201,13 @@ impl Upstream {
     }
 
     /// Returns the name of the body's digest, if that is known, and the URL's.
-    fn names(&self, request: &Request) -> Vec<Name> {
+    fn names(&self, request: &ClientRequest) -> Vec<Name> {
         let digest = request.site.digest_name(self.records.expected(&request.http));
         digest.into_iter().chain([request.http.key.clone()]).collect()
     }
 
     /// Returns the sources of a request, for all versions of its URL.
-    pub(super) fn sources<'a>(&self, request: &'a Request) -> &'a Sources {
+    pub(super) fn sources<'a>(&self, request: &'a ClientRequest) -> &'a Sources {
         request.sources.get_or_init(|| match &request.placement {
             Some(placement) => Sources::owners(placement.clone(), request.requester()),
             None => {
@@ -213,7 +217,7 @@ impl Upstream {
     }
 
     /// Returns the placement of a request. `None` if its origin is not pooled, or if no peer can help with it.
-    pub(super) fn placement(&self, request: &Request) -> Option<Placement> {
+    pub(super) fn placement(&self, request: &ClientRequest) -> Option<Placement> {
         let routes = self.content.routes()?;
         let http = &request.http;
         if http.method != Method::GET || request.stripe.is_some() || request.site.server.is_none() {
@@ -237,18 +241,18 @@ impl Upstream {
     }
 
     /// Whether a peer may have the body of a request, or could fetch it for several nodes.
-    fn may_share(&self, request: &Request) -> bool {
+    fn may_share(&self, request: &ClientRequest) -> bool {
         may_use_peers(request)
             && request.http.method == Method::GET
             && self.records.may_collapse(&request.http)
     }
 
     /// Returns the route of a request. `None` if no peer can help with it.
-    fn route(&self, request: &Request) -> Option<Route> {
+    fn route(&self, request: &ClientRequest) -> Option<Route> {
         if !self.may_share(request) {
             return None;
         }
-        let Request { http, site, .. } = request;
+        let ClientRequest { http, site, .. } = request;
         let gateways = site.server.is_none().then(|| self.neighbours.living(self.sites.nodes(site)));
         let demand = Demand {
             names: self.names(request),
@@ -340,7 +344,7 @@ impl Upstream {
     }
 }
 
-fn may_use_peers(request: &Request) -> bool {
+fn may_use_peers(request: &ClientRequest) -> bool {
     // The links in a page lead to the node that has rewritten them.
     request.role <= Role::Parent && !request.http.has_links()
 }

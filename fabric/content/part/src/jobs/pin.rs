@@ -1,4 +1,4 @@
-//! Pins a prefetched file on this node's disk. Of a pooled file, that is only the node's `share`: the segments that it owns.
+//! Pins a prefetched file on this node's disk. Of a pooled file, that is only the node's `share`: the slices that it owns.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ pub(super) struct Reserved {
 }
 
 pub(super) fn bytes_in(share: &[Range<u64>]) -> u64 {
-    share.iter().map(|segment| segment.end - segment.start).sum()
+    share.iter().map(|slice| slice.end - slice.start).sum()
 }
 
 impl ContentPart {
@@ -96,12 +96,12 @@ impl ContentPart {
         Ok(())
     }
 
-    /// Removes the copies of other owners' segments. The pin would hold them too, but has no space for them.
+    /// Removes the copies of other owners' slices. The pin would hold them too, but has no space for them.
     async fn remove_copies(&self, object: &Object, share: &[Range<u64>]) {
         for stored in self.store.list(object.name.as_name(), usize::MAX).await {
             let Some(Extent { range, .. }) = Extent::parse(object, stored.name.as_name()) else { continue };
-            let next = share.get(share.partition_point(|segment| segment.end <= range.start));
-            if next.is_none_or(|segment| range.start < segment.start) {
+            let next = share.get(share.partition_point(|slice| slice.end <= range.start));
+            if next.is_none_or(|slice| range.start < slice.start) {
                 self.store.remove(stored.name.as_name());
             }
         }

@@ -1,4 +1,4 @@
-//! Brings a file to this node, or the segments that this node owns of a pooled one.
+//! Brings a file to this node, or the slices that this node owns of a pooled one.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ pub(crate) const UNCACHEABLE: &str = "it cannot be kept";
 const PAUSE: Duration = Duration::from_millis(500);
 /// Redirects within the node that an order follows.
 const MAX_REDIRECTS: usize = 5;
-/// Maximum length of a pooled file that is prefetched: four million segments.
+/// Maximum length of a pooled file that is prefetched: four million slices.
 const MAX_POOLED: u64 = 64 << 40;
 /// The longest text of a refusal that is shown.
 const MAX_REFUSAL: usize = 1024;
@@ -66,7 +66,7 @@ impl ContentPart {
         let _early =
             if order.pin_s > 0 { self.reserve(&uri, &headers, share.as_deref()).await } else { Ok(None) };
         match share.as_ref().filter(|_| Some(report.length) != length) {
-            // Only a reader of all segments can check their digest.
+            // Only a reader of all slices can check their digest.
             Some(share)
                 if Sha256::of(reply.headers()).is_some()
                     && share.first().is_some_and(|first| first.start == 0) =>
@@ -76,13 +76,9 @@ impl ContentPart {
             }
             Some(share) => {
                 let tag = reply.into_parts().0.headers.remove(header::ETAG);
-                for segment in share {
-                    self.drain(
-                        self.open_segment(&uri, &headers, segment, tag.as_ref()).await?,
-                        report,
-                        reports,
-                    )
-                    .await?;
+                for slice in share {
+                    self.drain(self.open_slice(&uri, &headers, slice, tag.as_ref()).await?, report, reports)
+                        .await?;
                 }
             }
             None => self.drain(reply, report, reports).await?,
@@ -104,7 +100,7 @@ impl ContentPart {
         pinned.map_err(|error| format!("it is fetched, but not pinned: {error}").into())
     }
 
-    /// Returns the segments that this node owns of a file with `length` bytes. `None` unless the file is pooled.
+    /// Returns the slices that this node owns of a file with `length` bytes. `None` unless the file is pooled.
     async fn share(
         &self,
         uri: &Uri,
@@ -126,17 +122,17 @@ impl ContentPart {
         }
     }
 
-    /// Returns the reply with one segment of the version that has the ETag `tag`.
-    async fn open_segment(
+    /// Returns the reply with one slice of the version that has the ETag `tag`.
+    async fn open_slice(
         &self,
         uri: &Uri,
         headers: &HeaderMap,
-        segment: &Range<u64>,
+        slice: &Range<u64>,
         tag: Option<&HeaderValue>,
     ) -> Result<Response, BoxError> {
         let mut request = Request::get(uri).body(Body::empty())?;
         *request.headers_mut() = headers.clone();
-        request.headers_mut().typed_insert(headers::Range::bytes(segment.clone())?);
+        request.headers_mut().typed_insert(headers::Range::bytes(slice.clone())?);
         let reply = self.frontend.answer(None, THIS_NODE, request).await;
         match reply.status() {
             StatusCode::PARTIAL_CONTENT if reply.headers().get(header::ETAG) == tag => Ok(reply),

@@ -22,7 +22,7 @@ use super::wire::MAX_CHUNK;
 use crate::bandwidth::Limiter;
 use crate::trace;
 
-/// Answers [`Wanted`] with the chunk's digest and then the chunk, or with nothing. The number is part of the protocol between nodes.
+/// Answers [`ChunkRequest`] with the chunk's digest and then the chunk, or with nothing. The number is part of the protocol between nodes.
 pub(crate) const CHECKED_CHUNKS: Streams =
     Streams::new(25, "content-checked-chunks").max_chunk_bytes(MAX_CHUNK).concurrent(1024);
 /// Timeout for fetching a chunk that a peer has requested.
@@ -32,7 +32,7 @@ const LANE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks for a chunk.
 #[derive(Clone, PartialEq, Message)]
-struct Wanted {
+struct ChunkRequest {
     /// The components of the chunk's name, as NDN encodes them.
     #[prost(bytes = "bytes", tag = "1")]
     name: Bytes,
@@ -79,8 +79,9 @@ async fn fetch(
     on_miss: OnMiss,
 ) -> Result<(Bytes, Digest), Fault> {
     let (context, name) = (trace::question(node), Bytes::copy_from_slice(name.as_bytes()));
-    let wanted =
-        Bytes::from(Wanted { name, trace: trace::place(&context), on_miss: on_miss.into() }.encode_to_vec());
+    let wanted = Bytes::from(
+        ChunkRequest { name, trace: trace::place(&context), on_miss: on_miss.into() }.encode_to_vec(),
+    );
     let reply = endpoint.download(node, &CHECKED_CHUNKS, wanted, Buffer::with_len).await;
     let mut reply = reply.or(Err(Fault::Failed))?.into_iter();
     let digest = reply.next().ok_or(Fault::Lacking)?[..].try_into().or(Err(Fault::Failed))?;
@@ -121,7 +122,7 @@ impl Giver {
     /// Returns a chunk whose bytes count in the budget. Chunks of HTTP origins need a reader's permission, so they leave by the tunnel
     /// only.
     async fn give(&self, wanted: Bytes) -> Option<Chunk> {
-        let wanted = Wanted::decode(wanted).ok()?;
+        let wanted = ChunkRequest::decode(wanted).ok()?;
         let name = NameRef::from_bytes(&wanted.name).ok().filter(|name| !fabric_web::name::is_web(*name))?;
         let permit = timeout(LANE_TIMEOUT, self.lane.acquire(CHUNK_LEN)).await.ok()?;
         let Some(mut chunk) =
@@ -161,7 +162,7 @@ mod tests {
         for (name, is_given) in [("/files/a/b/v=1/seg=0", true), ("/web/a/b/c/v=1/seg=0", false)] {
             let name: Name = name.parse().unwrap();
             store.put(name.clone(), Chunk::of(Bytes::from_static(b"bytes")), Keep::Memory);
-            let wanted = Wanted { name: name.as_bytes().to_vec().into(), ..Wanted::default() };
+            let wanted = ChunkRequest { name: name.as_bytes().to_vec().into(), ..ChunkRequest::default() };
             assert_eq!(giver.give(wanted.encode_to_vec().into()).await.is_some(), is_given);
         }
     }

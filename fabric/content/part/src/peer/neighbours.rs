@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fabric_content::claim::{Claim, Sources, decode_sources};
+use fabric_content::claim::{Assignment, Claim, decode_sources};
 use fabric_content::outside::{DirectoryError, PeerError, PeerRead};
 use fabric_content::read::Frames;
 use fabric_content::span::{Location, Query};
@@ -400,7 +400,7 @@ impl Peers for Neighbours {
         node: NodeId,
         claim: &'a Claim,
         within: Duration,
-    ) -> BoxFuture<'a, Result<Sources, PeerError>> {
+    ) -> BoxFuture<'a, Result<Assignment, PeerError>> {
         Box::pin(async move {
             let answer = self.call_encoded(node, &TREES, claim.encode(), within).await?;
             decode_sources(&answer).map_err(|error| PeerError::Unreachable(error.to_string()))

@@ -53,17 +53,17 @@ impl Sending {
 
     /// Returns the next frame, and the position behind it. `None` if it is missing, or the peer has left.
     async fn peek(&mut self) -> Option<(FrameHeader, Chunk, u64)> {
-        let segment = tokio::select! {
+        let fragment = tokio::select! {
             biased;
-            segment = self.reader.peek() => segment,
+            fragment = self.reader.peek() => fragment,
             () = self.sender.closed() => return None,
         };
-        let Ok(segment) = segment else {
+        let Ok(fragment) = fragment else {
             self.content.note_missing(self.reader.object().chunk(self.reader.rest().start / CHUNK_LEN).ok()?);
             return None;
         };
-        let end = segment.range().end;
-        let (start, entry) = segment.into_entry(self.reader.rest())?;
+        let end = fragment.range().end;
+        let (start, entry) = fragment.into_entry(self.reader.rest())?;
         Some((FrameHeader { start, len: entry.bytes.len(), digest: entry.digest() }, entry, end))
     }
 

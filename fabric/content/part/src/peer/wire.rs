@@ -28,7 +28,7 @@ pub(crate) const TREES: Calls = Calls::new(23, "content-trees").max_bytes(32 << 
 pub(crate) const SPANS: Calls = Calls::new(29, "content-spans").max_bytes(32 << 10, 1 << 10).concurrent(4096);
 /// Streams ranges over TCP. On QUIC, a run that stands still would use up the window of the connection.
 pub(crate) const RUNS: Streams = Streams::new(28, "content-runs").max_chunk_bytes(MAX_CHUNK).concurrent(4096);
-/// Has an owner remove its segments of an object.
+/// Has an owner remove its slices of an object.
 pub(crate) const DISCARDS: Calls = Calls::new(31, "content-discards").max_bytes(8 << 10, 16).concurrent(64);
 /// Asks a node about the files of its origins.
 pub(crate) const ORIGINS: Calls =

@@ -101,7 +101,7 @@ impl Frontend {
         if target.is_bare_tarball(&request.uri) {
             fabric_web::npm::drop_foreign_login(&mut request.headers);
         }
-        match http::Request::new(request.method, target, request.headers, peer) {
+        match http::ClientRequest::new(request.method, target, request.headers, peer) {
             Some(mut relayed) => {
                 relayed.spelling = http::Spelling(request.extensions);
                 self.web.answer(relayed, body).await
@@ -149,27 +149,27 @@ impl Frontend {
     }
 
     /// Like [`Self::web_request`], for another node's origin that only this node's disk knows, as just after a start.
-    pub(crate) async fn noted_web_request(&self, path: &str) -> Option<http::Request> {
+    pub(crate) async fn noted_web_request(&self, path: &str) -> Option<http::ClientRequest> {
         let target = self.web.sites.by_note(&path.parse().ok()?, |name| self.files.is_folder(name)).await?;
-        http::Request::new(Method::GET, target, HeaderMap::new(), THIS_NODE)
+        http::ClientRequest::new(Method::GET, target, HeaderMap::new(), THIS_NODE)
     }
 
     /// Answers a `HEAD` without credentials for `/ORIGIN/PATH`. Returns `None` if that is no HTTP origin.
     pub(crate) async fn web_head(&self, path: &str) -> Option<Response> {
         let target = self.target(None, &path.parse().ok()?).ok()??;
-        let request = http::Request::new(Method::HEAD, target, HeaderMap::new(), THIS_NODE)?;
+        let request = http::ClientRequest::new(Method::HEAD, target, HeaderMap::new(), THIS_NODE)?;
         Some(self.web.answer(request, Body::empty()).await)
     }
 
     /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.
-    pub(crate) fn web_request(&self, path: &str) -> Option<http::Request> {
+    pub(crate) fn web_request(&self, path: &str) -> Option<http::ClientRequest> {
         self.web_request_with(path, HeaderMap::new())
     }
 
     /// The same with headers.
-    pub(crate) fn web_request_with(&self, path: &str, headers: HeaderMap) -> Option<http::Request> {
+    pub(crate) fn web_request_with(&self, path: &str, headers: HeaderMap) -> Option<http::ClientRequest> {
         let target = self.target(None, &path.parse().ok()?).ok()??;
-        http::Request::new(Method::GET, target, headers, THIS_NODE)
+        http::ClientRequest::new(Method::GET, target, headers, THIS_NODE)
     }
 }
 

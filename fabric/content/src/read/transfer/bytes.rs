@@ -1,4 +1,4 @@
-//! Receives a segment from a run of plain bytes. Readers get its start early if the source is slow, or if they may be seeking.
+//! Receives a fragment from a run of plain bytes. Readers get its start early if the source is slow, or if they may be seeking.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Transfer;
 use crate::chunk::{self, CHUNK_LEN};
 use crate::read::plan::AHEAD_DIVISOR;
-use crate::read::{Intent, Run, SEEK_BYTES, STALL, Segment, Upstream};
+use crate::read::{Fragment, Intent, Run, SEEK_BYTES, STALL, Upstream};
 use crate::sources::{Attempt, Need, RETRY_TIMEOUT, RetryPolicy, Sources};
 
-/// How long readers wait for a whole segment before they get its start.
+/// How long readers wait for a whole fragment before they get its start.
 const PARTIAL: Duration = Duration::from_millis(100);
 /// The first such wait for a range, whose reader may want only a few bytes. It doubles.
 const FIRST_PARTIAL: Duration = Duration::from_millis(2);
 /// The shortest piece that a seeking reader gets, unless the source pauses.
 const SEEK_PIECE: u64 = 32 << 10;
 
-/// The start of a segment. It outlasts a run that breaks off.
+/// The start of a fragment. It outlasts a run that breaks off.
 pub(super) struct Partial {
     pub(super) buffer: Buffer,
     /// The end of the bytes that readers have got.
@@ -64,7 +64,7 @@ impl Transfer {
                 }
             }
             let data = Bytes::copy_from_slice(&chunk::filled(buffer)[(*shown - range.start) as usize..]);
-            self.progress.show(Segment { from: run.from, start: *shown, data, entry: None });
+            self.progress.show(Fragment { from: run.from, start: *shown, data, entry: None });
             (*shown, show_at) = (run.rest.start, Instant::now() + pause);
             if may_seek {
                 // A source is not slow because a reader is.
@@ -91,7 +91,7 @@ impl Transfer {
         Some(())
     }
 
-    /// Returns a second request to the origin, which fetches the segment `range` anew. `None` if no reader would gain from it.
+    /// Returns a second request to the origin, which fetches the fragment `range` anew. `None` if no reader would gain from it.
     pub(super) fn challenge(
         &self,
         range: &Range<u64>,
@@ -102,15 +102,15 @@ impl Transfer {
         Some(async move {
             let _memory = memory;
             // The transfer's own token may have expired, and the waiter's request may be signed for another range.
-            match self.fetch_segment(&*waiter, range).await {
-                None if !std::ptr::addr_eq(own, &*waiter) => self.fetch_segment(own, range).await,
+            match self.fetch_fragment(&*waiter, range).await {
+                None if !std::ptr::addr_eq(own, &*waiter) => self.fetch_fragment(own, range).await,
                 fetched => fetched,
             }
         })
     }
 
-    /// Opens a run at the origin for the rest of the transfer, and reads its first segment `range`.
-    async fn fetch_segment(&self, upstream: &dyn Upstream, range: &Range<u64>) -> Option<(Run, Buffer)> {
+    /// Opens a run at the origin for the rest of the transfer, and reads its first fragment `range`.
+    async fn fetch_fragment(&self, upstream: &dyn Upstream, range: &Range<u64>) -> Option<(Run, Buffer)> {
         let rest = range.start..self.range.end;
         let policy = RetryPolicy { timeout: RETRY_TIMEOUT, ..RetryPolicy::default() };
         let send = |attempt| upstream.open(rest.clone(), attempt);

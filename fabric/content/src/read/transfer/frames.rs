@@ -1,4 +1,4 @@
-//! Receives a segment from a run of frames, and checks it.
+//! Receives a fragment from a run of frames, and checks it.
 //!
 //! Such a transfer holds memory only while a frame arrives. So it costs nothing while its readers stand still.
 
@@ -13,7 +13,7 @@ use super::Transfer;
 use crate::counters::add;
 use crate::extents::chunk_around;
 use crate::read::plan::REACH;
-use crate::read::{Body, FRAME_TIMEOUT, Frame, MIN_PAGE, Run, RunError, Segment, late};
+use crate::read::{Body, FRAME_TIMEOUT, Fragment, Frame, MIN_PAGE, Run, RunError, late};
 use crate::{Fault, FetchedFrom, OriginError, chunk};
 
 impl Transfer {
@@ -22,16 +22,16 @@ impl Transfer {
         &self,
         run: &mut Run,
         range: &Range<u64>,
-    ) -> Result<(Segment, Permit), RunError> {
+    ) -> Result<(Fragment, Permit), RunError> {
         let (content, object) = (&self.read.content, self.read.object());
         let _waiting = self.waiting(run);
         let (frame, permit) = self.next_frame(run, range).await?;
         let len = frame.bytes.len();
-        let segment = self.checked(frame, run.from, range.start).map_err(RunError::Broken)?;
-        run.rest.start = segment.range().end;
-        content.counts().framed(object, &segment, len);
-        self.note_received(run, segment.start, segment.data.len());
-        Ok((segment, permit))
+        let fragment = self.checked(frame, run.from, range.start).map_err(RunError::Broken)?;
+        run.rest.start = fragment.range().end;
+        content.counts().framed(object, &fragment, len);
+        self.note_received(run, fragment.start, fragment.data.len());
+        Ok((fragment, permit))
     }
 
     async fn next_frame(&self, run: &mut Run, range: &Range<u64>) -> Result<(Frame, Permit), RunError> {
@@ -74,13 +74,13 @@ impl Transfer {
         error
     }
 
-    /// Returns the segment of a frame that has its digest, and the byte at `position`.
+    /// Returns the fragment of a frame that has its digest, and the byte at `position`.
     fn checked(
         &self,
         Frame { start, bytes, digest }: Frame,
         from: FetchedFrom,
         position: u64,
-    ) -> Result<Segment, Fault> {
+    ) -> Result<Fragment, Fault> {
         let object = self.read.object();
         let Some(data) = chunk::data(&bytes).filter(|_| digest.is_none_or(|digest| digest.matches(&bytes)))
         else {
@@ -101,6 +101,6 @@ impl Transfer {
             Some(digest) => Chunk::checked(bytes, digest),
             None => Chunk::of(bytes),
         };
-        Segment::of(entry, from, &range).ok_or(Fault::Lacking)
+        Fragment::of(entry, from, &range).ok_or(Fault::Lacking)
     }
 }

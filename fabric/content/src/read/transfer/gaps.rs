@@ -56,7 +56,7 @@ impl Gaps {
         rest: &Range<u64>,
     ) -> Result<(), ReadError> {
         // The first response shows whether the origin serves ranges at all.
-        self.searched = open_first_gap(read, read.first_segment(rest.clone())).await?;
+        self.searched = open_first_gap(read, read.first_slice(rest.clone())).await?;
         if read.resolved.intent == Intent::Seek || read.retention() != Retention::All {
             self.request_next(read, rest).await;
         } else {

@@ -1,4 +1,4 @@
-//! Receives one segment, and replaces the run if it breaks off, if it stalls, or if its source is lost.
+//! Receives one fragment, and replaces the run if it breaks off, if it stalls, or if its source is lost.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -16,19 +16,19 @@ use crate::{Fault, Stripe};
 /// The shortest rest of a range for which a transfer splits into stripes.
 const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 
-/// The end of a wait for a segment.
+/// The end of a wait for a fragment.
 enum Event {
     Received(Received),
-    /// A chunk of the unwanted bytes in front of the segment has passed, so the run has not stalled.
+    /// A chunk of the unwanted bytes in front of the fragment has passed, so the run has not stalled.
     Skipped,
     Failed(RunError),
     Lost(Loss),
-    /// A hedged request has brought the segment first.
+    /// A hedged request has brought the fragment first.
     Overtaken(Run, Buffer),
 }
 
 impl Transfer {
-    /// Receives the segment at the start of `range`.
+    /// Receives the fragment at the start of `range`.
     pub(super) async fn receive(
         &self,
         run: &mut Run,
@@ -82,7 +82,7 @@ impl Transfer {
         }
     }
 
-    /// Applies the tree's changes since the last segment: a split into stripes, or a move to another source.
+    /// Applies the tree's changes since the last fragment: a split into stripes, or a move to another source.
     async fn follow_tree(&self, run: &mut Run, position: u64) -> Result<(), Stop> {
         let stripes = self.followed_stripes(run, position);
         if stripes.is_empty() {

@@ -26,7 +26,7 @@ type Byte = (usize, u32, u64);
 type Response = (StatusCode, HeaderMap, Vec<Byte>);
 
 #[derive(Debug)]
-struct Origin {
+struct ModelOrigin {
     /// Each user has a file of their own.
     is_personal: bool,
     /// The `ETag` is a hash of the content. Otherwise it is the same for all users' files.
@@ -46,7 +46,7 @@ struct Origin {
     public_at: BTreeMap<u32, SystemTime>,
 }
 
-impl Origin {
+impl ModelOrigin {
     fn new(random: &mut Random) -> Self {
         let is_personal = random.one_in(2);
         Self {
@@ -128,7 +128,7 @@ struct Node {
 impl Node {
     fn get(
         &mut self,
-        origin: &mut Origin,
+        origin: &mut ModelOrigin,
         user: usize,
         request: &Request,
     ) -> (Outcome, StatusCode, Vec<Byte>) {
@@ -258,7 +258,7 @@ impl Node {
 
     fn read(
         &mut self,
-        origin: &mut Origin,
+        origin: &mut ModelOrigin,
         user: usize,
         request: &Request,
         selection: &Selection,
@@ -286,7 +286,7 @@ impl Node {
 fn random_request(
     random: &mut Random,
     user: usize,
-    origin: &Origin,
+    origin: &ModelOrigin,
     rules: &Arc<Rules>,
 ) -> (Request, Range<u64>) {
     let start = random.below(LENGTH as usize) as u64;
@@ -315,7 +315,7 @@ fn random_request(
 
 fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
     let random = &mut Random::new(seed);
-    let (mut origin, mut node) = (Origin::new(random), Node::default());
+    let (mut origin, mut node) = (ModelOrigin::new(random), Node::default());
     let grace = Duration::from_secs(random.choose(&[0, 60]));
     let rules = Arc::new(Rules {
         grace,

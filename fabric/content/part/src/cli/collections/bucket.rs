@@ -9,7 +9,9 @@ use fabric_web::sigv4::Signer;
 use node_part::BoxError;
 use percent_encoding::percent_decode_str;
 
-use super::{Collection, Credentials, File, Headers, Origin, encode_name, encode_part, paginate, variable};
+use super::{
+    Collection, Credentials, File, Headers, OriginClient, encode_name, encode_part, paginate, variable,
+};
 
 const HINT: &str =
     "check the bucket, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and AWS_REGION";
@@ -63,7 +65,7 @@ fn signer() -> Option<Signer> {
     })
 }
 
-pub(super) fn expand(origin: &Origin, place: &Place, path: &str) -> Result<Collection, BoxError> {
+pub(super) fn expand(origin: &OriginClient, place: &Place, path: &str) -> Result<Collection, BoxError> {
     let path = percent_decode_str(path).decode_utf8()?;
     // The origin's `url` may name the bucket, in its path or in its host.
     let is_one_bucket =

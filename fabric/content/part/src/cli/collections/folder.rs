@@ -2,13 +2,13 @@
 
 use node_part::BoxError;
 
-use super::{Collection, File, Origin, check_count, encode, encode_part};
+use super::{Collection, File, OriginClient, check_count, encode, encode_part};
 use crate::server::frontend::Listed;
 
 /// Levels of folders, at most.
 const MAX_DEPTH: usize = 32;
 
-pub(super) fn expand(origin: &Origin, path: &str) -> Result<Collection, BoxError> {
+pub(super) fn expand(origin: &OriginClient, path: &str) -> Result<Collection, BoxError> {
     let accept = vec![("accept".to_owned(), "application/json".to_owned())];
     let top = format!("{}{}", origin.front, encode(path));
     let (mut files, mut folders, mut count) =

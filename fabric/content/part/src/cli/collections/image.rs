@@ -13,7 +13,7 @@ use fabric_web::rules::may_visit;
 use node_part::BoxError;
 use serde_json::Value;
 
-use super::{Collection, Credentials, File, Headers, Origin, TIMEOUT, encode, variable};
+use super::{Collection, Credentials, File, Headers, OriginClient, TIMEOUT, encode, variable};
 
 const HINT: &str =
     "check the name, and log in with `docker login`, or give --header 'Authorization: Basic ...'";
@@ -49,7 +49,7 @@ pub(super) fn prefixes(url: &str, path: &str) -> Result<Vec<String>, String> {
 }
 
 pub(super) fn expand(
-    origin: Origin,
+    origin: OriginClient,
     place: Place,
     path: &str,
     platforms: &[String],
@@ -104,7 +104,7 @@ fn choose(offered: &[Option<&str>], wanted: &[String]) -> Result<Vec<bool>, Stri
 
 /// The operator's login to a repository.
 struct Login {
-    origin: Origin,
+    origin: OriginClient,
     /// The `Authorization` for the token server, or for the registry if it has none.
     password: Option<String>,
     token_url: Option<String>,
@@ -113,7 +113,7 @@ struct Login {
 
 impl Login {
     /// Asks the registry which login it wants for a manifest.
-    fn new(mut origin: Origin, place: &Place, manifest: &str) -> Result<Self, BoxError> {
+    fn new(mut origin: OriginClient, place: &Place, manifest: &str) -> Result<Self, BoxError> {
         let given = origin.authorization().map(str::to_owned);
         origin.headers.retain(|(name, _)| name != "authorization");
         origin.headers.push(("accept".to_owned(), MANIFEST_TYPES.to_owned()));

@@ -4,7 +4,7 @@ use axum::http::header;
 use fabric_web::collection::{self, Member};
 use node_part::BoxError;
 
-use super::{Collection, File, Origin, encode_name, encode_part, paginate, variable};
+use super::{Collection, File, OriginClient, encode_name, encode_part, paginate, variable};
 
 const HINT: &str = "check the name, and set HF_TOKEN to a token that may read it";
 
@@ -26,7 +26,7 @@ pub(super) fn is_model(path: &str) -> bool {
 }
 
 /// Lists the files under the commit of the revision. So all nodes get the same version, at the URLs that `snapshot_download` reads.
-pub(super) fn expand(origin: &Origin, path: &str) -> Result<Collection, BoxError> {
+pub(super) fn expand(origin: &OriginClient, path: &str) -> Result<Collection, BoxError> {
     let (section, name, revision) = parse(path);
     let mut headers = origin.headers.clone();
     let token = variable("HF_TOKEN").filter(|_| origin.authorization().is_none());

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::extents::chunk_around;
-use fabric_content::read::{ReadError, Segment, Verifier};
+use fabric_content::read::{Fragment, ReadError, Verifier};
 use fabric_store::hash_beside;
 use fabric_web::sha256::Check;
 use fabric_web::{Record, Sha256};
@@ -55,13 +55,14 @@ impl Verifier for BodyVerifier {
         })
     }
 
-    fn check<'a>(&'a self, segment: &'a Segment) -> BoxFuture<'a, Result<(), ReadError>> {
+    fn check<'a>(&'a self, fragment: &'a Fragment) -> BoxFuture<'a, Result<(), ReadError>> {
         Box::pin(async {
             let (cache, object) = (&self.cache, &self.record.object);
-            if segment.range() != chunk_around(object, segment.start) {
+            if fragment.range() != chunk_around(object, fragment.start) {
                 return Ok(());
             }
-            let fed = self.check.feed(self.digest, segment.start / CHUNK_LEN, object.chunks(), &segment.data);
+            let fed =
+                self.check.feed(self.digest, fragment.start / CHUNK_LEN, object.chunks(), &fragment.data);
             let Some(verdict) = fed.await else { return Ok(()) };
             if verdict.is_wrong {
                 if verdict.is_new {

@@ -13,25 +13,25 @@ use futures_util::{StreamExt as _, stream};
 use node_budget::Reservation;
 
 use super::digest::BodyVerifier;
-use super::source::Source;
+use super::source::RangeFetcher;
 use crate::http::cache::Cache;
 use crate::http::message::fetched::Fetched;
-use crate::http::request::{Request, Role};
+use crate::http::request::{ClientRequest, Role};
 
-pub(crate) struct Reader {
-    source: Arc<Source>,
+pub(crate) struct BodyReader {
+    source: Arc<RangeFetcher>,
     engine: read::Reader,
 }
 
-impl Reader {
+impl BodyReader {
     fn new(
         cache: &Arc<Cache>,
-        request: &Arc<Request>,
+        request: &Arc<ClientRequest>,
         selection: &Selection,
         verified: Option<Object>,
         may_fetch: bool,
     ) -> Self {
-        let source = Arc::new(Source {
+        let source = Arc::new(RangeFetcher {
             cache: Arc::clone(cache),
             request: Arc::clone(request),
             selection: selection.clone(),
@@ -41,7 +41,7 @@ impl Reader {
         let resolved = Resolved {
             object: selection.record.object.clone(),
             range: if request.owner.is_some() {
-                request.first_segment(selection)
+                request.first_slice(selection)
             } else {
                 selection.range.clone()
             },
@@ -64,7 +64,7 @@ impl Reader {
     /// become a response.
     pub(crate) async fn read(
         cache: &Arc<Cache>,
-        request: &Arc<Request>,
+        request: &Arc<ClientRequest>,
         selection: &Selection,
         verified: &Option<Object>,
         coverage: Coverage,
@@ -77,8 +77,8 @@ impl Reader {
         // The gaps of a body without a strong validator cannot be filled.
         let may_fetch = request.role != Role::Holder && record.body.validator != Validator::Weak;
         let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
-        // The coverage of a pooled body is that of its first segment.
-        if coverage != Coverage::Complete || request.first_segment(selection) != *range {
+        // The coverage of a pooled body is that of its first slice.
+        if coverage != Coverage::Complete || request.first_slice(selection) != *range {
             reader.secure().await?;
         }
         let (from, first) = Box::pin(reader.engine.next()).await?;
@@ -88,7 +88,7 @@ impl Reader {
     /// Lets a response with just the selected bytes fill the object.
     pub(crate) fn follow(
         cache: &Arc<Cache>,
-        request: &Arc<Request>,
+        request: &Arc<ClientRequest>,
         selection: &Selection,
         fetched: Fetched,
         memory: Reservation,

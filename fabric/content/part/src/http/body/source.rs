@@ -19,13 +19,13 @@ use crate::http::cache::Cache;
 use crate::http::message::feed::Feed;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::retry_after;
-use crate::http::request::{ByName, Request, Role};
+use crate::http::request::{ByName, ClientRequest, Role};
 use crate::http::upstream::tunnel::Tunneled;
 
 /// The bytes that a client reads, with the request by which the missing ones are fetched.
-pub(super) struct Source {
+pub(super) struct RangeFetcher {
     pub(super) cache: Arc<Cache>,
-    pub(super) request: Arc<Request>,
+    pub(super) request: Arc<ClientRequest>,
     pub(super) selection: Selection,
     /// Whether the client may get the bytes. Until then they may be outdated, and are not worth fetching without a reader.
     pub(super) is_authorized: AtomicBool,
@@ -33,7 +33,7 @@ pub(super) struct Source {
     pub(super) sources: OnceLock<Sources>,
 }
 
-impl Upstream for Source {
+impl Upstream for RangeFetcher {
     fn sources(&self, _: u64) -> &Sources {
         let Selection { record, range, .. } = &self.selection;
         let of_url = self.cache.upstream.sources(&self.request);
@@ -52,8 +52,8 @@ impl Upstream for Source {
         if self.request.placement.is_some() { Retention::Owned } else { Retention::All }
     }
 
-    fn segment_end(&self, position: u64) -> u64 {
-        self.request.segment_end(&self.selection, position)
+    fn slice_end(&self, position: u64) -> u64 {
+        self.request.slice_end(&self.selection, position)
     }
 
     fn outlives_readers(&self) -> bool {
@@ -76,7 +76,7 @@ impl Upstream for Source {
     }
 }
 
-impl Parts for Source {
+impl Parts for RangeFetcher {
     fn are_useful(&self) -> bool {
         // The client of a range may leave at any byte. But a blob is of use only as a whole, even if it is requested as a range.
         let may_leave = self.selection.is_range && self.request.http.digest().is_none();
@@ -104,7 +104,7 @@ impl Parts for Source {
     }
 }
 
-impl Source {
+impl RangeFetcher {
     /// Requests a range with the client's own request. That stays as it is if the origin accepts no other range.
     async fn request_range(
         &self,
@@ -118,7 +118,7 @@ impl Source {
         let mut narrows = !http.fixes_range() && !is_whole_stripe;
         let mut fetched = self.send(&self.headers(&range, narrows), &attempt).await?;
         if narrows && matches!(fetched.response.status().as_u16(), 400 | 403 | 416 | 501) {
-            // An owner would send only the first segment of the client's own range.
+            // An owner would send only the first slice of the client's own range.
             if attempt.owner().is_some() {
                 return Err(refusal(fetched.response.status(), Remedy::FailOver(Fault::Lacking)));
             }
@@ -159,7 +159,7 @@ impl Source {
             return refusal(head.status, Remedy::FailOver(Fault::Lacking));
         }
         // The next request for the URL must reach the origin.
-        let Request { http, site, client, .. } = &*self.request;
+        let ClientRequest { http, site, client, .. } = &*self.request;
         let record = &self.selection.record;
         self.cache.records.expire(&http.key, record).await;
         site.permits.revoke(http, *client, record);

@@ -10,7 +10,7 @@ use fabric_web::{Outcome, Reason, Sha256};
 
 use super::index::{INDEX_BYTES, Index};
 use super::serve::{Answer, Get, Served};
-use crate::http::body::reader::Reader;
+use crate::http::body::reader::BodyReader;
 use crate::http::cache::lookahead;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
@@ -106,7 +106,7 @@ impl Get<'_> {
         let headers = fetched.response.headers().clone();
         self.remember(&selection, &headers);
         let is_incomplete = request.is_incomplete(&fetched);
-        let mut reader = Reader::follow(cache, request, &selection, fetched, memory);
+        let mut reader = BodyReader::follow(cache, request, &selection, fetched, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         cache
             .records

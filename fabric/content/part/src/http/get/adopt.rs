@@ -12,13 +12,13 @@ use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Outcome, Part, Reason, Record, fields};
 
 use super::serve::{Allowed, Answer, Found, Get};
-use crate::http::body::reader::Reader;
+use crate::http::body::reader::BodyReader;
 use crate::http::message::fetched::{Fetched, PeerFacts};
 use crate::http::request::ByName;
 
 /// A peer's body that is arriving, and is withheld from the client.
 pub(super) struct Withheld {
-    reader: Reader,
+    reader: BodyReader,
     /// Whether other sources must send some of the bytes.
     is_incomplete: bool,
     from: FetchedFrom,
@@ -61,7 +61,7 @@ impl Get<'_> {
         let cache_status = response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
         let coverage = if facts.cached_end.is_some() { Coverage::Start } else { Coverage::Complete };
         let is_incomplete = request.is_incomplete(&fetched);
-        let reader = Reader::follow(cache, request, &selection, fetched, memory);
+        let reader = BodyReader::follow(cache, request, &selection, fetched, memory);
         // The record comes second, so that a reader who finds it also finds the transfer.
         if is_current {
             cache.records.insert_in(Some(request.keep(&record, from)), http, &record, request.began).await;

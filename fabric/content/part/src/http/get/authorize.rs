@@ -14,7 +14,7 @@ use crate::http::cache::{Cache, lookahead};
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
-use crate::http::request::{ByName, Request, Role};
+use crate::http::request::{ByName, ClientRequest, Role};
 
 /// The result for a request that has a record.
 pub(super) enum Authorization {
@@ -72,7 +72,7 @@ impl Get<'_> {
     /// Adds the lifetime and the origin's recent permissions to a selection.
     pub(super) fn found(self, selection: Selection, coverage: Coverage) -> Found {
         let Self { cache, request, stamp } = self;
-        let Request { http, site, client, .. } = &**request;
+        let ClientRequest { http, site, client, .. } = &**request;
         let record = &selection.record;
         let permit = if request.role == Role::Client {
             site.permits.permit(http, *client, &selection, stamp)
@@ -189,7 +189,7 @@ impl Get<'_> {
 /// Sends probes to the origin until one settles what the client gets.
 async fn revalidate(
     cache: Arc<Cache>,
-    request: Arc<Request>,
+    request: Arc<ClientRequest>,
     cached: Cached,
     mut probe: Probe,
 ) -> Result<(Verdict, Fetched), UpstreamError> {
@@ -214,7 +214,7 @@ async fn revalidate(
 /// Notes what a response tells about who may get a record without the origin.
 pub(super) fn observe<'a>(
     cache: &'a Arc<Cache>,
-    request: &'a Arc<Request>,
+    request: &'a Arc<ClientRequest>,
     record: &'a Record,
     verdict: &Verdict,
     fetched: &Fetched,

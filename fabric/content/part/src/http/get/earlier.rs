@@ -9,10 +9,10 @@ use fabric_web::{Part, Record};
 use crate::folder::origin;
 use crate::http::cache::Cache;
 use crate::http::file_version::describe;
-use crate::http::request::Request;
+use crate::http::request::ClientRequest;
 
 /// Makes a record for such an object, if the origin still has the same version.
-pub(super) async fn adopt(cache: &Cache, request: &Request) -> Option<()> {
+pub(super) async fn adopt(cache: &Cache, request: &ClientRequest) -> Option<()> {
     let http = &request.http;
     if http.query.is_some() || http.path.ends_with('/') || cache.records.all(&http.key).await.next().is_some()
     {

@@ -14,7 +14,7 @@ use naming::Digest;
 use node_budget::Reservation;
 
 use crate::http::cache::Cache;
-use crate::http::request::Request;
+use crate::http::request::ClientRequest;
 use crate::http::sites::permits::Stamp;
 
 /// The memory that an index holds while it passes.
@@ -23,7 +23,7 @@ pub(super) const INDEX_BYTES: u64 = 2 * CHUNK_LEN;
 /// An index that is being cached.
 pub(super) struct Index {
     cache: Arc<Cache>,
-    request: Arc<Request>,
+    request: Arc<ClientRequest>,
     record: Arc<Record>,
     from: FetchedFrom,
     stamp: Stamp,
@@ -38,7 +38,7 @@ pub(super) struct Index {
 impl Index {
     pub(super) fn new(
         cache: &Arc<Cache>,
-        request: &Arc<Request>,
+        request: &Arc<ClientRequest>,
         record: Arc<Record>,
         from: FetchedFrom,
         stamp: Stamp,

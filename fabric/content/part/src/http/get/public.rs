@@ -17,7 +17,7 @@ use crate::http::cache::Cache;
 use crate::http::message::response::discard;
 use crate::http::origin::client::STALL;
 use crate::http::origin::exchange::{PublicCheck, Sender, Server};
-use crate::http::request::Request;
+use crate::http::request::ClientRequest;
 
 /// Maximum time for which a check holds up clients. With a near registry, even a short pull is then ready for an outage when it ends.
 const WAIT: Duration = Duration::from_millis(50);
@@ -25,14 +25,18 @@ const WAIT: Duration = Duration::from_millis(50);
 pub(crate) const RECHECK: Duration = Duration::from_secs(60);
 
 /// Whether a public record has no lifetime left, and a check would give it a new one.
-pub(crate) fn has_expired(request: &Request, record: &Record) -> bool {
+pub(crate) fn has_expired(request: &ClientRequest, record: &Record) -> bool {
     let now = SystemTime::now();
     record.freshness.and_then(|freshness| freshness.at(now)).is_none()
         && Freshness::after_check(&request.http, record, now).is_some()
 }
 
 /// Marks a record that the registry has just served as public, if its repository is.
-pub(crate) async fn check(cache: &Arc<Cache>, request: &Arc<Request>, record: &Arc<Record>) -> Option<()> {
+pub(crate) async fn check(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    record: &Arc<Record>,
+) -> Option<()> {
     if record.is_public && (request.http.is_anonymous() || !has_expired(request, record)) {
         return None;
     }
@@ -49,7 +53,11 @@ pub(crate) async fn check(cache: &Arc<Cache>, request: &Arc<Request>, record: &A
 }
 
 /// Marks a record that the registry has refused to a client as public again, if an anonymous client gets it.
-pub(crate) async fn recheck(cache: &Arc<Cache>, request: &Arc<Request>, record: &Arc<Record>) -> Option<()> {
+pub(crate) async fn recheck(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    record: &Arc<Record>,
+) -> Option<()> {
     apply(cache, request, record, new_check(record)?).await
 }
 
@@ -64,7 +72,7 @@ fn new_check(record: &Record) -> Option<Arc<PublicCheck>> {
 /// Gives a record the result of a check in the background. The first record of a check runs it.
 async fn apply(
     cache: &Arc<Cache>,
-    request: &Arc<Request>,
+    request: &Arc<ClientRequest>,
     record: &Arc<Record>,
     check: Arc<PublicCheck>,
 ) -> Option<()> {
@@ -95,7 +103,7 @@ async fn apply(
 }
 
 /// Returns whether an anonymous client gets the body of a record, or `None` if the registry does not tell.
-async fn is_public(server: &Server, request: &Request, record: &Record) -> Option<bool> {
+async fn is_public(server: &Server, request: &ClientRequest, record: &Record) -> Option<bool> {
     let probe = async |method: Method| {
         let mut headers = fields::only(&request.http.headers, |name, _| name == header::ACCEPT);
         if method == Method::GET {

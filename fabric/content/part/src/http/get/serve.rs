@@ -14,12 +14,12 @@ use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
 use tokio::time::timeout;
 
 use super::public;
-use crate::http::body::reader::Reader;
+use crate::http::body::reader::BodyReader;
 use crate::http::cache::Cache;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::{Fetched, PeerFacts};
 use crate::http::message::response::{buffer, discard, respond};
-use crate::http::request::{Request, Role};
+use crate::http::request::{ClientRequest, Role};
 use crate::http::sites::permits::{Permit, Stamp};
 use crate::reply::from_copy;
 
@@ -68,7 +68,7 @@ pub(crate) struct Allowed {
 #[derive(Clone, Copy)]
 pub(crate) struct Get<'a> {
     pub(crate) cache: &'a Arc<Cache>,
-    pub(crate) request: &'a Arc<Request>,
+    pub(crate) request: &'a Arc<ClientRequest>,
     pub(crate) stamp: Stamp,
 }
 
@@ -191,7 +191,7 @@ impl Get<'_> {
             // With a length, the peer might take an index for an object whose ranges can be fetched.
             headers.remove(header::CONTENT_LENGTH);
         }
-        match Reader::read(cache, request, selection, verified, coverage).await {
+        match BodyReader::read(cache, request, selection, verified, coverage).await {
             Ok((from, body)) => {
                 Ok(self.respond(selection, selection.status(), headers, (from, body), outcome))
             }
@@ -215,7 +215,7 @@ impl Get<'_> {
         }
     }
 
-    /// Returns a response whose body a [`Reader`] sends.
+    /// Returns a response whose body a [`BodyReader`] sends.
     pub(crate) fn respond(
         self,
         selection: &Selection,
@@ -229,7 +229,7 @@ impl Get<'_> {
         Served { outcome, response, facts }
     }
 
-    /// Passes a response on without caching it. One stripe or segment is no body for a client, so the request is then relayed anew.
+    /// Passes a response on without caching it. One stripe or slice is no body for a client, so the request is then relayed anew.
     pub(crate) async fn pass(self, mut fetched: Fetched, reason: Reason) -> Answer {
         if self.request.is_incomplete(&fetched) {
             drop(fetched);
@@ -262,7 +262,12 @@ impl Get<'_> {
 }
 
 /// Relays a request that must not use the cache.
-pub(crate) async fn bypass(cache: &Cache, request: &Arc<Request>, reason: Reason, body: Body) -> Answer {
+pub(crate) async fn bypass(
+    cache: &Cache,
+    request: &Arc<ClientRequest>,
+    reason: Reason,
+    body: Body,
+) -> Answer {
     if reason == Reason::VendorHeader {
         // Loading the records removes a decrypted object that an earlier release has cached.
         _ = cache.records.all(request.former_key.as_ref().unwrap_or(&request.http.key)).await;

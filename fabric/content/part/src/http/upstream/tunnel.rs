@@ -27,14 +27,14 @@ use crate::http::message::feed;
 use crate::http::message::fetched::{PeerFacts, PeerResponse};
 use crate::http::message::response::{counted, respond};
 use crate::http::origin::client::after_continue;
-use crate::http::request::{ByName, Request, Role};
+use crate::http::request::{ByName, ClientRequest, Role};
 use crate::peer::neighbours::Neighbours;
 use crate::trace;
 
 /// Requests for HTTP origins. The number is part of the protocol between nodes.
 pub(crate) const WEB: Streams = Streams::new(19, "content-web").concurrent(4096);
 
-/// The header of a request. [`Request`] describes the fields.
+/// The header of a request. [`ClientRequest`] describes the fields.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RequestHeader {
     #[prost(string, tag = "1")]
@@ -172,7 +172,7 @@ impl ResponseHeader {
 /// A request for a peer.
 #[derive(Clone, Copy)]
 pub(crate) struct Tunneled<'a> {
-    pub(crate) request: &'a Request,
+    pub(crate) request: &'a ClientRequest,
     pub(crate) role: Role,
     pub(crate) method: &'a Method,
     pub(crate) headers: &'a HeaderMap,
@@ -189,7 +189,7 @@ pub(crate) struct Tunneled<'a> {
 
 impl<'a> Tunneled<'a> {
     /// Returns the client's request as it came.
-    pub(crate) fn unchanged(request: &'a Request, role: Role) -> Self {
+    pub(crate) fn unchanged(request: &'a ClientRequest, role: Role) -> Self {
         let fabric_web::Request { method, headers, .. } = &request.http;
         Self {
             request,

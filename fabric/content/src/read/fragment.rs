@@ -9,7 +9,7 @@ use crate::{FetchedFrom, chunk};
 
 /// Bytes of an object, at most a chunk of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Segment {
+pub struct Fragment {
     /// Where they came from.
     pub from: FetchedFrom,
     /// The position of the first one in the object.
@@ -20,7 +20,7 @@ pub struct Segment {
     pub entry: Option<Chunk>,
 }
 
-impl Segment {
+impl Fragment {
     /// Reads an entry that should have the bytes `range`. It may have more: an HDFS block is longer than it was in a snapshot.
     pub(super) fn of(entry: Chunk, from: FetchedFrom, range: &Range<u64>) -> Option<Self> {
         let len = range.end.checked_sub(range.start)? as usize;
