@@ -35,6 +35,7 @@ class Excuse(StrEnum):
     NODE_DIED = "the client's node died"
     NODE_FROZEN = "the client's node was frozen"
     SAME_AS_DIRECT = "the origin spoiled the client's first request"
+    TOKEN_REFUSED = "the token expired before the status line, and the client got the origin's 401"
     NO_TOKEN_TO_RESUME = "a fault forced a new request, and the token had expired by then"
 
 
@@ -101,12 +102,15 @@ def find_excuse(problem: Problem, download: Download, history: History) -> Excus
     own_node_faults = [event.fault for event in events if event.node == download.node]
     if Fault.KILL in own_node_faults:
         return Excuse.NODE_DIED
-    if Fault.FREEZE in own_node_faults and problem == Problem.LONG_WAIT:
+    if Fault.FREEZE in own_node_faults and problem != Problem.CUT:
         return Excuse.NODE_FROZEN
 
     own_faults = [exchange.fault for exchange in own_exchanges(download, history)]
     if own_faults and own_faults[0]:
         return Excuse.SAME_AS_DIRECT
+
+    if problem == Problem.ERROR and download.status == 401 and Fault.EXPIRE in own_faults:
+        return Excuse.TOKEN_REFUSED
 
     # A change excuses no error status, because the node could still have served the new version.
     if problem != Problem.ERROR and file.has_changed_in(download.period):

@@ -19,7 +19,6 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use naming::{Digest, NodeId};
 use tokio::time::Instant;
 
@@ -30,6 +29,7 @@ use crate::{Fault, Route, Stripe, lock};
 pub(crate) use attempt::Loss;
 pub use attempt::{Attempt, PeerRole};
 pub(crate) use hedge::Hedge;
+pub use hedge::hedged;
 pub(crate) use retries::RETRY_TIMEOUT;
 pub use retries::Retries;
 use search::Search;
@@ -168,15 +168,7 @@ impl Sources {
         let mut retries = Retries::new(policy.timeout);
         let error = loop {
             let attempt = search.next().await;
-            let hedges = policy.hedges && attempt.peer.is_none();
-            let response = async {
-                let mut hedge = Hedge::new();
-                tokio::select! {
-                    biased;
-                    response = send(attempt.clone()) => response,
-                    opened = hedge.run(|| Some(send(attempt.clone()).map(Result::ok))), if hedges => Ok(opened),
-                }
-            };
+            let response = hedged(policy.hedges && attempt.peer.is_none(), || send(attempt.clone()));
             let failure = match attempt.watch(search.stripe(), response).await {
                 Some(Ok(opened)) => return Ok(opened),
                 Some(Err(failure)) => failure,

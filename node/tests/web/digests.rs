@@ -141,3 +141,15 @@ fn an_unchecked_transfer_reaches_no_reader_of_another_repository() {
         release.set();
     });
 }
+
+#[test]
+fn a_client_with_the_cached_etag_gets_304_although_a_replica_has_another_one() {
+    let origin = Origin::start(|request| match request.header("if-none-match") {
+        "" => request.file("first", b"file"),
+        _ => request.file("second", b"file"),
+    });
+    let nodes = Nodes::start(&origin.section("web", "digest_paths = ['/{sha256}']"));
+    let url = nodes.url(0, &format!("web/{}", sha256(b"file")));
+    get(&url, &[]).assert(200, b"file");
+    get(&url, &[("if-none-match", "\"first\"")]).assert(304, b"");
+}

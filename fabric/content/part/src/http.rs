@@ -57,7 +57,7 @@ use crate::tables::Fill;
 use cache::Cache;
 pub(crate) use commands::CachedEntry;
 use get::serve::{self, Served};
-use message::fetched::PeerResponse;
+use message::fetched::{PeerFacts, PeerResponse};
 use message::spelling;
 pub(crate) use message::spelling::Spelling;
 pub(crate) use records::RECORD_BYTES;
@@ -154,7 +154,8 @@ impl Web {
         let request = Arc::new(request);
         if request.role == Role::Relay {
             let relayed = Box::pin(self.cache.upstream.relay(&request, body)).await;
-            return relayed.map_or_else(|error| error.into_response(), |fetched| fetched.response).into();
+            let response = relayed.map_or_else(|error| error.into_response(), |fetched| fetched.response);
+            return request.for_peer(response, PeerFacts::default());
         }
         let bypass =
             if body.is_end_stream() { decision::bypass(&request.http) } else { Some((Reason::Method, None)) };
@@ -187,6 +188,6 @@ impl Web {
             spelling::restore(&mut response).await;
             request.site.state.metrics.count_request(outcome, request.began.elapsed());
         }
-        PeerResponse { response, facts }
+        request.for_peer(response, facts)
     }
 }

@@ -162,10 +162,11 @@ impl Progress {
         self.download.plan().fastest(self.number)
     }
 
-    /// Returns the credentials of the newest reader that is waiting for the transfer.
-    pub(super) fn newest_waiter(&self) -> Option<Arc<dyn Upstream>> {
-        let reader = self.download.plan().newest_waiter(self.number)?;
-        lock(&self.download.upstreams).get(&reader).cloned()
+    /// Returns the credentials of at most `count` readers that are waiting for the transfer, the newest first.
+    pub(super) fn newest_waiters(&self, count: usize) -> Vec<Arc<dyn Upstream>> {
+        let readers = self.download.plan().waiters(self.number);
+        let upstreams = lock(&self.download.upstreams);
+        readers.iter().rev().filter_map(|reader| upstreams.get(reader).cloned()).take(count).collect()
     }
 
     /// Returns `false` if another transfer is receiving the frame at `position`.

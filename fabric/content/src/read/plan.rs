@@ -264,11 +264,11 @@ impl Plan {
         fastest.map(|((position, _), _)| *position)
     }
 
-    /// Returns the number of the newest reader that is waiting for a transfer.
-    pub(super) fn newest_waiter(&self, transfer: u64) -> Option<u64> {
-        let coming = self.transfers.get(&transfer)?;
+    /// Returns the numbers of the readers that are waiting for a transfer.
+    pub(super) fn waiters(&self, transfer: u64) -> BTreeSet<u64> {
+        let Some(coming) = self.transfers.get(&transfer) else { return BTreeSet::new() };
         let waiters = self.waiting.iter().filter(|(position, _)| coming.is_about_to_bring(*position));
-        waiters.map(|(_, number)| *number).max()
+        waiters.map(|(_, number)| *number).collect()
     }
 
     /// Keeps the transfers inside a new reader's range open until that reader arrives. It may be unable to repeat their requests then.

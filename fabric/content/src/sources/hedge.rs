@@ -2,12 +2,29 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// The wait for one chunk or for the headers of a response after which a second request is sent.
 const MIN_DELAY: Duration = Duration::from_secs(5);
 /// The pause before a hedge that was not needed is considered again.
 const RECHECK_PAUSE: Duration = Duration::from_millis(500);
+
+/// Sends a request. If `is_enabled`, sends it again whenever the response is late. Only the first request can end the wait with an error.
+///
+/// # Errors
+/// Returns the error of the first request.
+pub async fn hedged<T, E, F>(is_enabled: bool, send: impl Fn() -> F) -> Result<T, E>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let mut hedge = Hedge::new();
+    tokio::select! {
+        biased;
+        first = send() => first,
+        later = hedge.run(|| Some(send().map(Result::ok))), if is_enabled => Ok(later),
+    }
+}
 
 /// The delay of the next hedged request. It doubles with each one that does not win, because the link may be the limit.
 pub(crate) struct Hedge {

@@ -129,9 +129,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;
-    let has_rules = request.site.server.is_some();
     let mut answer = web.answer_with_facts(request, body).with_context(context).await;
-    answer.facts.has_rules = has_rules;
     if header.spelling.is_none() {
         answer.response.headers_mut().remove(fields::SPELLING);
     }

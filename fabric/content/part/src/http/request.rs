@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 
@@ -17,13 +17,13 @@ use fabric_content::sources::{Attempt, Requester, Sources};
 use fabric_content::{FetchedFrom, Stripe};
 use fabric_store::Keep;
 use fabric_web::body::Validator;
-use fabric_web::decision::{Selection, is_unavailable};
+use fabric_web::decision::Selection;
 use fabric_web::{Access, Freshness, Part, Record, cookies, fields, hub, name, outcome, range};
 use http_body_util::BodyExt as _;
 use naming::{Digest, Name, NodeId};
 use node_part::http::Peer;
 
-use super::message::fetched::Fetched;
+use super::message::fetched::{Fetched, PeerFacts, PeerResponse};
 use super::message::response::respond;
 use super::message::spelling::Spelling;
 use super::origin::exchange::Sender;
@@ -90,7 +90,8 @@ pub(crate) struct ClientRequest {
     pub(super) hops: Vec<NodeId>,
     /// The sources of the body, once a miss has needed them.
     pub(super) sources: OnceLock<Sources>,
-    is_answered: AtomicBool,
+    /// The number of times that the origin has answered the request, or may have answered it at a peer. Outages do not count.
+    pub(super) answers: AtomicU32,
     /// The owner that a peer has named. The response then ends with its first slice.
     pub(super) owner: Option<NodeId>,
     /// Present if the origin is pooled.
@@ -137,7 +138,7 @@ impl ClientRequest {
             can_fetch_alone: false,
             hops: Vec::new(),
             sources: OnceLock::new(),
-            is_answered: AtomicBool::new(false),
+            answers: AtomicU32::new(0),
             owner: None,
             placement: None,
         })
@@ -157,7 +158,7 @@ impl ClientRequest {
             can_fetch_alone: false,
             hops: self.hops.clone(),
             sources: OnceLock::new(),
-            is_answered: AtomicBool::new(false),
+            answers: AtomicU32::new(0),
             owner: None,
             placement: None,
             ..*self
@@ -187,14 +188,9 @@ impl ClientRequest {
         Sender { address: self.client, spelling: &self.spelling, logs_in: false }
     }
 
-    /// Notes a response of the origin for this request, which may have come through a peer.
-    pub(super) fn note_response(&self, status: StatusCode) {
-        self.is_answered.fetch_or(!is_unavailable(status), Ordering::Relaxed);
-    }
-
     /// Whether the origin has answered this request, other than with an outage. With direct access, the client would have its response by now.
     pub(super) fn is_answered(&self) -> bool {
-        self.is_answered.load(Ordering::Relaxed)
+        self.answers.load(Ordering::Relaxed) > 0
     }
 
     /// Returns the time of day at which the request arrived.
@@ -323,6 +319,13 @@ impl ClientRequest {
             headers.insert(SOURCES, length);
         }
         respond(status, headers, body)
+    }
+
+    /// Adds the facts about this request to those about its response.
+    pub(super) fn for_peer(&self, response: Response, facts: PeerFacts) -> PeerResponse {
+        let facts =
+            PeerFacts { has_rules: self.site.server.is_some(), is_answered: self.is_answered(), ..facts };
+        PeerResponse { response, facts }
     }
 
     /// Passes a response on as it came.

@@ -4,6 +4,7 @@ pub(super) mod pipe;
 pub(super) mod tunnel;
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,9 +13,9 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::claim::Demand;
 use fabric_content::pool::Placement;
-use fabric_content::sources::{Attempt, AttemptError, Need, PeerRole, Remedy, RetryPolicy, Sources};
+use fabric_content::sources::{Attempt, AttemptError, Need, PeerRole, Remedy, RetryPolicy, Sources, hedged};
 use fabric_content::{Content, Directory as _, Fault, Object, Route, Stripe};
-use fabric_web::{Sha256, fields, outcome, range, write};
+use fabric_web::{Sha256, decision, fields, outcome, range, write};
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
 use node_budget::{Lane, limit};
@@ -132,10 +133,14 @@ impl Forwarder {
 
     /// Sends the client's request to the origin as it came. No cache answers it.
     pub(super) async fn relay(&self, request: &ClientRequest, body: Body) -> Result<Fetched, UpstreamError> {
-        if request.http.method.is_safe() {
-            return self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
+        if !request.http.method.is_safe() {
+            return self.relay_write(request, body).await;
         }
-        self.relay_write(request, body).await
+        let tunneled = Tunneled::unchanged(request, Role::Relay);
+        if !body.is_end_stream() {
+            return self.toward_origin(tunneled, body).await;
+        }
+        hedged(request.is_answered(), || self.toward_origin(tunneled, Body::empty())).await
     }
 
     /// Relays a write, and invalidates the URLs that it has changed before the client learns of its success.
@@ -182,7 +187,9 @@ impl Forwarder {
             let response =
                 Box::pin(server.exchange(&request.http, request.sender(), method, headers, body)).await?;
             request.site.state.health.responded();
-            request.note_response(response.status());
+            if !decision::is_unavailable(response.status()) {
+                request.answers.fetch_add(1, Ordering::Relaxed);
+            }
             return Ok(response);
         }
         let tunneled =
@@ -271,7 +278,7 @@ impl Forwarder {
         tunneled: Tunneled<'_>,
     ) -> Result<Fetched, AttemptError<UpstreamError>> {
         let failure = |error, fault| AttemptError { error, remedy: Remedy::FailOver(fault) };
-        let sent = Box::pin(tunneled.send(&self.neighbours, &self.pipes, node, Body::empty()));
+        let sent = Box::pin(self.send_to_peer(node, &tunneled, Body::empty()));
         let answer = match timeout(PEER_TIMEOUT, sent).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => return Err(failure(error, Fault::Failed)),
@@ -284,10 +291,23 @@ impl Forwarder {
         if tunneled.role == Role::Client {
             tunneled.request.site.state.health.responded();
         }
-        if !answer.facts.fetch_alone && !outcome::is_unconfirmed(answer.response.headers()) {
-            tunneled.request.note_response(answer.response.status());
-        }
         Ok(Fetched::from_peer(node, answer))
+    }
+
+    async fn send_to_peer(
+        &self,
+        node: NodeId,
+        tunneled: &Tunneled<'_>,
+        body: Body,
+    ) -> Result<PeerResponse, UpstreamError> {
+        // A peer that dies or is left may have had the origin's response.
+        let answers = &tunneled.request.answers;
+        answers.fetch_add(1, Ordering::Relaxed);
+        let answer = tunneled.send(&self.neighbours, &self.pipes, node, body).await?;
+        if !answer.facts.is_answered {
+            answers.fetch_sub(1, Ordering::Relaxed);
+        }
+        Ok(answer)
     }
 
     /// Whether a peer's response settles a request. Otherwise another source is asked.
@@ -327,10 +347,9 @@ impl Forwarder {
         let gateways = self.neighbours.living(self.sites.nodes(site));
         let mut nodes = VecDeque::from_iter(gateways.into_iter().map(|holder| holder.node));
         while let Some(node) = nodes.pop_front() {
-            match tunneled.send(&self.neighbours, &self.pipes, node, std::mem::take(&mut body)).await {
+            match self.send_to_peer(node, &tunneled, std::mem::take(&mut body)).await {
                 Ok(answer) => {
                     site.state.health.responded();
-                    tunneled.request.note_response(answer.response.status());
                     return Ok(Fetched::from_peer(node, answer));
                 }
                 Err(error @ UpstreamError::Peer { .. }) if is_repeatable => failure = error,

@@ -1,6 +1,7 @@
 //! Receives a fragment from a run of plain bytes. Readers get its start early if the source is slow, or if they may be seeking.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +21,8 @@ const PARTIAL: Duration = Duration::from_millis(100);
 const FIRST_PARTIAL: Duration = Duration::from_millis(2);
 /// The shortest piece that a seeking reader gets, unless the source pauses.
 const SEEK_PIECE: u64 = 32 << 10;
+/// Maximum number of waiting readers whose credentials a hedged request tries.
+const MAX_HEDGE_CREDENTIALS: usize = 8;
 
 /// The start of a fragment. It outlasts a run that breaks off.
 pub(super) struct Partial {
@@ -96,16 +99,22 @@ impl Transfer {
         &self,
         range: &Range<u64>,
     ) -> Option<impl Future<Output = Option<(Run, Buffer)>>> {
-        let waiter = self.progress.newest_waiter().filter(|waiter| !waiter.is_throttled())?;
+        // The token of the transfer's first reader may have expired, so the waiters' tokens come first.
+        let mut upstreams = self.progress.newest_waiters(MAX_HEDGE_CREDENTIALS);
+        if upstreams.first()?.is_throttled() {
+            return None;
+        }
+        upstreams.extend(self.read.resolved.upstream.clone());
+        upstreams.dedup_by(|one, other| Arc::ptr_eq(one, other));
         let memory = self.read.content.budget().try_reserve(range.end - range.start, Priority::Transfer)?;
-        let own = self.read.upstream().ok()?;
         Some(async move {
             let _memory = memory;
-            // The transfer's own token may have expired, and the waiter's request may be signed for another range.
-            match self.fetch_fragment(&*waiter, range).await {
-                None if !std::ptr::addr_eq(own, &*waiter) => self.fetch_fragment(own, range).await,
-                fetched => fetched,
+            for upstream in upstreams {
+                if let Some(fetched) = self.fetch_fragment(&*upstream, range).await {
+                    return Some(fetched);
+                }
             }
+            None
         })
     }
 

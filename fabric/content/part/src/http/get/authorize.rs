@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use axum::body::Body;
 use axum::http::{Method, header};
+use fabric_content::sources::hedged;
 use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Selection, Verdict};
 use fabric_web::{Access, Outcome, Part, Reason, Record};
 
@@ -195,8 +196,11 @@ async fn revalidate(
 ) -> Result<(Verdict, Fetched), UpstreamError> {
     let record = &cached.selection.record;
     loop {
-        let (method, headers) = probe.request(&request.http, record);
-        let response = cache.upstream.send(&request, method, headers, Body::empty()).await?;
+        let send = || {
+            let (method, headers) = probe.request(&request.http, record);
+            cache.upstream.send(&request, method, headers, Body::empty())
+        };
+        let response = hedged(request.is_answered(), send).await?;
         match decision::judge(&request.http, &cached, probe, response.status(), response.headers()) {
             Verdict::Retry(next) => {
                 discard(response).await;

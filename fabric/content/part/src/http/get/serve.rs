@@ -147,13 +147,11 @@ impl Get<'_> {
         Allowed { selection: selection.clone(), headers, outcome, facts }
     }
 
-    /// Serves an allowed response from the cache. If the origin has not seen the client's conditions, the cache applies them.
+    /// Serves an allowed response from the cache. The client's conditions apply to the cached validators, which it would get.
     pub(crate) async fn serve_allowed(self, found: &Found, allowed: Allowed) -> Answer {
         let Allowed { selection, headers, outcome, facts } = allowed;
         let Self { cache, request, .. } = self;
-        if matches!(outcome, Outcome::Hit | Outcome::Stale(_))
-            && selection.record.is_known_to(&request.http.headers)
-        {
+        if selection.record.is_known_to(&request.http.headers) {
             let mut headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
             request.http.rules.drop_fields(&mut headers);
             return Ok(Served::new(outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));

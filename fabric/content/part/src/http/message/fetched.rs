@@ -29,6 +29,8 @@ pub(crate) struct PeerFacts {
     pub(crate) fetch_alone: bool,
     /// Whether the sender has the origin, and so rewrites the same pages as its peer.
     pub(crate) has_rules: bool,
+    /// Whether the origin has answered the request at the sender, other than with an outage.
+    pub(crate) is_answered: bool,
 }
 
 /// A response of the origin or of a peer.

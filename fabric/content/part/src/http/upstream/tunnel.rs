@@ -122,6 +122,8 @@ pub(crate) struct ResponseHeader {
     has_rules: bool,
     #[prost(uint64, optional, tag = "10")]
     cached_end: Option<u64>,
+    #[prost(bool, tag = "11")]
+    is_answered: bool,
 }
 
 impl RequestHeader {
@@ -141,6 +143,7 @@ impl ResponseHeader {
             can_narrow: true,
             has_rules: facts.has_rules,
             cached_end: facts.cached_end,
+            is_answered: facts.is_answered,
             record: facts.record.as_ref().map(|record| record.encode()),
             fetch_alone: facts.fetch_alone,
         };
@@ -164,6 +167,7 @@ impl ResponseHeader {
             fetch_alone: self.fetch_alone,
             has_rules: self.has_rules,
             cached_end: self.cached_end,
+            is_answered: self.is_answered,
         };
         Ok(PeerResponse { response: respond(status, headers, Body::empty()), facts })
     }
