@@ -83,11 +83,11 @@ impl KafkaPart {
         broker: Option<i32>,
         draining: Draining,
     ) -> Result<(), BoxError> {
-        // The relay consumes the stream. A second descriptor keeps the socket open.
-        let socket = std::net::TcpStream::from(tcp.as_fd().try_clone_to_owned()?);
+        // The relay consumes the stream. A second descriptor keeps the socket open. At the limit of open files there is none.
+        let socket = tcp.as_fd().try_clone_to_owned().map(std::net::TcpStream::from);
         let result = self.serve_client(tcp, broker, draining.clone()).await;
         if *draining.borrow() {
-            let tcp = TcpStream::from_std(socket)?;
+            let tcp = TcpStream::from_std(socket?)?;
             Linger::until_acknowledged(GRACE).close(&tcp).await;
         }
         result

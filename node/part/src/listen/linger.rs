@@ -23,11 +23,33 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const DISCARD_BYTES: usize = 16 << 10;
 /// Linux's number for the TCP state in which the peer has neither acknowledged the socket's FIN, nor sent its own.
 const FIN_WAIT_1: u8 = 4;
+/// A client counts as gone once the last packet has been retransmitted this often, which takes 0.6 s in a data center.
+const MAX_RETRANSMITS: u8 = 2;
 
-/// The socket option for the TCP state, which is the first byte of `struct tcp_info`.
+/// The start of Linux's `struct tcp_info`.
 #[derive(Clone, Copy)]
-struct TcpState;
-nix::getsockopt_impl!(TcpState, libc::IPPROTO_TCP, libc::TCP_INFO, u8, GetStruct<u8>);
+#[repr(C)]
+struct TcpInfo {
+    state: u8,
+    _congestion_state: u8,
+    /// The number of retransmission timeouts in a row.
+    retransmits: u8,
+    _other_fields: [u8; 21],
+    /// The number of packets in flight.
+    unacknowledged: u32,
+}
+
+#[derive(Clone, Copy)]
+struct TcpInfoOption;
+nix::getsockopt_impl!(TcpInfoOption, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo, GetStruct<TcpInfo>);
+
+impl TcpInfo {
+    /// Whether bytes are still on their way. An idle client whose machine is gone never acknowledges the FIN, and must not delay a stop.
+    fn is_delivering(self) -> bool {
+        let is_gone = self.unacknowledged == 1 && self.retransmits >= MAX_RETRANSMITS;
+        self.state == FIN_WAIT_1 && !is_gone
+    }
+}
 
 /// The limits of a lingering close.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +82,7 @@ impl Linger {
         let mut quiet_since = Instant::now();
         loop {
             // A Unix socket has no TCP state. Its bytes are with the client already.
-            if getsockopt(tcp, TcpState) == Ok(FIN_WAIT_1) {
+            if getsockopt(tcp, TcpInfoOption).is_ok_and(TcpInfo::is_delivering) {
                 quiet_since = Instant::now();
             } else if quiet_since.elapsed() >= self.quiet_period {
                 return;
@@ -112,6 +134,15 @@ mod tests {
     async fn an_idle_client_need_not_close() {
         let (_client, server) = connect().await;
         timeout(DEADLINE, Linger::until_acknowledged(HOUR).close(&server)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn an_idle_client_that_has_vanished_does_not_take_the_timeout() {
+        let (client, server) = connect().await;
+        let drop_all_packets = socket2::SockFilter::new(libc::BPF_RET as u16, 0, 0, 0);
+        SockRef::from(&client).attach_filter(&[drop_all_packets]).unwrap();
+        timeout(DEADLINE, Linger::until_acknowledged(HOUR).close(&server)).await.unwrap();
+        assert_eq!(getsockopt(&server, TcpInfoOption).unwrap().state, FIN_WAIT_1);
     }
 
     #[tokio::test]
