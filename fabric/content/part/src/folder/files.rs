@@ -297,7 +297,8 @@ impl Files {
     fn origin<'n>(&self, name: NameRef<'n>) -> Result<(Arc<dyn FileTree>, NameRef<'n>), Failure> {
         let path = name.strip_prefix(name.prefix(2)).unwrap_or_default();
         if let Some(own) = self.own_origin(name) {
-            // A peer asks for an HTTP origin as a folder only until the directory has told it the origin's kind.
+            // A peer asks for an HTTP origin as a folder until the directory has told it the origin's kind.
+            // Up to release 0.4.0, `where` also does so for a file that is missing or uncacheable.
             let Some(folder) = &own.folder else {
                 return Err(Failure::unavailable("this origin is an HTTP server, not a folder"));
             };
