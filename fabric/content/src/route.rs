@@ -314,6 +314,11 @@ impl Route {
         uses(&self.0.follower(), node, stripes)
     }
 
+    /// Whether the source of a stripe is a peer.
+    pub(crate) fn has_peer(&self, stripe: Stripe) -> bool {
+        self.0.follower().source(stripe).and_then(Source::node).is_some()
+    }
+
     /// Whether the two stripes come from different peers.
     pub(crate) fn is_split(&self) -> bool {
         let follower = self.0.follower();

@@ -151,6 +151,15 @@ impl Sources {
         self.route().is_some()
     }
 
+    /// Whether this node's requests for the byte at `position` go to a peer now.
+    pub fn leads_to_peer(&self, position: u64) -> bool {
+        match &self.layout {
+            Layout::Origin => false,
+            Layout::Tree(route) => route.newest().has_peer(Stripe::at(position)),
+            Layout::Owners(placement) => placement.owner(position).is_some(),
+        }
+    }
+
     /// Calls `send` for one source after the other, until one of them has the bytes.
     ///
     /// # Errors

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 use std::io::Read as _;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Instant;
 
 use crate::client::{Received, begin, get};
 use crate::nodes::Nodes;
 use crate::origin::{Flag, Origin, Reply};
-use crate::support::wait;
+use crate::support::{DEADLINE, wait};
 use crate::{MIB, pooled, random};
 
 const ALICE: (&str, &str) = ("authorization", "Bearer alice");
@@ -30,6 +31,24 @@ fn readers_in_both_racks_leave_a_connection_that_stalls() {
     let hedge = format!("bytes={MIB}-{}", file.len() - 1);
     assert!(origin.requests().iter().any(|request| request.header("range") == hedge));
     end_of_test.set();
+}
+
+#[test]
+fn another_rack_does_not_wait_for_a_first_request_that_hangs() {
+    let requests = AtomicUsize::new(0);
+    let origin = Origin::start(move |request| {
+        requests.fetch_add(1, SeqCst);
+        wait("a second request", || (requests.load(SeqCst) > 1).then_some(()));
+        request.file("1", b"file")
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let url = nodes.url(0, "web/a");
+    let first = std::thread::spawn(move || get(&url, &[]));
+    wait("the first request", || origin.requests().pop());
+    let began = Instant::now();
+    get(&nodes.url(1, "web/a"), &[]).assert(200, b"file");
+    assert!(began.elapsed() < DEADLINE, "the request has waited as long as one deep in a tree may");
+    first.join().unwrap().assert(200, b"file");
 }
 
 #[test]

@@ -204,6 +204,9 @@ impl Transfer {
             run.seek(position);
             if position > self.range.start {
                 self.pace_ahead(position).await;
+            }
+            // Far ahead of its reader, even the first fragment could be evicted, and would then need a new request.
+            if position > self.range.start || self.ahead.is_some() {
                 position = self.next_gap(position, &mut run).await.ok_or(Stop::Unwanted)?;
             }
             if position >= self.range.end {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{sleep, timeout};
 
 /// The wait for one chunk or for the headers of a response after which a second request is sent.
 const MIN_DELAY: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ where
     }
 }
 
-/// The delay of the next hedged request. It doubles with each one that does not win, because the link may be the limit.
+/// The delay of the next hedged request. It doubles with each one that is no faster, because the link may be the limit.
 pub(crate) struct Hedge {
     delay: Duration,
 }
@@ -47,12 +47,18 @@ impl Hedge {
                 continue;
             };
             self.delay *= 2;
-            let next = Instant::now() + self.delay;
-            if let Ok(Some(result)) = timeout_at(next, request).await {
-                self.delay = MIN_DELAY;
-                return result;
+            match timeout(self.delay, request).await {
+                Ok(Some(result)) => {
+                    self.delay = MIN_DELAY;
+                    return result;
+                }
+                // An error says nothing about the link.
+                Ok(None) => {
+                    self.delay /= 2;
+                    sleep(self.delay).await;
+                }
+                Err(_) => {}
             }
-            sleep_until(next).await;
         }
     }
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::read::TRANSFER_BYTES;
 use futures_util::future::join_all;
 use test_kit::size::sized;
 use tokio::time::{Instant, sleep};
@@ -54,6 +55,17 @@ fn a_pool_spreads_one_copy_over_its_disks() {
     });
 }
 
+/// Borrowed bytes have no disk behind them. If they were evicted, their reader would need a new request.
+#[test]
+fn later_slices_stay_with_their_owners_until_the_reader_is_near() {
+    run_with(true, &async |fleet, _| {
+        let _paused = fleet.begin(0, 0..LENGTH).await;
+        sleep(10 * SECOND).await;
+        let borrowed = fleet.world.nodes()[0].content.streamed_bytes();
+        assert!([0, TRANSFER_BYTES / CHUNK_LEN].contains(&(borrowed / CHUNK_LEN)), "{borrowed} bytes");
+    });
+}
+
 #[test]
 fn nodes_fetch_their_own_spans_and_share_them_later() {
     with_trees(async |fleet, _| {
@@ -96,6 +108,22 @@ fn a_retry_with_a_new_token_leaves_a_trickling_connection() {
         fleet.server.set_script(|_| Behavior::TrickleAfter(CHUNK_LEN));
         drop(fleet.begin(0, 0..LENGTH).await);
         fleet.server.set_script(|_| Behavior::Send);
+        fleet.server.expire_token();
+        let time = fleet.download(0, 0..LENGTH).await;
+        assert!(time < 10 * SECOND, "{time:?}");
+    });
+}
+
+#[test]
+fn a_retry_with_a_new_token_leaves_a_hanging_request_for_the_rest() {
+    with_trees(async |fleet, _| {
+        fleet.server.set_script(|request| match request {
+            0 => Behavior::ResetAfter(CHUNK_LEN),
+            1 => Behavior::Hang,
+            _ => Behavior::Send,
+        });
+        drop(fleet.begin(0, 0..LENGTH).await);
+        sleep(SECOND).await;
         fleet.server.expire_token();
         let time = fleet.download(0, 0..LENGTH).await;
         assert!(time < 10 * SECOND, "{time:?}");

@@ -197,8 +197,14 @@ impl Get<'_> {
         {
             return Box::pin(self.fetch_shared(miss, None)).await;
         }
-        let within = if request.is_from_peer { gate::PEER_TIMEOUT } else { gate::CLIENT_TIMEOUT };
-        let turn = cache.gates.enter(&http.key, fields::range(&http.headers), within).await;
+        let enter = |within| cache.gates.enter(&http.key, fields::range(&http.headers), within);
+        let mut turn = enter(gate::CLIENT_TIMEOUT).await;
+        if matches!(turn, Turn::TimedOut)
+            && request.is_from_peer
+            && cache.upstream.sources(request).leads_to_peer(request.first_byte())
+        {
+            turn = enter(gate::PEER_TIMEOUT).await;
+        }
         earlier::adopt(cache, request).await;
         let is_released = matches!(turn, Turn::Released) && request.site.server.is_some();
         // Another reader may have had its response meanwhile.

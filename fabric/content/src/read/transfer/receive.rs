@@ -19,8 +19,8 @@ const MIN_STRIPED: u64 = 2 * CHUNK_LEN;
 /// The end of a wait for a fragment.
 enum Event {
     Received(Received),
-    /// A chunk of the unwanted bytes in front of the fragment has passed, so the run has not stalled.
-    Skipped,
+    /// A closed run has been replaced, or a chunk of unwanted bytes has passed. The wait begins anew.
+    Progressed,
     Failed(RunError),
     Lost(Loss),
     /// A hedged request has brought the fragment first.
@@ -48,17 +48,18 @@ impl Transfer {
             let attempt = run.attempt.clone();
             let stripes = self.followed_stripes(run, range.start);
             let is_origin_response = attempt.peer.is_none() && !self.read.is_framed();
+            let is_open = !matches!(run.body, Body::Closed);
             let event = tokio::select! {
                 biased;
-                event = self.take(run, range, partial) => event.unwrap_or_else(Event::Failed),
-                loss = attempt.lost(stripes) => Event::Lost(loss),
+                event = self.take(run, range, partial) => event?,
+                loss = attempt.lost(stripes), if is_open => Event::Lost(loss),
                 (faster, bytes) = hedge.run(|| self.challenge(range)), if is_origin_response => {
                     Event::Overtaken(faster, bytes)
                 }
             };
             match event {
                 Event::Received(received) => return Ok(received),
-                Event::Skipped => {}
+                Event::Progressed => {}
                 Event::Failed(RunError::Origin(error)) => return Err(Stop::Failed(error.into())),
                 Event::Failed(RunError::Broken(fault)) => {
                     attempt.report(fault);
@@ -69,9 +70,9 @@ impl Transfer {
                     } else if !retries.wait(remedy).await {
                         return Err(ReadError::Broken.into());
                     }
-                    self.replace(run).await?;
+                    run.body = Body::Closed;
                 }
-                Event::Lost(Loss::Silent) => self.replace(run).await?,
+                Event::Lost(Loss::Silent) => run.body = Body::Closed,
                 Event::Lost(Loss::Moved) => self.follow_move(run).await?,
                 Event::Overtaken(faster, bytes) => {
                     *run = Run { attempt, ..faster };
@@ -162,21 +163,35 @@ impl Transfer {
         Ok(run)
     }
 
+    /// Takes the next step toward the fragment `range`.
     async fn take(
         &self,
         run: &mut Run,
         range: &Range<u64>,
         partial: &mut Option<Partial>,
-    ) -> Result<Event, RunError> {
-        if self.read.is_framed() {
-            return Ok(Event::Received(Received::Frame(self.take_frame(run, range).await?)));
-        }
-        if run.skip >= CHUNK_LEN {
-            self.skip_chunk(run).await.ok_or(RunError::Broken(Fault::BrokeOff))?;
-            return Ok(Event::Skipped);
-        }
-        let is_complete = self.copy(run, range, partial.get_or_insert_with(|| Partial::new(range))).await;
-        let complete = partial.take_if(|_| is_complete).ok_or(RunError::Broken(Fault::BrokeOff))?;
-        Ok(Event::Received(Received::Bytes(complete.buffer)))
+    ) -> Result<Event, Stop> {
+        let broken = Event::Failed(RunError::Broken(Fault::BrokeOff));
+        let event = match run.body {
+            Body::Closed => {
+                self.replace(run).await?;
+                Event::Progressed
+            }
+            Body::Frames(_) => match self.take_frame(run, range).await {
+                Ok(frame) => Event::Received(Received::Frame(frame)),
+                Err(error) => Event::Failed(error),
+            },
+            Body::Bytes(_) if run.skip >= CHUNK_LEN => {
+                self.skip_chunk(run).await.map_or(broken, |()| Event::Progressed)
+            }
+            Body::Bytes(_) => {
+                let is_complete =
+                    self.copy(run, range, partial.get_or_insert_with(|| Partial::new(range))).await;
+                match partial.take_if(|_| is_complete) {
+                    Some(complete) => Event::Received(Received::Bytes(complete.buffer)),
+                    None => broken,
+                }
+            }
+        };
+        Ok(event)
     }
 }

@@ -12,8 +12,9 @@ use tokio::time::timeout;
 
 /// How long readers wait for the first one. Its request may be one that the origin holds on purpose.
 pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Peers wait longer. The first reader may be deep in a distribution tree, where each level waits for the origin.
-pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(25);
+/// The further wait of a peer while the first reader waits for another peer. That may be deep in a distribution tree, where
+/// each level waits for the origin.
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A URL and a range.
 type Key = (Name, Option<HeaderValue>);
@@ -33,6 +34,8 @@ pub(crate) enum Turn {
     First(Gate),
     /// It has waited for the first one.
     Waited,
+    /// The first one still has no response.
+    TimedOut,
     /// It has waited, and goes straight to the origin if nothing was cached for it.
     Released,
 }
@@ -69,8 +72,14 @@ impl Gates {
                 return Turn::First(Gate { gates: Arc::clone(self), key });
             }
         };
-        _ = timeout(within, first.wait_for(|_| false)).await;
-        if *first.borrow() { Turn::Released } else { Turn::Waited }
+        let is_late = timeout(within, first.wait_for(|_| false)).await.is_err();
+        if *first.borrow() {
+            Turn::Released
+        } else if is_late {
+            Turn::TimedOut
+        } else {
+            Turn::Waited
+        }
     }
 }
 
