@@ -60,7 +60,7 @@ impl OutdatedPeers {
         guard(&self.0).keys().copied().collect()
     }
 
-    /// Notes a refusal. Returns `true` if the peer was not listed yet.
+    /// Records that a peer was refused as too old. Returns `true` if it is new in the list, so that the caller logs it once.
     fn insert(&self, node: NodeId, now: Instant) -> bool {
         guard(&self.0).insert(node, now).is_none()
     }

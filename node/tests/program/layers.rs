@@ -87,14 +87,14 @@ fn module_text(module: &Path) -> String {
     text
 }
 
-/// Returns the names that follow `prefix` in the code, as in `PREFIXa::B` and `PREFIX{a, b}`.
+/// Returns the names that `text` imports through `prefix`. For `crate::`, both `crate::a::B` and `crate::{a, b}` yield `a`.
 fn names_after<'a>(text: &'a str, prefix: &str) -> Vec<&'a str> {
     let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
     let paths = code.filter_map(|line| line.split_once(prefix)?.1.split("::").next());
     paths.flat_map(|path| path.split(['{', ',', ' ', '}', ';'])).collect()
 }
 
-/// The first table in the documentation of each parent gives the order of its modules.
+/// `lib.rs` and `http.rs` each begin with a table of their modules. A module may import only those in later rows.
 #[test]
 fn modules_of_the_content_part_use_only_those_below_them() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fabric/content/part/src");

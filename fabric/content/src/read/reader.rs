@@ -56,11 +56,13 @@ impl Reader {
         let Range { start, end } = resolved.range;
         let rest = resolved.stripe.map_or(start, |stripe| stripe.next(start))..end;
         let position = download.add_reader(&rest);
-        if let (Some(upstream), None) = (&resolved.upstream, resolved.framing) {
+        if let Some(upstream) = &resolved.upstream
+            && resolved.framing.is_none()
+        {
             position.join_transfers(Arc::clone(upstream));
         }
         let read = Arc::new(Read { content: content.clone(), resolved, download });
-        // The owners of the next slices need a round trip to the origin, so they are asked early.
+        // With pooled disks, the next slices are requested ahead of the reader. That hides their owners' round trips to the origin.
         let first_end = read.first_slice(rest.clone()).end;
         let gaps = (first_end < end && !read.is_framed()).then(|| Gaps::after(first_end));
         let (last, loading, relayed, failure) = Default::default();

@@ -124,7 +124,8 @@ impl Attempt {
         }
     }
 
-    /// Pings the peer whenever it sends nothing. Returns once it has been reported as silent.
+    /// Pings the peer after each [`PING_DELAY`] without bytes. Returns when the peer has missed its pings and is marked as failed,
+    /// or when a parent in a pool has exceeded [`PARENT_TIMEOUT`].
     async fn ping_until_silent(&self) {
         let Some((node, routes)) = self.node().zip(self.sources.routes()) else { return pending().await };
         let max_missed = if self.owner().is_some() { POOL_PINGS } else { 1 };

@@ -45,7 +45,7 @@ impl<'a> Search<'a> {
         Self { sources, need, range, location }
     }
 
-    /// Returns the stripe whose source in the tree gets the request.
+    /// Returns the stripe of the first needed byte. The request goes to this node's source for that stripe.
     pub(super) fn stripe(&self) -> Stripe {
         match &self.need {
             Need::Whole => Stripe::Even,

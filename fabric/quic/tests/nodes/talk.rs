@@ -213,7 +213,8 @@ async fn many_channels_share_a_connection() {
     let channels: Vec<Messages> = (1..=250).map(|number| Messages::new(number, "one of many")).collect();
     let mut services = Services::default();
     let inboxes: Vec<_> = channels.iter().map(|channel| services.messages(channel)).collect();
-    let (a, b) = (ca.node(1), Builder::new(ca.identity(id(2)), config(), services).bind(LOOPBACK).unwrap());
+    let a = ca.node(1);
+    let b = Builder::new(ca.identity(id(2)), config(), services).bind(LOOPBACK).unwrap();
     a.endpoint.set_addresses(id(2), &[b.local_address()]).unwrap();
     for number in 0..100u8 {
         for channel in &channels {

@@ -74,7 +74,8 @@ impl Activity {
         Arc::strong_count(&self.streams) > 1 || self.is_blocked.load(Relaxed)
     }
 
-    /// Waits until two checks in a row find no open stream and no blocked output. Requests that were under way arrive meanwhile.
+    /// Waits until the connection has no open stream and no unsent output. It checks twice, [`FAREWELL`] apart, because a request
+    /// that the client sent before `GOAWAY` may still arrive.
     async fn finished(&self) {
         let mut was_busy = true;
         loop {

@@ -26,11 +26,11 @@ pub(super) struct Ahead {
 
 /// The reason why a transfer is ahead. A slot counts its connection as a further one.
 pub(super) enum Purpose {
-    /// It fetches the first gap of a range whose start is cached.
+    /// The transfer fetches the first uncached bytes of a range, while the reader is still in the cached bytes before them.
     FirstGap,
-    /// It fetches a later gap.
+    /// The transfer fetches a further uncached part of that range.
     LaterGap { _slot: Slot },
-    /// It fetches a part of a split download.
+    /// The transfer fetches one part of a download that is split over several connections.
     Part { _slot: Slot },
 }
 

@@ -16,7 +16,7 @@ use crate::chunk::CHUNK_LEN;
 use crate::read::plan::MAX_AHEAD;
 use crate::read::{Intent, Read, ReadError, Retention, Run, Upstream};
 
-/// Maximum distance from the reader at which a gap is requested during a download.
+/// Maximum number of bytes ahead of a reader in which uncached ranges (gaps) are requested during its download.
 const LOOKAHEAD: u64 = 64 * CHUNK_LEN;
 /// Maximum number of gaps that are fetched ahead of a reader.
 const MAX_GAPS: usize = 16;
@@ -34,7 +34,7 @@ pub(in crate::read) struct Gaps {
     /// The end of the bytes that were searched for gaps.
     searched: u64,
     requested: VecDeque<Range<u64>>,
-    /// The requests that have no response yet. They end with their reader.
+    /// The requests that have no response yet. They are cancelled when their reader is dropped.
     opening: JoinSet<Result<(), ReadError>>,
 }
 
@@ -140,7 +140,7 @@ async fn open_first_gap(read: &Arc<Read>, range: Range<u64>) -> Result<u64, Read
     let Some(memory) = reserve(read, &(start..range.end), Priority::Transfer) else { return Ok(range.end) };
     let run = read.open(gap.clone(), None, EARLY_RETRY_TIMEOUT.saturating_sub(began.elapsed())).await?;
     if !run.can_seek {
-        // Otherwise each later gap would cost all the bytes before it again.
+        // Without range requests, each later gap would download all earlier bytes again. So this response fills all gaps.
         gap.end = range.end;
     }
     let searched = if run.can_seek { gap.end.min(run.rest.end) } else { u64::MAX };

@@ -101,7 +101,8 @@ impl Transfer {
         Ok(())
     }
 
-    /// Returns the stripes whose moves a run follows at `position`.
+    /// Returns the stripes to watch at `position`. The run changes its source once the tree names another one for all of them.
+    /// With an empty result, the run keeps its source.
     fn followed_stripes(&self, run: &Run, position: u64) -> &'static [Stripe] {
         // A run without ranges stays at the origin, because a peer would have to send all earlier bytes too.
         if !self.is_in_tree() || !run.can_seek && run.attempt.peer.is_none() {
@@ -163,7 +164,7 @@ impl Transfer {
         Ok(run)
     }
 
-    /// Takes the next step toward the fragment `range`.
+    /// Reopens a closed run, discards a chunk of unwanted bytes, or receives the fragment `range`.
     async fn take(
         &self,
         run: &mut Run,
