@@ -44,8 +44,9 @@ fn nodes_share_the_upload_of_a_file_from_an_http_origin() {
 
 #[test]
 fn nodes_share_the_upload_of_a_file_from_a_folder() {
-    // A folder also sends the chunks that are in flight when a stripe moves away from its node. The simulation has the same bound.
-    shares_the_upload(Origin::Folder, 1.1);
+    // When a stripe moves away from the folder's node, the chunk in flight is lost. Each of the two stripes may move.
+    let lost_bytes = 2 * MIB;
+    shares_the_upload(Origin::Folder, (FILE_BYTES + lost_bytes) as f64 / FILE_BYTES as f64);
 }
 
 #[test]
