@@ -67,6 +67,16 @@ fn later_slices_stay_with_their_owners_until_the_reader_is_near() {
 }
 
 #[test]
+fn three_slices_outlast_their_token_after_the_origin_has_throttled_the_node() {
+    run_with(true, &async |fleet, _| {
+        fleet.limits[0].back_off(Instant::now());
+        let download = fleet.begin(0, 0..33 * CHUNK_LEN).await;
+        fleet.server.expire_token();
+        download.finish().await;
+    });
+}
+
+#[test]
 fn nodes_fetch_their_own_spans_and_share_them_later() {
     with_trees(async |fleet, _| {
         let quarter = |index: usize| LENGTH / 4 * index as u64..LENGTH / 4 * (index as u64 + 1);

@@ -33,7 +33,7 @@ pub(crate) struct Fleet {
     pub(crate) server: Arc<WebServer>,
     object: Object,
     /// The further connections of each node.
-    limits: Vec<ConnectionLimit>,
+    pub(crate) limits: Vec<ConnectionLimit>,
 }
 
 /// A response whose status line has been sent. Any error from here on is a cut.

@@ -29,7 +29,7 @@ pub(super) enum Purpose {
     /// The transfer fetches the first uncached bytes of a range, while the reader is still in the cached bytes before them.
     FirstGap,
     /// The transfer fetches a further uncached part of that range.
-    LaterGap { _slot: Slot },
+    LaterGap { _slot: Option<Slot> },
     /// The transfer fetches one part of a download that is split over several connections.
     Part { _slot: Slot },
 }

@@ -72,7 +72,11 @@ impl Gaps {
     /// Requests the gaps that the reader will reach soon. If such a request fails, the reader repeats it when it arrives.
     pub(in crate::read) async fn request_next(&mut self, read: &Arc<Read>, rest: &Range<u64>) {
         while self.opening.try_join_next().is_some() {}
-        let lookahead = LOOKAHEAD.min(read.content.store().room_ahead());
+        let lookahead = if has_urgent_slices(read) {
+            LOOKAHEAD
+        } else {
+            LOOKAHEAD.min(read.content.store().room_ahead())
+        };
         let horizon = rest.end.min(rest.start.saturating_add(lookahead));
         let max_bytes = if read.resolved.intent == Intent::Seek { MAX_SEEK_GAP_BYTES } else { MAX_GAP_BYTES };
         self.request_until(read, rest, horizon, max_bytes).await;
@@ -99,8 +103,10 @@ impl Gaps {
 
     /// Requests a gap in the background. Returns `None` without a free connection or without memory.
     fn request_later_gap(&mut self, read: &Arc<Read>, gap: Range<u64>) -> Option<()> {
-        let (limit, _) = read.parallel()?;
-        let slot = limit.try_acquire(Instant::now())?;
+        let slot = read.parallel().and_then(|(limit, _)| limit.try_acquire(Instant::now()));
+        if slot.is_none() && !has_urgent_slices(read) {
+            return None;
+        }
         let memory = reserve(read, &gap, Priority::Speed)?;
         let alone = read.download.request_lock(gap.start).try_lock_owned().ok()?;
         let read = Arc::clone(read);
@@ -114,6 +120,13 @@ impl Gaps {
         });
         Some(())
     }
+}
+
+/// Whether the next slices of a pooled download are requested even if connections or room in the cache are short.
+///
+/// Other downloads can then fetch all their rest with one request. Each slice needs a request of its own, before the token expires.
+fn has_urgent_slices(read: &Read) -> bool {
+    read.retention() != Retention::All && read.upstream().is_ok_and(Upstream::may_expire)
 }
 
 /// Begins a transfer for the first gap of a reader's `range`. Returns the byte from which later gaps are to be searched.

@@ -77,10 +77,7 @@ impl BodyReader {
         // The gaps of a body without a strong validator cannot be filled.
         let may_fetch = request.role != Role::Holder && record.body.validator != Validator::Weak;
         let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
-        // The coverage of a pooled body is that of its first slice.
-        if coverage != Coverage::Complete || request.first_slice(selection) != *range {
-            reader.secure().await?;
-        }
+        reader.secure(coverage != Coverage::Complete).await?;
         let (from, first) = Box::pin(reader.engine.next()).await?;
         Ok((from, reader.body(Some(request.deliver(from, first)))))
     }
@@ -100,8 +97,12 @@ impl BodyReader {
     }
 
     /// Opens the requests for the missing bytes, before the status line promises them.
-    pub(crate) async fn secure(&mut self) -> Result<(), ReadError> {
-        if !self.source.request.secures(&self.source.selection) {
+    ///
+    /// `has_gaps` says that bytes are missing. For a pooled body it covers the first slice, and later slices are always checked.
+    pub(crate) async fn secure(&mut self, has_gaps: bool) -> Result<(), ReadError> {
+        let RangeFetcher { request, selection, .. } = &*self.source;
+        let is_complete = !has_gaps && request.first_slice(selection) == selection.range;
+        if is_complete || !request.secures(selection) {
             return Ok(());
         }
         Box::pin(self.engine.secure()).await

@@ -113,7 +113,7 @@ impl Get<'_> {
             .insert_in(Some(request.keep(&record, from)), &request.http, &record, request.began)
             .await;
         self.confirm(&record, from).await;
-        if is_incomplete && let Err(error) = reader.secure().await {
+        if let Err(error) = reader.secure(is_incomplete).await {
             drop(reader);
             return self.serve_unreadable(error).await;
         }

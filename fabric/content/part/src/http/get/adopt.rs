@@ -72,7 +72,7 @@ impl Get<'_> {
     /// Gives the client a withheld body.
     pub(super) async fn release(self, withheld: Withheld, allowed: Allowed, miss: Reason) -> Answer {
         let Withheld { mut reader, is_incomplete, from, cache_status } = withheld;
-        if is_incomplete && let Err(error) = reader.secure().await {
+        if let Err(error) = reader.secure(is_incomplete).await {
             drop(reader);
             return self.serve_unreadable(error).await;
         }
