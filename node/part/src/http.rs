@@ -3,6 +3,7 @@
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
 mod blocked;
+mod pipeline;
 mod streams;
 mod unsent;
 mod upgrade;
@@ -27,6 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+pub use pipeline::Pipelining;
 use streams::Streams;
 pub use unsent::OnDemand;
 use unsent::{Limited, Remaining};
@@ -46,7 +48,7 @@ const H2: &[u8] = b"h2";
 const BUFFER_BYTES: usize = 64 << 10;
 /// How long a draining server waits for the first request of a connection. Clients do not retry on a connection that they have just opened.
 const FIRST_REQUEST: Duration = Duration::from_secs(1);
-/// The memory of a connection without TLS: its two buffers, a small frame, its task, and a small buffer toward an origin.
+/// The memory of a connection without TLS: its two buffers, pipelined requests, a small frame, its task, and a small buffer toward an origin.
 pub const CONNECTION_BYTES: u64 = 256 << 10;
 
 /// The client of a connection.
@@ -82,6 +84,20 @@ pub enum Versions {
     All,
 }
 
+/// The features of HTTP that a listener offers.
+#[derive(Clone, Copy, Debug)]
+pub struct Protocols {
+    /// The versions of HTTP.
+    pub versions: Versions,
+    /// The treatment of pipelined requests.
+    pub pipelining: Pipelining,
+}
+
+impl Protocols {
+    /// Only HTTP/1, with one request of a connection at a time.
+    pub const SEQUENTIAL: Self = Self { versions: Versions::Http1, pipelining: Pipelining::Sequential };
+}
+
 /// A server, and what it counts.
 pub struct Server {
     /// The label of its metrics.
@@ -111,7 +127,7 @@ impl Server {
             + Send
             + 'static,
     {
-        self.serve_over(listener, tls, |tcp| tcp, Versions::Http1, service, draining).await;
+        self.serve_over(listener, tls, |tcp| tcp, Protocols::SEQUENTIAL, service, draining).await;
     }
 
     /// The same, with `plain` wrapping each connection of HTTP/1 that has no TLS.
@@ -120,7 +136,7 @@ impl Server {
         listener: impl Into<listen::Listener>,
         tls: impl Fn() -> Option<Arc<Acceptor>>,
         plain: fn(TcpStream) -> Io,
-        versions: Versions,
+        protocols: Protocols,
         service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
         mut draining: Draining,
     ) where
@@ -129,6 +145,7 @@ impl Server {
             + 'static,
         Io: Borrow<TcpStream> + AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let Protocols { versions, pipelining } = protocols;
         let listener = listener.into();
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(self.limits.headers);
@@ -162,11 +179,11 @@ impl Server {
                 match stream {
                     Stream::Plain(tcp) => {
                         let io = Limited::new(plain(tcp), Io::borrow, Remaining::default());
-                        version_1::serve(http, io, service, streams.limits, draining).await?
+                        version_1::serve(http, io, service, streams, pipelining, draining).await?
                     }
                     Stream::Tls(tls) => {
                         let io = Limited::new(tls, |tls| tls.get_ref().0, Remaining::default());
-                        version_1::serve(http, io, service, streams.limits, draining).await?
+                        version_1::serve(http, io, service, streams, pipelining, draining).await?
                     }
                 }
                 Ok::<_, BoxError>(())

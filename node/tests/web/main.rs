@@ -32,6 +32,7 @@ mod outages;
 mod parallel;
 mod peers;
 mod permissions;
+mod pipelining;
 mod pooled;
 mod ranges;
 mod relay;

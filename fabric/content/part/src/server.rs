@@ -5,7 +5,9 @@
 //! | `listeners` | the addresses for clients |
 //! | `intercept` | requests that clients have sent to an origin's own server |
 //! | `frontend` | passes each request to a folder or to the HTTP cache |
+//! | `pipelining` | how long a response may wait behind earlier ones |
 
 pub(crate) mod frontend;
 pub(crate) mod intercept;
 pub(crate) mod listeners;
+mod pipelining;

@@ -96,7 +96,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// The client of a connection, and the limits for its streams.
+/// The client of a connection, and the limits for its streams or pipelined requests.
 pub(super) struct Streams {
     pub(super) client: IpAddr,
     pub(super) admission: Arc<Admission>,

@@ -1,4 +1,5 @@
 mod closing;
+mod pipelining;
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -19,6 +20,8 @@ use super::*;
 const DEADLINE: Duration = Duration::from_secs(20);
 const HOUR: Duration = Duration::from_secs(3600);
 const LIMITS: Limits = Limits { connections: 3, connections_per_client: 2, headers: HOUR, stall: HOUR };
+const PROTOCOLS: Protocols =
+    Protocols { versions: Versions::All, pipelining: Pipelining::Concurrent { max_wait: |_| HOUR } };
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: test\r\n\r\n";
 /// The preface of HTTP/2, and empty settings.
 const HTTP2_START: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -90,7 +93,7 @@ fn start_with(limits: Limits, tls: Option<Arc<Acceptor>>) -> Running {
                     listener,
                     move || tls.clone(),
                     |tcp| tcp,
-                    Versions::All,
+                    PROTOCOLS,
                     |_| TowerToHyperService::new(router),
                     draining,
                 )

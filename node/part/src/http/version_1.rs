@@ -1,25 +1,29 @@
 //! Serves a connection of HTTP/1, and closes it.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 
 use axum::body::HttpBody as _;
 use axum::http::{Version, header};
 use axum::response::Response;
 use futures_util::TryFutureExt as _;
+use futures_util::future::Either;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, join, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::pipeline::{Early, Pipeline, Pipelining, Reader, lock};
+use super::streams::Streams;
 use super::unsent::Limited;
-use super::{FIRST_REQUEST, Limits, after_draining};
+use super::{FIRST_REQUEST, after_draining};
 use crate::Draining;
 use crate::listen::Linger;
 
@@ -36,7 +40,8 @@ pub(super) async fn serve<Io, S>(
     http: http1::Builder,
     mut io: Limited<Io>,
     service: S,
-    limits: Limits,
+    streams: Streams,
+    pipelining: Pipelining,
     mut draining: Draining,
 ) -> hyper::Result<()>
 where
@@ -44,27 +49,43 @@ where
     S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
 {
     let shared = Arc::<Shared>::default();
-    let service = {
-        let shared = Arc::clone(&shared);
-        let remaining = io.remaining();
-        service_fn(move |request: Request<Incoming>| {
+    let remaining = io.remaining();
+    let result = {
+        let service = Arc::new(Mutex::new(service));
+        let (reader, writer) = split(&mut io);
+        let pipeline = Mutex::new(Pipeline::new(reader, pipelining, &streams));
+        let in_order = service_fn(|request: Request<Incoming>| {
             shared.has_request.notify_one();
             let shared = Arc::clone(&shared);
             let remaining = remaining.clone();
             let version = request.version();
-            service.call(request).inspect_ok(move |response: &Response| {
+            let early = lock(&pipeline).advance(&request);
+            let response = match early {
+                None => Either::Left(lock(&service).call(request)),
+                Some(early) => {
+                    Either::Right(Box::pin(finish_or_repeat(early, Arc::clone(&service), request)))
+                }
+            };
+            response.inspect_ok(move |response: &Response| {
                 remaining.begin(response);
                 shared.is_close_delimited.store(is_close_delimited(version, response), Relaxed);
             })
-        })
-    };
-    let result = {
+        });
         let closing = after_draining(&mut draining, || timeout(FIRST_REQUEST, shared.has_request.notified()));
-        let mut connection = pin!(http.serve_connection(TokioIo::new(&mut io), service));
+        let stream = TokioIo::new(join(Reader(&pipeline), writer));
+        let mut connection = pin!(http.serve_connection(stream, in_order));
+        let serving = poll_fn(|context| {
+            let poll = connection.as_mut().poll(context);
+            if poll.is_pending() {
+                lock(&pipeline).look_ahead(context, &http, &*service);
+            }
+            poll
+        });
         tokio::select! {
             biased;
-            result = &mut connection => result,
+            result = serving => result,
             () = closing => {
+                lock(&pipeline).stop();
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -75,9 +96,25 @@ where
         // This resets the connection. After an orderly close, the truncated response would look complete.
         _ = rustix::net::connect_unspec(tcp);
     } else {
-        Linger::until_acknowledged(limits.stall).close(tcp).await;
+        Linger::until_acknowledged(streams.limits.stall).close(tcp).await;
     }
     result
+}
+
+/// Returns the response of a request that has started early. If that response was given up, runs the request again.
+async fn finish_or_repeat<S>(
+    early: Early,
+    service: Arc<Mutex<S>>,
+    request: Request<Incoming>,
+) -> Result<Response, Infallible>
+where
+    S: Service<Request<Incoming>, Response = Response, Error = Infallible>,
+{
+    if let Some(response) = early.finish().await {
+        return Ok(response);
+    }
+    let response = lock(&service).call(request);
+    response.await
 }
 
 /// Returns whether a response has neither a length nor the chunked encoding, which HTTP/1.0 lacks.

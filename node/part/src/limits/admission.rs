@@ -83,6 +83,18 @@ impl Admission {
         self.take_place(client).ok()
     }
 
+    /// Returns a place for work that can also wait. Such work leaves half of each limit to connections, and `None` counts as no refusal.
+    pub(crate) fn admit_optional(&self, client: IpAddr) -> Option<Place> {
+        if self.open() >= self.limits.all / 2
+            || self.clients.connections(client) >= self.limits.per_client / 2
+        {
+            return None;
+        }
+        let share = self.clients.admit(client, 0)?;
+        let permit = Arc::clone(&self.free).try_acquire_owned().ok()?;
+        Some(Place { _permit: permit, _share: share })
+    }
+
     fn take_place(&self, client: IpAddr) -> Result<Place, &'static str> {
         // Without a limit of requests, the time makes no difference.
         let Some(share) = self.clients.admit(client, 0) else {

@@ -94,6 +94,11 @@ impl Clients {
         Share { clients, client: Some(client), bucket }
     }
 
+    /// Returns the number of connections of the client at `address`.
+    fn connections(&self, address: IpAddr) -> usize {
+        self.table().clients.get(&client(address)).map_or(0, |entry| entry.connections)
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }

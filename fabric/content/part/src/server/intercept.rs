@@ -21,7 +21,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use node_part::BoxError;
-use node_part::http::{Peer, Server, Versions};
+use node_part::http::{Peer, Protocols, Server};
 use node_part::listen::Listener;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
@@ -76,9 +76,10 @@ impl Intercepted {
                     service_fn(move |request| Arc::clone(&connection).answer(request))
                 };
                 let listener = Listener::Intercepted(backlog);
+                // Relayed requests share one connection to the server, so they must start in order.
                 self.tasks.spawn(async move {
                     server
-                        .serve_over(listener, || None, ZeroCopy::new, Versions::Http1, service, closed)
+                        .serve_over(listener, || None, ZeroCopy::new, Protocols::SEQUENTIAL, service, closed)
                         .await
                 });
                 open

@@ -9,7 +9,7 @@ use axum::body::Body;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use node_part::BoxError;
-use node_part::http::{Server, Versions};
+use node_part::http::{Pipelining, Protocols, Server, Versions};
 use node_part::listen::{self, ListenError};
 use node_part::tls::Acceptor;
 use tokio::net::TcpListener;
@@ -18,6 +18,7 @@ use tokio::task::JoinSet;
 
 use super::frontend::Frontend;
 use super::frontend::zero_copy::ZeroCopy;
+use super::pipelining::max_wait;
 use crate::config::{Config, Place};
 
 /// The configured address. Several origins may ask for a free port, so port 0 has the origin's name beside it.
@@ -162,7 +163,8 @@ async fn serve(
             }
         })
     };
+    let protocols = Protocols { versions, pipelining: Pipelining::Concurrent { max_wait } };
     server
-        .serve_over(socket, || settings.borrow().tls.clone(), ZeroCopy::new, versions, service, closed)
+        .serve_over(socket, || settings.borrow().tls.clone(), ZeroCopy::new, protocols, service, closed)
         .await;
 }
