@@ -10,7 +10,7 @@ use http::Uri;
 use toml::{Table, Value};
 
 /// The keys that mean the same on every machine. Others are left out, such as `listen` and `tls`.
-pub const SHARED_KEYS: [&str; 28] = [
+pub const SHARED_KEYS: &[&str] = &[
     "name",
     "url",
     "registries",
@@ -27,6 +27,7 @@ pub const SHARED_KEYS: [&str; 28] = [
     "trust_peers",
     "remember_s",
     "honor_max_age",
+    "immutable_s",
     "grace_s",
     "harmless_headers",
     "follow",

@@ -67,6 +67,84 @@ fn a_release_needs_no_max_age_but_the_setting() {
     }
 }
 
+#[test]
+fn a_release_is_a_hit_during_its_one_revalidation_and_not_after_a_refusal() {
+    let [withdrawn, verdict] = [(); 2].map(|()| Flag::new());
+    let origin = Origin::start(move |request| {
+        if withdrawn.is_set() {
+            wait("the verdict", || verdict.is_set().then_some(()));
+            return Reply::new(404, "");
+        }
+        request.file("1", b"file").with("cache-control", "public, max-age=1")
+    });
+    let mut nodes = Nodes::start(&origin.section("web", "kind = 'packages'\nhonor_max_age = true"));
+    get(&nodes.url(0, "web/a-1.0.whl"), &[]);
+    nodes.restart(0);
+    withdrawn.set();
+    let url = nodes.url(0, "web/a-1.0.whl");
+    let assert_hit = || assert_eq!(get(&url, ALICE).header("cache-status"), "smartswitch; hit");
+    let revalidation = wait("a revalidation", || {
+        assert_hit();
+        origin.requests().get(1).cloned()
+    });
+    (0..5).for_each(|_| assert_hit());
+    assert_eq!((origin.requests().len(), revalidation.header("authorization")), (2, ""));
+    verdict.set();
+    wait("the refusal", || (get(&url, &[]).status == 404).then_some(()));
+}
+
+#[test]
+fn each_kind_of_immutable_url_is_renewed_and_withdrawn_in_the_background() {
+    let commit = format!("web/team/model/resolve/{}/config.json", "0".repeat(40));
+    for (kind, path, user) in [
+        ("packages", "web/a-1.0.whl", &[][..]),
+        ("packages", "web/a.io/b/@v/v1.0.0.mod", &[]),
+        ("registry", &blob("app", b"a"), ALICE),
+        ("huggingface", &commit, &[]),
+    ] {
+        let withdrawn = Flag::new();
+        let origin = Origin::start(move |request| {
+            if withdrawn.is_set() {
+                return Reply::new(410, "");
+            }
+            let has_validator = !request.target.ends_with(".mod");
+            let reply = if has_validator { request.file("1", b"a") } else { Reply::new(200, "a") };
+            reply.with("cache-control", "max-age=1")
+        });
+        let nodes = Nodes::start(&origin.section("web", &format!("kind = '{kind}'\nhonor_max_age = true")));
+        let url = nodes.url(0, path);
+        let is_hit = || get(&url, user).header("cache-status") == "smartswitch; hit";
+        wait("a hit", || is_hit().then_some(()));
+        let before = origin.requests().len();
+        wait("two revalidations", || {
+            assert!(is_hit(), "{path}");
+            (origin.requests().len() >= before + 2).then_some(())
+        });
+        withdrawn.set();
+        wait("the refusal", || (get(&url, user).status == 410).then_some(()));
+    }
+}
+
+#[test]
+fn a_peer_does_not_undo_a_refusal() {
+    let withdrawn = Flag::new();
+    let digest = sha256(b"weights");
+    let origin = Origin::start(move |request| {
+        if withdrawn.is_set() { Reply::new(404, "") } else { request.file(digest, b"weights") }
+    });
+    let keys = "kind = 'huggingface'\nhonor_max_age = true";
+    let nodes = Nodes::start_each([
+        &origin.section("web", keys),
+        &origin.section("web", &format!("{keys}\nimmutable_s = 0")),
+    ]);
+    let path = format!("web/team/model/resolve/{}/weights", "0".repeat(40));
+    for node in [0, 1] {
+        get(&nodes.url(node, &path), &[]).assert(200, b"weights");
+    }
+    withdrawn.set();
+    assert_eq!(get(&nodes.url(1, &path), &[]).status, 404);
+}
+
 /// Starts a registry whose repository `app` has blobs with one letter each. All but `bob` may read it. After `closed`, they need a token.
 fn registry(closed: Flag) -> Origin {
     let (manifest, blobs) = (sha256(b"{}"), [b"a", b"b", b"c"].map(|blob| (sha256(blob), blob)));

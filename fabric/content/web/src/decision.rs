@@ -25,6 +25,7 @@ use http::{Method, StatusCode};
 
 use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
+use crate::freshness::MUST_REVALIDATE;
 use crate::range::{self, Wanted};
 use crate::{Freshness, Reason, Record, Request, hub, immutable, name, seek, vendor};
 pub use evidence::{is_public, is_refusal, revokes};
@@ -76,6 +77,8 @@ pub struct Cached {
 pub enum Plan {
     /// Serve it without the origin.
     Hit,
+    /// Serve it without waiting for the origin, and revalidate it in the background for an anonymous client.
+    HitAndRefresh,
     /// Send this probe to the origin, and [`judge`] the response.
     Revalidate(Probe),
     /// Fetch it from a peer or the origin, and [`admit`] the response.
@@ -168,8 +171,14 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
     if !is_usable {
         return Plan::Miss;
     }
-    if (cached.is_permitted || is_fresh(request, cached)) && is_self_contained(request, cached) {
-        return Plan::Hit;
+    if is_self_contained(request, cached) {
+        if is_fresh(request, cached) {
+            let is_due = cached.freshness.is_some_and(Freshness::is_due);
+            return if is_due { Plan::HitAndRefresh } else { Plan::Hit };
+        }
+        if cached.is_permitted {
+            return Plan::Hit;
+        }
     }
     Plan::Revalidate(probe(request, &cached.selection))
 }
@@ -329,10 +338,7 @@ pub fn may_serve_stale(request: &Request, cached: &Cached, now: SystemTime) -> b
         cached.freshness.is_none()
             && date.is_none_or(|date| now >= SystemTime::from(date) + record.lifetime())
     };
-    if !is_self_contained(request, cached)
-        || says(&["no-cache"])
-        || says(&["must-revalidate", "proxy-revalidate", "s-maxage"]) && is_expired()
-    {
+    if !is_self_contained(request, cached) || says(&["no-cache"]) || says(&MUST_REVALIDATE) && is_expired() {
         return false;
     }
     is_public_for(request, record)
@@ -361,6 +367,7 @@ fn is_fresh(request: &Request, cached: &Cached) -> bool {
             .is_some_and(|limit| freshness.age() >= limit && !has_directive(&record.headers, &["immutable"]));
     // Maven 3.8 sends `no-cache` with each request.
     (!reloads || record.status != StatusCode::NOT_FOUND && immutable::is_immutable(request))
+        && freshness.holds_for(request)
         && is_public_for(request, record)
         && !request.is_tag()
         && !request.is_signed()

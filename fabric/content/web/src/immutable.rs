@@ -17,7 +17,22 @@ const MOVING: [&str; 3] = ["SNAPSHOT", "latest", "nightly"];
 pub fn is_immutable(request: &Request) -> bool {
     request.digest().is_some()
         || Resource::of(request).is_some_and(|resource| resource.has_commit())
-        || request.rules.has_packages && request.query().is_empty() && is_release(&request.path)
+        || request.rules.has_packages
+            && request.query().is_empty()
+            && (is_release(&request.path) || is_go_metadata(&request.path))
+}
+
+/// Whether a path describes one version of a Go module, or is a part of Go's checksum database, which only grows.
+fn is_go_metadata(path: &str) -> bool {
+    if let Some((_, entry)) = path.split_once("/sum.golang.org/") {
+        return entry.starts_with("tile/") || entry.starts_with("lookup/");
+    }
+    let Some((_, version)) = path.strip_suffix(".info").and_then(|path| path.rsplit_once("/@v/v")) else {
+        return false;
+    };
+    // `v1.2` asks for the newest release of that series.
+    let numbers = version.split(['-', '+']).next().unwrap_or_default().split('.');
+    numbers.map(|number| number.parse::<u64>().is_ok()).eq([true; 3])
 }
 
 /// Whether a path ends with the file of a package that has a version in its name, or with cargo's `VERSION/download`.
@@ -46,6 +61,9 @@ mod tests {
             ("packages", "/packages/a-1.0-py3-none-any.whl.metadata", true),
             ("packages", "/crates/a/1.0.0/download", true),
             ("packages", "/a.io/b/@v/v1.2.3.zip", true),
+            ("packages", "/a.io/b/@v/v0.0.0-20240101120000-0123456789ab.info", true),
+            ("packages", "/_link/sum.golang.org/tile/8/0/x001/234.p/7", true),
+            ("packages", "/sumdb/sum.golang.org/lookup/a.io/b@v1.2.3", true),
             ("npm", "/a/-/a-1.0.0.tgz", true),
             ("huggingface", &format!("/a/b/resolve/{}/c", "0".repeat(40)), true),
             ("registry", &format!("/v2/a/blobs/sha256:{}", "0".repeat(64)), true),
@@ -53,6 +71,8 @@ mod tests {
             ("packages", "/org/a/1.2/maven-metadata.xml.sha1", false),
             ("packages", "/v3.20/main/x86_64/APKINDEX.tar.gz", false),
             ("packages", "/a.io/b/@v/v1.2.info", false),
+            ("packages", "/a.io/b/@v/v1.2.x.info", false),
+            ("packages", "/_link/sum.golang.org/latest", false),
             ("huggingface", "/a/b/resolve/main/c-1.0.zip", false),
             ("registry", "/v2/a/manifests/1.0", false),
             ("", "/a-1.2.jar", false),

@@ -56,6 +56,8 @@ pub struct Rules {
     pub trust_peers: bool,
     /// Whether public content skips revalidation while it is [fresh](crate::freshness).
     pub honor_max_age: bool,
+    /// How long after the origin's last response a public [immutable](crate::immutable) URL is a hit. It needs `honor_max_age`.
+    pub immutable_lifetime: Duration,
     /// How long after the origin's last permission the same credentials may read during an outage.
     pub grace: Duration,
     /// Whether the origin is an OCI registry.

@@ -22,10 +22,14 @@ use node_part::tls::Tls;
 const MAX_REMEMBER_S: u64 = 60;
 /// The longest grace period: one week.
 const MAX_GRACE_S: u64 = 7 * 24 * 3600;
+/// The default of `immutable_s`: one week.
+const IMMUTABLE_S: u64 = 7 * 24 * 3600;
+/// The maximum of `immutable_s`: one year.
+const MAX_IMMUTABLE_S: u64 = 365 * 24 * 3600;
 /// The default of `parallel_ranges`: enough for four split downloads at once.
 const PARALLEL_RANGES: u64 = 32;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 26] = [
+const KEYS: [&str; 27] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -50,6 +54,7 @@ const KEYS: [&str; 26] = [
     "shared",
     "trust_peers",
     "honor_max_age",
+    "immutable_s",
     "grace_s",
     "proxy",
 ];
@@ -234,6 +239,8 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.shared = table.boolean("shared").is_some_and(|shared| shared.value);
     rules.trust_peers = table.boolean("trust_peers").is_some_and(|trusts| trusts.value);
     rules.honor_max_age = table.boolean("honor_max_age").is_some_and(|honors| honors.value);
+    rules.immutable_lifetime =
+        Duration::from_secs(integer(table, "immutable_s", 0..=MAX_IMMUTABLE_S, IMMUTABLE_S));
     rules.grace = Duration::from_secs(integer(table, "grace_s", 0..=MAX_GRACE_S, 0));
     let is_host = |host: &String| {
         let host = host.strip_prefix("*.").unwrap_or(host);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `adopt` | takes a body that a peer sends by name |
 //! | `authorize` | lookup and revalidation |
+//! | `refresh` | revalidation in the background |
 //! | `admit` | caches a new response while it passes |
 //! | `serve` | serves a response from the cache |
 //! | `index` | caches a body without a strong validator |
@@ -16,6 +17,7 @@ mod authorize;
 mod earlier;
 mod index;
 pub(super) mod public;
+mod refresh;
 pub(super) mod serve;
 
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -174,13 +176,19 @@ impl Get<'_> {
         let outdated = Some(found.cached.selection.record.object.clone());
         match authorization {
             Authorization::Forward(fetched, miss) => Break(self.admit(fetched, miss).await),
+            // A peer may not have seen the refusal, and would still serve the body.
+            Authorization::Refused
+                if self.request.site.server.is_some() && self.request.role != Role::Holder =>
+            {
+                Break(Box::pin(self.fetch_alone(Reason::Changed)).await)
+            }
             Authorization::Outdated(Some(new)) => Continue(Miss {
                 outdated,
                 by_name: ByName::Version(new.version()),
                 may_be_personal: !self.request.http.is_anonymous() && new.length <= MAX_UNSHARED_BYTES,
             }),
             // In an outage a peer may reach the origin, or may serve the request by its own rules.
-            Authorization::Outdated(None) | Authorization::Unavailable(..) => {
+            Authorization::Outdated(None) | Authorization::Refused | Authorization::Unavailable(..) => {
                 Continue(Miss { outdated, by_name: ByName::Never, may_be_personal: false })
             }
             _ => Continue(self.first_miss()),

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `exchange`, `redirect` | one request with the origin's rules: redirects, digests and links |
 //! | `login` | the node's own tokens for a registry |
+//! | `refreshes` | the queue of background revalidations |
 //! | `health`, `recent` | the circuit breaker, and recent problems for the status |
 //! | `client`, `connector`, `dial`, `trust` | connections, also through a proxy, and their certificates |
 
@@ -15,4 +16,5 @@ pub(crate) mod health;
 pub(crate) mod login;
 pub(crate) mod recent;
 mod redirect;
+mod refreshes;
 pub(crate) mod trust;

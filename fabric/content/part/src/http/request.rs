@@ -165,6 +165,17 @@ impl ClientRequest {
         })
     }
 
+    /// Returns the node's own request for the same URL and variant: without credentials, conditions or a range.
+    pub(super) fn for_refresh(&self, method: Method) -> Option<Self> {
+        let mut request = self.anonymous(&self.http.path, self.http.query.as_deref())?;
+        request.http.method = method;
+        request.http.headers = fields::only(&request.http.headers, |name, _| {
+            name != header::RANGE && !name.as_str().starts_with("if-")
+        });
+        // Like a peer's request, it does not count as a client's traffic.
+        Some(Self { role: Role::Parent, is_from_peer: true, stripe: None, ..request })
+    }
+
     /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
     pub(super) fn has_host_of_origin(&self) -> bool {
         self.site.server.as_ref().is_some_and(|server| server.place.host() == self.host())

@@ -14,11 +14,15 @@ use crate::fields::tests::headers;
 use crate::request::tests::request;
 use crate::{Access, Outcome, Rules};
 
+/// It is immutable if the origin has packages.
+const PATH: &str = "/file-1.0.whl";
 const LENGTH: u64 = 24;
 /// User 0 is anonymous.
 const USERS: usize = 3;
 /// The `max-age` of responses that have one.
 const LIFETIME: Duration = Duration::from_secs(5);
+/// The value of `immutable_s`.
+const IMMUTABLE_LIFETIME: Duration = Duration::from_secs(20);
 const KEY: &str = "x-amz-server-side-encryption-customer-key";
 
 /// Stands for one byte of a body: the file's owner, its version, and the byte's position.
@@ -123,6 +127,8 @@ struct Node {
     records: Vec<Arc<Record>>,
     objects: HashMap<Name, BTreeMap<u64, Byte>>,
     confirmed: HashMap<naming::Digest, Name>,
+    /// Whether a revalidation in the background is under way.
+    has_refresh: bool,
 }
 
 impl Node {
@@ -137,9 +143,11 @@ impl Node {
             return (Outcome::Bypass(reason), status, body);
         }
         let cached = self.lookup(request, origin.now);
-        if let Some(Cached { selection, .. }) =
-            cached.as_ref().filter(|cached| plan(request, cached) == Plan::Hit)
+        if let Some(cached) = &cached
+            && let hit @ (Plan::Hit | Plan::HitAndRefresh) = plan(request, cached)
         {
+            self.has_refresh |= hit == Plan::HitAndRefresh;
+            let selection = &cached.selection;
             return (Outcome::Hit, selection.status(), self.read(origin, user, request, selection));
         }
         if let Some(cached) = cached
@@ -175,6 +183,20 @@ impl Node {
         let response = origin.respond(user, &request.headers);
         self.observe(request, &Verdict::Forward, &response, origin.now);
         self.admit(request, response, origin.now)
+    }
+
+    /// Completes the revalidation in the background. Returns the origin's status, if there was one.
+    fn refresh(&mut self, origin: &mut ModelOrigin, rules: &Arc<Rules>) -> Option<StatusCode> {
+        if !std::mem::take(&mut self.has_refresh) {
+            return None;
+        }
+        let request = Request { rules: Arc::clone(rules), ..request("", PATH, &[]) };
+        let cached = self.lookup(&request, origin.now)?;
+        let probe = probe(&request, &cached.selection);
+        let response = origin.respond(0, &probe.request(&request, &cached.selection.record).1);
+        let verdict = judge(&request, &cached, probe, response.0, &response.1);
+        self.observe(&request, &verdict, &response, origin.now);
+        Some(response.0)
     }
 
     fn variant(&self, request: &Request) -> Option<usize> {
@@ -308,7 +330,7 @@ fn random_request(
         random.one_in(10).then_some(("x-amz-te", "append-md5")),
         (origin.needs_key && !random.one_in(3)).then(|| (KEY, random.choose(&["right", "wrong"]))),
     ];
-    let mut request = request("", "/file", &fields.into_iter().flatten().collect::<Vec<_>>());
+    let mut request = request("", PATH, &fields.into_iter().flatten().collect::<Vec<_>>());
     request.rules = Arc::clone(rules);
     (request, range)
 }
@@ -320,6 +342,8 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
     let rules = Arc::new(Rules {
         grace,
         honor_max_age: random.one_in(2),
+        has_packages: random.one_in(2),
+        immutable_lifetime: IMMUTABLE_LIFETIME,
         trust_peers: random.one_in(2),
         ..Rules::default()
     });
@@ -338,6 +362,12 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
             5 => _ = node.records.pop(),
             6..12 if has_peer => std::mem::swap(&mut node, &mut peer),
             _ => {}
+        }
+        if random.one_in(2)
+            && let Some(status) = node.refresh(&mut origin, &rules)
+        {
+            *outcomes.entry("refresh").or_default() += 1;
+            was_refused |= is_refusal(status) && !origin.is_personal;
         }
         let user = random.below(USERS);
         let (request, range) = random_request(random, user, &origin, &rules);
@@ -368,7 +398,9 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
             let is_public =
                 origin.cache_control.starts_with("public") && origin.offered.contains(&(0, owner, version));
             let is_own = origin.offered.contains(&(user, owner, version)) && (user == 0 || !grace.is_zero());
-            let is_fresh = || origin.now < origin.public_at[&version] + LIFETIME && owner == 0;
+            let lifetime = if rules.has_packages && node.has_refresh { IMMUTABLE_LIFETIME } else { LIFETIME };
+            let is_fresh =
+                || owner == 0 && origin.public_at.get(&version).is_some_and(|at| origin.now < *at + lifetime);
             let is_allowed = match outcome {
                 Outcome::Hit => rules.honor_max_age && is_fresh() && (is_public || user == 0),
                 _ => origin.is_down && (is_public || is_own),
@@ -401,4 +433,5 @@ fn nobody_gets_bytes_that_the_origin_would_not_have_given() {
     for outcome in ["hit", "by name", "revalidated", "partial", "stale", "miss", "bypass"] {
         assert!(outcomes.get(outcome).is_some_and(|count| u64::from(*count) > seeds / 2), "{outcomes:?}");
     }
+    assert!(u64::from(outcomes["refresh"]) > seeds / 10, "{outcomes:?}");
 }

@@ -27,6 +27,8 @@ pub(super) enum Authorization {
     Unavailable(Result<Fetched, UpstreamError>, Reason),
     /// The wanted bytes are not cached.
     Missing,
+    /// The origin has refused a probe, whose response is of no use to the client.
+    Refused,
     /// The origin has another body for this client. It is described if the response has told it.
     Outdated(Option<fabric_web::Body>),
 }
@@ -108,9 +110,20 @@ impl Get<'_> {
             Plan::Hit if self.needs_no_origin(&cached.selection).await => {
                 return Authorization::Allowed(self.allow_alone(found, Outcome::Hit));
             }
-            Plan::Hit => decision::probe(&request.http, &cached.selection),
+            Plan::HitAndRefresh if self.needs_no_origin(&cached.selection).await && self.refresh(record) => {
+                return Authorization::Allowed(self.allow_alone(found, Outcome::Hit));
+            }
+            Plan::Hit | Plan::HitAndRefresh => decision::probe(&request.http, &cached.selection),
             Plan::Revalidate(probe) => probe,
         };
+        self.ask_origin(found, probe).await
+    }
+
+    /// Lets the origin decide whether the request gets the body of a record.
+    pub(super) async fn ask_origin(self, found: &Found, probe: Probe) -> Authorization {
+        let request = self.request;
+        let cached = &found.cached;
+        let record = &cached.selection.record;
         let may_serve_stale = decision::may_serve_stale(&request.http, cached, SystemTime::now());
         let revalidation = revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe);
         let result = if may_serve_stale {
@@ -133,6 +146,9 @@ impl Get<'_> {
             }
             Ok((Verdict::Refetch | Verdict::Retry(_), Fetched { response, .. })) => {
                 let status = response.status();
+                if decision::is_refusal(status) {
+                    return Authorization::Refused;
+                }
                 let new =
                     Part::of(status, &discard(response).await).ok().filter(|new| new.body != record.body);
                 return Authorization::Outdated(new.map(|new| new.body));

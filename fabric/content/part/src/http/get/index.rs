@@ -94,8 +94,12 @@ impl Index {
             request.site.permits.confirm(&request.http, request.client, &record, stamp);
         }
         // An origin without validators sends a long index anew for each request. Its old versions would push out other objects.
+        // A version that has a reader stays, because nothing could resume its download.
         if let Some(old) = known.filter(|known| {
-            known.object != record.object && known.object.chunks() > 1 && !known.has_validator()
+            known.object != record.object
+                && known.object.chunks() > 1
+                && !known.has_validator()
+                && !cache.content.downloads().has(&known.object)
         }) {
             (0..old.object.chunks())
                 .filter_map(|index| old.object.chunk(index).ok())

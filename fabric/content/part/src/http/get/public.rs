@@ -24,10 +24,10 @@ const WAIT: Duration = Duration::from_millis(50);
 /// How long the result of a check is used.
 pub(crate) const RECHECK: Duration = Duration::from_secs(60);
 
-/// Whether a public record has no lifetime left, and a check would give it a new one.
+/// Whether a public record has no TTL left, and a check would give it a new one.
 pub(crate) fn has_expired(request: &ClientRequest, record: &Record) -> bool {
     let now = SystemTime::now();
-    record.freshness.and_then(|freshness| freshness.at(now)).is_none()
+    record.freshness.and_then(|freshness| freshness.at(now)).is_none_or(Freshness::is_due)
         && Freshness::after_check(&request.http, record, now).is_some()
 }
 
@@ -59,6 +59,17 @@ pub(crate) async fn recheck(
     record: &Arc<Record>,
 ) -> Option<()> {
     apply(cache, request, record, new_check(record)?).await
+}
+
+/// Renews or ends the lifetime of one record. No other record gets the result, because a registry may have deleted just this one.
+pub(super) async fn renew(cache: &Cache, request: &ClientRequest, record: &Record) {
+    let Some(server) = &request.site.server else { return };
+    let access = match is_public(server, request, record).await {
+        Some(true) => Access::Public(Freshness::after_check(&request.http, record, request.arrival())),
+        Some(false) => Access::Private,
+        None => return,
+    };
+    cache.records.set_access(&request.http, record, access, request.began).await;
 }
 
 fn new_check(record: &Record) -> Option<Arc<PublicCheck>> {
