@@ -234,3 +234,29 @@ fn a_permit_repeats_the_headers_of_its_client_and_fits_its_range() {
         ["smartswitch; hit", "*"]
     );
 }
+
+#[test]
+fn no_store_is_ignored_only_for_anonymous_requests_of_releases() {
+    let origin = Origin::start(|request| {
+        let control = if request.target.contains("private") {
+            "no-store, private"
+        } else {
+            "max-age=0, no-cache, no-store"
+        };
+        request.file("1", b"file").with("cache-control", control)
+    });
+    let keys = "kind = 'packages'\nhonor_max_age = true";
+    let strict = origin.section("strict", keys).replace("/'", "/strict/'");
+    let nodes = Nodes::start(&(origin.section("web", &format!("{keys}\nignore_no_store = true")) + &strict));
+    for (path, user, expected) in [
+        ("web/a-1.0.whl", &[][..], "hit"),
+        ("web/a-1.0.whl", ALICE, "no-store"),
+        ("web/private-1.0.whl", &[], "no-store"),
+        ("web/nightly/a-1.0.whl", &[], "no-store"),
+        ("web/simple/a/", &[], "no-store"),
+        ("strict/a-1.0.whl", &[], "no-store"),
+    ] {
+        let [_, second] = [(); 2].map(|()| get(&nodes.url(0, path), user));
+        assert!(second.header("cache-status").ends_with(expected), "{path}: {:?}", second.headers);
+    }
+}

@@ -1,6 +1,9 @@
 //! Recognizes URLs whose content never changes: digests, commit hashes and released packages.
 
+use http::{HeaderMap, StatusCode, header};
+
 use crate::Request;
+use crate::fields::has_directive;
 use crate::hub::Resource;
 
 /// The endings of the files of packages.
@@ -20,6 +23,19 @@ pub fn is_immutable(request: &Request) -> bool {
         || request.rules.has_packages
             && request.query().is_empty()
             && (is_release(&request.path) || is_go_metadata(&request.path))
+}
+
+/// Removes the `Cache-Control` of a response to which `ignore_no_store` applies. The content then counts as one without a stated lifetime.
+pub fn override_no_store(request: &Request, status: StatusCode, response: &mut HeaderMap) {
+    if request.rules.ignore_no_store
+        && matches!(status, StatusCode::OK | StatusCode::PARTIAL_CONTENT | StatusCode::NOT_MODIFIED)
+        && has_directive(response, &["no-store"])
+        && !has_directive(response, &["private"])
+        && request.is_anonymous()
+        && is_immutable(request)
+    {
+        response.remove(header::CACHE_CONTROL);
+    }
 }
 
 /// Whether a path describes one version of a Go module, or is a part of Go's checksum database, which only grows.

@@ -58,6 +58,8 @@ pub struct Rules {
     pub honor_max_age: bool,
     /// How long after the origin's last response a public [immutable](crate::immutable) URL is a hit. It needs `honor_max_age`.
     pub immutable_lifetime: Duration,
+    /// Whether anonymous requests for immutable URLs are cached despite `no-store`.
+    pub ignore_no_store: bool,
     /// How long after the origin's last permission the same credentials may read during an outage.
     pub grace: Duration,
     /// Whether the origin is an OCI registry.

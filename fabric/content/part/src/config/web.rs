@@ -29,7 +29,7 @@ const MAX_IMMUTABLE_S: u64 = 365 * 24 * 3600;
 /// The default of `parallel_ranges`: enough for four split downloads at once.
 const PARALLEL_RANGES: u64 = 32;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 27] = [
+const KEYS: [&str; 28] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -55,6 +55,7 @@ const KEYS: [&str; 27] = [
     "trust_peers",
     "honor_max_age",
     "immutable_s",
+    "ignore_no_store",
     "grace_s",
     "proxy",
 ];
@@ -241,6 +242,7 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.honor_max_age = table.boolean("honor_max_age").is_some_and(|honors| honors.value);
     rules.immutable_lifetime =
         Duration::from_secs(integer(table, "immutable_s", 0..=MAX_IMMUTABLE_S, IMMUTABLE_S));
+    rules.ignore_no_store = table.boolean("ignore_no_store").is_some_and(|ignores| ignores.value);
     rules.grace = Duration::from_secs(integer(table, "grace_s", 0..=MAX_GRACE_S, 0));
     let is_host = |host: &String| {
         let host = host.strip_prefix("*.").unwrap_or(host);

@@ -17,7 +17,7 @@ use fabric_web::links::{Links, Rewriter};
 use fabric_web::page::{MAX_PIECE, Page};
 use fabric_web::rules::add_redirect;
 use fabric_web::sha256::REPR_DIGEST;
-use fabric_web::{Place, Request, Rules, Sha256, cookies, fields, name, region, registry};
+use fabric_web::{Place, Request, Rules, Sha256, cookies, fields, immutable, name, region, registry};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use headers::{ContentLength, ContentRange, HeaderMapExt as _};
 use naming::Digest;
@@ -175,6 +175,7 @@ impl Server {
         }
         let mut response = result?;
         finish(response.headers_mut());
+        immutable::override_no_store(request, response.status(), response.headers_mut());
         Ok(self.adapt(request, &links, outgoing.method == Method::HEAD, response).await)
     }
 
