@@ -260,3 +260,27 @@ fn no_store_is_ignored_only_for_anonymous_requests_of_releases() {
         assert!(second.header("cache-status").ends_with(expected), "{path}: {:?}", second.headers);
     }
 }
+
+#[test]
+fn ranges_of_one_reader_share_a_revalidation_but_a_head_permits_nothing() {
+    let origin = Origin::start(|request| {
+        let is_refused = request.header("authorization") == "Bearer bob" && request.method == "GET";
+        if is_refused { Reply::new(403, "") } else { request.file("1", b"0123456789abcdef") }
+    });
+    let nodes = Nodes::start(&origin.section("web", "remember_s = 60\nshared = true"));
+    let url = &nodes.url(0, "web/a");
+    get(url, &[("authorization", "Bearer carol")]);
+    std::thread::scope(|threads| {
+        for byte in 0..16 {
+            threads.spawn(move || {
+                get(url, &[ALICE[0], ("range", &format!("bytes={byte}-{byte}")), ("if-match", "\"1\"")])
+                    .assert(206, format!("{byte:x}").as_bytes());
+            });
+        }
+    });
+    assert_eq!(send("HEAD", url, ALICE, b"").header("content-length"), "16");
+    assert_eq!(origin.requests().len(), 2);
+    let of_bob =
+        ["HEAD", "GET"].map(|method| send(method, url, &[("authorization", "Bearer bob")], b"").status);
+    assert_eq!(of_bob, [200, 403]);
+}

@@ -68,7 +68,7 @@ pub struct Cached {
     pub confirmed: Option<Duration>,
     /// The freshness that the record has left.
     pub freshness: Option<Freshness>,
-    /// Whether the origin has allowed the same request within `remember_s`, or a registry the same token in the same repository.
+    /// Whether the origin has allowed this client the same version within `remember_s`, or a registry the same token in the same repository.
     pub is_permitted: bool,
 }
 

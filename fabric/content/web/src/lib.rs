@@ -14,6 +14,7 @@
 //! | [`body`] | which bytes of which body a response has |
 //! | [`sharing`] | which clients may share a body |
 //! | [`freshness`], [`immutable`] | how long public content needs no revalidation |
+//! | [`permit`] | which requests share a remembered permission |
 //! | [`credentials`], [`cookies`] | which logins and cookies of a client an origin gets |
 //! | [`record`] | a cached response without its body, and its stored format |
 //! | [`mod@write`] | the URLs that a write invalidates |
@@ -46,6 +47,7 @@ pub mod namespace;
 pub mod npm;
 pub mod outcome;
 pub mod page;
+pub mod permit;
 pub mod place;
 pub mod protocol;
 pub mod range;

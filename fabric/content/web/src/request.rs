@@ -49,11 +49,13 @@ impl Request {
 
     /// Returns the headers that may be credentials: all that are not known to be harmless.
     pub fn credentials(&self) -> impl Iterator<Item = (&http::HeaderName, &http::HeaderValue)> {
-        self.headers.iter().filter(|(name, _)| {
-            !(fields::is_harmless(name)
-                || vendor::is_harmless(name)
-                || self.rules.harmless_headers.contains(name))
-        })
+        self.headers.iter().filter(|(name, _)| self.may_be_credential(name))
+    }
+
+    pub(crate) fn may_be_credential(&self, name: &http::HeaderName) -> bool {
+        !(fields::is_harmless(name)
+            || vendor::is_harmless(name)
+            || self.rules.harmless_headers.contains(name))
     }
 
     /// Whether the origin may answer a password in this request with a token that allows writes. Any path of a registry may be its token

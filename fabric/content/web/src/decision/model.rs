@@ -1,8 +1,8 @@
 //! A seeded model: users read ranges of one URL while its versions, its permissions and its origin's health change.
 //!
 //! While the origin is up, each user gets what the origin would have sent. During an outage, a user gets at most bytes of a version
-//! that the origin has given to that user. A hit has bytes that an anonymous user got within their lifetime. Two nodes send each
-//! other bodies by name.
+//! that the origin has given to that user. A hit has bytes that an anonymous user got within their lifetime, or
+//! that the same user got within `remember_s`. Two nodes send each other bodies by name.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -12,7 +12,7 @@ use test_kit::random::Random;
 use super::*;
 use crate::fields::tests::headers;
 use crate::request::tests::request;
-use crate::{Access, Outcome, Rules};
+use crate::{Access, Outcome, Rules, permit};
 
 /// It is immutable if the origin has packages.
 const PATH: &str = "/file-1.0.whl";
@@ -127,6 +127,10 @@ struct Node {
     records: Vec<Arc<Record>>,
     objects: HashMap<Name, BTreeMap<u64, Byte>>,
     confirmed: HashMap<naming::Digest, Name>,
+    /// The value of `remember_s`.
+    remember: Duration,
+    /// The object and the end of each remembered permission.
+    permits: HashMap<naming::Digest, (Name, SystemTime)>,
     /// Whether a revalidation in the background is under way.
     has_refresh: bool,
 }
@@ -161,7 +165,7 @@ impl Node {
                 match verdict {
                     Verdict::Retry(next) => probe = next,
                     Verdict::Confirmed { .. } => {
-                        self.confirmed.insert(request.fingerprint(), selection.record.object.name.clone());
+                        self.confirm(request, &selection.record, origin.now);
                         let outcome = if cached.coverage == Coverage::Complete {
                             Outcome::Revalidated
                         } else {
@@ -199,6 +203,11 @@ impl Node {
         Some(response.0)
     }
 
+    fn confirm(&mut self, request: &Request, record: &Record, now: SystemTime) {
+        self.confirmed.insert(request.fingerprint(), record.object.name.clone());
+        self.permits.insert(permit::key(request), (record.object.name.clone(), now + self.remember));
+    }
+
     fn variant(&self, request: &Request) -> Option<usize> {
         self.records.iter().rposition(|record| record.is_variant_for(request))
     }
@@ -229,7 +238,9 @@ impl Node {
         let is_confirmed = self.confirmed.get(&request.fingerprint()) == Some(name);
         let confirmed = is_confirmed.then_some(Duration::from_secs(1));
         let freshness = selection.record.freshness.and_then(|freshness| freshness.at(now));
-        Some(Cached { selection, coverage, confirmed, freshness, is_permitted: false })
+        let permit = self.permits.get(&permit::key(request));
+        let is_permitted = permit.is_some_and(|(object, end)| object == name && now < *end);
+        Some(Cached { selection, coverage, confirmed, freshness, is_permitted })
     }
 
     fn observe(
@@ -244,6 +255,7 @@ impl Node {
         };
         if revokes(&self.records[index], verdict, *status, response) {
             self.confirmed.remove(&request.fingerprint());
+            self.permits.remove(&permit::key(request));
         }
         if let Some(is_public) = is_public(request, &self.records[index], verdict, *status, response) {
             let record = Arc::clone(&self.records[index]);
@@ -271,7 +283,7 @@ impl Node {
         // Bytes that are there already stay, as in the store.
         let bytes = self.objects.entry(record.object.name.clone()).or_default();
         let body = range.zip(body).map(|(position, byte)| *bytes.entry(position).or_insert(byte)).collect();
-        self.confirmed.insert(request.fingerprint(), record.object.name.clone());
+        self.confirm(request, &record, now);
         self.records.retain(|older| !record.replaces(older, request));
         // Each record passes through its stored format.
         self.records.push(Arc::new(Record::decode(&record.encode()).unwrap()));
@@ -348,6 +360,11 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
         ..Rules::default()
     });
     let (mut peer, has_peer) = (Node::default(), random.one_in(2));
+    let remember = Duration::from_secs(random.choose(&[0, 10]));
+    node.remember = remember;
+    peer.remember = remember;
+    // The responses that users have got with the origin's consent: the user, the version, the request, and the time.
+    let mut allowed: Vec<(usize, u32, Request, SystemTime)> = Vec::new();
     let mut was_refused = false;
     for step in 0..100 {
         origin.now += Duration::from_secs(1);
@@ -401,7 +418,14 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
             let lifetime = if rules.has_packages && node.has_refresh { IMMUTABLE_LIFETIME } else { LIFETIME };
             let is_fresh =
                 || owner == 0 && origin.public_at.get(&version).is_some_and(|at| origin.now < *at + lifetime);
+            let is_remembered = allowed.iter().any(|(reader, read, earlier, at)| {
+                let is_covered = !request.is_signed() || earlier.headers == request.headers;
+                (*reader, *read) == (user, version) && is_covered && origin.now < *at + remember
+            });
+            *outcomes.entry("remembered").or_default() +=
+                u32::from(outcome == Outcome::Hit && !rules.honor_max_age);
             let is_allowed = match outcome {
+                Outcome::Hit if is_remembered && origin.offered.contains(&(user, owner, version)) => true,
                 Outcome::Hit => rules.honor_max_age && is_fresh() && (is_public || user == 0),
                 _ => origin.is_down && (is_public || is_own),
             };
@@ -419,6 +443,9 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
             direct.get(range.start as usize..range.end as usize).expect(&place)
         };
         assert_eq!(body, direct, "{place}");
+        if status.is_success() {
+            allowed.push((user, origin.version, request.clone(), origin.now));
+        }
         if user == 0 && !origin.is_down && !origin.is_personal && bypass(&request).is_none() {
             was_refused = !status.is_success();
         }
@@ -430,7 +457,7 @@ fn nobody_gets_bytes_that_the_origin_would_not_have_given() {
     let mut outcomes = BTreeMap::new();
     let seeds = test_kit::size::sized(500, 2000);
     (0..seeds).for_each(|seed| run(seed, &mut outcomes));
-    for outcome in ["hit", "by name", "revalidated", "partial", "stale", "miss", "bypass"] {
+    for outcome in ["hit", "remembered", "by name", "revalidated", "partial", "stale", "miss", "bypass"] {
         assert!(outcomes.get(outcome).is_some_and(|count| u64::from(*count) > seeds / 2), "{outcomes:?}");
     }
     assert!(u64::from(outcomes["refresh"]) > seeds / 10, "{outcomes:?}");

@@ -1,13 +1,13 @@
 //! Finds the record for a request, and decides whether the request may have its body: by its lifetime, or by a revalidation.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
-use axum::http::{Method, header};
+use axum::http::{HeaderValue, Method, header};
 use fabric_content::sources::hedged;
 use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Selection, Verdict};
-use fabric_web::{Access, Outcome, Part, Reason, Record};
+use fabric_web::{Access, Outcome, Part, Reason, Record, permit};
 
 use super::public;
 use super::serve::{Allowed, Found, Get};
@@ -16,6 +16,9 @@ use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
 use crate::http::request::{ByName, ClientRequest, Role};
+
+/// Maximum wait for the revalidation of another range of the same client.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result for a request that has a record.
 pub(super) enum Authorization {
@@ -78,7 +81,7 @@ impl Get<'_> {
         let ClientRequest { http, site, client, .. } = &**request;
         let record = &selection.record;
         let permit = if request.role == Role::Client {
-            site.permits.permit(http, *client, &selection, stamp)
+            site.permits.permit(http, *client, record, stamp)
         } else {
             None
         };
@@ -116,6 +119,27 @@ impl Get<'_> {
             Plan::Hit | Plan::HitAndRefresh => decision::probe(&request.http, &cached.selection),
             Plan::Revalidate(probe) => probe,
         };
+        if request.role == Role::Client
+            && cached.coverage == Coverage::Complete
+            && request.site.permits.would_share(&request.http, &cached.selection)
+        {
+            return Box::pin(self.share_revalidation(found, probe)).await;
+        }
+        self.ask_origin(found, probe).await
+    }
+
+    /// Lets the first of a client's concurrent ranges revalidate. The others then use its permit, if it has got one.
+    async fn share_revalidation(self, found: &Found, probe: Probe) -> Authorization {
+        let ClientRequest { http, client, .. } = &**self.request;
+        let reader = HeaderValue::try_from(format!("permit {client} {}", permit::key(http))).ok();
+        let _turn = self.cache.gates.enter(&http.key, reader.as_ref(), PERMIT_TIMEOUT).await;
+        let later = self.found(found.cached.selection.clone(), found.cached.coverage);
+        if later.permit.is_some()
+            && decision::plan(http, &later.cached) == Plan::Hit
+            && self.needs_no_origin(&later.cached.selection).await
+        {
+            return Authorization::Allowed(self.allow_alone(&later, Outcome::Hit));
+        }
         self.ask_origin(found, probe).await
     }
 

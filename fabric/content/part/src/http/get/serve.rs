@@ -48,7 +48,7 @@ impl Served {
 /// The result of a lookup.
 pub(crate) struct Found {
     pub(crate) cached: Cached,
-    /// Present if the origin has allowed the same request within `remember_s`.
+    /// Present if the origin has allowed this client the same version within `remember_s`.
     pub(crate) permit: Option<Arc<Permit>>,
     /// The object with the verified bytes of the same digest.
     pub(crate) verified: Option<Object>,
@@ -137,7 +137,7 @@ impl Get<'_> {
     pub(crate) fn allow_alone(self, found: &Found, outcome: Outcome) -> Allowed {
         let Cached { selection, confirmed, freshness, .. } = &found.cached;
         let mut headers = match &found.permit {
-            Some(permit) => permit.headers.clone(),
+            Some(permit) => selection.headers(&permit.headers),
             None => selection.headers(&HeaderMap::new()),
         };
         headers.extend(

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::{HeaderMap, Method, header};
 use fabric_web::decision::Selection;
-use fabric_web::fields::{self, directive, has_directive};
-use fabric_web::{Record, Request, Rules, Sha256, registry};
+use fabric_web::fields::{self, has_directive};
+use fabric_web::{Record, Request, Rules, Sha256, permit, registry};
 use naming::{Digest, Name};
 use node_budget::limit;
 use quick_cache::sync::Cache;
@@ -16,12 +16,10 @@ use quick_cache::sync::Cache;
 /// Entries of each table. The least used ones are evicted.
 const MAX_PERMITS: usize = 16_384;
 const MAX_CONFIRMATIONS: usize = 100_000;
-/// The initial size in bytes of the buffer in which a request is hashed.
-const USUAL_REQUEST: usize = 1024;
 
 pub(crate) struct Permits {
     remember: Duration,
-    /// By the client's address and the digest of its request. `None` without `remember_s`.
+    /// By the client's address and the [key](permit::key) of its request. `None` without `remember_s`.
     permits: Option<Cache<(IpAddr, Digest), Arc<Permit>>>,
     /// The permissions of a registry, each with its TTL. `None` without `remember_s`.
     repositories: Option<Cache<Scope, (Stamp, Duration)>>,
@@ -55,12 +53,10 @@ pub(crate) struct Stamp {
     generation: u64,
 }
 
-/// The origin's permission for one version, which holds for the same request of the same client.
+/// The origin's permission for one client to read one version, in any ranges.
 pub(crate) struct Permit {
     object: Name,
-    /// Whether the response had status 206. An origin may ignore a range that the cache serves.
-    is_range: bool,
-    /// The headers that this client got. A record lacks those that are for one user, such as the ones for CORS.
+    /// The headers that the origin sent for this client. A record lacks those that are for one user, such as the ones for CORS.
     pub(crate) headers: HeaderMap,
     stamp: Stamp,
     ttl: Duration,
@@ -98,12 +94,21 @@ impl Permits {
         &self,
         request: &Request,
         client: IpAddr,
-        selection: &Selection,
+        record: &Record,
         now: Stamp,
     ) -> Option<Arc<Permit>> {
-        let permit = self.permits.as_ref()?.get(&(client, key(request)?))?;
-        let is_same = permit.object == selection.record.object.name && permit.is_range == selection.is_range;
-        (is_same && now.since(permit.stamp)? < permit.ttl).then_some(permit)
+        let permit = self.permits.as_ref()?.get(&(client, permit::key(request)))?;
+        let is_valid = permit.object == record.object.name && now.since(permit.stamp)? < permit.ttl;
+        (is_valid && permit::may_use(request)).then_some(permit)
+    }
+
+    /// Whether a revalidation of this request would give a permit to other ranges of the same client.
+    pub(crate) fn would_share(&self, request: &Request, selection: &Selection) -> bool {
+        self.permits.is_some()
+            && selection.is_range
+            && permit::may_use(request)
+            && !request.is_signed()
+            && is_reusable(&selection.headers(&HeaderMap::new()))
     }
 
     /// Whether the registry has let this token read in the repository within `remember_s`. It must have served `record` there.
@@ -111,7 +116,7 @@ impl Permits {
         let Some(repositories) = &self.repositories else { return false };
         let last = Scope::of(request, client, record).and_then(|scope| repositories.get(&scope));
         request.digest().is_some()
-            && !reloads(request)
+            && permit::may_use(request)
             && last.is_some_and(|(stamp, ttl)| now.since(stamp).is_some_and(|age| age < ttl))
     }
 
@@ -138,10 +143,8 @@ impl Permits {
 
     /// Ends the request's permit. For its credentials, also ends the grace period of the URL and the permission for its repository.
     pub(crate) fn revoke(&self, request: &Request, client: IpAddr, record: &Record) {
-        if let Some(permits) = &self.permits
-            && let Some(key) = key(request)
-        {
-            permits.remove(&(client, key));
+        if let Some(permits) = &self.permits {
+            permits.remove(&(client, permit::key(request)));
         }
         if let Some(confirmations) = &self.confirmations {
             confirmations.remove(&request.fingerprint());
@@ -169,21 +172,25 @@ impl Permits {
         fresh: &HeaderMap,
         stamp: Stamp,
     ) -> Option<()> {
-        let (permits, key) = (self.permits.as_ref()?, key(request)?);
+        let permits = self.permits.as_ref()?;
+        // An origin may answer a `HEAD` to clients that it gives no body.
+        if request.method != Method::GET || !is_reusable(&selection.headers(fresh)) {
+            return None;
+        }
         // Copies the headers: the originals point into the connection's read buffer, and would keep all of it alive.
-        let mut headers = fields::decode(fields::encode(&selection.headers(fresh)))?;
+        let mut headers = fields::decode(fields::encode(fresh))?;
         headers.remove(fabric_web::outcome::CACHE_STATUS);
-        let is_reusable =
-            !headers.contains_key(header::SET_COOKIE) && !has_directive(&headers, &["no-cache", "no-store"]);
-        let permit = Permit {
-            object: selection.record.object.name.clone(),
-            is_range: selection.is_range,
-            headers,
-            stamp,
-            ttl: self.ttl(request),
-        };
-        is_reusable.then(|| permits.insert((client, key), Arc::new(permit)))
+        // Azure's clients reject a response with the id of another request.
+        headers.remove("x-ms-client-request-id");
+        let permit =
+            Permit { object: selection.record.object.name.clone(), headers, stamp, ttl: self.ttl(request) };
+        permits.insert((client, permit::key(request)), Arc::new(permit));
+        Some(())
     }
+}
+
+fn is_reusable(response: &HeaderMap) -> bool {
+    !response.contains_key(header::SET_COOKIE) && !has_directive(response, &["no-cache", "no-store"])
 }
 
 impl Stamp {
@@ -191,25 +198,4 @@ impl Stamp {
     fn since(self, earlier: Self) -> Option<Duration> {
         (self.generation == earlier.generation).then(|| self.time.saturating_duration_since(earlier.time))
     }
-}
-
-fn reloads(request: &Request) -> bool {
-    has_directive(&request.headers, &["no-cache"])
-        || directive(&request.headers, "max-age") == Some(Duration::ZERO)
-}
-
-/// Returns the digest of a whole request. `None` if the request must reach the origin.
-fn key(request: &Request) -> Option<Digest> {
-    if reloads(request) || request.method != Method::GET || request.is_tag() {
-        return None;
-    }
-    let texts = [&request.node, &request.front, &request.path, request.query()].map(str::as_bytes);
-    let headers =
-        request.headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
-    let mut lines = Vec::with_capacity(USUAL_REQUEST);
-    for line in texts.into_iter().chain(headers) {
-        lines.extend_from_slice(line);
-        lines.push(b'\n');
-    }
-    Some(Digest::of(&lines))
 }
