@@ -7,7 +7,7 @@ use fabric_content::read::wire;
 use fabric_content::{Object, chunk, span};
 use fabric_web::collection::{self, Manifest};
 use fabric_web::links::Links;
-use fabric_web::page::Page;
+use fabric_web::page::{Coding, Page};
 use fabric_web::protocol::is_plain_http;
 use fabric_web::range::{Wanted, wanted};
 use fabric_web::registry::{self, Challenge, Token};
@@ -71,7 +71,7 @@ fuzz_target!(|input: &[u8]| {
             .collect::<Vec<_>>()
     };
     assert_eq!(rewrite(3), rewrite(usize::MAX));
-    let mut page = Page::new(links.rewriter(&hub).expect("a few short texts"), true);
+    let mut page = Page::new(links.rewriter(&hub).expect("a few short texts"), Coding::Gzip);
     _ = (
         page.rewrite(Some(input)).and_then(|_| page.rewrite(None)),
         Challenge::parse(&text).map(|challenge| challenge.token_url()),

@@ -29,6 +29,7 @@ mod leaks;
 mod lifetimes;
 mod memory;
 mod outages;
+mod pages;
 mod parallel;
 mod peers;
 mod permissions;

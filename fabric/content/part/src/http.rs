@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `peers` | answers the requests of other nodes |
 //! | `commands` | `where`, `ls`, `forget` and pins |
+//! | `page` | rewrites the links of a page while it is served |
 //! | `hub` | learns which models are public, and finds them in an outage |
 //! | `get` | `GET` and `HEAD`: a hit or a miss |
 //! | `body` | the front end of the read engine |
@@ -26,6 +27,7 @@ mod get;
 mod hub;
 pub(crate) mod message;
 pub(crate) mod origin;
+mod page;
 pub(crate) mod peers;
 mod records;
 mod request;
@@ -143,17 +145,30 @@ impl Web {
         self.answer_with_facts(request, body).map(|answer| answer.response)
     }
 
-    /// Answers a request of a client or of another node, and reports its [`Outcome`].
+    /// Answers a request of a client or of another node.
     async fn answer_with_facts(&self, mut request: ClientRequest, body: Body) -> PeerResponse {
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }
         let passes_peer = request.is_from_peer || request.site.server.is_none();
         let _upload = (passes_peer && !request.http.method.is_safe()).then(|| Arc::clone(&self.fragile));
+        let rewrites = !request.wants_original && request.http.is_page();
+        if rewrites {
+            page::prepare(&mut request);
+        }
         request.placement = self.placement(&request);
         let request = Arc::new(request);
+        let mut answer = self.respond(&request, body).await;
+        if rewrites {
+            page::rewrite(&request, &mut answer, self.cache.content.budget());
+        }
+        answer
+    }
+
+    /// Answers a request with the origin's bytes, and reports its [`Outcome`].
+    async fn respond(&self, request: &Arc<ClientRequest>, body: Body) -> PeerResponse {
         if request.role == Role::Relay {
-            let relayed = Box::pin(self.cache.upstream.relay(&request, body)).await;
+            let relayed = Box::pin(self.cache.upstream.relay(request, body)).await;
             let response = relayed.map_or_else(|error| error.into_response(), |fetched| fetched.response);
             return request.for_peer(response, PeerFacts::default());
         }
@@ -161,16 +176,16 @@ impl Web {
             if body.is_end_stream() { decision::bypass(&request.http) } else { Some((Reason::Method, None)) };
         let (answered, culprit) = match bypass {
             Some((reason, culprit)) => {
-                (Box::pin(serve::bypass(&self.cache, &request, reason, body)).await, culprit)
+                (Box::pin(serve::bypass(&self.cache, request, reason, body)).await, culprit)
             }
             None => match Resource::of(&request.http) {
-                Some(resource) => (Box::pin(hub::answer(&self.cache, &request, resource)).await, None),
-                None => (get::answer(&self.cache, &request).await, None),
+                Some(resource) => (Box::pin(hub::answer(&self.cache, request, resource)).await, None),
+                None => (get::answer(&self.cache, request).await, None),
             },
         };
         let Served { outcome, mut response, facts } = answered
             .unwrap_or_else(|error| Served::new(Outcome::Bypass(error.reason()), error.into_response()));
-        get::point_at_blob(&request, &mut response);
+        get::point_at_blob(request, &mut response);
         response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
         response.extensions_mut().insert(outcome);
         if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_))

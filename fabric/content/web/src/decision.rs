@@ -187,7 +187,12 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
 pub fn probe(request: &Request, Selection { record, is_range, .. }: &Selection) -> Probe {
     let lacks_checksums = !is_range && !record.has_checksums && vendor::wants_checksums(&request.headers);
     let has_no_body = request.method == Method::HEAD || record.body.length == 0;
-    if has_no_body || lacks_checksums || vendor::has_shared_key(&request.headers) {
+    // Peers cannot use a page that was stored with its links rewritten, so the origin's page replaces it.
+    if has_no_body
+        || lacks_checksums
+        || record.is_rewritten(request)
+        || vendor::has_shared_key(&request.headers)
+    {
         Probe::Original
     } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak
         || request.rules.is_hub && record.body.digest().is_some()
@@ -414,7 +419,7 @@ pub fn admit(
         {
             let record = index(request, status, response)?;
             let is_useful = record.has_validator() || record.is_public || !request.rules.grace.is_zero();
-            let is_whole = request.is_page() || fields::range(&request.headers).is_none();
+            let is_whole = fields::range(&request.headers).is_none();
             return if is_useful && is_whole { Ok(Admission::Index(Box::new(record))) } else { Err(reason) };
         }
         part => part?,

@@ -137,7 +137,9 @@ impl Rewriter {
             ready.extend_from_slice(self.replacements[found.pattern()].as_bytes());
             at = found.end();
         }
-        ready.extend(self.held.drain(..decided.max(at)).skip(at));
+        let end = decided.max(at);
+        ready.extend_from_slice(&self.held[at..end]);
+        self.held.drain(..end);
         ready
     }
 }

@@ -19,7 +19,7 @@ use naming::{Component, Digest, Name, NameError};
 use crate::body::{Body, Part, Validator, settled_time};
 use crate::fields::{self, accepts, bare_tag, only, words};
 use crate::links::Base;
-use crate::sharing::{self, Audience};
+use crate::sharing::{self, Audience, Form};
 use crate::{Freshness, Reason, Request, Sha256, vendor};
 pub use stored::{DecodeError, FORMAT};
 
@@ -72,7 +72,8 @@ pub struct Record {
     accepted: Option<HeaderValue>,
     /// The secondary cache key.
     variant: Vec<u8>,
-    /// The address to which the links in the headers lead, for an index whose body has none. Such an index serves clients at all addresses.
+    /// The address to which the links in the headers lead, for an index. Up to version 0.4.0 a page with links had none, and up to
+    /// version 0.3.0 no index had one.
     base: Option<Base>,
 }
 
@@ -115,8 +116,7 @@ impl Record {
             return Err(Reason::LargeHeaders);
         }
         let is_index = body.validator == Validator::Weak;
-        let has_links = is_index && request.has_links();
-        let variant = sharing::variant(request, &body.validator, audience, response, has_links);
+        let variant = sharing::variant(request, &body.validator, audience, response, Form::Original);
         let record = Self {
             object: object(&request.key, &body, audience, &variant, &[])?,
             status: if is_whole { status } else { StatusCode::OK },
@@ -127,7 +127,7 @@ impl Record {
             headers,
             accepted: body.encoding.as_ref().and(request.headers.get(header::ACCEPT_ENCODING)).cloned(),
             variant,
-            base: (is_index && !has_links).then(|| base(request)),
+            base: is_index.then(|| base(request)),
             body,
         };
         // Decoding copies the headers: the originals point into the connection's read buffer, and would keep all of it alive.
@@ -182,18 +182,29 @@ impl Record {
                 || words(&request.headers, header::ACCEPT).all(|word| word == "*/*")
                 || accepts(&request.headers, header::ACCEPT, kind)
         };
-        // Up to version 0.3.0 no index had a `base`.
-        let may_have_links = self.body.validator == Validator::Weak && self.base.is_none();
-        let has_right_links = match may_have_links {
-            true => request.is_index() && !request.resembles_page(),
-            false => !request.has_links(),
-        };
-        has_right_links
-            && self.has_audience(request, &self.headers)
-            && sharing::variant(request, &self.body.validator, self.audience, &self.headers, may_have_links)
+        let has_form = |form| {
+            sharing::variant(request, &self.body.validator, self.audience, &self.headers, form)
                 == self.variant
+        };
+        let has_variant = if self.is_bound_to_address() {
+            request.is_index() && !request.resembles_page() && has_form(Form::RewrittenLinks)
+        } else {
+            has_form(Form::Original) || request.is_page() && has_form(Form::HiddenKeys)
+        };
+        has_variant
+            && self.has_audience(request, &self.headers)
             && self.body.encoding.as_ref().is_none_or(is_decodable)
             && self.headers.get(header::CONTENT_TYPE).is_none_or(is_acceptable)
+    }
+
+    /// Whether this is a page that an earlier release has stored with its links rewritten.
+    pub fn is_rewritten(&self, request: &Request) -> bool {
+        self.is_bound_to_address() && request.has_links()
+    }
+
+    /// Whether an earlier release has stored this index for the clients of one address of the node.
+    fn is_bound_to_address(&self) -> bool {
+        self.body.validator == Validator::Weak && self.base.is_none()
     }
 
     /// Whether `response` and the origin's present rules still allow this record's audience.
@@ -513,23 +524,44 @@ pub(crate) mod tests {
         Arc::new(Record::new(request, body, StatusCode::OK, &headers(fields)).unwrap())
     }
 
+    /// Returns a page as version 0.4.0 stored it.
+    fn former_page(request: &Request, form: Form) -> Record {
+        let mut record = Record::clone(&index(request, &[]));
+        record.variant = sharing::variant(request, &Validator::Weak, record.audience, &record.headers, form);
+        if form == Form::RewrittenLinks {
+            record.base = None;
+        }
+        record
+    }
+
+    #[test]
+    fn the_pages_of_earlier_releases_still_serve() {
+        let page = request("packages", "/a/", &[]);
+        let former = former_page(&page, Form::RewrittenLinks);
+        assert!(former.is_variant_for(&page) && former.is_rewritten(&page));
+        assert!(!former.is_variant_for(&Request { node: "http://other".into(), ..page.clone() }));
+        assert!(index(&page, &[]).replaces(&former, &page));
+        let listing = request("huggingface", "/api/models/a/b/tree/main", &[]);
+        assert!(former_page(&listing, Form::HiddenKeys).is_variant_for(&listing));
+    }
+
     #[test]
     fn a_file_that_was_cached_as_a_page_is_fetched_again() {
         let file = request("huggingface", "/api/resolve-cache/models/a/b/c0/tree/rows.json", &[]);
         let mut page = file.clone();
         Arc::make_mut(&mut page.rules).rewrite.retain(|pattern| !pattern.starts_with('!'));
-        assert!(index(&page, &[]).is_variant_for(&page) && !index(&page, &[]).is_variant_for(&file));
-        assert!(index(&file, &[]).is_variant_for(&file) && !index(&file, &[]).is_variant_for(&page));
+        let former = former_page(&page, Form::RewrittenLinks);
+        assert!(former.is_variant_for(&page) && !former.is_variant_for(&file));
     }
 
     #[test]
-    fn only_a_page_is_bound_to_the_address_of_the_node() {
+    fn an_index_serves_clients_at_any_address_of_the_node() {
         let elsewhere = |path| Request {
             node: "https://other".into(),
             front: String::new(),
             ..request("packages", path, &[])
         };
-        assert!(!index(&request("packages", "/a/", &[]), &[]).is_variant_for(&elsewhere("/a/")));
+        assert!(index(&request("packages", "/a/", &[]), &[]).is_variant_for(&elsewhere("/a/")));
         let links = [("location", "/web/b"), ("link", "<http://node/web/c>, <http://node2/web/d>")];
         let record = index(&request("packages", "/a", &[]), &links).rebased(&elsewhere("/a"));
         assert!(record.is_variant_for(&elsewhere("/a")));

@@ -120,6 +120,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     (request.role, request.is_from_peer, request.is_own) = (role, true, false);
     request.hops = header.hops.into_iter().filter_map(NodeId::new).collect();
     request.stripe = stripe;
+    request.wants_original = header.wants_original;
     request.by_name = match header.by_name.as_deref() {
         None => ByName::Never,
         Some([]) => ByName::Any,

@@ -80,6 +80,8 @@ pub(crate) struct ClientRequest {
     pub(super) is_own: bool,
     /// Whether the client wants frames that tell where the bytes come from.
     with_sources: bool,
+    /// Whether a page is wanted as the origin sent it: by a peer that rewrites it itself, or by `smartswitch get`.
+    pub(super) wants_original: bool,
     /// The only stripe that the peer wants.
     pub(super) stripe: Option<Stripe>,
     /// The versions that the peer takes by name.
@@ -133,6 +135,7 @@ impl ClientRequest {
             is_from_peer: false,
             is_own: peer.ends.is_none(),
             with_sources,
+            wants_original: with_sources,
             stripe: None,
             by_name: ByName::Never,
             can_fetch_alone: false,
@@ -334,8 +337,10 @@ impl ClientRequest {
 
     /// Adds the facts about this request to those about its response.
     pub(super) fn for_peer(&self, response: Response, facts: PeerFacts) -> PeerResponse {
-        let facts =
-            PeerFacts { has_rules: self.site.server.is_some(), is_answered: self.is_answered(), ..facts };
+        let has_rules = self.site.server.is_some();
+        // A node without the origin has its pages rewritten by its peer.
+        let may_be_rewritten = facts.may_be_rewritten || !has_rules;
+        let facts = PeerFacts { has_rules, may_be_rewritten, is_answered: self.is_answered(), ..facts };
         PeerResponse { response, facts }
     }
 

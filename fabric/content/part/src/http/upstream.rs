@@ -324,11 +324,12 @@ impl Forwarder {
             && self.records.was_written(&tunneled.request.http.key)
             && outcome::is_unconfirmed(response.headers())
             && facts.record.is_none();
-        // A peer of version 0.3.0 may have rewritten a file, which then has no length.
-        let may_be_rewritten = response.status() == StatusCode::OK
+        // A page must not be rewritten twice. A peer of version 0.3.0 may also have rewritten a file. Neither has a length then.
+        let http = &tunneled.request.http;
+        let may_be_rewritten = facts.may_be_rewritten
+            && response.status() == StatusCode::OK
             && !response.headers().contains_key(header::CONTENT_LENGTH)
-            && !facts.has_rules
-            && tunneled.request.http.resembles_page();
+            && (http.has_links() || !facts.has_rules && http.resembles_page());
         !(lacks || may_be_outdated || may_be_rewritten)
     }
 
@@ -364,6 +365,5 @@ impl Forwarder {
 }
 
 fn may_use_peers(request: &ClientRequest) -> bool {
-    // The links in a page lead to the node that has rewritten them.
-    request.role <= Role::Parent && !request.http.has_links()
+    request.role <= Role::Parent
 }

@@ -167,6 +167,8 @@ impl Get<'_> {
                 served.facts.cached_end = (end < selection.range.end).then_some(end);
             }
         }
+        served.facts.may_be_rewritten =
+            served.outcome == outcome && selection.record.is_rewritten(&request.http);
         Ok(served)
     }
 

@@ -29,6 +29,8 @@ pub(crate) struct PeerFacts {
     pub(crate) fetch_alone: bool,
     /// Whether the sender has the origin, and so rewrites the same pages as its peer.
     pub(crate) has_rules: bool,
+    /// Whether the links of a page may lead to a node already. Versions up to 0.4.0 send and store only such pages.
+    pub(crate) may_be_rewritten: bool,
     /// Whether the origin has answered the request at the sender, other than with an outage.
     pub(crate) is_answered: bool,
 }

@@ -1,4 +1,4 @@
-//! A request to the origin, with the origin's rules applied: redirects are followed, links lead to the node, and a digest stands in
+//! A request to the origin, with the origin's rules applied: redirects are followed, links in headers lead to the node, and a digest stands in
 //! `Repr-Digest`. So nodes without the origin need no rules to cache the response.
 
 use std::net::IpAddr;
@@ -9,19 +9,14 @@ use std::time::{Duration, Instant};
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::parallel::ConnectionLimit;
 use fabric_web::hub::{self, Resource};
-use fabric_web::links::{Links, Rewriter};
-use fabric_web::page::{MAX_PIECE, Page};
+use fabric_web::links::Links;
 use fabric_web::rules::add_redirect;
-use fabric_web::sha256::REPR_DIGEST;
 use fabric_web::{Place, Request, Rules, Sha256, cookies, fields, immutable, name, region, registry};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use headers::{ContentLength, ContentRange, HeaderMapExt as _};
 use naming::Digest;
-use node_part::BoxError;
 use quick_cache::sync::Cache;
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -44,7 +39,6 @@ const MAX_HASHED_MANIFEST: usize = 128 << 10;
 const MAX_ERROR: usize = 8 << 10;
 /// Maximum wait for the body of such a manifest or error.
 const BUFFER_TIMEOUT: Duration = Duration::from_secs(5);
-static GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
 /// The server of an origin that this node has in its configuration.
 pub(crate) struct Server {
@@ -176,18 +170,12 @@ impl Server {
         let mut response = result?;
         finish(response.headers_mut());
         immutable::override_no_store(request, response.status(), response.headers_mut());
-        Ok(self.adapt(request, &links, outgoing.method == Method::HEAD, response).await)
+        Ok(self.adapt(request, response).await)
     }
 
-    /// Notes what a response tells about the origin, and gives it the body that clients get.
-    async fn adapt(
-        &self,
-        request: &Request,
-        links: &Links<'_>,
-        is_head: bool,
-        mut response: Response,
-    ) -> Response {
-        let rules = links.rules;
+    /// Notes what a response tells about the origin, and prepares it for the cache.
+    async fn adapt(&self, request: &Request, mut response: Response) -> Response {
+        let rules = &request.rules;
         if matches!(response.status().as_u16(), 429 | 503) {
             self.parallel.back_off(Instant::now().into());
         }
@@ -203,18 +191,9 @@ impl Server {
         if let Some(advice) = region::advice(response.status(), response.headers()) {
             Box::pin(self.advise(&mut response, advice)).await;
         }
-        let rewriter = || {
-            if request.has_links() {
-                links.rewriter(links.resolve(&request.path).0)
-            } else {
-                Rewriter::new(Vec::new(), &rules.drop_keys)
-            }
-        };
-        if response.status() == StatusCode::OK
-            && request.is_page()
-            && let Some(rewriter) = rewriter()
-        {
-            response = rewrite(response, rewriter, is_head);
+        if response.status() == StatusCode::OK && request.is_page() {
+            // Without a length the page is cached as an index: whole, and with the `Link` to its next page.
+            response.headers_mut().remove(header::CONTENT_LENGTH);
         }
         response
     }
@@ -249,15 +228,6 @@ impl Server {
         }
         if let Some(resource) = Resource::of(request) {
             resource.normalize_request(headers);
-        }
-        if request.is_page() {
-            // The node can rewrite no other encoding.
-            let accepts_gzip = fields::accepts(headers, header::ACCEPT_ENCODING, &GZIP);
-            headers.insert(
-                header::ACCEPT_ENCODING,
-                if accepts_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") },
-            );
-            headers.remove(header::RANGE);
         }
     }
 
@@ -345,30 +315,4 @@ fn length(response: &HeaderMap) -> Option<u64> {
         Some(range) => range.bytes_len(),
         None => response.typed_get().map(|ContentLength(length)| length),
     }
-}
-
-/// Rewrites a page while it passes. It keeps its validators and its compression, and loses its length.
-fn rewrite(mut response: Response, rewriter: Rewriter, is_head: bool) -> Response {
-    let mut page = match response.headers().get(header::CONTENT_ENCODING) {
-        Some(encoding) if encoding != GZIP => return response,
-        encoding => Page::new(rewriter, encoding.is_some() && !is_head),
-    };
-    for name in [header::ACCEPT_RANGES, header::CONTENT_LENGTH, REPR_DIGEST] {
-        response.headers_mut().remove(name);
-    }
-    let cut = |data: Bytes| {
-        let starts = (0..data.len()).step_by(MAX_PIECE);
-        stream::iter(starts.map(move |start| Ok(Some(data.slice(start..data.len().min(start + MAX_PIECE))))))
-    };
-    response.map(|body| {
-        let pieces = body
-            .into_data_stream()
-            .map_err(BoxError::from)
-            .map_ok(cut)
-            .try_flatten()
-            .chain(stream::iter([Ok(None)]));
-        Body::from_stream(pieces.map(move |piece: Result<Option<Bytes>, BoxError>| {
-            Ok::<_, BoxError>(page.rewrite(piece?.as_deref())?)
-        }))
-    })
 }

@@ -92,6 +92,8 @@ pub(crate) struct RequestHeader {
     /// The number of the last [purge](crate::peer::purge_barrier) that the asker has executed.
     #[prost(uint64, tag = "23")]
     pub(crate) last_purge: u64,
+    #[prost(bool, tag = "24")]
+    pub(crate) wants_original: bool,
 }
 
 /// The header of a response. [`PeerFacts`] describes the fields.
@@ -124,6 +126,9 @@ pub(crate) struct ResponseHeader {
     cached_end: Option<u64>,
     #[prost(bool, tag = "11")]
     is_answered: bool,
+    /// The opposite of [`PeerFacts::may_be_rewritten`].
+    #[prost(bool, tag = "12")]
+    is_original: bool,
 }
 
 impl RequestHeader {
@@ -142,6 +147,7 @@ impl ResponseHeader {
             freshness: facts.freshness,
             can_narrow: true,
             has_rules: facts.has_rules,
+            is_original: !facts.may_be_rewritten,
             cached_end: facts.cached_end,
             is_answered: facts.is_answered,
             record: facts.record.as_ref().map(|record| record.encode()),
@@ -166,6 +172,7 @@ impl ResponseHeader {
             record: self.record.as_deref().map(Record::decode).transpose()?.map(Arc::new),
             fetch_alone: self.fetch_alone,
             has_rules: self.has_rules,
+            may_be_rewritten: !self.is_original,
             cached_end: self.cached_end,
             is_answered: self.is_answered,
         };
@@ -245,6 +252,7 @@ impl<'a> Tunneled<'a> {
             },
             can_fetch_alone,
             owner: owner.map_or(0, NodeId::get),
+            wants_original: request.site.server.is_some(),
             last_purge: neighbours.purges.executed(),
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
