@@ -284,3 +284,16 @@ fn ranges_of_one_reader_share_a_revalidation_but_a_head_permits_nothing() {
         ["HEAD", "GET"].map(|method| send(method, url, &[("authorization", "Bearer bob")], b"").status);
     assert_eq!(of_bob, [200, 403]);
 }
+
+#[test]
+fn a_head_is_answered_by_a_peer() {
+    let origin = Origin::start(|request| request.file("1", b"file").with("cache-control", "max-age=600"));
+    let nodes = Nodes::start(&origin.section("web", "honor_max_age = true"));
+    get(&nodes.url(0, "web/a"), &[]);
+    // The directory learns of a copy a little later.
+    wait("a HEAD without the origin", || {
+        let before = origin.requests().len();
+        assert_eq!(send("HEAD", &nodes.url(1, "web/a"), &[], b"").header("content-length"), "4");
+        (origin.requests().len() == before).then_some(())
+    });
+}

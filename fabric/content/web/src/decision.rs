@@ -365,7 +365,7 @@ fn is_public_for(request: &Request, record: &Record) -> bool {
 /// Whether the lifetime of public content spares a request the revalidation.
 fn is_fresh(request: &Request, cached: &Cached) -> bool {
     let record = &cached.selection.record;
-    let Some(freshness) = cached.freshness.filter(|_| request.rules.honor_max_age) else { return false };
+    let Some(freshness) = cached.freshness else { return false };
     let reloads = has_directive(&request.headers, &["no-cache"])
         || request.headers.contains_key(header::PRAGMA)
         || directive(&request.headers, "max-age")
@@ -374,8 +374,12 @@ fn is_fresh(request: &Request, cached: &Cached) -> bool {
     (!reloads || record.status != StatusCode::NOT_FOUND && immutable::is_immutable(request))
         && freshness.holds_for(request)
         && is_public_for(request, record)
-        && !request.is_tag()
-        && !request.is_signed()
+        && may_have_lifetime(request)
+}
+
+/// Whether the lifetime of a public response can make a request a hit, here or at a peer.
+pub fn may_have_lifetime(request: &Request) -> bool {
+    request.rules.honor_max_age && !request.is_tag() && !request.is_signed()
 }
 
 /// Whether the cache can answer a request without the origin's bytes, and without its verdict on a condition.

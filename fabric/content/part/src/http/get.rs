@@ -31,6 +31,7 @@ use fabric_content::Object;
 use fabric_content::sources::{Remedy, Retries};
 use fabric_web::decision::{self, MAX_UNSHARED_BYTES, Plan, Verdict};
 use fabric_web::{Outcome, Reason, fields, registry};
+use tokio::time::timeout;
 
 use super::cache::Cache;
 use super::cache::gate::{self, Gate, Turn};
@@ -47,6 +48,8 @@ const MAX_SHARED_ATTEMPTS: usize = 2;
 /// How long transient errors are retried after the origin has answered a request, as it does when a revalidation finds a new version.
 /// Direct access would not have met them.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum wait for the peers that may answer a `HEAD` from their caches. It then goes to the origin.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 type FetchResult = Result<Fetched, UpstreamError>;
 /// The answer, or the next attempt to get one.
@@ -306,6 +309,12 @@ impl Get<'_> {
         };
         if !is_login && holders.is_empty() {
             return fetch().await;
+        }
+        if decision::may_have_lifetime(&request.http)
+            && let Ok(Some(cached)) =
+                timeout(HOLDER_TIMEOUT, cache.upstream.ask_holders(request, &holders)).await
+        {
+            return Ok(cached);
         }
         let fetched = request.site.state.health.guard(fetch()).await;
         if is_login

@@ -31,7 +31,7 @@ use tunnel::Tunneled;
 
 /// How long a peer that answers pings may take for the header of its response. Each node above it may have to ask the origin first.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Holders that are asked for the response to a `HEAD` during an outage.
+/// Holders that are asked for the response to a `HEAD`.
 const MAX_HOLDERS: usize = 2;
 
 pub(super) struct Forwarder {

@@ -158,8 +158,10 @@ impl Get<'_> {
         }
         let mut served =
             self.serve(&selection, &found.verified, found.cached.coverage, headers, outcome).await?;
-        if request.is_from_peer && request.http.method == Method::GET && served.outcome == outcome {
-            cache.grants.insert(&request.http, &selection.record);
+        if request.is_from_peer && served.outcome == outcome {
+            if request.http.method == Method::GET {
+                cache.grants.insert(&request.http, &selection.record);
+            }
             served.facts = PeerFacts { stripe: served.facts.stripe, ..facts };
             if request.role == Role::Holder && found.cached.coverage == Coverage::Start {
                 let object = found.verified.as_ref().unwrap_or(&selection.record.object);
