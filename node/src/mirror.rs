@@ -38,9 +38,13 @@ pub struct MirrorOptions {
     /// With --mirror: networks that may read besides this machine, such as 10.0.1.0/24. They also need --listen.
     #[arg(long, value_name = "NETWORK", value_delimiter = ',', requires = "mirror", conflicts_with_all = ["config", "serve"])]
     pub clients: Vec<IpNet>,
-    /// With --mirror: revalidate every request. By default, public content of well-known hosts is served for its lifetime, up to an hour.
+    /// With --mirror: revalidate every request. By default, public content of well-known hosts is served for its lifetime.
     #[arg(long, requires = "mirror", conflicts_with_all = ["config", "serve"])]
     pub revalidate: bool,
+    /// With --mirror: serve public content of all mirrors for its lifetime, not only that of well-known hosts. Use it if your servers
+    /// never replace a released file.
+    #[arg(long, requires = "mirror", conflicts_with_all = ["config", "serve", "revalidate"])]
+    pub honor_max_age: bool,
 }
 
 /// The pull-through cache that a command line asks for.
@@ -52,12 +56,13 @@ pub(crate) struct Mirrors {
     disk: PathBuf,
     capacity: ByteSize,
     revalidate: bool,
+    honor_max_age: bool,
 }
 
 impl Mirrors {
     /// Returns `None` without `--mirror`.
     pub(crate) fn new(options: &RunOptions) -> Result<Option<Self>, String> {
-        let MirrorOptions { urls, capacity, clients, revalidate } = &options.mirror;
+        let MirrorOptions { urls, capacity, clients, revalidate, honor_max_age } = &options.mirror;
         if urls.is_empty() {
             return Ok(None);
         }
@@ -74,6 +79,7 @@ impl Mirrors {
             listen: options.listen.unwrap_or(default.listen),
             clients: clients.clone(),
             revalidate: *revalidate,
+            honor_max_age: *honor_max_age,
             memory: options.memory,
             capacity: capacity.unwrap_or_else(|| default_capacity(usable_bytes(&disk))),
             disk,
@@ -94,7 +100,7 @@ impl Mirrors {
             let url = quote(&mirror.secret_url().into());
             text += &format!("[[origin]]\nname = '{}'\nurl = {url}\n{}", mirror.name, mirror.further_keys());
             text.extend(mirror.preset.kind().map(|kind| format!("kind = '{kind}'\n")));
-            if mirror.is_well_known() && !self.revalidate {
+            if self.honor_max_age || (mirror.is_well_known() && !self.revalidate) {
                 text += "honor_max_age = true\n";
             }
             if let Some(index) = with_port.iter().position(|other| *other == mirror) {
@@ -229,20 +235,23 @@ mod tests {
         assert!(mirrors(&["docker.io"], "127.0.0.1:65535").file().is_err());
     }
 
+    fn honors_max_age(mirrors: &Mirrors) -> bool {
+        let file = mirrors.file().unwrap();
+        let origins = content_part::Config::read(&file.document()).unwrap().origins;
+        origins
+            .values()
+            .any(|place| matches!(place, content_part::config::Place::Web(web) if web.rules.honor_max_age))
+    }
+
     #[test]
-    fn only_well_known_hosts_skip_revalidations_and_a_flag_turns_that_off() {
-        let honors = |url: &str, revalidate| {
-            let file = Mirrors { revalidate, ..mirrors(&[url], "") }.file().unwrap();
-            let origins = content_part::Config::read(&file.document()).unwrap().origins;
-            origins.values().any(
-                |place| matches!(place, content_part::config::Place::Web(web) if web.rules.honor_max_age),
-            )
-        };
+    fn only_well_known_hosts_skip_revalidations_unless_a_flag_says_otherwise() {
         for url in ["docker.io", "pypi.org", "hf.co", "crates.io"] {
-            assert!(honors(url, false) && !honors(url, true), "{url}");
+            assert!(honors_max_age(&mirrors(&[url], "")), "{url}");
+            assert!(!honors_max_age(&Mirrors { revalidate: true, ..mirrors(&[url], "") }), "{url}");
         }
         for url in ["pypi=pypi.example", "charts.example", "s3.amazonaws.com"] {
-            assert!(!honors(url, false), "{url}");
+            assert!(!honors_max_age(&mirrors(&[url], "")), "{url}");
+            assert!(honors_max_age(&Mirrors { honor_max_age: true, ..mirrors(&[url], "") }), "{url}");
         }
     }
 

@@ -136,6 +136,7 @@ fn credentials_reach_the_origin_and_are_never_printed() {
         ("--mirror 127.0.0.1 http://alice:secret@127.0.0.1", 2, "unexpected argument 'http://...'"),
         ("--mirror http://alice:secret@127.0.0.1 --config node.toml", 2, "cannot be used with"),
         ("--mirror http://alice:secret@127.0.0.1 --memory 1MiB", 1, "give at least 64MiB"),
+        ("--mirror 127.0.0.1 --honor-max-age --revalidate", 2, "cannot be used with"),
         ("--capacity 1GiB", 2, "--mirror"),
     ] {
         let text = said(
