@@ -31,9 +31,10 @@ fn setting(client: &str, text: String) -> Setting {
 }
 
 impl Mirror {
-    /// Returns the value of `no_proxy` for clients of S3. A store on the node's own host must not be in it.
+    /// Returns the value of `no_proxy` for clients of S3. It must not match the store, which clients would then reach directly and without
+    /// TLS. Clients match an entry against the end of a host name.
     fn hosts_without_proxy(&self, node: &str) -> String {
-        if self.url.host_str() == Some(node) {
+        if self.url.host_str().unwrap_or_default().ends_with(&node.to_ascii_lowercase()) {
             return CREDENTIAL_HOSTS.to_owned();
         }
         format!("{},{CREDENTIAL_HOSTS}", node.trim_matches(['[', ']']))

@@ -64,6 +64,8 @@ fn the_settings_name_the_node_as_each_client_needs_it() {
         ("pypi=host/whl/cpu", "PIP_INDEX_URL=http://node:9340/host/ "),
         ("conda.anaconda.org", "CONDA_CHANNELS=http://node:9340/conda.anaconda.org/CHANNEL\""),
         ("conda.anaconda.org/bioconda", "CONDA_CHANNELS=http://node:9340/conda.anaconda.org\""),
+        ("s3=node:9000", "no_proxy=169."),
+        ("s3=store.node", "no_proxy=169."),
         ("crates.io", "[source.crates-io]"),
         ("cargo=crates.example", "[registries.crates-example]"),
         (
