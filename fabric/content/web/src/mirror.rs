@@ -1,6 +1,7 @@
 //! The value of `smartswitch run --mirror`: `[PRESET=]URL`, and the origin that it stands for.
 //!
-//! Any part of a URL but its host may be a secret. So no error and no setting repeats another part.
+//! Any part of a URL but its host may be a secret. So no error and no setting repeats another part, except for the name of a
+//! channel or an index at a well-known host.
 
 mod preset;
 mod settings;
@@ -142,15 +143,19 @@ impl Mirror {
 
     /// Returns the keys of the origin that its `kind` does not set, as lines of TOML.
     pub fn further_keys(&self) -> String {
-        let hosts = match (self.preset, self.authority()) {
+        let keys = match (self.preset, self.authority()) {
             (Preset::Pypi, "pypi.org") => "links = ['https://files.pythonhosted.org']\n",
             (Preset::Pypi, "test.pypi.org") => "links = ['https://test-files.pythonhosted.org']\n",
             (Preset::Cargo, "index.crates.io") => "links = ['https://static.crates.io']\n",
-            (Preset::Go, "proxy.golang.org") => "follow = ['storage.googleapis.com']\n",
+            (Preset::Go, "proxy.golang.org") => {
+                "follow = ['storage.googleapis.com']\nlinks = ['https://sum.golang.org']\n"
+            }
+            // pixi sends this header to a mirror. The node would take an unknown header for a credential.
+            (Preset::Conda, _) => "harmless_headers = ['x-expected-sha256']\n",
             _ => "",
         };
         if self.preset.kind() != Some("packages") {
-            return hosts.to_owned();
+            return keys.to_owned();
         }
         // The index of one package manager is an ordinary file in the repository of another.
         let indexes = [
@@ -159,7 +164,7 @@ impl Mirror {
             (Preset::Conda, "!*repodata.json"),
         ];
         let files = indexes.iter().filter(|(preset, _)| *preset != self.preset).map(|(_, pattern)| pattern);
-        format!("{hosts}rewrite = {:?}\n", Vec::from_iter(files))
+        format!("{keys}rewrite = {:?}\n", Vec::from_iter(files))
     }
 }
 
@@ -181,15 +186,17 @@ fn parse_url(text: &str) -> Result<Url, BadMirror> {
         return Err(BadMirror::Ambiguous);
     }
     let url = Url::parse(&format!("{scheme}://{rest}"))?;
-    // The host stands in commands for a shell, and URLs allow `$` and `;` there.
-    let is_plain =
-        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     match url.host() {
         Some(Host::Domain(name)) if !is_plain(name) || name.starts_with(['-', '.']) => {
             Err(url::ParseError::InvalidDomainCharacter.into())
         }
         _ => Ok(url),
     }
+}
+
+/// Whether a host or a segment of a path may stand in a command for a shell. URLs also allow `$` and `;` there.
+fn is_plain(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! The settings that point clients at a mirror.
 
-use super::{Mirror, Preset};
+use super::{Mirror, Preset, is_plain};
 use crate::npm;
+use crate::rules::LINKED;
 
 /// The addresses at which EC2, ECS and EKS give out credentials. Requests for them must not go to a proxy.
 const CREDENTIAL_HOSTS: &str = "169.254.169.254,169.254.170.2,169.254.170.23";
@@ -60,20 +61,14 @@ impl Mirror {
                     ),
                 ];
             }
-            Preset::Npm if name == npm::PUBLIC_REGISTRY => {
-                ("npm", format!("export npm_config_registry={url}/"))
-            }
-            // The lock file would otherwise have the node's address.
-            Preset::Npm => (
-                "npm",
-                format!("export npm_config_registry={url}/ npm_config_omit_lockfile_registry_resolved=true"),
-            ),
-            Preset::Conda if self.url.path() == "/" && Preset::of_host(self.authority()) == Preset::Conda => {
-                ("conda and mamba", format!("export CONDA_CHANNELS={url}/CHANNEL"))
-            }
-            Preset::Conda => ("conda and mamba", format!("export CONDA_CHANNELS={url}")),
+            Preset::Npm => return self.npm_settings(host, &url),
+            Preset::Conda => return self.conda_settings(&url),
             Preset::Helm => ("helm", format!("helm repo add {name} {url}")),
             Preset::Cargo => ("cargo, in ~/.cargo/config.toml", self.cargo_setting(&url)),
+            // This proxy does not relay the checksum database, so go would ask the database directly.
+            Preset::Go if self.authority() == "proxy.golang.org" => {
+                ("go", format!("export GOPROXY={url} GOSUMDB=\"sum.golang.org {url}{LINKED}sum.golang.org\""))
+            }
             Preset::Go => ("go", format!("export GOPROXY={url}")),
             Preset::Maven => (
                 "Maven, in <mirrors> of ~/.m2/settings.xml",
@@ -95,6 +90,49 @@ impl Mirror {
             Preset::Http => ("curl", format!("curl -fO {url}/PATH")),
         };
         vec![setting(client, text)]
+    }
+
+    /// Returns one setting for each client, because pnpm 11 and Yarn 2 no longer read npm's variables.
+    fn npm_settings(&self, host: &str, url: &str) -> Vec<Setting> {
+        let mut for_npm = format!("export npm_config_registry={url}/");
+        if self.name != npm::PUBLIC_REGISTRY {
+            // The lock file would otherwise have the node's address.
+            for_npm += " npm_config_omit_lockfile_registry_resolved=true";
+        }
+        vec![
+            setting("npm, and pnpm up to version 10", for_npm),
+            setting("pnpm 11 and later", format!("export pnpm_config_registry={url}/")),
+            setting(
+                "Yarn 2 and later",
+                format!("export YARN_NPM_REGISTRY_SERVER={url} YARN_UNSAFE_HTTP_WHITELIST={host}"),
+            ),
+        ]
+    }
+
+    /// Returns settings that map the names of channels to the node. A list of channels, such as `CONDA_CHANNELS`, would lose against
+    /// `-c conda-forge` and environment.yml. They are files, because micromamba ignores `CONDA_CHANNEL_ALIAS`.
+    fn conda_settings(&self, url: &str) -> Vec<Setting> {
+        let path = self.url.path().trim_matches('/');
+        // Any other path may have a token, as in `t/TOKEN/CHANNEL`.
+        let is_channel_name = self.authority() == "conda.anaconda.org" && is_plain(path);
+        let channel = if is_channel_name { path } else { "CHANNEL" };
+        let condarc = match (self.authority(), path) {
+            ("conda.anaconda.org", "") => format!("channel_alias: {url}"),
+            ("repo.anaconda.com", "") => format!("default_channels: [\"{url}/pkgs/main\", \"{url}/pkgs/r\"]"),
+            _ => format!("custom_multichannels: {{\"{channel}\": [\"{url}\"]}}"),
+        };
+        let mut original = self.server();
+        if !path.is_empty() {
+            original.push('/');
+            original += if is_channel_name { path } else { "PATH" };
+        }
+        vec![
+            setting(
+                "conda, mamba and micromamba, in ~/.condarc (for channels given by name, not by URL)",
+                condarc,
+            ),
+            setting("pixi, in ~/.pixi/config.toml", format!("[mirrors]\n\"{original}\" = [\"{url}\"]")),
+        ]
     }
 
     fn registry_settings(&self, node: &str, url: &str) -> Vec<Setting> {

@@ -62,8 +62,13 @@ fn the_settings_name_the_node_as_each_client_needs_it() {
         ("registry=host:5000", "certs.d/host:5000/hosts.toml"),
         ("pypi.org", "PIP_INDEX_URL=http://node:9340/pypi.org/simple/ PIP_TRUSTED_HOST=node"),
         ("pypi=host/whl/cpu", "PIP_INDEX_URL=http://node:9340/host/ "),
-        ("conda.anaconda.org", "CONDA_CHANNELS=http://node:9340/conda.anaconda.org/CHANNEL\""),
-        ("conda.anaconda.org/bioconda", "CONDA_CHANNELS=http://node:9340/conda.anaconda.org\""),
+        ("registry.npmjs.org", "pnpm_config_registry=http://node:9340/registry.npmjs.org/"),
+        ("npm=host", "YARN_NPM_REGISTRY_SERVER=http://node:9340/host YARN_UNSAFE_HTTP_WHITELIST=node"),
+        ("conda.anaconda.org", "channel_alias: http://node:9340/conda.anaconda.org\""),
+        ("conda.anaconda.org/bioconda", r#"{\"bioconda\": [\"http://node:9340/conda.anaconda.org\"]}"#),
+        ("conda.anaconda.org/bioconda", r#"\"https://conda.anaconda.org/bioconda\" = "#),
+        ("repo.anaconda.com", r#"default_channels: [\"http://node:9340/repo.anaconda.com/pkgs/main\""#),
+        ("proxy.golang.org", "sum.golang.org http://node:9340/proxy.golang.org/_link/sum.golang.org"),
         ("s3=node:9000", "no_proxy=169."),
         ("s3=store.node", "no_proxy=169."),
         ("crates.io", "[source.crates-io]"),
@@ -76,6 +81,7 @@ fn the_settings_name_the_node_as_each_client_needs_it() {
         assert!(printed(text).contains(expected), "{}", printed(text));
     }
     assert!(!printed("ghcr.io").contains("Docker"));
+    assert!(!printed("go=host").contains("GOSUMDB"));
     assert!(parse("pypi.org").unwrap().further_keys().contains("files.pythonhosted.org"));
 }
 
@@ -136,13 +142,14 @@ proptest! {
         preset in prop::sample::select(Preset::ALL.to_vec()),
         scheme in "(https://|http://|ftp://|https:/|)",
         [before, after] in ["[0-9a:/?#@%= \\\\]{0,3}"; 2],
-        place in 0..4_usize,
+        place in 0..5_usize,
     ) {
         let secret = format!("{before}secret{after}");
         let rest = [
             format!("user:{secret}@host/"),
             format!("{secret}@host/"),
             format!("host/t/{secret}/channel"),
+            format!("conda.anaconda.org/t/{secret}/channel"),
             format!("host/?sig={secret}"),
         ];
         let shown = printed(&format!("{}={scheme}{}", preset.word(), rest[place]));
