@@ -211,6 +211,7 @@ mod tests {
         let named = Preset::ALL.map(|preset| format!("{0}={0}.example", preset.word()));
         let mut urls =
             vec!["docker.io", "pypi.org", "test.pypi.org", "crates.io", "proxy.golang.org", "a:${B}@c/?'"];
+        urls.extend(["download.pytorch.org", "download.pytorch.org/whl/cpu", "pypi.nvidia.com"]);
         urls.extend(named.iter().map(String::as_str));
         for listen in ["127.0.0.1:0", "[::]:9340"] {
             assert_eq!(check_text(&mirrors(&urls, listen).file().unwrap()), []);
@@ -232,6 +233,7 @@ mod tests {
         };
         assert_eq!(ports(&["docker.io", "pypi.org", "ghcr.io"]), [Some(9341), None, Some(9342)]);
         assert_eq!(ports(&["pypi.org", "ghcr.io", "test.pypi.org"]), [9342, 9341, 9343].map(Some));
+        assert_eq!(ports(&["download.pytorch.org", "pypi.org"]), [None, Some(9341)]);
         assert!(mirrors(&["docker.io"], "127.0.0.1:65535").file().is_err());
     }
 

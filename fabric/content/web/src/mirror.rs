@@ -11,6 +11,7 @@ use url::{Host, Position, Url};
 pub use preset::Preset;
 pub use settings::{Addresses, Setting};
 
+use self::preset::{NVIDIA, PYTORCH};
 use crate::Place;
 
 /// The most mirrors of one node. Each may take a port, and takes memory for its tables.
@@ -30,6 +31,8 @@ pub struct Mirror {
     url: Url,
     /// The path of a Python index below the origin, such as `simple/`.
     index: String,
+    /// Whether the command line names the preset.
+    has_named_preset: bool,
 }
 
 /// Why a text names no mirror.
@@ -91,9 +94,7 @@ pub fn with_own_port(mirrors: &[Mirror]) -> Vec<&Mirror> {
     let (mut own, others): (Vec<_>, Vec<_>) =
         mirrors.iter().partition(|mirror| mirror.preset == Preset::Registry);
     if others.len() > 1 {
-        own.extend(
-            others.into_iter().filter(|mirror| matches!(mirror.preset, Preset::Pypi | Preset::GitLfs)),
-        );
+        own.extend(others.into_iter().filter(|mirror| !mirror.may_share_port()));
     }
     own
 }
@@ -118,7 +119,17 @@ impl Mirror {
         }
         let name = preset.name(url.host_str().unwrap_or_default()).trim_matches(['[', ']']);
         let name = name.replace(':', "_").chars().take(MAX_NAME).collect();
-        Ok(Self { name, preset, url, index })
+        Ok(Self { name, preset, url, index, has_named_preset: named.is_some() })
+    }
+
+    fn may_share_port(&self) -> bool {
+        match (self.preset, self.host()) {
+            // These hosts get no passwords. Earlier releases gave them a port only with `pypi=`, and a new one would move the ports
+            // of the mirrors after them.
+            (Preset::Pypi, PYTORCH | NVIDIA) => !self.has_named_preset,
+            (Preset::Pypi | Preset::GitLfs, _) => false,
+            _ => true,
+        }
     }
 
     /// Returns the `url` of the origin. It may have credentials.
@@ -131,31 +142,36 @@ impl Mirror {
         format!("{}://{}", self.url.scheme(), self.authority())
     }
 
+    fn host(&self) -> &str {
+        self.url.host_str().unwrap_or_default()
+    }
+
     fn authority(&self) -> &str {
         &self.url[Position::BeforeHost..Position::AfterPort]
     }
 
     /// Whether the server is a well-known public service. The patterns of Helm and S3 also match servers that replace files in place.
     pub fn is_well_known(&self) -> bool {
-        !matches!(self.preset, Preset::Helm | Preset::S3)
-            && self.preset.knows(self.url.host_str().unwrap_or_default())
+        !matches!(self.preset, Preset::Helm | Preset::S3) && self.preset.knows(self.host())
     }
 
     /// Returns the keys of the origin that its `kind` does not set, as lines of TOML.
     pub fn further_keys(&self) -> String {
         let keys = match (self.preset, self.authority()) {
-            (Preset::Pypi, "pypi.org") => "links = ['https://files.pythonhosted.org']\n",
-            (Preset::Pypi, "test.pypi.org") => "links = ['https://test-files.pythonhosted.org']\n",
-            (Preset::Cargo, "index.crates.io") => "links = ['https://static.crates.io']\n",
+            (Preset::Pypi, "pypi.org") => "links = ['https://files.pythonhosted.org']\n".to_owned(),
+            (Preset::Pypi, "test.pypi.org") => "links = ['https://test-files.pythonhosted.org']\n".to_owned(),
+            (Preset::Pypi, _) if self.host() == PYTORCH => self.pytorch_keys(),
+            (Preset::Pypi, NVIDIA) => "ignore_no_store = true\n".to_owned(),
+            (Preset::Cargo, "index.crates.io") => "links = ['https://static.crates.io']\n".to_owned(),
             (Preset::Go, "proxy.golang.org") => {
-                "follow = ['storage.googleapis.com']\nlinks = ['https://sum.golang.org']\n"
+                "follow = ['storage.googleapis.com']\nlinks = ['https://sum.golang.org']\n".to_owned()
             }
             // pixi sends this header to a mirror. The node would take an unknown header for a credential.
-            (Preset::Conda, _) => "harmless_headers = ['x-expected-sha256']\n",
-            _ => "",
+            (Preset::Conda, _) => "harmless_headers = ['x-expected-sha256']\n".to_owned(),
+            _ => String::new(),
         };
         if self.preset.kind() != Some("packages") {
-            return keys.to_owned();
+            return keys;
         }
         // The index of one package manager is an ordinary file in the repository of another.
         let indexes = [
@@ -165,6 +181,20 @@ impl Mirror {
         ];
         let files = indexes.iter().filter(|(preset, _)| *preset != self.preset).map(|(_, pattern)| pattern);
         format!("{keys}rewrite = {:?}\n", Vec::from_iter(files))
+    }
+
+    /// Returns the keys for PyTorch's host. Its pages link to three other hosts, and many of the wheels come with `no-store`.
+    fn pytorch_keys(&self) -> String {
+        let whole_host = format!("{}://{PYTORCH}", self.url.scheme());
+        let mut links = vec![
+            "https://download-r2.pytorch.org",
+            "https://pypi.nvidia.com",
+            "https://files.pythonhosted.org",
+        ];
+        if self.url.path() != "/" {
+            links.push(whole_host.as_str());
+        }
+        format!("links = {links:?}\nignore_no_store = true\n")
     }
 }
 

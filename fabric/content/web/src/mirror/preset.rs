@@ -1,8 +1,13 @@
 //! The kinds of servers that `--mirror` knows, and the well-known hosts of each.
 
-use crate::rules::matches;
+use super::is_plain;
+use crate::rules::{LINKED, matches};
 
 const DOCKER_HUB: &str = "registry-1.docker.io";
+/// The host of PyTorch's Python indexes. Each build has one, such as `/whl/cu130`.
+pub(super) const PYTORCH: &str = "download.pytorch.org";
+/// The host of NVIDIA's Python index, which has no folder `simple`.
+pub(super) const NVIDIA: &str = "pypi.nvidia.com";
 
 /// A kind of server. It chooses the `kind` of the origin and the settings for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +109,7 @@ impl Preset {
                 "registry.ollama.ai",
             ],
             Self::HuggingFace => &["huggingface.co", "hf.co"],
-            Self::Pypi => &["pypi.org", "test.pypi.org"],
+            Self::Pypi => &["pypi.org", "test.pypi.org", PYTORCH, NVIDIA],
             Self::Npm => &["registry.npmjs.org"],
             Self::Conda => &["conda.anaconda.org", "repo.anaconda.com"],
             Self::Helm => &["charts.*", "helm.*"],
@@ -161,11 +166,19 @@ impl Preset {
             (Self::Registry, _) if path == "/v2" => "",
             (Self::Registry | Self::S3, Some(_)) => return None,
             (Self::HuggingFace | Self::Npm, Some(_)) if self.knows(host) => return None,
+            (Self::Pypi, None) if host == PYTORCH => return Some(("", "whl/BUILD/".to_owned())),
+            (Self::Pypi, None) if host == NVIDIA => "",
             (Self::Pypi, None) => return Some(("", "simple/".to_owned())),
             // The pages of an index link to files beside it.
             (Self::Pypi, Some((base, last @ ("simple" | "+simple")))) => {
                 return Some((base, format!("{last}/")));
             }
+            // Links such as `/whl/triton-...` leave the index's folder, so clients read the index through a link to the whole host.
+            // The origin stays the folder, because earlier releases printed the origin's root as the index.
+            (Self::Pypi, Some(_)) if host == PYTORCH && path.split('/').all(is_plain) => {
+                return Some((path, format!("{}{PYTORCH}{path}/", LINKED.trim_start_matches('/'))));
+            }
+            (Self::Pypi, Some(_)) if matches!(host, PYTORCH | NVIDIA) => path,
             (Self::Pypi, Some(_)) if self.knows(host) => return None,
             (Self::Maven, None) if self.knows(host) => "/maven2",
             _ => path,

@@ -1,5 +1,6 @@
 //! The settings that point clients at a mirror.
 
+use super::preset::PYTORCH;
 use super::{Mirror, Preset, is_plain};
 use crate::npm;
 use crate::rules::LINKED;
@@ -35,7 +36,7 @@ impl Mirror {
     /// Returns the value of `no_proxy` for clients of S3. It must not match the store, which clients would then reach directly and without
     /// TLS. Clients match an entry against the end of a host name.
     fn hosts_without_proxy(&self, node: &str) -> String {
-        if self.url.host_str().unwrap_or_default().ends_with(&node.to_ascii_lowercase()) {
+        if self.host().ends_with(&node.to_ascii_lowercase()) {
             return CREDENTIAL_HOSTS.to_owned();
         }
         format!("{},{CREDENTIAL_HOSTS}", node.trim_matches(['[', ']']))
@@ -51,16 +52,7 @@ impl Mirror {
         let (client, text) = match self.preset {
             Preset::Registry => return self.registry_settings(&node, &url),
             Preset::HuggingFace => ("huggingface_hub", format!("export HF_ENDPOINT={url}")),
-            Preset::Pypi => {
-                let index = format!("{url}/{}", self.index);
-                return vec![
-                    setting("pip", format!("export PIP_INDEX_URL={index} PIP_TRUSTED_HOST={host}")),
-                    setting(
-                        "uv (an existing uv.lock names the hosts of its own index)",
-                        format!("export UV_DEFAULT_INDEX={index}"),
-                    ),
-                ];
-            }
+            Preset::Pypi => return self.pypi_settings(host, &url),
             Preset::Npm => return self.npm_settings(host, &url),
             Preset::Conda => return self.conda_settings(&url),
             Preset::Helm => ("helm", format!("helm repo add {name} {url}")),
@@ -76,7 +68,7 @@ impl Mirror {
             ),
             Preset::Apt => (
                 "apt with http:// sources, in /etc/apt/apt.conf.d/90smartswitch",
-                format!("Acquire::http::Proxy::{} \"{node}\";", self.url.host_str().unwrap_or_default()),
+                format!("Acquire::http::Proxy::{} \"{node}\";", self.host()),
             ),
             Preset::S3 => (
                 "aws and boto3 only. Never export these: PyArrow and other clients ignore the proxy, and would reach S3 without TLS",
@@ -90,6 +82,23 @@ impl Mirror {
             Preset::Http => ("curl", format!("curl -fO {url}/PATH")),
         };
         vec![setting(client, text)]
+    }
+
+    fn pypi_settings(&self, host: &str, url: &str) -> Vec<Setting> {
+        let index = format!("{url}/{}", self.index);
+        // PyTorch's instructions have `--index-url`, which overrides the variable.
+        let pip = match (self.host(), self.url.path()) {
+            (PYTORCH, "/") => "pip, in place of --index-url (BUILD is cpu, cu130 or the like)",
+            (PYTORCH, _) => "pip, in place of --index-url",
+            _ => "pip",
+        };
+        vec![
+            setting(pip, format!("export PIP_INDEX_URL={index} PIP_TRUSTED_HOST={host}")),
+            setting(
+                "uv (an existing uv.lock names the hosts of its own index)",
+                format!("export UV_DEFAULT_INDEX={index}"),
+            ),
+        ]
     }
 
     /// Returns one setting for each client, because pnpm 11 and Yarn 2 no longer read npm's variables.
