@@ -80,7 +80,8 @@ class Life:
                 outcome = action(row, machine)
                 sent = sum(exchange.sent_bytes for exchange in exchanges)
                 expect(sent in cost, f"the origin sent {sent} bytes, and should send {cost.start} to {cost.stop}")
-                expect(not any(exchange.is_blocked for exchange in exchanges), "the client tried to bypass the node")
+                blocked = sum(exchange.is_blocked for exchange in exchanges)
+                expect(blocked == 0, f"{blocked} requests tried to bypass the node")
                 if row.stranger:
                     row.stranger(Machine(self.sandbox, machine.settings, machine.sample))
                 self.report.passed(row.name, title, outcome)
@@ -91,6 +92,10 @@ class Life:
         start = time.monotonic()
         with ThreadPoolExecutor(concurrency) as pool:
             list(pool.map(cell, [row for row in self.rows if row.prefetch or not is_pinned]))
+        # Some URLs name no sample, such as the tiles of Go's checksum database. No cell has checked those.
+        bypasses = [exchange for exchange in self.internet.exchanges.pop("", []) if exchange.is_blocked]
+        if bypasses:
+            self.report.failed("any-client", title, Failure(f"{len(bypasses)} requests tried to bypass the node"), bypasses)
         print(f"{title} took {time.monotonic() - start:.1f} s", flush=True)
 
     def pull(self, row: Row, machine: Machine) -> str:

@@ -24,6 +24,8 @@ class Mirror:
     argument: str
     # The keys that docs/web.md gives for such an `[[origin]]`. Peers need them, because a node with `--mirror` has no peers.
     keys: str = ""
+    # The end of the origin's name, such as `-2` for the second mirror of a host.
+    suffix: str = ""
 
     @property
     def url(self) -> SplitResult:
@@ -31,8 +33,12 @@ class Mirror:
         return urlsplit(text if "://" in text else f"https://{text}")
 
     @property
-    def name(self) -> str:
+    def host(self) -> str:
         return self.url.hostname or ""
+
+    @property
+    def name(self) -> str:
+        return self.host + self.suffix
 
 
 class Node(Shell):
@@ -120,7 +126,7 @@ def _configuration(node: Node, peer: Node, pki: Path) -> str:
 def _origin(node: Node, mirror: Mirror) -> str:
     printed = node.settings[mirror]
     # The printed server may be another host, as for Docker Hub. The origin of a Python index is the folder above it.
-    url = mirror.url.geturl().replace(mirror.name, urlsplit(printed.server).netloc).removesuffix("/simple/")
+    url = mirror.url.geturl().replace(mirror.host, urlsplit(printed.server).netloc).removesuffix("/simple/")
     own_ports = set(re.findall(rf"{node.address}:(\d+)", printed.text)) - {str(SHARED_PORT)}
     listen = "".join(f"listen = '{node.address}:{port}'\n" for port in own_ports)
     return f"[[origin]]\nname = '{mirror.name}'\nurl = '{url}/'\n{listen}{mirror.keys}\n"

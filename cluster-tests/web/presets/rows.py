@@ -28,6 +28,11 @@ class Row:
     is_long: bool = False
 
 
+def conda_channel(row: str, suffix: str) -> Mirror:
+    """Returns a mirror of the one channel that has a row's sample."""
+    return Mirror(f"conda.anaconda.org/{sample_for(row)}", CONDA, suffix)
+
+
 REGISTRY = "kind = 'registry'"
 PACKAGES = "kind = 'packages'"
 DOCKER_HUB = Mirror("docker.io", REGISTRY)
@@ -35,9 +40,18 @@ PUBLIC_REGISTRIES = [DOCKER_HUB, *(Mirror(host, REGISTRY) for host in ["ghcr.io"
 PRIVATE_REGISTRIES = [Mirror(f"registry=https://{LOGIN}@{name}.corp.example", REGISTRY) for name in ["registry", "images"]]
 HUB = Mirror("huggingface.co", "kind = 'huggingface'")
 PYPI = Mirror("pypi.org", f"{PACKAGES}\nlinks = ['https://files.pythonhosted.org']")
+WHEELS = f"{PACKAGES}\nignore_no_store = true"
+TORCH_LINKS = "'https://download-r2.pytorch.org', 'https://pypi.nvidia.com', 'https://files.pythonhosted.org'"
+TORCH = Mirror("download.pytorch.org", f"{WHEELS}\nlinks = [{TORCH_LINKS}]")
+TORCH_BUILD = Mirror("pypi=https://download.pytorch.org/whl/cu130", f"{WHEELS}\nlinks = [{TORCH_LINKS}, 'https://{TORCH.host}']", "-2")
+NPM = Mirror("registry.npmjs.org", "kind = 'npm'")
+GO = Mirror("proxy.golang.org", f"{PACKAGES}\nfollow = ['storage.googleapis.com']\nlinks = ['https://sum.golang.org']")
+CONDA = f"{PACKAGES}\nharmless_headers = ['x-expected-sha256']"
+ANACONDA = Mirror("conda.anaconda.org", CONDA)
 S3 = Mirror("s3.eu-west-1.amazonaws.com", "kind = 's3'")
 
 IMAGE = "team/{}:1"
+NO_INDEX = "No matching distribution"
 HF_TOKEN = {"HF_TOKEN": TOKEN}
 AWS_KEYS = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": "made-up", "AWS_REGION": "eu-west-1"}
 
@@ -62,14 +76,26 @@ ROWS = [
     Row("pip", PYPI, packages.pip),
     Row("pip-own-index", Mirror("pypi=https://python.corp.example/simple/", PACKAGES), packages.pip, is_long=True),
     Row("uv", PYPI, packages.uv),
-    Row("npm", Mirror("registry.npmjs.org", "kind = 'npm'"), packages.npm),
+    # The pages of these indexes are `no-store`, so only the wheels are cached. The end of a name says where PyTorch's page links to.
+    Row("torch-nvidia", TORCH, packages.pip, outage_error=NO_INDEX),
+    Row("torch-pypi", TORCH, packages.pip, outage_error=NO_INDEX, is_long=True),
+    Row("torch-build-parent", TORCH_BUILD, packages.pip, outage_error=NO_INDEX),
+    Row("torch-old-url-r2", TORCH_BUILD, packages.pip_at_mirror_root, outage_error=NO_INDEX, is_long=True),
+    Row("nvidia", Mirror("pypi.nvidia.com", WHEELS), packages.pip, outage_error=NO_INDEX, is_long=True),
+    Row("npm", NPM, packages.npm),
+    Row("pnpm", NPM, packages.pnpm),
+    Row("yarn", NPM, packages.yarn),
     Row("npm-own-registry", Mirror("npm=npm.corp.example", "kind = 'npm'"), packages.npm, is_long=True),
     Row("cargo", Mirror("index.crates.io", f"{PACKAGES}\nlinks = ['https://static.crates.io']"), packages.cargo),
-    Row("go", Mirror("proxy.golang.org", f"{PACKAGES}\nfollow = ['storage.googleapis.com']"), packages.go),
+    Row("go", GO, packages.go),
     Row("maven", Mirror("repo.maven.apache.org/maven2", PACKAGES), packages.maven),
     Row("apt", Mirror("deb.debian.org", PACKAGES), packages.apt),
     Row("helm", Mirror(f"charts.example/{sample_for('helm')}", PACKAGES), packages.helm, is_long=True),
-    Row("conda", Mirror("conda.anaconda.org", PACKAGES), packages.conda, is_long=True),
+    Row("conda", ANACONDA, packages.conda, is_long=True),
+    Row("micromamba", ANACONDA, packages.micromamba, is_long=True),
+    Row("pixi", ANACONDA, packages.pixi, is_long=True),
+    Row("micromamba-channel", conda_channel("micromamba-channel", "-2"), packages.micromamba, is_long=True),
+    Row("pixi-channel", conda_channel("pixi-channel", "-3"), packages.pixi, is_long=True),
     Row("s3-anonymous", S3, files.anonymous_aws, "public/{}/"),
     # Only S3 can check a signature.
     Row("s3-signed", S3, files.boto3, "private/{}/", AWS_KEYS, r"An error occurred \((503|522)\)", files.gets_no_private_object),

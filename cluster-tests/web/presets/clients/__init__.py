@@ -16,6 +16,8 @@ class Machine(Shell):
     def __init__(self, sandbox: Sandbox, settings: Settings, sample: str) -> None:
         super().__init__(sandbox.new_home(), sandbox.ca)
         self.settings, self.sample = settings, sample
+        # A client that distrusts the mocks would bypass the node without a request that the firewall can count.
+        self.environment |= dict.fromkeys(["NODE_EXTRA_CA_CERTS", "REQUESTS_CA_BUNDLE"], str(sandbox.ca))
 
     def expect_file(self, pattern: str, data: bytes) -> None:
         found = list(self.home.glob(pattern))

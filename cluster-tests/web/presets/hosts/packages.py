@@ -69,7 +69,9 @@ def npm(request: Request) -> Response:
         return static(package if request.path == tarball else None, IMMUTABLE)
     integrity = "sha512-" + base64.b64encode(hashlib.sha512(package).digest()).decode()
     version = {"name": name, "version": "1.0.0", "dist": {"tarball": f"https://{request.host}{tarball}", "integrity": integrity}}
-    return json_index({"name": name, "dist-tags": {"latest": "1.0.0"}, "versions": {"1.0.0": version}}, "application/json")
+    # pnpm and Yarn hold back versions that are new.
+    times = {"1.0.0": "2024-01-01T00:00:00.000Z"}
+    return json_index({"name": name, "dist-tags": {"latest": "1.0.0"}, "versions": {"1.0.0": version}, "time": times}, "application/json")
 
 
 def own_npm_registry(request: Request) -> Response:
@@ -87,7 +89,7 @@ def crates_index(request: Request) -> Response:
 
 
 def go_proxy(request: Request) -> Response:
-    """Redirects the archive of a module to a signed URL."""
+    """Redirects the archive of a module to a signed URL. It answers 404 below `/sumdb/`, so go turns to the checksum database itself."""
     module = f"team.example/{request.sample}"
     suffix = request.path.removeprefix(f"/{module}/@v/v1.0.0")
     if suffix == ".zip":
@@ -140,6 +142,7 @@ HOSTS: dict[str, Host] = {
     "files.pythonhosted.org": pypi_files,
     "python.corp.example": own_python_index,
     "registry.npmjs.org": behind_cloudflare(npm),
+    "registry.yarnpkg.com": behind_cloudflare(npm),
     "npm.corp.example": own_npm_registry,
     "index.crates.io": crates_index,
     "static.crates.io": lambda request: static(archives.crate(request.sample), IMMUTABLE),
