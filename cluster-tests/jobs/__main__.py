@@ -13,6 +13,7 @@ from pathlib import Path
 sys.path.extend(str(Path(__file__).resolve().parent.parent / folder) for folder in ["web/presets", "."])
 
 import table
+from job import PROGRAMS, PYTHON_PACKAGES
 from measure import measure_all
 from soak.isolation import isolate
 from workloads import JOBS
@@ -35,6 +36,8 @@ def main() -> int:
         parser.error(f"{options.binary} is not an executable file")
     if os.geteuid():
         parser.error("network namespaces need root")
+    if not (PYTHON_PACKAGES / "pip").exists() or not PROGRAMS.exists():
+        parser.error("the pinned clients are missing; run ops/setup bench, with micromamba in the PATH")
     if not options.folder:
         return isolate("jobs", RUN_TIMEOUT_S * options.runs)
 

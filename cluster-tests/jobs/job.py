@@ -7,11 +7,15 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from sandbox import Sandbox, Shell, expect
+from sandbox import CACHE, Sandbox, Shell, expect
 
 MIB = 1 << 20
 # The modification time of all files. A recent `Last-Modified` would be a weak validator.
 MODIFIED_S = 1_700_000_000
+# The clients of requirements.txt.
+PYTHON_PACKAGES = CACHE / "jobs/python"
+# The clients of conda-forge.txt.
+PROGRAMS = CACHE / "jobs/conda-forge/bin"
 
 
 @dataclass(frozen=True)
@@ -58,6 +62,7 @@ class Client(Shell):
     def __init__(self, sandbox: Sandbox, url: str) -> None:
         super().__init__(sandbox.new_home(), sandbox.ca)
         self.url, self.seconds = url, 0.0
+        self.environment["PATH"] = f"{PROGRAMS}:{self.environment['PATH']}"
         self.environment |= dict.fromkeys(["CARGO_HTTP_CAINFO", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "PIP_CERT"], str(sandbox.ca))
 
     def timed(self, *lines: str) -> str:

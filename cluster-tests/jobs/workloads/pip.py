@@ -3,7 +3,7 @@
 from urllib.parse import urlsplit
 
 from hosts.archives import wheel_metadata, zipped
-from job import Client, Host, Job, Site, payloads
+from job import PYTHON_PACKAGES, Client, Host, Job, Site, payloads
 from messages import to_json
 from nginx import header
 from samples import sha256
@@ -37,5 +37,5 @@ class Pip(Job):
         options = f"--disable-pip-version-check --retries 0 --target site --index-url {client.url}/simple"
         if client.url.startswith("http:"):
             options += f" --trusted-host {urlsplit(client.url).hostname}"
-        client.timed(f"PIP_CONFIG_FILE=/dev/null python3 -m pip install {options} {' '.join(self.payloads)}")
+        client.timed(f"PYTHONPATH='{PYTHON_PACKAGES}' PIP_CONFIG_FILE=/dev/null python3 -m pip install {options} {' '.join(self.payloads)}")
         client.expect_files("site/{}/data", self.payloads)
