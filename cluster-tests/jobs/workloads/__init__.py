@@ -2,13 +2,15 @@
 
 from job import Job
 
-from workloads import apt, cargo, containerd, curl, duckdb, huggingface, npm, pip
+from workloads import apt, cargo, containerd, curl, duckdb, go, huggingface, npm, pip, uv
 
 JOBS: list[Job] = [
     pip.Pip(),
+    uv.Uv(),
     npm.Npm(),
     apt.Apt(),
     cargo.Cargo(),
+    go.Go(),
     containerd.Containerd(),
     huggingface.HuggingfaceHub(),
     duckdb.DuckDb(),
