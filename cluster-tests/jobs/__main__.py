@@ -48,7 +48,7 @@ def main() -> int:
             print(result, file=sys.stderr)
             results.append(result)
     finally:
-        print(table.markdown(results))
+        print(table.markdown(results, options.runs))
         if options.json:
             options.json.write_text(table.as_json(results))
     return int(any(result.seconds is None for result in results))

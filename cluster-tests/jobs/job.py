@@ -85,7 +85,7 @@ class Job(abc.ABC):
     workload: str
     # The client is configured with the first host, which links or redirects to the others.
     hosts: tuple[Host, ...]
-    # Further keys of the node's `[[origin]]`.
+    # The keys of the node's `[[origin]]` that describe the service: `kind` and `links`. All other settings are the same for all jobs.
     node_keys = ""
     # The bytes that the client reads over one connection, if they are enough to check the cap.
     serial_bytes = 0

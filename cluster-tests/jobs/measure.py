@@ -1,6 +1,5 @@
 """Takes each job through the columns of the table, with new caches for each run and cap."""
 
-import contextlib
 import shutil
 import sys
 from collections.abc import Iterator
@@ -8,16 +7,14 @@ from pathlib import Path
 
 from job import Client, Job
 from link import Link
-from nodes import SHARED_PORT, Node, connected
 from origin import Origin, address_of
+from peers import Peers
 from proxy import Proxy, mirror_name
 from sandbox import Failure, Sandbox, expect
 from table import Result
 
 # The caps for each connection of the origin.
 CAPS_MB_S = [None, 10]
-# The disk cache of each node. The ranges of a split download may take a tenth of it.
-CAPACITY_MIB = 4096
 
 
 def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Iterator[Result]:
@@ -30,13 +27,15 @@ def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Itera
     with origin.running():
         for cap_mb_s in CAPS_MB_S * runs:
             link.cap(cap_mb_s)
-            with proxy.running(), _nodes(sandbox, binary, jobs) as nodes:
+            peers = Peers(sandbox, binary, jobs)
+            with proxy.running(), peers.running():
                 for job in jobs:
-                    for column, url in _columns(job.hosts[0].url, proxy.url(job.hosts[0]), *(node + job.hosts[0].name for node in nodes)):
+                    for column, url in _columns(job.hosts[0].url, proxy.url(job.hosts[0]), *(peers.url(node, job) for node in peers.nodes)):
                         seconds = _time(job, Client(sandbox, url))
                         if column == "direct" and seconds and cap_mb_s:
                             expect(job.serial_bytes / seconds <= cap_mb_s * 1e6, "the kernel has not applied the cap")
                         yield Result(job.name, job.workload, cap_mb_s, column, seconds, origin.new_requests())
+            peers.delete_caches()
 
 
 def _columns(origin: str, nginx: str, node: str, second_node: str) -> list[tuple[str, str]]:
@@ -59,19 +58,3 @@ def _time(job: Job, client: Client) -> float | None:
         return None
     shutil.rmtree(client.home)
     return client.seconds
-
-
-@contextlib.contextmanager
-def _nodes(sandbox: Sandbox, binary: Path, jobs: list[Job]) -> Iterator[list[str]]:
-    """Runs two connected nodes with empty caches, and yields their URLs."""
-    first, second = nodes = [Node(sandbox, binary, number) for number in [1, 2]]
-    first.capacity_mib = second.capacity_mib = CAPACITY_MIB
-    origins = "".join(
-        f"[[origin]]\nname = '{job.hosts[0].name}'\nurl = '{job.hosts[0].url}/'\nhonor_max_age = true\n{job.node_keys}\n" for job in jobs
-    )
-    try:
-        with connected(first, second, lambda _: origins):
-            yield [f"http://{node.address}:{SHARED_PORT}/" for node in nodes]
-    finally:
-        for node in nodes:
-            shutil.rmtree(node.home / "disk", ignore_errors=True)

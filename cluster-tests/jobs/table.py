@@ -4,6 +4,8 @@ import json
 import statistics
 from dataclasses import asdict, dataclass
 
+from peers import CAPACITY_MIB, SETTINGS
+
 
 @dataclass(frozen=True)
 class Result:
@@ -23,7 +25,7 @@ class Result:
         return f"{self.job}, cap {self.cap}, {self.column}: {_cell([self])}"
 
 
-def markdown(results: list[Result]) -> str:
+def markdown(results: list[Result], runs: int) -> str:
     columns = list(dict.fromkeys(result.column for result in results))
     rows: dict[tuple[str, str], list[Result]] = {}
     for result in results:
@@ -31,11 +33,20 @@ def markdown(results: list[Result]) -> str:
     lines = [["job", "cap per connection", *columns], ["---", "---", *["---:"] * len(columns)]]
     for title, row in rows.items():
         lines.append([*title, *(_cell([result for result in row if result.column == column]) for column in columns)])
-    return "\n".join(["Median time, and origin requests in parentheses.\n", *(f"| {' | '.join(line)} |" for line in lines)])
+    return "\n".join([_caption(runs), *(f"| {' | '.join(line)} |" for line in lines)])
 
 
 def as_json(results: list[Result]) -> str:
     return json.dumps([asdict(result) for result in results], indent=2) + "\n"
+
+
+def _caption(runs: int) -> str:
+    times = "Times of one run" if runs == 1 else f"Median times of {runs} runs"
+    settings = " and ".join(f"`{setting}`" for setting in SETTINGS)
+    return (
+        f"{times}, and origin requests in parentheses.\n"
+        f"In all jobs, nodes have {settings}, a disk cache of {CAPACITY_MIB} MiB, and the `kind` and `links` of the service.\n"
+    )
 
 
 def _cell(runs: list[Result]) -> str:

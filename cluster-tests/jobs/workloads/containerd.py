@@ -25,7 +25,7 @@ AUTHORIZE = f"""
 class Containerd(Job):
     name, workload = "containerd", f"{sum(LAYERS_MIB)} MiB in {len(LAYERS_MIB)} layers"
     hosts = (REGISTRY, TOKENS, CDN)
-    node_keys = "kind = 'registry'\nremember_s = 60"
+    node_keys = "kind = 'registry'"
 
     def publish(self, site: Site) -> None:
         self.blobs: dict[str, bytes] = {}
