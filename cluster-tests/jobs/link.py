@@ -2,6 +2,8 @@
 
 import multiprocessing
 import socket
+import time
+from pathlib import Path
 
 from sandbox import Sandbox, Shell, wait
 from seeks import delay, open_tap
@@ -37,6 +39,24 @@ class Link(Shell):
             *(f"{self.far} ip address add {address}/32 dev far" for address in [FAR_HTTP2, FAR_HTTP1]),
             f"{self.far} sysctl net.ipv4.tcp_wmem='4096 16384 {BUFFER_BYTES}'",
         )
+
+    def wait_until_idle(self, idle_s: float) -> None:
+        """Returns when no packet has crossed the link for `idle_s`."""
+
+        def stays_idle() -> bool:
+            before = self._counters()
+            deadline = time.monotonic() + idle_s
+            while self._counters() == before:
+                if time.monotonic() >= deadline:
+                    return True
+                time.sleep(ROUND_TRIP_S / 4)
+            return False
+
+        wait("an idle link", stays_idle)
+
+    def _counters(self) -> str:
+        """Returns the kernel's line with the link's counts of packets and bytes."""
+        return next(line for line in Path("/proc/net/dev").read_text().splitlines() if "near:" in line)
 
     def cap(self, mb_s: int | None) -> None:
         """Limits the congestion window of each new connection, or lifts the limit. The origin must be running."""

@@ -1,12 +1,15 @@
 """Takes each job through the columns of the table, with new caches for each run and cap."""
 
+import contextlib
 import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from clock import Clock, expect_ahead
 from job import Client, Job
-from link import Link
+from link import ROUND_TRIP_S, Link
+from nodes import SHARED_PORT
 from origin import Origin, address_of
 from peers import Peers
 from proxy import Proxy, mirror_name
@@ -15,6 +18,10 @@ from table import Result
 
 # The caps for each connection of the origin.
 CAPS_MB_S = [None, 10]
+# Time without a packet on the link that ends a measurement. A handshake or a download is silent for at most one round trip.
+IDLE_S = 3 * ROUND_TRIP_S
+# Like `IDLE_S`, for a node that revalidates in the background. It may pause between those requests.
+BACKGROUND_IDLE_S = 1.0
 
 
 def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Iterator[Result]:
@@ -22,32 +29,70 @@ def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Itera
     addresses = {host.name: address_of(host) for host in hosts} | {mirror_name(host): "127.0.0.1" for host in hosts}
     sandbox = Sandbox(folder, list(addresses))
     sandbox.relocate(addresses)
-    link = Link(sandbox)
-    origin, proxy = Origin(sandbox, link, jobs), Proxy(sandbox, jobs)
-    with origin.running():
-        for cap_mb_s in CAPS_MB_S * runs:
-            link.cap(cap_mb_s)
-            peers = Peers(sandbox, binary, jobs)
-            with proxy.running(), peers.running():
-                for job in jobs:
-                    for column, url in _columns(job.hosts[0].url, proxy.url(job.hosts[0]), *(peers.url(node, job) for node in peers.nodes)):
-                        seconds = _time(job, Client(sandbox, url))
-                        if column == "direct" and seconds and cap_mb_s:
-                            expect(job.serial_bytes / seconds <= cap_mb_s * 1e6, "the kernel has not applied the cap")
-                        yield Result(job.name, job.workload, cap_mb_s, column, seconds, origin.new_requests())
-            peers.delete_caches()
+    origin = Origin(sandbox, Link(sandbox), jobs)
+    for cap_mb_s in CAPS_MB_S * runs:
+        yield from Round(origin, binary, jobs, cap_mb_s).measure()
 
 
-def _columns(origin: str, nginx: str, node: str, second_node: str) -> list[tuple[str, str]]:
-    """Returns the title and the URL of each column. The order matters, because a column warms the cache for the next."""
-    return [
-        ("direct", origin),
-        ("nginx cold", nginx),
-        ("nginx warm", nginx),
-        ("node cold", node),
-        ("node warm", node),
-        ("node from a peer", second_node),
-    ]
+class Round:
+    """One measurement of each job in each column, with one cap. The caches are empty at its start."""
+
+    def __init__(self, origin: Origin, binary: Path, jobs: list[Job], cap_mb_s: int | None) -> None:
+        self.origin = origin
+        self.sandbox = origin.sandbox
+        self.jobs = jobs
+        self.cap_mb_s = cap_mb_s
+        self.proxy = Proxy(self.sandbox, jobs)
+        self.peers = Peers(self.sandbox, binary, jobs)
+
+    def measure(self) -> Iterator[Result]:
+        try:
+            with self._servers():
+                for job in self.jobs:
+                    yield from self._first_columns(job)
+            # The restart also ends what two idle hours would end: connections, tokens and remembered permissions.
+            with Clock(self.sandbox).ahead(self.origin.site, self.proxy, *self.peers.nodes), self._servers():
+                expect_ahead("127.0.0.1", 80)
+                expect_ahead(self.peers.first.address, SHARED_PORT)
+                for job in self.jobs:
+                    yield from self._later_columns(job)
+        finally:
+            self.proxy.delete_cache()
+            self.peers.delete_caches()
+
+    @contextlib.contextmanager
+    def _servers(self) -> Iterator[None]:
+        with self.origin.running():
+            self.origin.link.cap(self.cap_mb_s)
+            with self.proxy.running(), self.peers.running():
+                yield
+
+    def _first_columns(self, job: Job) -> Iterator[Result]:
+        """Measures direct access, and cold and warm caches. The order matters, because a column warms the cache for the next."""
+        direct = self._measure(job, "direct", job.hosts[0].url)
+        if direct.seconds and self.cap_mb_s:
+            expect(job.serial_bytes / direct.seconds <= self.cap_mb_s * 1e6, "the kernel has not applied the cap")
+        yield direct
+        for column in ["nginx cold", "nginx warm"]:
+            yield self._measure(job, column, self.proxy.url(job.hosts[0]))
+        for column in ["node cold", "node warm"]:
+            yield self._measure(job, column, self.peers.url(self.peers.first, job))
+        yield self._measure(job, "node from a peer", self.peers.url(self.peers.second, job))
+
+    def _later_columns(self, job: Job) -> Iterator[Result]:
+        # The node comes last. So a late revalidation falls into another job's measurement, where its host identifies it.
+        yield self._measure(job, "nginx two hours later", self.proxy.url(job.hosts[0]))
+        yield self._measure(job, "node two hours later", self.peers.url(self.peers.first, job), BACKGROUND_IDLE_S)
+
+    def _measure(self, job: Job, column: str, url: str, idle_s: float = IDLE_S) -> Result:
+        seconds = _time(job, Client(self.sandbox, url))
+        self.origin.link.wait_until_idle(idle_s)
+        requests = self.origin.new_requests()
+        other_hosts = set(requests) - {host.name for host in job.hosts}
+        if other_hosts:
+            print(f"{job.name} was disturbed by an earlier job's requests to {', '.join(other_hosts)}", file=sys.stderr)
+            seconds = None
+        return Result(job.name, job.workload, self.cap_mb_s, column, seconds, len(requests))
 
 
 def _time(job: Job, client: Client) -> float | None:

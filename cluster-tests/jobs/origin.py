@@ -1,15 +1,11 @@
 """The origin: one nginx behind the link, which serves all public hosts and counts their requests."""
 
 import contextlib
-import time
 
 import nginx
 from job import Host, Job, Site
-from link import FAR_HTTP1, FAR_HTTP2, ROUND_TRIP_S, Link
+from link import FAR_HTTP1, FAR_HTTP2, Link
 from sandbox import Sandbox
-
-# Time without a request after which a cache counts as idle. A request on a new connection arrives after 2.5 round trips.
-IDLE_S = 3 * ROUND_TRIP_S
 
 
 def address_of(host: Host) -> str:
@@ -33,17 +29,11 @@ class Origin:
         """
         return nginx.running(self.sandbox, self.site, directives + "".join(map(self._server, self.hosts)), self.link.far)
 
-    def new_requests(self) -> int:
-        """Waits for background requests to end, and returns the number of requests since the last call."""
-        before = self.counted
-        while True:
-            self.counted = self._logged()
-            time.sleep(IDLE_S)
-            if self._logged() == self.counted:
-                return self.counted - before
-
-    def _logged(self) -> int:
-        return self.site.read("requests").count("\n")
+    def new_requests(self) -> list[str]:
+        """Returns the host name of each request that has ended since the last call."""
+        lines = self.site.read("requests").splitlines()[self.counted :]
+        self.counted += len(lines)
+        return [line.split()[2] for line in lines]
 
     def _server(self, host: Host) -> str:
         listen = "80" if host.scheme == "http" else f"{address_of(host)}:443 ssl {'http2' if host.has_http2 else ''}"

@@ -28,6 +28,8 @@ class Peers:
 
     def running(self) -> contextlib.AbstractContextManager[None]:
         """Runs both nodes. Their disk caches outlast the block."""
+        # `connected` creates a CA at each start, and cannot replace an existing one.
+        shutil.rmtree(self.first.home / "pki", ignore_errors=True)
         return connected(self.first, self.second, lambda _: self.origins)
 
     def delete_caches(self) -> None:

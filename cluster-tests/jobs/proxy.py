@@ -2,7 +2,6 @@
 
 import contextlib
 import shutil
-from collections.abc import Iterator
 
 import nginx
 from job import Host, Job
@@ -11,15 +10,16 @@ from sandbox import Sandbox, Shell
 # The key has no query, because the signature in a CDN's URL changes with each redirect.
 COMMON = """
     access_log off;
-    proxy_cache_path cache keys_zone=cache:10m inactive=1d use_temp_path=off;
+    proxy_cache_path cache keys_zone=cache:10m inactive=7d use_temp_path=off;
     proxy_cache cache; proxy_cache_key $host$uri$slice_range; proxy_cache_lock on; proxy_cache_revalidate on;
     proxy_ignore_headers Set-Cookie; proxy_hide_header Set-Cookie;
     proxy_http_version 1.1; proxy_buffer_size 64k; proxy_buffers 16 256k;
     proxy_ssl_protocols TLSv1.3; proxy_ssl_server_name on; proxy_ssl_verify on;
     sub_filter_types application/json application/vnd.pypi.simple.v1+json; sub_filter_once off;
+    server { listen 127.0.0.1:80 default_server; return 404; }
 """
-# Signed redirects are cached too, so the lifetime is shorter than that of a signature.
-IMMUTABLE = "proxy_ignore_headers Set-Cookie Cache-Control; proxy_cache_valid 200 206 302 307 10m;"
+# A cached redirect outlasts its signature. It still works as long as nginx has its target, whose key has no signature.
+IMMUTABLE = "proxy_ignore_headers Set-Cookie Cache-Control; proxy_cache_valid 200 206 302 307 7d;"
 
 
 def mirror_name(host: Host) -> str:
@@ -34,13 +34,13 @@ class Proxy(Shell):
     def url(self, host: Host) -> str:
         return f"{'https' if host.needs_http2 else 'http'}://{mirror_name(host)}"
 
-    @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
-        """Runs nginx with an empty cache."""
+    def running(self) -> contextlib.AbstractContextManager[None]:
+        """Runs nginx. Its cache outlasts the block."""
         servers = "".join(self._server(job, host) for job in self.jobs for host in job.hosts)
-        with nginx.running(self.sandbox, self, f"{COMMON} proxy_ssl_trusted_certificate {self.sandbox.ca};\n{servers}"):
-            yield
-        shutil.rmtree(self.home / "cache")
+        return nginx.running(self.sandbox, self, f"{COMMON} proxy_ssl_trusted_certificate {self.sandbox.ca};\n{servers}")
+
+    def delete_cache(self) -> None:
+        shutil.rmtree(self.home / "cache", ignore_errors=True)
 
     def _server(self, job: Job, host: Host) -> str:
         forward = f"proxy_pass {host.url};"

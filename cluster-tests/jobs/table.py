@@ -13,7 +13,7 @@ class Result:
     workload: str
     cap_mb_s: int | None
     column: str
-    # None if the client has failed, or its result was wrong.
+    # None if the client has failed, its result was wrong, or another job's requests have disturbed it.
     seconds: float | None
     origin_requests: int
 
