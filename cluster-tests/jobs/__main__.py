@@ -27,7 +27,7 @@ def main() -> int:
     parser.add_argument("binary", type=Path)
     parser.add_argument("--only", action="append", choices=[job.name for job in JOBS], help="run this job; may be repeated")
     parser.add_argument("--json", type=Path, metavar="FILE", help="save each measurement")
-    parser.add_argument("--runs", type=int, default=1, metavar="N", help="print the medians of N runs")
+    parser.add_argument("--runs", type=int, default=3, metavar="N", help="print the medians of N runs (default: 3)")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.runs < 1:

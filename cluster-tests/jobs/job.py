@@ -89,6 +89,8 @@ class Job(abc.ABC):
     node_keys = ""
     # The bytes that the client reads over one connection, if they are enough to check the cap.
     serial_bytes = 0
+    # Whether the job reads enough for the cap to matter. Only then does it also run without the cap.
+    is_large = False
 
     @abc.abstractmethod
     def publish(self, site: Site) -> None:

@@ -16,8 +16,8 @@ from proxy import Proxy, mirror_name
 from sandbox import Failure, Sandbox, expect
 from table import Result
 
-# The caps for each connection of the origin.
-CAPS_MB_S = [None, 10]
+# The cap for each connection of the origin.
+CAP_MB_S = 10
 # Time without a packet on the link that ends a measurement. A handshake or a download is silent for at most one round trip.
 IDLE_S = 3 * ROUND_TRIP_S
 # Like `IDLE_S`, for a node that revalidates in the background. It may pause between those requests.
@@ -30,8 +30,11 @@ def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Itera
     sandbox = Sandbox(folder, list(addresses))
     sandbox.relocate(addresses)
     origin = Origin(sandbox, Link(sandbox), jobs)
-    for cap_mb_s in CAPS_MB_S * runs:
-        yield from Round(origin, binary, jobs, cap_mb_s).measure()
+    large_jobs = [job for job in jobs if job.is_large]
+    for _ in range(runs):
+        if large_jobs:
+            yield from Round(origin, binary, large_jobs, None).measure()
+        yield from Round(origin, binary, jobs, CAP_MB_S).measure()
 
 
 class Round:

@@ -26,6 +26,7 @@ class Containerd(Job):
     name, workload = "containerd", f"{sum(LAYERS_MIB)} MiB in {len(LAYERS_MIB)} layers"
     hosts = (REGISTRY, TOKENS, CDN)
     node_keys = "kind = 'registry'"
+    is_large = True
 
     def publish(self, site: Site) -> None:
         self.blobs: dict[str, bytes] = {}

@@ -11,6 +11,7 @@ class Curl(Job):
     name, workload = "curl", f"a file of {SIZE_MIB} MiB"
     hosts = (CDN,)
     serial_bytes = SIZE_MIB * MIB
+    is_large = True
 
     def publish(self, site: Site) -> None:
         self.data = noise("large", SIZE_MIB * MIB)

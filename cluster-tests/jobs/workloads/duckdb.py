@@ -19,6 +19,7 @@ def sql(*statements: str) -> str:
 class DuckDb(Job):
     name, workload = "duckdb", f"2 of {COLUMNS} columns in {GROUPS} row groups"
     hosts = (BUCKET,)
+    is_large = True
 
     def publish(self, site: Site) -> None:
         columns = ", ".join(f"hash(range * {COLUMNS} + {number}) AS c{number}" for number in range(COLUMNS))

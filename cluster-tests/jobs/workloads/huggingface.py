@@ -18,6 +18,7 @@ class HuggingfaceHub(Job):
     name, workload = "huggingface_hub", f"{SHARDS} shards of {SHARD_MIB} MiB"
     hosts = (HUB, CDN)
     node_keys = "kind = 'huggingface'"
+    is_large = True
 
     def publish(self, site: Site) -> None:
         small = {name: to_json([name, *range(1000)]) for name in SMALL_FILES}
