@@ -25,7 +25,7 @@ RUN_TIMEOUT_S = 1200
 def main() -> int:
     parser = argparse.ArgumentParser(prog="jobs", description=__doc__)
     parser.add_argument("binary", type=Path)
-    parser.add_argument("--only", action="append", choices=[job.name for job in JOBS], help="run this job; may be repeated")
+    parser.add_argument("--only", action="append", choices=sorted({job.name for job in JOBS}), help="run this job; may be repeated")
     parser.add_argument("--json", type=Path, metavar="FILE", help="save each measurement")
     parser.add_argument("--runs", type=int, default=3, metavar="N", help="print the medians of N runs (default: 3)")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)

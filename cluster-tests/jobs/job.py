@@ -29,6 +29,8 @@ class Host:
     immutable_paths: str = ""
     # Whether nginx rewrites links to the job's hosts in JSON bodies.
     has_links: bool = False
+    # Whether nginx compresses JSON bodies after it has rewritten them.
+    has_gzip: bool = False
     # Whether nginx caches slices, because the client reads ranges.
     is_sliced: bool = False
     # Whether nginx offers TLS, because the client needs HTTP/2 for concurrent requests.

@@ -4,17 +4,20 @@ import contextlib
 import shutil
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from clock import Clock, expect_ahead
+from cpu import cpu_seconds
 from job import Client, Job
 from link import ROUND_TRIP_S, Link
 from nodes import SHARED_PORT
 from origin import Origin, address_of
 from peers import Peers
 from proxy import Proxy, mirror_name
-from sandbox import Failure, Sandbox, expect
-from table import Result
+from sandbox import Failure, Sandbox, Shell, expect
+from table import PageHit, Result
+from workloads.packument import Packument
 
 # The cap for each connection of the origin.
 CAP_MB_S = 10
@@ -22,6 +25,8 @@ CAP_MB_S = 10
 IDLE_S = 3 * ROUND_TRIP_S
 # Like `IDLE_S`, for a node that revalidates in the background. It may pause between those requests.
 BACKGROUND_IDLE_S = 1.0
+# The number of hits on a rewritten page whose mean is one measurement.
+PAGE_HITS = 10
 
 
 def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Iterator[Result]:
@@ -43,7 +48,8 @@ class Round:
     def __init__(self, origin: Origin, binary: Path, jobs: list[Job], cap_mb_s: int | None) -> None:
         self.origin = origin
         self.sandbox = origin.sandbox
-        self.jobs = jobs
+        self.jobs = [job for job in jobs if not isinstance(job, Packument)]
+        self.pages = [job for job in jobs if isinstance(job, Packument)]
         self.cap_mb_s = cap_mb_s
         self.proxy = Proxy(self.sandbox, jobs)
         self.peers = Peers(self.sandbox, binary, jobs)
@@ -51,6 +57,10 @@ class Round:
     def measure(self) -> Iterator[Result]:
         try:
             with self._servers():
+                # Pages come first, so that the CPU time includes no work that another job has left behind.
+                for page in self.pages:
+                    yield self._measure_hits(page, "nginx warm", self.proxy.url(page.host), self.proxy)
+                    yield self._measure_hits(page, "node warm", self.peers.url(self.peers.first, page), self.peers.first)
                 for job in self.jobs:
                     yield from self._first_columns(job)
             # The restart also ends what two idle hours would end: connections, tokens and remembered permissions.
@@ -96,6 +106,23 @@ class Round:
             print(f"{job.name} was disturbed by an earlier job's requests to {', '.join(other_hosts)}", file=sys.stderr)
             seconds = None
         return Result(job.name, job.workload, self.cap_mb_s, column, seconds, len(requests))
+
+    def _measure_hits(self, page: Packument, column: str, url: str, cache: Shell) -> PageHit:
+        client = Client(self.sandbox, url)
+        hit = PageHit(page.name, page.workload, self.cap_mb_s, column, seconds=None, origin_requests=0)
+        try:
+            expect(self._measure(page, "cold", url).seconds, "the first request has failed")
+            cpu_before = cpu_seconds(cache)
+            page.fetch(client, PAGE_HITS)
+            cpu_used = cpu_seconds(cache) - cpu_before
+            length = page.check(client)
+        except Failure as failure:
+            print(f"{page.name} failed with {url}: {failure}", file=sys.stderr)
+        else:
+            hit = replace(hit, seconds=client.seconds / PAGE_HITS, cpu_seconds=cpu_used / PAGE_HITS, body_bytes=length // PAGE_HITS)
+            shutil.rmtree(client.home)
+        self.origin.link.wait_until_idle(IDLE_S)
+        return replace(hit, origin_requests=len(self.origin.new_requests()))
 
 
 def _time(job: Job, client: Client) -> float | None:

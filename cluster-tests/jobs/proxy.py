@@ -54,6 +54,9 @@ class Proxy(Shell):
             lines.append(nginx.location(f"~ '{host.immutable_paths}'", forward, IMMUTABLE))
         if host.has_links:
             lines += ["proxy_set_header Accept-Encoding '';", *(f"sub_filter {other.url} {self.url(other)};" for other in job.hosts)]
+        if host.has_gzip:
+            # The node also uses its fastest level.
+            lines.append("gzip on; gzip_types application/json; gzip_comp_level 1;")
         if host.is_sliced:
             lines.append("slice 1m; proxy_set_header Range $slice_range;")
         upstream = f"upstream {host.name} {{ server {host.name}:{443 if host.scheme == 'https' else 80}; keepalive 128; }}"

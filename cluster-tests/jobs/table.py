@@ -2,6 +2,7 @@
 
 import json
 import statistics
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
 from peers import CAPACITY_MIB, SETTINGS
@@ -25,7 +26,28 @@ class Result:
         return f"{self.job}, cap {self.cap}, {self.column}: {_cell([self])}"
 
 
+@dataclass(frozen=True)
+class PageHit(Result):
+    """The mean of several hits on a rewritten page. `origin_requests` is their total."""
+
+    # The CPU time of the cache.
+    cpu_seconds: float = 0.0
+    # The length of the body as the cache sent it.
+    body_bytes: int = 0
+
+
 def markdown(results: list[Result], runs: int) -> str:
+    jobs = [result for result in results if not isinstance(result, PageHit)]
+    hits = [result for result in results if isinstance(result, PageHit)]
+    parts = [_caption(runs)]
+    if jobs:
+        parts.append(_job_table(jobs))
+    if hits:
+        parts.append(_page_table(hits))
+    return "\n".join(parts)
+
+
+def _job_table(results: list[Result]) -> str:
     columns = list(dict.fromkeys(result.column for result in results))
     rows: dict[tuple[str, str], list[Result]] = {}
     for result in results:
@@ -33,7 +55,26 @@ def markdown(results: list[Result], runs: int) -> str:
     lines = [["job", "cap per connection", *columns], ["---", "---", *["---:"] * len(columns)]]
     for title, row in rows.items():
         lines.append([*title, *(_cell([result for result in row if result.column == column]) for column in columns)])
-    return "\n".join([_caption(runs), *(f"| {' | '.join(line)} |" for line in lines)])
+    return _table(lines)
+
+
+def _page_table(hits: list[PageHit]) -> str:
+    rows: dict[tuple[str, str], list[PageHit]] = {}
+    for hit in hits:
+        rows.setdefault((f"{hit.job}: {hit.workload}", hit.column), []).append(hit)
+    lines = [["one hit on a rewritten page", "cache", "time", "CPU time of the cache", "body"], ["---", "---", "---:", "---:", "---:"]]
+    for title, runs in rows.items():
+        if any(run.seconds is None for run in runs):
+            lines.append([*title, "failed", "", ""])
+            continue
+        cpu_seconds = statistics.median(run.cpu_seconds for run in runs)
+        body_bytes = statistics.median(run.body_bytes for run in runs)
+        lines.append([*title, _cell(runs, decimals=3), f"{cpu_seconds:.3f} s", f"{body_bytes / 1e6:.1f} MB"])
+    return _table(lines)
+
+
+def _table(lines: list[list[str]]) -> str:
+    return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
 def as_json(results: list[Result]) -> str:
@@ -49,10 +90,10 @@ def _caption(runs: int) -> str:
     )
 
 
-def _cell(runs: list[Result]) -> str:
+def _cell(runs: Sequence[Result], decimals: int = 2) -> str:
     if not runs:
         return ""
     times = [run.seconds for run in runs if run.seconds is not None]
     if len(times) < len(runs):
         return "failed"
-    return f"{statistics.median(times):.2f} s ({statistics.median_high(run.origin_requests for run in runs)})"
+    return f"{statistics.median(times):.{decimals}f} s ({statistics.median_high(run.origin_requests for run in runs)})"

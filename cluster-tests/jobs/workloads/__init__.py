@@ -2,7 +2,7 @@
 
 from job import Job
 
-from workloads import apt, cargo, containerd, curl, duckdb, go, huggingface, npm, pip, uv
+from workloads import apt, cargo, containerd, curl, duckdb, go, huggingface, npm, packument, pip, uv
 
 JOBS: list[Job] = [
     pip.Pip(),
@@ -15,4 +15,6 @@ JOBS: list[Job] = [
     huggingface.HuggingfaceHub(),
     duckdb.DuckDb(),
     curl.Curl(),
+    packument.Packument(has_gzip=False),
+    packument.Packument(has_gzip=True),
 ]
