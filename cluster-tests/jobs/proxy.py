@@ -54,6 +54,8 @@ class Proxy(Shell):
             lines.append(nginx.location(f"~ '{host.immutable_paths}'", forward, IMMUTABLE))
         if host.has_links:
             lines += ["proxy_set_header Accept-Encoding '';", *(f"sub_filter {other.url} {self.url(other)};" for other in job.hosts)]
+            # With sendfile, each piece between two links would cost system calls of its own.
+            lines.append("sendfile off; output_buffers 2 256k;")
         if host.has_gzip:
             # The node also uses its fastest level.
             lines.append("gzip on; gzip_types application/json; gzip_comp_level 1;")
