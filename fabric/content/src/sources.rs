@@ -50,6 +50,8 @@ enum Layout {
     Tree(Route),
     /// The owners of pooled disks.
     Owners(Placement),
+    /// The peers that the caller of [`Sources::ask_holders`] names.
+    Holders(Arc<Routes>),
 }
 
 /// The facts about a read that restrict its sources.
@@ -154,7 +156,7 @@ impl Sources {
     /// Whether this node's requests for the byte at `position` go to a peer now.
     pub fn leads_to_peer(&self, position: u64) -> bool {
         match &self.layout {
-            Layout::Origin => false,
+            Layout::Origin | Layout::Holders(_) => false,
             Layout::Tree(route) => route.newest().has_peer(Stripe::at(position)),
             Layout::Owners(placement) => placement.owner(position).is_some(),
         }
@@ -201,10 +203,38 @@ impl Sources {
         Err(error)
     }
 
+    /// Calls `send` for one holder after the other, until one of them answers from its cache. Silent peers are skipped.
+    ///
+    /// It is for requests that join no tree, because they bring nothing that other nodes could wait for.
+    pub async fn ask_holders<T, E, F>(
+        routes: &Arc<Routes>,
+        holders: &[NodeId],
+        send: impl Fn(NodeId) -> F,
+    ) -> Option<T>
+    where
+        F: Future<Output = Result<T, E>>,
+    {
+        let sources = Self { layout: Layout::Holders(Arc::clone(routes)), ..Self::default() };
+        for &node in holders {
+            if routes.backed_off().contains(&node) {
+                continue;
+            }
+            let attempt = Attempt {
+                peer: Some((node, PeerRole::Holder)),
+                sources: sources.clone(),
+                ..Attempt::default()
+            };
+            if let Some(Ok(answer)) = attempt.watch(Stripe::Even, send(node)).await {
+                return Some(answer);
+            }
+        }
+        None
+    }
+
     /// Whether the next request for a stripe would go to the origin.
     pub(crate) async fn leads_to_origin(&self, stripe: Stripe) -> bool {
         match &self.layout {
-            Layout::Origin => true,
+            Layout::Origin | Layout::Holders(_) => true,
             Layout::Tree(route) => route.source(stripe).await == Source::Origin,
             Layout::Owners(_) => false,
         }
@@ -213,7 +243,7 @@ impl Sources {
     fn route(&self) -> Option<&Route> {
         match &self.layout {
             Layout::Tree(route) => Some(route),
-            Layout::Origin | Layout::Owners(_) => None,
+            Layout::Origin | Layout::Owners(_) | Layout::Holders(_) => None,
         }
     }
 
@@ -222,6 +252,7 @@ impl Sources {
             Layout::Origin => None,
             Layout::Tree(route) => Some(route.routes()),
             Layout::Owners(placement) => Some(placement.routes()),
+            Layout::Holders(routes) => Some(routes),
         }
     }
 

@@ -2,7 +2,8 @@
 
 use crate::client::get;
 use crate::nodes::Nodes;
-use crate::origin::Origin;
+use crate::origin::{Origin, Reply};
+use crate::support::wait;
 
 /// Starts an index whose pages have a link with the host, and one without it. A second rewriting would change the latter again.
 fn index() -> Origin {
@@ -42,4 +43,17 @@ fn one_request_to_the_origin_serves_all_addresses_and_nodes() {
             .assert(200, b"http://cache.example/web/a.whl href=\"/web/b.whl\"");
         assert_eq!(origin.requests().len(), 1);
     }
+}
+
+#[test]
+fn another_variant_of_a_page_without_a_validator_comes_from_a_peer_in_an_outage() {
+    let origin = Origin::start(|request| Reply::new(200, request.header("accept")).with("vary", "accept"));
+    let nodes = Nodes::start(&origin.section("web", "kind = 'packages'"));
+    let read = |node, kind| get(&nodes.url(node, "web/simple/a/"), &[("accept", kind)]);
+    for (node, kind) in [(0, "text/html"), (1, "text/html"), (0, "application/json")] {
+        read(node, kind).assert(200, kind.as_bytes());
+    }
+    origin.leave();
+    // The directory learns of a copy a little later.
+    wait("the page of the peer", || (read(1, "application/json").body == b"application/json").then_some(()));
 }

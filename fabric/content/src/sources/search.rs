@@ -57,7 +57,7 @@ impl<'a> Search<'a> {
     /// Returns the best source that has not failed.
     pub(super) async fn next(&self) -> Attempt {
         let peer = match &self.sources.layout {
-            Layout::Origin => None,
+            Layout::Origin | Layout::Holders(_) => None,
             Layout::Owners(placement) => self.pool_member(placement).await,
             Layout::Tree(route) => match (self.location.order, self.span_peer()) {
                 (Order::NoTree, span_peer) | (Order::PeerFirst, span_peer @ Some(_)) => span_peer,

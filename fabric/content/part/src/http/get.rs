@@ -31,7 +31,6 @@ use fabric_content::Object;
 use fabric_content::sources::{Remedy, Retries};
 use fabric_web::decision::{self, MAX_UNSHARED_BYTES, Plan, Verdict};
 use fabric_web::{Outcome, Reason, fields, registry};
-use tokio::time::timeout;
 
 use super::cache::Cache;
 use super::cache::gate::{self, Gate, Turn};
@@ -48,8 +47,6 @@ const MAX_SHARED_ATTEMPTS: usize = 2;
 /// How long transient errors are retried after the origin has answered a request, as it does when a revalidation finds a new version.
 /// Direct access would not have met them.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum wait for the peers that may answer a `HEAD` from their caches. It then goes to the origin.
-const HOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 type FetchResult = Result<Fetched, UpstreamError>;
 /// The answer, or the next attempt to get one.
@@ -295,7 +292,7 @@ impl Get<'_> {
         self.handle_response(fetched, miss).await
     }
 
-    /// Sends the client's request upstream. It has a timeout if there is a stand-in: the node for a login, or a peer for a `HEAD`.
+    /// Sends the client's request upstream. It has a timeout if there is a stand-in: the node for a login, or a peer with a copy.
     async fn fetch(self, by_name: ByName) -> FetchResult {
         let is_login = self.login_during_outage().is_some();
         let Self { cache, request, .. } = self;
@@ -303,16 +300,16 @@ impl Get<'_> {
             let (cache, request) = (Arc::clone(cache), Arc::clone(request));
             async move { cache.upstream.fetch(&request, by_name).await }
         };
-        let holders = match request.http.method == Method::HEAD {
-            true => cache.upstream.holders(request).await,
-            false => Vec::new(),
-        };
+        let is_head = request.http.method == Method::HEAD;
+        // Other requests find the holders through their distribution tree.
+        let has_no_tree = is_head || request.http.is_index() && !cache.records.may_collapse(&request.http);
+        let holders = if has_no_tree { cache.upstream.holders(request).await } else { Vec::new() };
         if !is_login && holders.is_empty() {
             return fetch().await;
         }
-        if decision::may_have_lifetime(&request.http)
-            && let Ok(Some(cached)) =
-                timeout(HOLDER_TIMEOUT, cache.upstream.ask_holders(request, &holders)).await
+        if is_head
+            && decision::may_have_lifetime(&request.http)
+            && let Some(cached) = cache.upstream.ask_holders(request, &holders).await
         {
             return Ok(cached);
         }

@@ -31,7 +31,7 @@ use tunnel::Tunneled;
 
 /// How long a peer that answers pings may take for the header of its response. Each node above it may have to ask the origin first.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Holders that are asked for the response to a `HEAD`.
+/// Maximum number of holders that are asked for a response outside a distribution tree.
 const MAX_HOLDERS: usize = 2;
 
 pub(super) struct Forwarder {
@@ -123,12 +123,8 @@ impl Forwarder {
     /// Sends the client's request to the peers that have cached its URL, one after the other, until one can answer.
     pub(super) async fn ask_holders(&self, request: &ClientRequest, holders: &[NodeId]) -> Option<Fetched> {
         let tunneled = Tunneled::unchanged(request, Role::Holder);
-        for &node in holders {
-            if let Ok(fetched) = self.ask_peer(node, tunneled).await {
-                return Some(fetched);
-            }
-        }
-        None
+        let send = |node| self.ask_peer(node, tunneled);
+        Box::pin(Sources::ask_holders(self.content.routes()?, holders, send)).await
     }
 
     /// Sends the client's request to the origin as it came. No cache answers it.
