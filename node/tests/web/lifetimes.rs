@@ -96,16 +96,17 @@ fn a_release_is_a_hit_during_its_one_revalidation_and_not_after_a_refusal() {
 #[test]
 fn each_kind_of_immutable_url_is_renewed_and_withdrawn_in_the_background() {
     let commit = format!("web/team/model/resolve/{}/config.json", "0".repeat(40));
-    for (kind, path, user) in [
-        ("packages", "web/a-1.0.whl", &[][..]),
-        ("packages", "web/a.io/b/@v/v1.0.0.mod", &[]),
-        ("registry", &blob("app", b"a"), ALICE),
-        ("huggingface", &commit, &[]),
+    for (kind, path, user, refusal) in [
+        ("packages", "web/a-1.0.whl", &[][..], 400),
+        ("packages", "web/a.io/b/@v/v1.0.0.mod", &[], 410),
+        ("registry", &blob("app", b"a"), ALICE, 404),
+        ("registry", &blob("app", b"a"), ALICE, 400),
+        ("huggingface", &commit, &[], 401),
     ] {
         let withdrawn = Flag::new();
         let origin = Origin::start(move |request| {
             if withdrawn.is_set() {
-                return Reply::new(410, "");
+                return Reply::new(refusal, "");
             }
             let has_validator = !request.target.ends_with(".mod");
             let reply = if has_validator { request.file("1", b"a") } else { Reply::new(200, "a") };
@@ -121,16 +122,20 @@ fn each_kind_of_immutable_url_is_renewed_and_withdrawn_in_the_background() {
             (origin.requests().len() >= before + 2).then_some(())
         });
         withdrawn.set();
-        wait("the refusal", || (get(&url, user).status == 410).then_some(()));
+        wait("the refusal", || (get(&url, user).status == refusal).then_some(()));
     }
 }
 
 #[test]
-fn a_peer_does_not_undo_a_refusal() {
+fn a_peer_does_not_undo_a_withdrawal() {
     let withdrawn = Flag::new();
     let digest = sha256(b"weights");
     let origin = Origin::start(move |request| {
-        if withdrawn.is_set() { Reply::new(404, "") } else { request.file(digest, b"weights") }
+        if withdrawn.is_set() {
+            Reply::new(302, "").with("location", "https://login.example/")
+        } else {
+            request.file(digest, b"weights")
+        }
     });
     let keys = "kind = 'huggingface'\nhonor_max_age = true";
     let nodes = Nodes::start_each([
@@ -142,7 +147,7 @@ fn a_peer_does_not_undo_a_refusal() {
         get(&nodes.url(node, &path), &[]).assert(200, b"weights");
     }
     withdrawn.set();
-    assert_eq!(get(&nodes.url(1, &path), &[]).status, 404);
+    assert_eq!(get(&nodes.url(1, &path), &[]).status, 302);
 }
 
 /// Starts a registry whose repository `app` has blobs with one letter each. All but `bob` may read it. After `closed`, they need a token.

@@ -176,8 +176,8 @@ impl Get<'_> {
         let outdated = Some(found.cached.selection.record.object.clone());
         match authorization {
             Authorization::Forward(fetched, miss) => Break(self.admit(fetched, miss).await),
-            // A peer may not have seen the refusal, and would still serve the body.
-            Authorization::Refused
+            // A peer may not have seen the withdrawal, and would still serve the body.
+            Authorization::Withdrawn
                 if self.request.site.server.is_some() && self.request.role != Role::Holder =>
             {
                 Break(Box::pin(self.fetch_alone(Reason::Changed)).await)
@@ -188,7 +188,7 @@ impl Get<'_> {
                 may_be_personal: !self.request.http.is_anonymous() && new.length <= MAX_UNSHARED_BYTES,
             }),
             // In an outage a peer may reach the origin, or may serve the request by its own rules.
-            Authorization::Outdated(None) | Authorization::Refused | Authorization::Unavailable(..) => {
+            Authorization::Outdated(None) | Authorization::Withdrawn | Authorization::Unavailable(..) => {
                 Continue(Miss { outdated, by_name: ByName::Never, may_be_personal: false })
             }
             _ => Continue(self.first_miss()),

@@ -231,6 +231,11 @@ impl Records {
         self.mark(key, Access::Public(None), |known| known.is_public && known.body == record.body).await;
     }
 
+    /// Ends the lifetimes of all variants of a URL.
+    pub(super) async fn expire_all(&self, key: &Name) {
+        self.mark(key, Access::Public(None), |known| known.is_public).await;
+    }
+
     /// Whether a URL is among the last ones that were written through this node.
     pub(super) fn was_written(&self, key: &Name) -> bool {
         self.written.contains_key(key)

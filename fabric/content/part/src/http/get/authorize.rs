@@ -30,8 +30,8 @@ pub(super) enum Authorization {
     Unavailable(Result<Fetched, UpstreamError>, Reason),
     /// The wanted bytes are not cached.
     Missing,
-    /// The origin has refused a probe, whose response is of no use to the client.
-    Refused,
+    /// The origin has answered a probe with nothing that peers could share, such as a refusal or a login page.
+    Withdrawn,
     /// The origin has another body for this client. It is described if the response has told it.
     Outdated(Option<fabric_web::Body>),
 }
@@ -170,12 +170,12 @@ impl Get<'_> {
             }
             Ok((Verdict::Refetch | Verdict::Retry(_), Fetched { response, .. })) => {
                 let status = response.status();
-                if decision::is_refusal(status) {
-                    return Authorization::Refused;
-                }
-                let new =
-                    Part::of(status, &discard(response).await).ok().filter(|new| new.body != record.body);
-                return Authorization::Outdated(new.map(|new| new.body));
+                return match Part::of(status, &discard(response).await) {
+                    Ok(new) => Authorization::Outdated(Some(new.body).filter(|new| *new != record.body)),
+                    // These answer the probe's own condition or range, and show another version.
+                    Err(_) if matches!(status.as_u16(), 304 | 416) => Authorization::Outdated(None),
+                    Err(_) => Authorization::Withdrawn,
+                };
             }
             Ok((Verdict::Unavailable, mut fetched)) => {
                 if probe == Probe::Head {
@@ -275,6 +275,9 @@ pub(super) fn observe<'a>(
     async move {
         let Some(access) = access.filter(|access| !record.has_access(*access)) else { return };
         Box::pin(cache.records.set_access(http, record, access, request.began)).await;
+        if http.is_anonymous() && decision::is_refusal(status) {
+            Box::pin(cache.records.expire_all(&http.key)).await;
+        }
         // A registry may have refused only this client's token, or only a `HEAD`.
         if !http.is_anonymous()
             && let Some(closed) = cache.records.lookup(http).await

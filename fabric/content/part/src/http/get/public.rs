@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use axum::body::Body;
-use axum::http::{HeaderValue, Method, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use fabric_web::{Access, Freshness, Record, decision, fields, registry};
 use tokio::sync::OnceCell;
 use tokio::time::timeout;
@@ -64,10 +64,14 @@ pub(crate) async fn recheck(
 /// Renews or ends the lifetime of one record. No other record gets the result, because a registry may have deleted just this one.
 pub(super) async fn renew(cache: &Cache, request: &ClientRequest, record: &Record) {
     let Some(server) = &request.site.server else { return };
-    let access = match is_public(server, request, record).await {
-        Some(true) => Access::Public(Freshness::after_check(&request.http, record, request.arrival())),
-        Some(false) => Access::Private,
-        None => return,
+    let access = match probe(server, request, record).await {
+        Finding::Public(response) => {
+            let control = fields::only(&response, |name, _| name == header::CACHE_CONTROL);
+            Access::Public(Freshness::of(&request.http, record, &control, request.arrival()))
+        }
+        Finding::Refused => Access::Private,
+        Finding::Unclear => return cache.records.expire(&request.http.key, record).await,
+        Finding::Unavailable => return,
     };
     cache.records.set_access(&request.http, record, access, request.began).await;
 }
@@ -100,7 +104,7 @@ async fn apply(
     let (cache, request, record) = (Arc::clone(cache), Arc::clone(request), Arc::clone(record));
     let task = async move {
         let (server, http) = (request.site.server.as_ref()?, &request.http);
-        let run = async { timeout(STALL, is_public(server, &request, &record)).await.ok()? };
+        let run = async { timeout(STALL, probe(server, &request, &record)).await.ok()?.is_public() };
         if (*check.is_public.get_or_init(|| run).await)? {
             let freshness = Freshness::after_check(http, &record, SystemTime::now() - check.began.elapsed());
             cache.records.set_access(http, &record, Access::Public(freshness), request.began).await;
@@ -113,27 +117,61 @@ async fn apply(
     timeout(wait, tokio::spawn(task)).await.ok()?.ok()?
 }
 
-/// Returns whether an anonymous client gets the body of a record, or `None` if the registry does not tell.
-async fn is_public(server: &Server, request: &ClientRequest, record: &Record) -> Option<bool> {
-    let probe = async |method: Method| {
+/// Requests the body of a record as an anonymous client.
+async fn probe(server: &Server, request: &ClientRequest, record: &Record) -> Finding {
+    let send = async |method: Method| {
         let mut headers = fields::only(&request.http.headers, |name, _| name == header::ACCEPT);
         if method == Method::GET {
             headers.insert(header::RANGE, HeaderValue::from_static("bytes=0-0"));
         }
         let sender = Sender { logs_in: true, ..request.sender() };
-        let response = server.exchange(&request.http, sender, method, headers, Body::empty()).await.ok()?;
-        let (status, headers) = (response.status(), discard(response).await);
-        let is_refused = decision::is_refusal(status) || status.is_redirection();
-        if is_refused { Some(false) } else { record.has_body_of(status, &headers).then_some(true) }
+        match server.exchange(&request.http, sender, method, headers, Body::empty()).await {
+            Ok(response) => Finding::of(record, response.status(), discard(response).await),
+            Err(_) => Finding::Unavailable,
+        }
     };
     if request.http.manifest_of().is_some() {
-        return probe(Method::HEAD).await;
+        return send(Method::HEAD).await;
     }
     // The registry answers a `HEAD` itself, but may redirect a `GET`.
-    if !server.refuses_head.load(Ordering::Relaxed) && probe(Method::HEAD).await == Some(true) {
-        return Some(true);
+    if !server.refuses_head.load(Ordering::Relaxed)
+        && let public @ Finding::Public(_) = send(Method::HEAD).await
+    {
+        return public;
     }
-    let is_public = probe(Method::GET).await?;
-    server.refuses_head.fetch_or(is_public, Ordering::Relaxed);
-    Some(is_public)
+    let finding = send(Method::GET).await;
+    server.refuses_head.fetch_or(finding.is_public() == Some(true), Ordering::Relaxed);
+    finding
+}
+
+/// The registry's answer to an anonymous request.
+enum Finding {
+    /// It offers the body, with these headers.
+    Public(HeaderMap),
+    Refused,
+    /// It sends something else, such as a login page.
+    Unclear,
+    Unavailable,
+}
+
+impl Finding {
+    fn of(record: &Record, status: StatusCode, headers: HeaderMap) -> Self {
+        if decision::is_refusal(status) || status.is_redirection() {
+            Self::Refused
+        } else if decision::is_unavailable(status) {
+            Self::Unavailable
+        } else if record.has_body_of(status, &headers) {
+            Self::Public(headers)
+        } else {
+            Self::Unclear
+        }
+    }
+
+    fn is_public(&self) -> Option<bool> {
+        match self {
+            Self::Public(_) => Some(true),
+            Self::Refused => Some(false),
+            Self::Unclear | Self::Unavailable => None,
+        }
+    }
 }

@@ -21,7 +21,7 @@ impl Get<'_> {
     /// Starts one revalidation for all readers of a record. Returns `false` if this request must revalidate for itself.
     pub(super) fn refresh(self, record: &Record) -> bool {
         let Some(server) = &self.request.site.server else { return false };
-        let method = if record.body.length > 0 { Method::GET } else { self.request.http.method.clone() };
+        let method = if record.status.is_success() { Method::GET } else { self.request.http.method.clone() };
         let Some(request) = self.request.for_refresh(method) else { return false };
         if !record.is_variant_for(&request.http) {
             return false;
