@@ -14,7 +14,7 @@ const PACKAGES: [&str; 17] = [
 /// The endings of checksums, signatures and metadata that belong to one such file.
 const COMPANIONS: [&str; 6] = [".asc", ".md5", ".metadata", ".sha1", ".sha256", ".sha512"];
 /// Words in the paths of builds that are replaced under the same version.
-const MOVING: [&str; 3] = ["SNAPSHOT", "latest", "nightly"];
+const MOVING: [&str; 4] = ["SNAPSHOT", "latest", "nightly", "/whl/test/"];
 
 /// Whether a URL names its content for good. The origin may still withdraw it.
 pub fn is_immutable(request: &Request) -> bool {
@@ -61,7 +61,15 @@ fn is_release(path: &str) -> bool {
     // Maven's parent projects have versions such as `apache/33/apache-33.pom`.
     let has_number_of_folder =
         folder.rsplit('/').next().is_some_and(|last| last.parse::<u32>().is_ok() && name.ends_with(last));
-    (has_dotted_version || has_number_of_folder) && !MOVING.iter().any(|word| path.contains(word))
+    // Debian's `NAME_VERSION_ARCHITECTURE` needs no dot, as in `tzdata_2024a-1_all.deb`.
+    let has_debian_version = path.ends_with(".deb")
+        && name.split('_').count() == 3
+        && name
+            .split('_')
+            .nth(1)
+            .is_some_and(|version| version.starts_with(|first: char| first.is_ascii_digit()));
+    (has_dotted_version || has_number_of_folder || has_debian_version)
+        && !MOVING.iter().any(|word| path.contains(word))
 }
 
 #[cfg(test)]
@@ -80,6 +88,7 @@ mod tests {
             ("packages", "/a.io/b/@v/v0.0.0-20240101120000-0123456789ab.info", true),
             ("packages", "/_link/sum.golang.org/tile/8/0/x001/234.p/7", true),
             ("packages", "/sumdb/sum.golang.org/lookup/a.io/b@v1.2.3", true),
+            ("packages", "/pool/main/t/tzdata/tzdata_2024a-1_all.deb", true),
             ("npm", "/a/-/a-1.0.0.tgz", true),
             ("huggingface", &format!("/a/b/resolve/{}/c", "0".repeat(40)), true),
             ("registry", &format!("/v2/a/blobs/sha256:{}", "0".repeat(64)), true),
@@ -89,6 +98,8 @@ mod tests {
             ("packages", "/a.io/b/@v/v1.2.info", false),
             ("packages", "/a.io/b/@v/v1.2.x.info", false),
             ("packages", "/_link/sum.golang.org/latest", false),
+            ("packages", "/direct/browser_current_amd64.deb", false),
+            ("packages", "/whl/test/cpu/torch-2.9.0-cp312-none-any.whl", false),
             ("huggingface", "/a/b/resolve/main/c-1.0.zip", false),
             ("registry", "/v2/a/manifests/1.0", false),
             ("", "/a-1.2.jar", false),
