@@ -37,6 +37,7 @@ CHECKS = [
     web.running_download,
     web.cached_image,
     web.cached_index,
+    web.cached_page,
     web.body_without_section,
     web.image_without_section,
     web.index_without_section,

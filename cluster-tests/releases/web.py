@@ -93,6 +93,15 @@ def cached_index(fleet: Fleet, source: Member, reader: Member) -> None:
     read(fleet, source, reader, files, Host="cache.example")
 
 
+def cached_page(fleet: Fleet, source: Member, reader: Member) -> None:
+    """Earlier releases store and send a page with its links rewritten. No node may pass such links on to another one's clients."""
+    name = f"app-{source.number}"
+    fleet.server.files[f"/packages/simple/{name}/"] = File(f'<a href="{URL}/packages/a.whl">'.encode(), {"Content-Type": "text/html"})
+    for node in (source, reader, fleet.nodes[2], reader):
+        node.expect(f"/packages/simple/{name}/", f'<a href="http://{node.address}:{FILES_PORT}/packages/a.whl">'.encode())
+        fleet.wait_published(source, name, "32=record")
+
+
 def body_without_section(fleet: Fleet, source: Member, reader: Member) -> None:
     read(fleet, source, reader, {f"/plain-{source.number}/body": File(randbytes(LENGTH))})
 

@@ -90,7 +90,11 @@ fn an_index_stays_compressed_and_is_only_revalidated() {
         });
         assert!(costs[0] < 100_000 && costs[1] < 500 && costs[2] < 500, "{costs:?}");
         assert_eq!(shell.run(&format!("{curl} --compressed --etag-compare tag -w '%{{http_code}}'")), "304");
+        let before = origin.sent();
         shell.run(&format!("{curl} | cmp - expected"));
+        assert!(origin.sent() - before < 500, "a client without gzip needs no copy of its own");
+        let missing = get(&nodes.url(node, "web/missing/"), &[("accept-encoding", "identity")]);
+        assert!(missing.status == 404 && missing.body.starts_with(b"<html>"));
     }
 }
 

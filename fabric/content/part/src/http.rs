@@ -152,15 +152,12 @@ impl Web {
         }
         let passes_peer = request.is_from_peer || request.site.server.is_none();
         let _upload = (passes_peer && !request.http.method.is_safe()).then(|| Arc::clone(&self.fragile));
-        let rewrites = !request.wants_original && request.http.is_page();
-        if rewrites {
-            page::prepare(&mut request);
-        }
+        let rewrite = page::Rewrite::prepare(&mut request);
         request.placement = self.placement(&request);
         let request = Arc::new(request);
         let mut answer = self.respond(&request, body).await;
-        if rewrites {
-            page::rewrite(&request, &mut answer, self.cache.content.budget());
+        if let Some(rewrite) = rewrite {
+            rewrite.apply(&request, &mut answer, self.cache.content.budget());
         }
         answer
     }

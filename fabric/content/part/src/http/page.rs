@@ -1,8 +1,7 @@
 //! Rewrites an index page on its way to the client. The cache and the peers have it as the origin sent it.
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderValue, Method, StatusCode, header};
-use axum::response::Response;
 use bytes::Bytes;
 use fabric_web::fields;
 use fabric_web::links::{Links, Rewriter};
@@ -16,42 +15,72 @@ use super::message::fetched::PeerResponse;
 use super::message::response::holding;
 use super::request::{ByName, ClientRequest};
 
-/// The memory of a gzip encoder with its buffers.
+/// The memory of a gzip encoder with its buffers. If the budget lacks it, a page is sent uncompressed.
 const ENCODER_BYTES: u64 = 512 << 10;
 static GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
-/// Makes a request ask for a response that can be rewritten: the whole page, plain or with gzip.
-pub(super) fn prepare(request: &mut ClientRequest) {
-    let headers = &mut request.http.headers;
-    let accepts_gzip = fields::accepts(headers, header::ACCEPT_ENCODING, &GZIP);
-    let encoding = if accepts_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") };
-    headers.insert(header::ACCEPT_ENCODING, encoding);
-    headers.remove(header::RANGE);
-    request.stripe = None;
-    request.owner = None;
-    request.by_name = ByName::Never;
+/// The rewriting of the response to one request for a page.
+pub(super) struct Rewrite {
+    client_accepts_gzip: bool,
 }
 
-/// Rewrites the page in the answer to a [prepared](prepare) request. It keeps its validators, and loses its length.
-pub(super) fn rewrite(request: &ClientRequest, answer: &mut PeerResponse, budget: &Budget) {
-    let PeerResponse { response, facts } = answer;
-    if response.status() != StatusCode::OK || facts.may_be_rewritten {
-        return;
-    }
-    let Some(rewriter) = rewriter(request) else { return };
-    let mut memory = None;
-    let coding = match response.headers().get(header::CONTENT_ENCODING) {
-        Some(encoding) if encoding != GZIP => return,
-        Some(_) if request.http.method != Method::HEAD => {
-            memory = budget.try_reserve(ENCODER_BYTES, Priority::Speed);
-            if memory.is_some() { Coding::Gzip } else { Coding::Gunzip }
+impl Rewrite {
+    /// Makes the request for a page ask for all of it, with gzip. One cached copy then serves all clients.
+    ///
+    /// Returns `None` for a request whose response stays as it is.
+    pub(super) fn prepare(request: &mut ClientRequest) -> Option<Self> {
+        if request.wants_original || !request.http.is_page() {
+            return None;
         }
-        _ => Coding::Plain,
-    };
-    drop_headers(response, coding);
-    let body = rewritten(std::mem::take(response.body_mut()), Page::new(rewriter, coding));
-    *response.body_mut() = holding(body, memory);
-    facts.may_be_rewritten = true;
+        let client_accepts_gzip = fields::accepts(&request.http.headers, header::ACCEPT_ENCODING, &GZIP);
+        // AWS's clients sign `Accept-Encoding: identity`.
+        let asks_for_gzip = client_accepts_gzip || !request.http.is_signed();
+        let encoding = if asks_for_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") };
+        request.http.headers.insert(header::ACCEPT_ENCODING, encoding);
+        request.http.headers.remove(header::RANGE);
+        request.stripe = None;
+        request.owner = None;
+        request.by_name = ByName::Never;
+        Some(Self { client_accepts_gzip })
+    }
+
+    /// Rewrites a page, and decompresses any response for a client without gzip. It keeps its validators, and loses its length.
+    pub(super) fn apply(self, request: &ClientRequest, answer: &mut PeerResponse, budget: &Budget) {
+        let PeerResponse { response, facts } = answer;
+        let is_gzip = match response.headers().get(header::CONTENT_ENCODING) {
+            Some(encoding) if encoding != GZIP => return,
+            encoding => encoding.is_some(),
+        };
+        let rewriter = if response.status() == StatusCode::OK && !facts.may_be_rewritten {
+            rewriter(request)
+        } else if is_gzip && !self.client_accepts_gzip {
+            Rewriter::new(Vec::new(), &[])
+        } else {
+            None
+        };
+        let Some(rewriter) = rewriter else { return };
+        let mut encoder_memory = None;
+        if is_gzip && self.client_accepts_gzip {
+            encoder_memory = budget.try_reserve(ENCODER_BYTES, Priority::Speed);
+        }
+        for name in [header::ACCEPT_RANGES, header::CONTENT_LENGTH, REPR_DIGEST] {
+            response.headers_mut().remove(name);
+        }
+        if encoder_memory.is_none() {
+            response.headers_mut().remove(header::CONTENT_ENCODING);
+        }
+        let has_body = request.http.method != Method::HEAD
+            && response.status() != StatusCode::NOT_MODIFIED
+            && !response.body().is_end_stream();
+        let coding = match (is_gzip && has_body, &encoder_memory) {
+            (false, _) => Coding::Plain,
+            (true, Some(_)) => Coding::Gzip,
+            (true, None) => Coding::Gunzip,
+        };
+        let body = rewritten(std::mem::take(response.body_mut()), Page::new(rewriter, coding));
+        *response.body_mut() = holding(body, encoder_memory);
+        facts.may_be_rewritten = true;
+    }
 }
 
 fn rewriter(ClientRequest { http, site, .. }: &ClientRequest) -> Option<Rewriter> {
@@ -65,16 +94,6 @@ fn rewriter(ClientRequest { http, site, .. }: &ClientRequest) -> Option<Rewriter
         front: &http.front,
     };
     links.rewriter(links.resolve(&http.path).0)
-}
-
-/// Removes the headers that describe the origin's bytes.
-fn drop_headers(response: &mut Response, coding: Coding) {
-    for name in [header::ACCEPT_RANGES, header::CONTENT_LENGTH, REPR_DIGEST] {
-        response.headers_mut().remove(name);
-    }
-    if coding == Coding::Gunzip {
-        response.headers_mut().remove(header::CONTENT_ENCODING);
-    }
 }
 
 fn rewritten(body: Body, mut page: Page) -> Body {
