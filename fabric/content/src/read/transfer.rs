@@ -98,7 +98,7 @@ fn drive(mut transfers: Vec<Transfer>, mut first: Option<Run>) -> Failure {
 
 /// The reason why the transfers of a range end before their last byte.
 enum Stop {
-    /// The readers have left, or the next bytes are cached.
+    /// The readers have left.
     Unwanted,
     /// The route has changed. The rest comes by one transfer for each of these stripes.
     Regroup(&'static [Option<Stripe>]),
@@ -256,7 +256,8 @@ impl Transfer {
         }
     }
 
-    /// Waits until a reader needs the next bytes that are not cached, and returns their position. `None`: the transfer is to end.
+    /// Waits until a reader needs the next bytes that are not cached, and returns their position. That is the end of the range if
+    /// the transfer has nothing more to fetch. Returns `None` if the readers have left.
     ///
     /// Cached bytes on the way are read from the run only then. So a reader that leaves inside them has cost nothing.
     async fn next_gap(&self, mut position: u64, run: &mut Run) -> Option<u64> {
@@ -283,7 +284,9 @@ impl Transfer {
                 return Some(position);
             }
             if gap == enough {
-                return None;
+                // Only this transfer ends. That of the other stripe may be behind, with a reader that waits for it.
+                progress.skip_to(range.end);
+                return Some(range.end);
             }
             position = self.next(gap);
             run.seek(position);
