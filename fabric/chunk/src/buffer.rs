@@ -24,7 +24,8 @@ impl Buffer {
         let pages = pages::LENGTHS.contains(&capacity).then(Pages::take).and_then(Result::ok);
         let heap = || {
             // Not `vec![0; capacity]`: jemalloc clears a large block by giving its pages to the kernel, and each one then faults again.
-            let mut bytes = Vec::with_capacity(capacity);
+            // Without `black_box`, the optimizer makes the same `calloc` of the next two lines.
+            let mut bytes = std::hint::black_box(Vec::with_capacity(capacity));
             bytes.extend(std::iter::repeat_n(0, capacity));
             Memory::Heap(bytes)
         };
