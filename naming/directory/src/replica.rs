@@ -18,6 +18,9 @@ use crate::group::{
 use crate::log::{Base, Entry, EntryKind, Log};
 use crate::{Position, proto};
 
+/// An idle leader with nothing to expire lets time pass once in so many times `pass_time_ticks`. The next leader loses the time since.
+const IDLE_INTERVALS: u32 = 20;
+
 /// The caller's id of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
@@ -119,13 +122,28 @@ impl Replica {
     /// Advances the time by a tick. `now` is the time of a monotonic clock with a constant origin.
     pub fn tick(&mut self, now: Duration) {
         self.group.tick();
-        self.idle_ticks += 1;
-        if self.idle_ticks >= self.pass_time_ticks {
+        self.idle_ticks = self.idle_ticks.saturating_add(1);
+        if self.should_pass_time(now) {
             let action = proto::command::Action::PassTime(proto::PassTime {});
             let command = proto::Command { action: Some(action), ..proto::Command::default() };
             // May fail: only a leader can submit commands. An overloaded leader has other commands that carry
             // the time.
             let _ = self.submit(command, now);
+        }
+    }
+
+    /// Whether an empty command is worth its write to the disks of all replicas.
+    fn should_pass_time(&self, now: Duration) -> bool {
+        if self.idle_ticks < self.pass_time_ticks {
+            return false;
+        }
+        match self.clock {
+            Some((led, clock)) if led == self.group.term() => {
+                self.state.has_work_at(clock.stamp(now))
+                    || self.idle_ticks >= self.pass_time_ticks.saturating_mul(IDLE_INTERVALS)
+            }
+            // The first command of a term starts its clock.
+            _ => true,
         }
     }
 

@@ -150,6 +150,11 @@ impl Catalog {
         self.time
     }
 
+    /// Whether a command at `time` would end a lease or a session, or purge the copies of a retired node.
+    pub(crate) fn has_work_at(&self, time: ReplicatedTime) -> bool {
+        self.nodes.has_expired(time) || self.sessions.may_have_expired(time) || self.copies.has_retired()
+    }
+
     /// The version of the state machine.
     pub fn version(&self) -> u32 {
         self.version

@@ -185,6 +185,11 @@ impl Nodes {
         Ok(Outcome::Done(proto::Done {}))
     }
 
+    /// Whether [`expire`](Self::expire) would end a lease.
+    pub(super) fn has_expired(&self, now: ReplicatedTime) -> bool {
+        self.deadlines.first().is_some_and(|(expires, _)| *expires <= now)
+    }
+
     /// Adds an event for each lease that has ended by `now`.
     pub(super) fn expire(&mut self, now: ReplicatedTime, events: &mut Vec<Event>) {
         while let Some((_, id)) = self.deadlines.first().copied().filter(|(expires, _)| *expires <= now) {

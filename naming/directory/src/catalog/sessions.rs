@@ -113,6 +113,11 @@ impl Sessions {
         }
     }
 
+    /// Whether [`expire`](Self::expire) would look at a session.
+    pub(super) fn may_have_expired(&self, now: ReplicatedTime) -> bool {
+        self.by_silence.first().is_some_and(|(listed, _)| listed.after(capacity::SESSION_MS) < now)
+    }
+
     /// Removes expired sessions, up to a limit. The next command removes more.
     pub(super) fn expire(&mut self, now: ReplicatedTime) -> usize {
         let limit = ReplicatedTime(now.0.saturating_sub(capacity::SESSION_MS));

@@ -81,7 +81,7 @@ fn id(number: u64) -> NodeId {
     NodeId::new(number).unwrap()
 }
 
-pub(super) fn register(node: u64, incarnation: u64) -> Action {
+pub(crate) fn register(node: u64, incarnation: u64) -> Action {
     Action::RegisterNode(proto::RegisterNode {
         node,
         rack: "r1".to_owned(),

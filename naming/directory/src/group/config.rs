@@ -38,7 +38,7 @@ pub struct Config {
     pub election_ticks: u32,
     /// The time between two heartbeats of a leader.
     pub heartbeat_ticks: u32,
-    /// The time after which an idle leader proposes an empty command, so that leases can expire.
+    /// The time after which an idle leader proposes an empty command, if a lease or a session has to expire.
     pub pass_time_ticks: u32,
     /// The time after which an unanswered round of reads is sent again.
     pub read_retry_ticks: u32,

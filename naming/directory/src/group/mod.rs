@@ -171,6 +171,8 @@ impl Group {
         let raft = &self.raw.raft;
         let (heartbeat, election) = (raft.heartbeat_timeout(), raft.election_timeout());
         let (timeout, most) = match raft.state {
+            // A single member has nobody to send heartbeats to.
+            StateRole::Leader if raft.prs().iter().len() == 1 => (election, election),
             StateRole::Leader => (election, heartbeat.saturating_sub(raft.heartbeat_elapsed())),
             StateRole::Follower => {
                 let short_of_least = election.saturating_sub(heartbeat + raft.election_elapsed);

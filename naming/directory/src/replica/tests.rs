@@ -1,6 +1,7 @@
 //! What a shell sees of a replica. Many of them, and everything that goes wrong, are in the simulation.
 
 use super::*;
+use crate::catalog::capacity::SESSION_MS;
 use crate::catalog::snapshot::Restore;
 use crate::catalog::tests::{self, name};
 use crate::catalog::{NameRange, ReplicatedTime};
@@ -82,16 +83,43 @@ fn a_command_is_stamped_executed_and_answered() {
     assert!(replica.state().copies(name("/b").as_name()).is_some());
 }
 
-#[test]
-fn a_leader_lets_time_pass() {
-    let mut replica = leading();
-    let entry = replica.state().position();
-    for tick in 0..=2 * u64::from(Config::new(id(1), 7).pass_time_ticks) {
-        replica.tick(at(tick * 50));
-        let _ = settle(&mut replica);
+/// Lets the ticks of `milliseconds` pass, one in 50 ms. Returns the number of entries that they have added.
+fn idle(replica: &mut Replica, milliseconds: std::ops::Range<u64>) -> u64 {
+    let before = replica.state().position().index;
+    for now in milliseconds.step_by(50) {
+        replica.tick(at(now));
+        let _ = settle(replica);
     }
-    assert!(replica.state().time() >= ReplicatedTime(900), "{:?}", replica.state().time());
-    assert!(replica.state().position().index > entry.index);
+    replica.state().position().index - before
+}
+
+#[test]
+fn an_idle_leader_lets_time_pass_but_seldom() {
+    let mut replica = leading();
+    assert_eq!(idle(&mut replica, 0..62_000), 4, "the first entry of the term, and one in 20 seconds");
+    assert!(replica.state().time() >= ReplicatedTime(60_000), "{:?}", replica.state().time());
+}
+
+#[test]
+fn a_lease_expires_on_time_with_one_entry() {
+    let mut replica = leading();
+    replica.propose(RequestId(1), command(tests::register(1, 1)), at(0)).unwrap();
+    let _ = settle(&mut replica);
+    assert_eq!((idle(&mut replica, 0..1000), replica.state().live_nodes().count()), (0, 1));
+    assert_eq!((idle(&mut replica, 1000..1050), replica.state().live_nodes().count()), (1, 0));
+    assert_eq!(idle(&mut replica, 1050..10_000), 0);
+}
+
+#[test]
+fn a_session_expires_on_time() {
+    let sessions =
+        |replica: &Replica| replica.state().tables().find(|table| table.0 == "sessions").unwrap().1;
+    let mut replica = leading();
+    replica.propose(RequestId(1), command(Action::OpenSession(proto::OpenSession {})), at(0)).unwrap();
+    idle(&mut replica, 0..SESSION_MS);
+    assert_eq!(sessions(&replica), 1);
+    idle(&mut replica, SESSION_MS..SESSION_MS + 1100);
+    assert_eq!(sessions(&replica), 0);
 }
 
 #[test]

@@ -228,6 +228,11 @@ impl CopyTable {
         self.purged = names.into_iter().nth(PURGED_AT_ONCE - 1).map(|(name, _)| name);
     }
 
+    /// Whether [`purge`](Self::purge) has copies left to remove.
+    pub(super) fn has_retired(&self) -> bool {
+        self.holders.any_retired()
+    }
+
     /// Removes the copies of retired holders from a name.
     fn purge_name(&mut self, name: NameRef<'_>, entry: &Entry) {
         let retired: Slots =
