@@ -18,6 +18,7 @@
 
 mod hosts;
 pub(crate) mod rights;
+mod socket_user;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

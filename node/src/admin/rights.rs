@@ -12,6 +12,8 @@ use node_part::http::Peer;
 use node_part::listen::local_user;
 use subtle::ConstantTimeEq as _;
 
+use super::socket_user::socket_user;
+
 /// The least length of a token. Nothing limits how often a client guesses.
 const MIN_TOKEN_BYTES: usize = 16;
 /// Headers by which a proxy tells that it asks for somebody else. The proxy's user says nothing about that client.
@@ -73,5 +75,9 @@ impl Rights {
 /// Returns the user of a client that is a process of this machine, and asks for itself.
 async fn user_of(peer: Peer, headers: &HeaderMap) -> Option<u32> {
     let (client, server) = peer.ends.filter(|_| !FORWARDED.iter().any(|name| headers.contains_key(*name)))?;
+    if let Some(user) = socket_user(client, server) {
+        return Some(user);
+    }
+    // The kernel may lack the module `tcp_diag`. Its tables in `/proc` have all sockets of the machine, so they take far longer.
     tokio::task::spawn_blocking(move || local_user(client, server)).await.ok()?
 }
