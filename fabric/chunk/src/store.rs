@@ -23,6 +23,17 @@ pub trait Store: Send + Sync {
     }
     /// Whether the chunk is certainly here. Does not read it.
     fn has<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
+    /// Returns how many of these chunks are certainly here, up to the first that is not. A disk is asked once for all of them.
+    fn count_leading(&self, names: Vec<Name>) -> BoxFuture<'_, usize> {
+        Box::pin(async move {
+            for (index, name) in names.iter().enumerate() {
+                if !self.has(name.as_name()).await {
+                    return index;
+                }
+            }
+            names.len()
+        })
+    }
     /// Whether the chunk is certainly not here. `false` if the disk does not answer.
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
     /// Returns the first chunks on disk below `prefix`. `None` if the disk does not answer.

@@ -27,6 +27,7 @@ mod queue;
 mod read;
 mod regions;
 mod row;
+mod scrubber;
 mod shares;
 mod threads;
 mod write;
@@ -77,6 +78,10 @@ pub(crate) struct Tuning {
     pub(crate) care_interval: Duration,
     /// The bytes that the scrubber reads in a step.
     pub(crate) scrub_step: u64,
+    /// The pause of the scrubber after it has read all chunks.
+    pub(crate) scrub_rest: Duration,
+    /// The longest time for which the writer waits for more changes before a short write.
+    pub(crate) write_delay: Duration,
 }
 
 impl Default for Tuning {
@@ -90,6 +95,8 @@ impl Default for Tuning {
             care_interval: Duration::from_secs(1),
             // A region a minute.
             scrub_step: (64 << 20) / 60,
+            scrub_rest: Duration::from_hours(24),
+            write_delay: Duration::from_millis(20),
         }
     }
 }
@@ -147,7 +154,7 @@ impl Disk {
             regions,
             pins: pins::Pins::default(),
             lost_pins: Mutex::default(),
-            queue: queue::Queue::default(),
+            queue: queue::Queue::new(tuning.write_delay),
             leaving: leaving::Departures::default(),
             news: tokio::sync::Notify::new(),
             epoch: AtomicU64::new(0),
@@ -242,6 +249,10 @@ impl Disk {
         limit: usize,
     ) -> io::Result<Vec<Stored>> {
         self.index.list(prefix, after, limit)
+    }
+
+    pub(crate) fn first_from(&self, prefix: NameRef<'_>, start: &[u8]) -> io::Result<Option<Name>> {
+        self.index.first_from(prefix, start)
     }
 
     /// Returns the content of a region in pages.

@@ -97,6 +97,31 @@ impl Drives {
         is_answered.then_some(None)
     }
 
+    /// Returns those of the `wanted` positions in `names` whose chunks no drive certainly has. Each drive gets at most one job.
+    pub(crate) async fn lacking(&self, names: &Arc<[Name]>, mut wanted: Vec<usize>) -> Vec<usize> {
+        for drive in &self.0 {
+            if wanted.is_empty() {
+                break;
+            }
+            let names = Arc::clone(names);
+            let asked = wanted.clone();
+            if let Some(lacking) = drive.call(Job::Lookup, move |disk| disk.lacking(&names, &asked)).await {
+                wanted = lacking;
+            }
+        }
+        wanted
+    }
+
+    /// Returns each drive's first name below `prefix` whose bytes are not less than `start`. `None` if no drive answers.
+    pub(crate) async fn first_from(&self, prefix: NameRef<'_>, start: Vec<u8>) -> Option<Vec<Name>> {
+        let calls = self.allocated().map(|drive| {
+            let prefix = prefix.to_name();
+            let start = start.clone();
+            drive.call(Job::Lookup, move |disk| disk.first_from(prefix.as_name(), &start).map(Vec::from_iter))
+        });
+        concat(join_all(calls).await)
+    }
+
     /// Returns the first chunks below `prefix`, in the order of names. `None` if no drive answers.
     pub(crate) async fn list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
         let mut all = concat(join_all(self.allocated().map(|drive| drive.list(prefix, limit))).await)?;
@@ -162,7 +187,7 @@ impl Drives {
         for (drive, stored) in drives.into_iter().zip(stored) {
             let share = u128::from(missing) * u128::from(drive.disk.pin_limit()) / u128::from(limit.max(1));
             let (prefix, bytes) = (prefix.clone(), stored + share as u64);
-            match drive.call(Job::Lookup, move |disk| disk.pin(prefix, bytes)).await {
+            match drive.call(Job::Lookup, move |disk| disk.pin(&prefix, bytes)).await {
                 Some(Err(PinError::TooLarge { .. })) => return Err(PinError::TooLarge { limit }),
                 pinned => holders.push(pinned.ok_or(PinError::Unavailable)??),
             }
@@ -178,7 +203,7 @@ impl Drives {
             for drive in self.healthy().filter(|drive| !lost.is_empty() && !std::ptr::eq(&*drive.disk, disk))
             {
                 let lost = Arc::clone(&lost);
-                drive.submit(Job::Bulk, move |disk| _ = disk.unpin(|prefix| lost.contains(prefix)));
+                drive.submit(Job::Bulk, move |disk| _ = disk.unpin(lost.iter().map(Name::as_name)));
             }
         }
     }

@@ -32,6 +32,10 @@ impl fabric_chunk::Store for Store {
         Box::pin(self.has(name))
     }
 
+    fn count_leading(&self, names: Vec<Name>) -> BoxFuture<'_, usize> {
+        Box::pin(self.count_leading(names))
+    }
+
     fn caught_up(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.caught_up())
     }

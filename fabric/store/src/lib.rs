@@ -14,6 +14,7 @@
 //! | [`space`] | how much of a filesystem a cache may take, and its allocation |
 //! | `policy` | which chunks stay, in memory and on disk |
 //! | `memory` | the chunks in memory |
+//! | `store::prefixes`, `ordered` | finds and removes the chunks below a prefix |
 //! | `hashing` | computes digests beside transfers |
 //! | `drives` | several drives as one disk |
 //! | `disk`, `disk::threads` | the chunks on one drive, and the threads that do its I/O |
@@ -26,7 +27,7 @@
 //! | `disk::eviction`, `disk::leaving` | makes space, and tells which names go |
 //! | `disk::shares` | limits origins to shares of the disk |
 //! | `disk::pins` | chunks that eviction must keep until a time |
-//! | `disk::health`, `disk::care` | bypasses a disk that fails, probes it, and looks for damage |
+//! | `disk::health`, `disk::care`, `disk::scrubber` | bypasses a disk that fails, probes it, and looks for damage |
 
 mod disk;
 mod drives;
@@ -34,6 +35,7 @@ mod hashing;
 mod interface;
 mod late;
 mod memory;
+mod ordered;
 mod policy;
 mod settings;
 pub mod space;

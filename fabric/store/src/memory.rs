@@ -1,36 +1,46 @@
 //! The chunks in memory.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use naming::{Name, NameRef};
 
 use crate::Chunk;
+use crate::ordered::{SharedName, from, to_name};
 use crate::policy::{Key, Ranking, Use};
 
 /// The memory that an entry takes beside its name and its content, roughly.
-const OVERHEAD: u64 = 200;
+const OVERHEAD: u64 = 240;
 /// Parts of the table. Each has its own lock.
 const SHARDS: usize = 32;
+/// Maximum number of names that are copied while puts wait.
+const PAGE: usize = 1024;
 
 /// Two names with the same key replace each other.
-type Shard = HashMap<Key, (Name, Chunk)>;
+type Shard = HashMap<Key, (SharedName, Chunk)>;
 
 pub(crate) struct Memory {
     shards: [RwLock<Shard>; SHARDS],
     /// Has the same keys as the shards. It is locked before a shard is changed.
     ranking: Mutex<Ranking>,
+    /// The names of the shards in order. They change only while the ranking is locked.
+    names: Mutex<BTreeSet<SharedName>>,
 }
 
 impl Memory {
     pub(crate) fn new(capacity: u64) -> Self {
-        Self { shards: Default::default(), ranking: Mutex::new(Ranking::new(capacity)) }
+        Self {
+            shards: Default::default(),
+            ranking: Mutex::new(Ranking::new(capacity)),
+            names: Mutex::default(),
+        }
     }
 
     /// Returns a chunk. That is no use of it: see [`touch`](Self::touch).
     pub(crate) fn get(&self, key: Key, name: NameRef<'_>) -> Option<Chunk> {
         let shard = read(self.shard(key));
-        shard.get(&key).filter(|(found, _)| found.as_name() == name).map(|(_, chunk)| chunk.clone())
+        shard.get(&key).filter(|(found, _)| **found == *name.as_bytes()).map(|(_, chunk)| chunk.clone())
     }
 
     /// Notes a read, unless another thread holds the ranking. The next read of a hot chunk makes up for that.
@@ -42,12 +52,16 @@ impl Memory {
         }
     }
 
-    pub(crate) fn put(&self, key: Key, name: Name, chunk: Chunk, used: Use) {
+    pub(crate) fn put(&self, key: Key, name: NameRef<'_>, chunk: Chunk, used: Use) {
         let bytes = name.as_bytes().len() as u64 + chunk.bytes.len() as u64 + OVERHEAD;
+        let name: SharedName = Arc::from(name.as_bytes());
         let mut ranking = self.ranking();
-        self.write(key).insert(key, (name, chunk));
-        let evicted = ranking.put(key, bytes, used).into_iter();
-        let evicted: Vec<_> = evicted.map(|key| self.write(key).remove(&key)).collect();
+        let replaced = self.write(key).insert(key, (Arc::clone(&name), chunk));
+        if let Some((former, _)) = &replaced {
+            self.names().remove(former);
+        }
+        self.names().insert(name);
+        let evicted: Vec<_> = ranking.put(key, bytes, used).into_iter().map(|key| self.take(key)).collect();
         // The evicted chunks are freed outside the lock.
         drop(ranking);
         drop(evicted);
@@ -56,12 +70,39 @@ impl Memory {
     pub(crate) fn remove(&self, key: Key) {
         let mut ranking = self.ranking();
         ranking.remove(key);
-        self.write(key).remove(&key);
+        self.take(key);
     }
 
-    pub(crate) fn names(&self) -> impl Iterator<Item = Name> {
-        let names = |shard| read(shard).values().map(|(name, _)| name.clone()).collect::<Vec<_>>();
-        self.shards.iter().flat_map(names)
+    /// Removes a chunk from its shard and from the names. The caller has locked the ranking.
+    fn take(&self, key: Key) -> Option<Chunk> {
+        let (name, chunk) = self.write(key).remove(&key)?;
+        self.names().remove(&name);
+        Some(chunk)
+    }
+
+    /// Returns the names that begin with `prefix`.
+    pub(crate) fn names_below(&self, prefix: NameRef<'_>) -> Vec<Name> {
+        let mut found: Vec<Name> = Vec::new();
+        loop {
+            let start = match found.last() {
+                Some(last) => Bound::Excluded(last.as_bytes()),
+                None => Bound::Included(prefix.as_bytes()),
+            };
+            let names = self.names();
+            let rest = names.range::<[u8], _>((start, Bound::Unbounded));
+            let below = rest.take_while(|name| name.starts_with(prefix.as_bytes()));
+            let page: Vec<SharedName> = below.take(PAGE).cloned().collect();
+            drop(names);
+            found.extend(page.iter().map(|name| to_name(name)));
+            if page.len() < PAGE {
+                return found;
+            }
+        }
+    }
+
+    /// Returns the first name whose bytes are not less than `start`.
+    pub(crate) fn first_from(&self, start: &[u8]) -> Option<Name> {
+        self.names().range::<[u8], _>(from(start)).next().map(|name| to_name(name))
     }
 
     pub(crate) fn chunks(&self) -> u64 {
@@ -78,6 +119,10 @@ impl Memory {
 
     fn ranking(&self) -> MutexGuard<'_, Ranking> {
         self.ranking.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn names(&self) -> MutexGuard<'_, BTreeSet<SharedName>> {
+        self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn shard(&self, key: Key) -> &RwLock<Shard> {

@@ -8,6 +8,7 @@
 //!    over more than fits does not evict the chunks that it needs next. LIRS compares reuse with recency in the same way.
 
 mod history;
+mod line;
 mod ranking;
 mod rotation;
 #[cfg(test)]

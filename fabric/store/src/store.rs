@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use naming::{Name, NameRef};
 
-use crate::disk::{Change, Disk, Job, Running, Tuning, Wrap};
+use crate::disk::{Disk, Job, Running, Tuning, Wrap};
 use crate::drives::{Drives, RETRY};
 use crate::hashing::hash_beside;
 use crate::late::Late;
@@ -20,6 +20,8 @@ use crate::{
     Chunk, DiskStatus, Excerpt, Keep, Leaving, MAX_CHUNK, MemoryStatus, OpenError, Pin, PinError, Settings,
     Shares, Status, Stored, Tier,
 };
+
+mod prefixes;
 
 /// The pause before a disk that is writing is looked at again.
 const POLL: Duration = Duration::from_millis(10);
@@ -125,7 +127,7 @@ impl Store {
         };
         counting.disk_hits.add(1);
         let key = Key::of(name);
-        memory.put(key, name.to_name(), chunk.clone(), self.0.note_read(key, Tier::Disk));
+        memory.put(key, name, chunk.clone(), self.0.note_read(key, Tier::Disk));
         if self.0.removals.load(Ordering::SeqCst) != removals {
             // It may have been this chunk.
             memory.remove(key);
@@ -155,6 +157,21 @@ impl Store {
             self.0.memory.touch(key, used);
         }
         has
+    }
+
+    /// Returns how many of these chunks the store [has](Self::has), up to the first that it lacks. Each drive gets at most one job, so
+    /// pass no more than a few thousand names.
+    pub async fn count_leading(&self, names: Vec<Name>) -> usize {
+        let names: Arc<[Name]> = names.into();
+        let missing = (0..names.len()).filter(|index| !self.is_in_memory(names[*index].as_name())).collect();
+        let missing = self.0.drives.lacking(&names, missing).await;
+        let count = missing.first().copied().unwrap_or(names.len());
+        for name in &names[..count] {
+            let key = Key::of(name.as_name());
+            let Some(used) = self.0.note_prefetch(key) else { break };
+            self.0.memory.touch(key, used);
+        }
+        count
     }
 
     async fn look_up(&self, name: NameRef<'_>) -> Option<bool> {
@@ -188,7 +205,7 @@ impl Store {
         if keep == Keep::Disk && was_evicted && self.0.memory.get(key, name.as_name()).is_none() {
             self.0.counting.refetched_bytes.add(chunk.bytes.len() as u64);
         }
-        self.0.memory.put(key, name.clone(), chunk.clone(), used);
+        self.0.memory.put(key, name.as_name(), chunk.clone(), used);
         match keep {
             Keep::Memory => {}
             Keep::Disk => {
@@ -258,7 +275,7 @@ impl Store {
         self.0.drives.disks().filter_map(|disk| disk.pinned_until(name)).max()
     }
 
-    /// Whether a chunk is on disk, and is not being evicted. If it is not, it is written if the store still has it: ask again later.
+    /// Whether a chunk is on disk, and is not being evicted. If it is not, it is written at once if the store still has it: ask again later.
     pub async fn persist(&self, name: &Name) -> bool {
         let kept =
             self.0.drives.find(Job::Lookup, name.as_name(), |disk, name| Ok(disk.keeps(name)?.then_some(())));
@@ -268,6 +285,7 @@ impl Store {
         if let Some((chunk, _)) = self.get(name.as_name()).await {
             self.0.write(name, chunk);
         }
+        self.0.drives.disks().for_each(|disk| disk.queue.flush());
         false
     }
 
@@ -307,74 +325,6 @@ impl Store {
         drop(late);
         self.0.removals.fetch_add(1, Ordering::SeqCst);
         self.0.memory.remove(key);
-    }
-
-    /// Removes all chunks and pins whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
-    /// a drive does not answer. The other drives are purged even then.
-    pub async fn remove_below(&self, prefix: NameRef<'_>) -> Option<u64> {
-        self.remove_all_below(&BTreeSet::from([prefix.to_name()])).await
-    }
-
-    /// The same as [`remove_below`](Self::remove_below), for many prefixes at once.
-    pub async fn remove_all_below(&self, prefixes: &BTreeSet<Name>) -> Option<u64> {
-        let all = Arc::new(prefixes.clone());
-        let is_below = move |name: &Name| {
-            (0..=name.as_name().len()).any(|len| all.contains(name.as_name().prefix(len).as_bytes()))
-        };
-        let is_outermost =
-            |prefix: &&Name| prefix.as_name().parent().is_none_or(|parent| !is_below(&parent.to_name()));
-        let prefixes: Vec<&Name> = prefixes.iter().filter(is_outermost).collect();
-        let mut names: BTreeSet<Name> = self.names_in_memory().filter(&is_below).collect();
-        names.iter().for_each(|name| self.remove(name.as_name()));
-        let mut is_done = true;
-        for drive in Vec::from_iter(self.0.drives.allocated()) {
-            let is_below = is_below.clone();
-            is_done &= drive.call(Job::Lookup, move |disk| disk.unpin(is_below)).await.is_some()
-                && self.purge(drive, &prefixes, &mut names).await.is_some();
-        }
-        is_done.then_some(names.len() as u64)
-    }
-
-    /// Removes the chunks below some prefixes from a drive, and adds them to `names`.
-    async fn purge(&self, running: &Running, prefixes: &[&Name], names: &mut BTreeSet<Name>) -> Option<()> {
-        loop {
-            let mut stored = Vec::new();
-            for prefix in prefixes {
-                stored.extend(running.list(prefix.as_name(), usize::MAX).await?);
-            }
-            if stored.is_empty() {
-                // The node notes the purge as done, so a power loss must not bring the chunks back.
-                return if names.is_empty() {
-                    Some(())
-                } else {
-                    running.call(Job::Bulk, |disk| disk.sync_index()).await
-                };
-            }
-            if running.disk.is_read_only() {
-                return None;
-            }
-            for Stored { name, .. } in stored {
-                // A full queue takes the removal in a later round.
-                if running.disk.queue.get(name.as_name()) != Some(Change::Remove) {
-                    self.remove(name.as_name());
-                }
-                names.insert(name);
-            }
-            tokio::time::sleep(POLL).await;
-        }
-    }
-
-    /// Returns the names in memory and on disk that begin with `prefix`, or `None` if the disk does not answer.
-    pub async fn names_below(&self, prefix: NameRef<'_>) -> Option<BTreeSet<Name>> {
-        let mut names: BTreeSet<Name> =
-            self.names_in_memory().filter(|name| name.as_name().starts_with(prefix)).collect();
-        names.extend(self.try_list(prefix, usize::MAX).await?.into_iter().map(|stored| stored.name));
-        Some(names)
-    }
-
-    /// Returns the names in memory, and those that wait for the disk.
-    fn names_in_memory(&self) -> impl Iterator<Item = Name> {
-        self.0.memory.names().chain(self.0.drives.disks().flat_map(|disk| disk.queue.names()))
     }
 
     /// Returns chunks on disk that are not [marked](Self::mark_published) as published, the oldest first. Waits until
@@ -443,6 +393,12 @@ impl Store {
     /// Returns the memory of the disk's index as of its last write, and the most that it takes. `None` without a disk.
     pub fn index_memory(&self) -> Option<(u64, u64)> {
         self.0.drives.disks().map(Disk::index_memory).reduce(|sum, more| (sum.0 + more.0, sum.1 + more.1))
+    }
+
+    /// Returns the number of operations that the drives have begun, such as jobs and writes.
+    #[cfg(test)]
+    pub(crate) fn operations(&self) -> u64 {
+        self.0.drives.disks().map(|disk| disk.health.operations()).sum()
     }
 
     /// Finishes writes, and unlocks the folders for the node's new process. New chunks stay in memory from now on.

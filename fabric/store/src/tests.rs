@@ -1,5 +1,6 @@
 //! A store on small regions, over disks that can hang, fail and lie.
 
+mod cost;
 mod damage;
 mod drives;
 mod pressure;
@@ -51,6 +52,7 @@ struct Faults {
     /// Operations that hang.
     hanging: AtomicUsize,
     read_bytes: AtomicUsize,
+    writes: AtomicUsize,
 }
 
 impl Faults {
@@ -95,6 +97,7 @@ impl Device for Faulty {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.1.pass(false)?;
+        self.1.writes.fetch_add(1, Ordering::SeqCst);
         self.0.write_at(bytes, offset)
     }
 
@@ -113,6 +116,8 @@ fn tuning() -> Tuning {
         leaving_limit: DEADLINE,
         care_interval: Duration::from_millis(20),
         scrub_step: 0,
+        scrub_rest: Duration::ZERO,
+        write_delay: Duration::ZERO,
     }
 }
 

@@ -137,7 +137,7 @@ impl Disk {
             self.index.forget(&page)?;
         }
         self.index.sync()?;
-        kept.into_iter().for_each(|(prefix, bytes, until)| self.pins.restore(prefix, bytes, until));
+        kept.into_iter().for_each(|(prefix, bytes, until)| self.pins.restore(&prefix, bytes, until));
         self.index.remove_pins(ended.iter().map(|(prefix, ..)| prefix))
     }
 

@@ -1,23 +1,19 @@
-//! Probes a disk that is bypassed. Reads all chunks of one that is well, slowly, to find damage before a reader does.
+//! Probes a disk that is bypassed. Scrubs one that is well, and keeps its index small.
 
 use std::io;
 
 use super::index::{self, Condition};
+use super::scrubber::Scrubber;
 use super::{Disk, FILES, file};
 use crate::space;
 
-/// The scrubber counts a chunk as at least so many bytes, because each costs a read.
-const MIN_READ: u64 = 16 << 10;
-
-/// The region's sequence and the offset where the scrubber goes on.
-type Place = (u64, u32);
-
 /// Cares for the disk until the store is closed.
 pub(super) fn run(disk: &Disk) {
-    let (mut place, mut compacted) = (Place::default(), 0);
+    let mut scrubber = Scrubber::default();
+    let mut compacted = 0;
     while disk.health.pause(disk.tuning.care_interval) {
         if disk.health.is_well() {
-            if let Err(problem) = scrub(disk, &mut place).and_then(|()| trim_index(disk, &mut compacted)) {
+            if let Err(problem) = scrubber.step(disk).and_then(|()| trim_index(disk, &mut compacted)) {
                 disk.fail(&problem);
             }
             continue;
@@ -49,39 +45,6 @@ fn probe(disk: &Disk) -> io::Result<()> {
         result => result?,
     }
     *disk.index_condition() = Condition::Sound;
-    Ok(())
-}
-
-/// Checks the next chunks, and advances `place`.
-fn scrub(disk: &Disk, place: &mut Place) -> io::Result<()> {
-    let working = || disk.health.start("checking a chunk", disk.tuning.write_limit);
-    let Some(sequence) = disk.regions.first_from(place.0).or_else(|| disk.regions.first_from(0)) else {
-        // An empty disk can fail too.
-        let _operation = working();
-        return file::read_id(&*disk.storage()?.device, disk.tuning.region).map(drop);
-    };
-    let offset = if sequence == place.0 { place.1 } else { 0 };
-    let operation = working();
-    let page = disk.index.page(sequence, offset, disk.tuning.scrub_step.div_ceil(MIN_READ) as usize)?;
-    drop(operation);
-    if page.is_empty() {
-        *place = (sequence.saturating_add(1), 0);
-    }
-    let mut bytes = 0;
-    for content in page {
-        *place = (sequence, content.offset.saturating_add(1));
-        let (name, _operation) = (content.name.as_name(), working());
-        if let Some(row) = disk.index.get(name)?.filter(|row| content.is_at(row))
-            && let Some(_reader) = disk.regions.read(row.region)
-        {
-            disk.read_checked(name, &row, None)?;
-            disk.counting.scrubbed.add(1);
-        }
-        bytes += u64::from(content.length).max(MIN_READ);
-        if bytes >= disk.tuning.scrub_step {
-            break;
-        }
-    }
     Ok(())
 }
 

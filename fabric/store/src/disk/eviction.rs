@@ -1,6 +1,6 @@
 //! Empties the regions that the [policy](crate::policy) chooses, so that the writer finds free ones.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
@@ -25,10 +25,12 @@ const POLL: Duration = Duration::from_millis(1);
 const HELD_PERCENT: u64 = 75;
 /// [Epochs](crate::Store::epoch) that pass while eviction empties as many regions as the disk has.
 const EPOCHS_PER_TURN: u64 = 16;
+/// Maximum number of held regions whose pins are checked for each eviction. They take turns.
+const MAX_HELD_CHECKS: usize = 256;
 
 /// Regions that stay because they are mostly pinned, by their sequence. Each has one of its pinned chunks, and is looked at again when
 /// that pin has ended.
-type Held = HashMap<u64, Name>;
+type Held = BTreeMap<u64, Name>;
 
 /// The state of the thread that evicts.
 struct Eviction<'a> {
@@ -39,13 +41,25 @@ struct Eviction<'a> {
     excess: Rotation,
     usage: Usage,
     held: Held,
+    /// The held region that is checked next.
+    next_held: u64,
+    /// The sequence after the newest region that `rotation` has got.
+    next_full: u64,
 }
 
 /// Keeps regions free until the store is closed.
 pub(super) fn run(disk: &Disk, history: &History) {
     let [rotation, excess] = [disk.tuning.region; 2].map(Rotation::new);
-    let mut eviction =
-        Eviction { disk, history, rotation, excess, usage: Usage::default(), held: Held::new() };
+    let mut eviction = Eviction {
+        disk,
+        history,
+        rotation,
+        excess,
+        usage: Usage::default(),
+        held: Held::new(),
+        next_held: 0,
+        next_full: 0,
+    };
     let mut evicted = 0;
     while disk.health.wait()
         && let Some(missing) = disk.regions.missing()
@@ -97,18 +111,20 @@ fn truncate(disk: &Disk) -> io::Result<()> {
 impl Eviction<'_> {
     /// Chooses the next region. If it leaves because an origin exceeds its share, also returns the chunks of other origins in it.
     fn choose(&mut self) -> io::Result<Option<(RegionId, HashSet<Key>)>> {
-        let Self { disk, history, rotation, excess, usage, held } = self;
-        let full = disk.regions.full();
-        held.retain(|_, name| disk.pinned_until(name.as_name()).is_some());
-        if let Some(region) = choose_among(disk, &usage.excess(disk, &full)?, excess, held, history)? {
+        self.update_line();
+        let Self { disk, history, rotation, excess, usage, held, .. } = self;
+        excess.line.replace(without_held(&usage.excess(disk)?, held));
+        if let Some(region) = choose_from(disk, excess, held, history)? {
             return Ok(Some((region, usage.bystanders(disk, region)?)));
         }
-        let mut chosen = choose_among(disk, &full, rotation, held, history)?;
-        if chosen.is_none() {
-            // Other pins of a held region may have ended.
-            held.clear();
-            chosen = choose_among(disk, &full, rotation, held, history)?;
+        if let Some(region) = choose_from(disk, rotation, held, history)? {
+            return Ok(Some((region, HashSet::new())));
         }
+        // Other pins of a held region may have ended.
+        held.clear();
+        let full = disk.regions.full();
+        rotation.line.replace(without_held(&full, held));
+        let mut chosen = choose_from(disk, rotation, held, history)?;
         if let (None, Some(oldest)) = (chosen, full.first()) {
             // Pins take more than their share, as after the capacity was lowered. The writer must not wait for ever.
             unpin(disk, oldest.sequence)?;
@@ -116,30 +132,55 @@ impl Eviction<'_> {
         }
         Ok(chosen.map(|region| (region, HashSet::new())))
     }
+
+    /// Gives the rotation the regions that have become full, and the held ones whose pins have ended.
+    fn update_line(&mut self) {
+        let Self { disk, rotation, held, next_held, next_full, .. } = self;
+        let in_turn = held.range(*next_held..).chain(held.range(..*next_held));
+        let checked: Vec<u64> = in_turn.take(MAX_HELD_CHECKS).map(|(sequence, _)| *sequence).collect();
+        for sequence in checked {
+            *next_held = sequence.saturating_add(1);
+            if disk.pinned_until(held[&sequence].as_name()).is_none() {
+                held.remove(&sequence);
+                rotation.line.add(sequence);
+            }
+        }
+        let (new, count) = disk.regions.full_from(*next_full);
+        for RegionId { sequence, .. } in new {
+            *next_full = sequence.saturating_add(1);
+            rotation.line.add(sequence);
+        }
+        if rotation.line.regions().len() + held.len() != count {
+            // An eviction has failed, the index was thrown away, or a region has left out of turn.
+            held.retain(|sequence, _| disk.regions.find_full(*sequence).is_some());
+            rotation.line.replace(without_held(&disk.regions.full(), held));
+        }
+    }
 }
 
-/// Chooses a region that is not mostly pinned.
-fn choose_among(
+/// Returns the sequences of the regions that are not held.
+fn without_held(regions: &[RegionId], held: &Held) -> Vec<u64> {
+    regions.iter().map(|region| region.sequence).filter(|sequence| !held.contains_key(sequence)).collect()
+}
+
+/// Takes a region that is not mostly pinned out of the line of a rotation.
+fn choose_from(
     disk: &Disk,
-    regions: &[RegionId],
     rotation: &mut Rotation,
     held: &mut Held,
     history: &History,
 ) -> io::Result<Option<RegionId>> {
-    loop {
-        let sequences =
-            regions.iter().map(|region| region.sequence).filter(|region| !held.contains_key(region));
-        let items_of = |region| items(disk, region);
-        let Some(chosen) = rotation.choose(&sequences.collect::<Vec<_>>(), history, items_of)? else {
-            return Ok(None);
-        };
+    while let Some(chosen) = rotation.choose(history, |region| items(disk, region))? {
+        rotation.line.remove(chosen);
+        let Some(region) = disk.regions.find_full(chosen) else { continue };
         match pinned(disk, chosen)? {
             (bytes, Some(first)) if bytes * 100 > disk.tuning.region * HELD_PERCENT => {
                 held.insert(chosen, first)
             }
-            _ => return Ok(regions.iter().copied().find(|region| region.sequence == chosen)),
+            _ => return Ok(Some(region)),
         };
     }
+    Ok(None)
 }
 
 /// Returns the space that the pinned chunks of a region take, and the chunk whose pin ends first.
@@ -165,7 +206,7 @@ fn unpin(disk: &Disk, sequence: u64) -> io::Result<()> {
         let names = page.iter().map(|chunk| chunk.name.as_name());
         let prefixes: HashSet<_> =
             names.flat_map(|name| (0..=name.len()).map(move |len| name.prefix(len))).collect();
-        let lost = disk.unpin(|prefix| prefixes.contains(&prefix.as_name()))?;
+        let lost = disk.unpin(prefixes.into_iter())?;
         disk.lost_pins.lock().unwrap_or_else(PoisonError::into_inner).extend(lost);
         Ok(())
     })

@@ -98,6 +98,12 @@ impl Health {
         self.state().overdue().is_some()
     }
 
+    /// Returns the number of operations so far.
+    #[cfg(test)]
+    pub(crate) fn operations(&self) -> u64 {
+        self.state().started
+    }
+
     pub(crate) fn bypasses(&self) -> u64 {
         self.state().bypasses
     }

@@ -18,7 +18,8 @@ use rocksdb::{
 
 use super::checksums::Checksums;
 use super::row::{
-    CHECKSUMS, CONTENT, Content, PIN, PROBE, PUBLICATION, RegionId, Row, STORE, UNPUBLISHED, named, place,
+    CHECKSUMS, CONTENT, Content, PIN, PROBE, PUBLICATION, RegionId, Row, SCRUBBER, STORE, Scrubbed,
+    UNPUBLISHED, name_key, named, place,
 };
 use crate::{Stored, space};
 
@@ -191,6 +192,50 @@ impl Index {
     /// Returns the place of a chunk.
     pub(super) fn get(&self, name: NameRef<'_>) -> io::Result<Option<Row>> {
         row_of(&*self.db()?, name)
+    }
+
+    /// Returns for each name whether it has a row. That is fastest for neighbours in ascending order, such as the chunks of a file.
+    pub(super) fn has_each<'a>(&self, names: impl Iterator<Item = NameRef<'a>>) -> io::Result<Vec<bool>> {
+        let db = self.db()?;
+        let keys: Vec<Vec<u8>> = names.map(named).collect();
+        let Some(last) = keys.iter().max() else { return Ok(Vec::new()) };
+        let mut options = ReadOptions::default();
+        // Without this end, RocksDB would pass all deleted rows behind the names.
+        options.set_iterate_upper_bound([last.as_slice(), &[0]].concat());
+        let mut rows = db.raw_iterator_opt(options);
+        let mut found = Vec::with_capacity(keys.len());
+        // The iterator is at the first row after this key.
+        let mut passed: Option<&[u8]> = None;
+        for key in keys.iter().map(Vec::as_slice) {
+            let is_placed =
+                passed.is_some_and(|passed| passed < key) && rows.key().is_none_or(|next| key <= next);
+            if !is_placed {
+                rows.seek(key);
+            }
+            let is_there = rows.key() == Some(key);
+            found.push(is_there && rows.value().and_then(Row::from_bytes).is_some());
+            if is_there {
+                rows.next();
+            }
+            rows.status().map_err(io::Error::other)?;
+            passed = Some(key);
+        }
+        Ok(found)
+    }
+
+    /// Returns the first name below `prefix` whose bytes are not less than `start`.
+    pub(super) fn first_from(&self, prefix: NameRef<'_>, start: &[u8]) -> io::Result<Option<Name>> {
+        let db = self.db()?;
+        let end = PrefixRange(named(prefix)).into_bounds().1.unwrap_or_default();
+        let mut options = ReadOptions::default();
+        options.set_iterate_range(name_key(start)..end);
+        for item in rows(&db, options) {
+            let (key, _) = item?;
+            if let Ok(name) = NameRef::from_bytes(&key[1..]) {
+                return Ok(Some(name.to_name()));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the checksums of a chunk's pages, if it has any.
@@ -430,6 +475,16 @@ impl Index {
             Some((prefix, u64::from_be_bytes(bytes), u64::from_be_bytes(until)))
         };
         range(&*self.db()?, vec![PIN], vec![PIN + 1]).filter_map(|row| row.map(pin).transpose()).collect()
+    }
+
+    /// Returns how far the scrubber has come. `None` if it has noted nothing.
+    pub(super) fn scrubbed(&self) -> io::Result<Option<Scrubbed>> {
+        let row = self.db()?.get(SCRUBBER).map_err(io::Error::other)?;
+        Ok(row.and_then(|bytes| Scrubbed::from_bytes(&bytes)))
+    }
+
+    pub(super) fn set_scrubbed(&self, scrubbed: Scrubbed) -> io::Result<()> {
+        self.db()?.put(SCRUBBER, scrubbed.to_bytes()).map_err(io::Error::other)
     }
 
     /// Writes a row that means nothing.

@@ -1,18 +1,24 @@
 //! Changes that wait for the writer. Readers look here first, so a chunk can be read, and a removed chunk is gone,
 //! before the disk has been told.
+//!
+//! A write costs about the same for one small chunk as for a hundred. So the writer waits a moment for more, unless somebody waits for it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use naming::{Name, NameRef};
 use node_budget::limit;
 
 use crate::Chunk;
+use crate::ordered::from;
 
 /// The memory that the tables need for a change, beside its name and its content.
 const OVERHEAD: u64 = 512;
-/// The changes for which the tables of an empty queue keep their memory.
+/// The changes for which an empty queue keeps its memory.
 const IDLE_CHANGES: usize = 1024;
+/// Changes that take this much memory are written without a delay.
+const BATCH_BYTES: u64 = 512 << 10;
 
 /// Returns the memory for new chunks that wait. When the disk is further behind, chunks are kept in memory only.
 fn new_bytes() -> u64 {
@@ -28,17 +34,21 @@ pub(super) fn max_bytes() -> u64 {
 pub(crate) struct Queue {
     state: Mutex<State>,
     changed: Condvar,
+    /// The longest time for which a change waits for others.
+    delay: Duration,
 }
 
 #[derive(Default)]
 struct State {
     /// The newest change of each name, with its number. It stays until it is on disk.
-    changes: HashMap<Name, (u64, Change)>,
+    changes: BTreeMap<Name, (u64, Change)>,
     /// What the writer has not taken yet. Numbers that are not the newest of their name are void.
     order: VecDeque<(u64, Name)>,
     /// The content in `changes`, and the [`entry_bytes`] of `order`.
     bytes: u64,
     last: u64,
+    /// The time at which the oldest change of `order` has waited long enough. `None`: it is written at once.
+    due: Option<Instant>,
     /// Whether eviction is copying hot and pinned chunks out of the regions that it will free.
     is_rescuing: bool,
     stopped: bool,
@@ -106,6 +116,10 @@ pub(super) fn entry_bytes(name: &Name) -> u64 {
 }
 
 impl Queue {
+    pub(crate) fn new(delay: Duration) -> Self {
+        Self { delay, ..Self::default() }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -170,21 +184,47 @@ impl Queue {
         state.last += 1;
         let number = state.last;
         state.bytes = bytes;
-        match change {
-            Change::Put(_, why) if why.is_rescue() => state.order.push_front((number, name.clone())),
-            _ => state.order.push_back((number, name.clone())),
+        let is_first = state.order.is_empty();
+        if is_first {
+            state.due = Some(Instant::now() + self.delay);
+        }
+        let is_rescue = matches!(change, Change::Put(_, why) if why.is_rescue());
+        if is_rescue {
+            state.order.push_front((number, name.clone()));
+        } else {
+            state.order.push_back((number, name.clone()));
+        }
+        let ends_delay = is_rescue || bytes >= BATCH_BYTES && state.due.is_some();
+        if ends_delay {
+            state.due = None;
         }
         if let Some((_, former)) = state.changes.insert(name, (number, change)) {
             state.bytes -= former.bytes();
         }
         drop(state);
-        self.changed.notify_one();
+        if is_first || ends_delay {
+            self.changed.notify_one();
+        }
         true
     }
 
-    /// Returns the names whose changes wait.
-    pub(crate) fn names(&self) -> Vec<Name> {
-        self.state().changes.keys().cloned().collect()
+    /// Lets the writer begin at once with the changes that wait.
+    pub(crate) fn flush(&self) {
+        if self.state().due.take().is_some() {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Returns the names below `prefix` whose changes wait.
+    pub(crate) fn names_below(&self, prefix: NameRef<'_>) -> Vec<Name> {
+        let state = self.state();
+        let names = state.changes.range::<[u8], _>(from(prefix.as_bytes())).map(|(name, _)| name);
+        names.take_while(|name| name.as_name().starts_with(prefix)).cloned().collect()
+    }
+
+    /// Returns the first name with a change whose bytes are not less than `start`.
+    pub(crate) fn first_from(&self, start: &[u8]) -> Option<Name> {
+        self.state().changes.range::<[u8], _>(from(start)).next().map(|(name, _)| name.clone())
     }
 
     /// Returns the change of a name that waits.
@@ -198,11 +238,16 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// Waits for changes, and returns the oldest: `bytes` of memory, and at least one. Returns `None` when the
+    /// Waits for changes that are due, and returns the oldest: `bytes` of memory, and at least one. Returns `None` when the
     /// queue is empty and stopped. If no region is free (`is_last_region`), new chunks wait until eviction has made its copies.
     pub(crate) fn take(&self, bytes: u64, is_last_region: bool) -> Option<Vec<Taken>> {
         let mut state = self.state();
         loop {
+            if let Some(left) = state.due.and_then(|due| due.checked_duration_since(Instant::now())) {
+                state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+                continue;
+            }
+            state.due = None;
             let (mut taken, mut sum) = (Vec::new(), 0);
             while sum < bytes
                 && !(is_last_region && state.next_competes())
@@ -221,7 +266,6 @@ impl Queue {
                 return None;
             }
             if state.order.is_empty() {
-                state.changes.shrink_to(IDLE_CHANGES);
                 state.order.shrink_to(IDLE_CHANGES);
             }
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
@@ -249,6 +293,7 @@ impl Queue {
     pub(crate) fn stop(&self, forget: bool) {
         let mut state = self.state();
         state.stopped = true;
+        state.due = None;
         if forget {
             state.order.clear();
         }
@@ -307,7 +352,7 @@ mod tests {
         );
         assert!((100..148).all(|number| queue.put(name(number), chunk.clone(), Why::Pinned)));
         assert_eq!(queue.shed(), 40);
-        let mut names = queue.names();
+        let mut names = queue.names_below(NameRef::default());
         let mut expected: Vec<Name> = (0..23).chain([63]).chain(100..148).map(name).collect();
         [&mut names, &mut expected].into_iter().for_each(|names| names.sort());
         assert_eq!(names, expected);

@@ -10,7 +10,7 @@ use naming::{Name, NameRef};
 use super::buffer::{BLOCK, Buffer};
 use super::checksums::Checksums;
 use super::row::Row;
-use super::{Disk, file};
+use super::{Change, Disk, file};
 use crate::{Chunk, Excerpt, MAX_CHUNK};
 
 impl Disk {
@@ -61,6 +61,15 @@ impl Disk {
     /// Whether the disk has a chunk.
     pub(crate) fn has(&self, name: NameRef<'_>) -> io::Result<bool> {
         Ok(self.index.get(name)?.is_some())
+    }
+
+    /// Returns those of the `wanted` positions in `names` whose chunks the disk does not have, or is about to remove.
+    pub(crate) fn lacking(&self, names: &[Name], wanted: &[usize]) -> io::Result<Vec<usize>> {
+        let names = || wanted.iter().map(|index| names[*index].as_name());
+        // The queue comes first, because a removal leaves it only after the index has changed.
+        let removed: Vec<bool> = names().map(|name| self.queue.get(name) == Some(Change::Remove)).collect();
+        let stored = self.index.has_each(names())?;
+        Ok((0..wanted.len()).filter(|at| removed[*at] || !stored[*at]).map(|at| wanted[at]).collect())
     }
 
     /// Reads a chunk from its place. The caller holds the region. A chunk that is damaged or cannot be read is removed,

@@ -8,6 +8,7 @@
 //! | `u`, place | name: not published yet |
 //! | `k`, prefix | bytes, time: the chunks below the prefix are pinned until then |
 //! | `m` | the name under which the chunks without a `u` row were published |
+//! | `r` | sequence, time: the scrubber goes on with this region, and not before this time |
 //! | `s` | the id of the store |
 //! | `p` | nothing: probes write it |
 //!
@@ -43,6 +44,15 @@ pub(crate) struct Content {
     pub(crate) name: Name,
 }
 
+/// The progress of the scrubber.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Scrubbed {
+    /// The region with which it goes on.
+    pub(super) sequence: u64,
+    /// The end of its rest, in seconds since 1970.
+    pub(super) rests_until: u64,
+}
+
 const NAME: u8 = b'n';
 pub(super) const CONTENT: u8 = b'c';
 pub(super) const UNPUBLISHED: u8 = b'u';
@@ -50,6 +60,7 @@ pub(super) const CHECKSUMS: u8 = b'h';
 pub(super) const PIN: u8 = b'k';
 pub(super) const STORE: [u8; 1] = *b"s";
 pub(super) const PUBLICATION: [u8; 1] = *b"m";
+pub(super) const SCRUBBER: [u8; 1] = *b"r";
 pub(super) const PROBE: [u8; 1] = *b"p";
 
 /// The space that a chunk needs in the index, roughly: twice its rows, because RocksDB rewrites them.
@@ -114,6 +125,18 @@ impl Content {
     }
 }
 
+impl Scrubbed {
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        [self.sequence, self.rests_until].map(u64::to_be_bytes).concat()
+    }
+
+    /// Reads a row. Returns `None` if it is damaged.
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (&[sequence, rests_until], []) = bytes.as_chunks() else { return None };
+        Some(Self { sequence: u64::from_be_bytes(sequence), rests_until: u64::from_be_bytes(rests_until) })
+    }
+}
+
 /// Returns the key of the row of `kind` for the place.
 pub(super) fn place(kind: u8, sequence: u64, offset: u32) -> Vec<u8> {
     [&[kind][..], &sequence.to_be_bytes(), &offset.to_be_bytes()].concat()
@@ -121,7 +144,12 @@ pub(super) fn place(kind: u8, sequence: u64, offset: u32) -> Vec<u8> {
 
 /// Returns the key of the row for a name.
 pub(super) fn named(name: NameRef<'_>) -> Vec<u8> {
-    [&[NAME][..], name.as_bytes()].concat()
+    name_key(name.as_bytes())
+}
+
+/// Like [`named`], for bytes that need not be a whole name.
+pub(super) fn name_key(bytes: &[u8]) -> Vec<u8> {
+    [&[NAME][..], bytes].concat()
 }
 
 fn number(bytes: &[u8]) -> Option<(u32, &[u8])> {
@@ -150,6 +178,7 @@ mod tests {
         #[test]
         fn damaged_rows_are_no_rows(key: Vec<u8>, value: Vec<u8>) {
             _ = Content::from_bytes(&key, &value);
+            prop_assert!(Scrubbed::from_bytes(&value).is_none_or(|scrubbed| scrubbed.to_bytes() == value));
             prop_assert_eq!(Row::from_bytes(&value).is_some(), value.len() == Row::LEN);
         }
     }

@@ -27,8 +27,8 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Returns those of the `full` regions that may leave for origins beyond their shares. `full` is in the order of sequences.
-    pub(super) fn excess(&mut self, disk: &Disk, full: &[RegionId]) -> io::Result<Vec<RegionId>> {
+    /// Returns the full regions that may leave for origins beyond their shares, the oldest first.
+    pub(super) fn excess(&mut self, disk: &Disk) -> io::Result<Vec<RegionId>> {
         let shares = disk.shares.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if shares != self.shares {
             *self = Self { shares, ..Self::default() };
@@ -36,9 +36,10 @@ impl Usage {
         if self.shares.is_empty() {
             return Ok(Vec::new());
         }
+        let full = disk.regions.full();
         self.regions
             .retain(|sequence, _| full.binary_search_by_key(sequence, |region| region.sequence).is_ok());
-        for region in full {
+        for region in &full {
             if !self.regions.contains_key(&region.sequence) {
                 self.regions.insert(region.sequence, self.measure(disk, *region)?);
             }

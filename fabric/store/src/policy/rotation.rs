@@ -4,18 +4,16 @@
 //! If too many are spared, the least recently used of them leaves. The hot chunks of other regions are copied.
 //! A region of passing chunks leaves out of turn. So does a hot region that has been idle for longer than evicted chunks took to return.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use super::history::{Record, Tick};
+use super::line::{Line, Sequence};
 use super::{HOT_PERCENT, History, Key, PASSING_PERCENT};
 
 /// Regions that are spared for one that leaves, at most. Each costs a look at the index, while the writer may wait.
 const MAX_SPARED: usize = 256;
 /// Regions that are searched for passing chunks at a time. As many can be filled between two evictions.
 const MAX_JUDGED: usize = 4;
-
-/// The number of a region, in the order in which regions were filled.
-type Sequence = u64;
 
 /// A chunk in a region.
 #[derive(Clone, Copy, Debug)]
@@ -25,18 +23,11 @@ pub(crate) struct Item {
     pub(crate) bytes: u64,
 }
 
-/// A region that has skipped its turn.
-struct Spared {
-    /// The region behind which it stands in line.
-    behind: Sequence,
-    /// The median last use of its chunks, when they were last looked at.
-    used: Tick,
-}
-
 pub(crate) struct Rotation {
     /// The length of a region in bytes.
     region: u64,
-    spared: HashMap<Sequence, Spared>,
+    /// The regions to choose from. The caller adds and removes them.
+    pub(crate) line: Line,
     /// The newest region that was searched for passing chunks.
     judged: Sequence,
     /// Counts comparisons, so that each is with another region.
@@ -45,24 +36,21 @@ pub(crate) struct Rotation {
 
 impl Rotation {
     pub(crate) fn new(region: u64) -> Self {
-        Self { region, spared: HashMap::new(), judged: 0, samples: 0 }
+        Self { region, line: Line::default(), judged: 0, samples: 0 }
     }
 
-    /// Chooses the region that leaves. `full` is in ascending order, and `items` lists the chunks of a region.
+    /// Chooses the region that leaves. `items` lists the chunks of a region.
     pub(crate) fn choose<E>(
         &mut self,
-        full: &[Sequence],
         history: &History,
         items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
     ) -> Result<Option<Sequence>, E> {
-        self.spared.retain(|region, _| full.binary_search(region).is_ok());
-        let share = |percent| full.len() * percent as usize / 100;
+        let full = self.line.regions();
+        let count = full.len();
+        let share = |percent| count * percent as usize / 100;
         // The newest regions wait for their readers.
-        let older = &full[..full.len().saturating_sub(share(PASSING_PERCENT).max(1))];
-        let mut line = older.to_vec();
-        line.sort_by_cached_key(|region| {
-            self.spared.get(region).map_or((*region, 0), |spared| (spared.behind, 1))
-        });
+        let older = count.saturating_sub(share(PASSING_PERCENT).max(1));
+        let line = full[..older].last().map_or_else(Vec::new, |last| self.line.front(*last, MAX_SPARED));
         let (Some(&first), Some(&newest)) = (line.first(), full.last()) else {
             return Ok(full.first().copied());
         };
@@ -72,16 +60,16 @@ impl Rotation {
         if let Some(passing) = self.passing(older, first, history, &items)? {
             return Ok(Some(passing));
         }
-        for region in line.into_iter().take(MAX_SPARED) {
-            self.spared.remove(&region);
+        for region in line {
+            self.line.unspare(region);
             let (hot, is_hot) = self.hot(items(region)?, history);
             if !is_hot {
                 return Ok(Some(region));
             }
             let used = median(&hot, history, |record| record.last);
             hot.iter().for_each(|item| history.charge(item.key));
-            self.spared.insert(region, Spared { behind: newest, used });
-            if self.spared.len() > share(HOT_PERCENT) {
+            self.line.spare(region, newest, used);
+            if self.line.spared_count() > share(HOT_PERCENT) {
                 break;
             }
         }
@@ -112,16 +100,15 @@ impl Rotation {
         history: &History,
         items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
     ) -> Result<Option<(Tick, Sequence)>, E> {
-        let mut spared: Vec<_> = self.spared.iter_mut().collect();
-        spared.sort_unstable_by_key(|(region, spared)| (spared.used, **region));
         let mut oldest = None;
-        for (&region, spared) in spared.into_iter().take(MAX_SPARED) {
+        for (known, region) in self.line.least_used(MAX_SPARED) {
             // A new look finds only later uses, so the remaining regions cannot be older.
-            if oldest.is_some_and(|(used, _)| used <= spared.used) {
+            if oldest.is_some_and(|(used, _)| used <= known) {
                 break;
             }
-            spared.used = median(&items(region)?, history, |record| record.last);
-            oldest = oldest.into_iter().chain([(spared.used, region)]).min();
+            let used = median(&items(region)?, history, |record| record.last);
+            self.line.note_use(region, used);
+            oldest = oldest.into_iter().chain([(used, region)]).min();
         }
         Ok(oldest)
     }
@@ -139,15 +126,16 @@ impl Rotation {
         (items, is_most)
     }
 
-    /// Returns a recent region whose chunks are mostly passing. The `first` region in line and a sample stand for all stored chunks.
+    /// Returns a recent one of the `count` oldest regions whose chunks are mostly passing. The `first` region in line and a sample stand for all stored chunks.
     fn passing<E>(
         &mut self,
-        older: &[Sequence],
+        count: usize,
         first: Sequence,
         history: &History,
         items: impl Fn(Sequence) -> Result<Vec<Item>, E>,
     ) -> Result<Option<Sequence>, E> {
         let median = |region, tick: fn(Record) -> Tick| Ok(median(&items(region)?, history, tick));
+        let older = &self.line.regions()[..count];
         let judged = older.partition_point(|region| *region <= self.judged);
         for &region in &older[judged.max(older.len().saturating_sub(MAX_JUDGED))..] {
             self.judged = region;

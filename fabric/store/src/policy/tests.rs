@@ -60,9 +60,9 @@ fn disk_with(prefetched: HashSet<Key>) -> Cache {
             regions.insert(sequences.next().unwrap(), std::mem::take(&mut open));
         }
         if regions.len() == CAPACITY / REGION {
-            let full: Vec<u64> = regions.keys().copied().collect();
             let items = |region| Ok::<_, Infallible>(regions[&region].clone());
-            let victim = rotation.choose(&full, &history, items).unwrap().unwrap();
+            rotation.line.replace(regions.keys().copied().collect());
+            let victim = rotation.choose(&history, items).unwrap().unwrap();
             open = regions.remove(&victim).unwrap();
             let survivors = rotation.survivors(open.clone(), &history);
             for evicted in open.extract_if(.., |item| !survivors.contains(&item.key)) {

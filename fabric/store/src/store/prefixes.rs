@@ -1,0 +1,121 @@
+//! Finds and removes the chunks below a prefix. The cost depends on their number, and not on the other chunks of the store.
+
+use std::collections::BTreeSet;
+
+use naming::component::ComponentType;
+use naming::{Component, Name, NameRef};
+
+use super::{POLL, Store};
+use crate::Stored;
+use crate::disk::{Change, Job, Running};
+
+impl Store {
+    /// Removes all chunks and pins whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
+    /// a drive does not answer. The other drives are purged even then.
+    pub async fn remove_below(&self, prefix: NameRef<'_>) -> Option<u64> {
+        self.remove_all_below(&BTreeSet::from([prefix.to_name()])).await
+    }
+
+    /// The same as [`remove_below`](Self::remove_below), for many prefixes at once.
+    pub async fn remove_all_below(&self, prefixes: &BTreeSet<Name>) -> Option<u64> {
+        let mut prefixes: Vec<Name> = prefixes.iter().cloned().collect();
+        prefixes.dedup_by(|inner, outer| inner.as_name().starts_with(outer.as_name()));
+        let mut names: BTreeSet<Name> =
+            prefixes.iter().flat_map(|prefix| self.names_in_memory(prefix.as_name())).collect();
+        names.iter().for_each(|name| self.remove(name.as_name()));
+        let mut is_done = true;
+        for drive in Vec::from_iter(self.0.drives.allocated()) {
+            drive.disk.queue.flush();
+            let unpinned = prefixes.clone();
+            is_done &= drive.call(Job::Lookup, move |disk| disk.unpin_below(&unpinned)).await.is_some()
+                && self.purge(drive, &prefixes, &mut names).await.is_some();
+        }
+        is_done.then_some(names.len() as u64)
+    }
+
+    /// Removes the chunks below some prefixes from a drive, and adds them to `names`.
+    async fn purge(&self, running: &Running, prefixes: &[Name], names: &mut BTreeSet<Name>) -> Option<()> {
+        loop {
+            let mut stored = Vec::new();
+            for prefix in prefixes {
+                stored.extend(running.list(prefix.as_name(), usize::MAX).await?);
+            }
+            if stored.is_empty() {
+                // The node notes the purge as done, so a power loss must not bring the chunks back.
+                return if names.is_empty() {
+                    Some(())
+                } else {
+                    running.call(Job::Bulk, |disk| disk.sync_index()).await
+                };
+            }
+            if running.disk.is_read_only() {
+                return None;
+            }
+            for Stored { name, .. } in stored {
+                // A full queue takes the removal in a later round.
+                if running.disk.queue.get(name.as_name()) != Some(Change::Remove) {
+                    self.remove(name.as_name());
+                }
+                names.insert(name);
+            }
+            running.disk.queue.flush();
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Returns the names in memory and on disk that begin with `prefix`, or `None` if the disk does not answer.
+    pub async fn names_below(&self, prefix: NameRef<'_>) -> Option<BTreeSet<Name>> {
+        let mut names = BTreeSet::from_iter(self.names_in_memory(prefix));
+        names.extend(self.try_list(prefix, usize::MAX).await?.into_iter().map(|stored| stored.name));
+        Some(names)
+    }
+
+    /// Returns the names below `prefix` that are in memory, and those that wait for the disk.
+    fn names_in_memory(&self, prefix: NameRef<'_>) -> Vec<Name> {
+        let mut names = self.0.memory.names_below(prefix);
+        names.extend(self.0.drives.disks().flat_map(|disk| disk.queue.names_below(prefix)));
+        names
+    }
+
+    /// Returns the prefixes `PARENT/VALUE` that have chunks, where `VALUE` is a generic component from `low` on and before `high`, in the
+    /// order of a dictionary. Values that are shorter than `low` are left out. `None` if the disk does not answer.
+    ///
+    /// Components are ordered by their length first. So the search costs a lookup for each result, and two for each length that occurs.
+    pub async fn children(&self, parent: NameRef<'_>, low: &[u8], high: Option<&[u8]>) -> Option<Vec<Name>> {
+        let mut children = Vec::new();
+        let mut next = lowest_child(parent, low, 0);
+        while let Some(start) = next
+            && let Some(name) = self.first_from(parent, start).await?
+            && let Some(component) = name.as_name().components().nth(parent.len())
+            && component.kind() == ComponentType::GENERIC
+        {
+            let value = component.value();
+            next = if value < low {
+                lowest_child(parent, low, value.len())
+            } else if high.is_some_and(|high| value >= high) {
+                lowest_child(parent, low, value.len() + 1)
+            } else {
+                let child = name.as_name().prefix(parent.len() + 1);
+                children.push(child.to_name());
+                // No component begins with this byte, so it comes after all names below the child.
+                Some([child.as_bytes(), &[u8::MAX]].concat())
+            };
+        }
+        Some(children)
+    }
+
+    /// Returns the first name below `prefix` whose bytes are not less than `start`. The outer `None`: the disk does not answer.
+    async fn first_from(&self, prefix: NameRef<'_>, start: Vec<u8>) -> Option<Option<Name>> {
+        let mut names = Vec::from_iter(self.0.memory.first_from(&start));
+        names.extend(self.0.drives.disks().filter_map(|disk| disk.queue.first_from(&start)));
+        names.extend(self.0.drives.first_from(prefix, start).await?);
+        Some(names.into_iter().filter(|name| name.as_name().starts_with(prefix)).min())
+    }
+}
+
+/// Returns the bytes of the first child of `parent` whose value is `low`, padded to at least `length` bytes. `None` if no name is that long.
+fn lowest_child(parent: NameRef<'_>, low: &[u8], length: usize) -> Option<Vec<u8>> {
+    let mut value = low.to_vec();
+    value.resize(length.max(low.len()), 0);
+    Some(parent.child(Component::generic(&value)).ok()?.as_bytes().to_vec())
+}
