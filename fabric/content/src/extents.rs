@@ -112,6 +112,14 @@ impl Extents {
         Some(found)
     }
 
+    /// Returns the extents that follow each other from the start of `range` on, up to its end or the first gap.
+    pub fn leading(&self, range: Range<u64>) -> impl Iterator<Item = &Extent> {
+        let first = self.at(range.start);
+        std::iter::successors(first, move |last| {
+            self.at(last.range.end).filter(|_| last.range.end < range.end)
+        })
+    }
+
     /// Whether another extent may be added in a chunk.
     pub fn has_capacity(&self, chunk: Range<u64>) -> bool {
         self.0.range(chunk).count() < MAX_PER_CHUNK

@@ -30,6 +30,8 @@ const LIST_WEIGHT: u64 = 8;
 const MAX_ISLAND: u64 = 64 << 10;
 /// Islands that are looked at to find the end of a gap.
 const MAX_ISLANDS: usize = 1024;
+/// Maximum number of extents that one call to the store checks.
+const MAX_CHECKED: usize = 4096;
 
 struct ByCount;
 
@@ -110,10 +112,30 @@ impl Objects {
     pub async fn cached_until(&self, object: &Object, range: Range<u64>) -> u64 {
         let mut position = range.start;
         while position < range.end {
-            let Some(extent) = self.extent_at(object, position).await else { return position };
-            position = extent.range.end;
+            let Some(end) = self.run_end(object, position..range.end).await else { return position };
+            position = end;
         }
         range.end
+    }
+
+    /// Returns the end of some cached bytes at the start of `range`. `None` if its first byte is not cached.
+    async fn run_end(&self, object: &Object, range: Range<u64>) -> Option<u64> {
+        if self.store.is_in_memory(object.chunk(range.start / CHUNK_LEN).ok()?.as_name()) {
+            return Some(chunk_around(object, range.start).end);
+        }
+        let leading = |extents: &mut Extents| -> Vec<Extent> {
+            extents.leading(range.clone()).take(MAX_CHECKED).cloned().collect()
+        };
+        let listed = self.with_extents(object, leading).await?;
+        if listed.is_empty() {
+            return None;
+        }
+        let names = listed.iter().map_while(|extent| extent.name(object).ok()).collect();
+        match self.store.count_leading(names).await {
+            // The first extent has been evicted. Another one may have the same byte.
+            0 => Some(self.extent_at(object, range.start).await?.range.end),
+            count => Some(listed[count - 1].range.end),
+        }
     }
 
     /// Returns an upper bound for the cached bytes in a range that begins with a gap.
@@ -260,3 +282,6 @@ impl Objects {
         Fragment::of(entry, new.from, &around)
     }
 }
+
+#[cfg(test)]
+mod tests;
