@@ -72,13 +72,15 @@ fn where_counts_the_chunks_of_each_node() {
 fn forget_removes_a_folder_of_an_http_origin_and_nothing_beside_it() {
     let origin = Origin::start(|request| request.file("1", b"file"));
     let nodes = Nodes::start(&origin.section("web", ""));
-    let cached =
-        || ["web/a/1", "web/a/b/2?version=1", "web/ab"].map(|path| has_copy(&nodes, 0, path, b"file"));
+    // The key of this path has only its digest.
+    let long = format!("web/a/{}", "x".repeat(1100));
+    let paths = ["web/a/1", "web/a/b/2?version=1", &long, "web/ab"];
+    let cached = || paths.map(|path| has_copy(&nodes, 0, path, b"file"));
     cached();
     for folder in ["web/a/", "web/a"] {
-        assert_eq!(cached(), [true; 3]);
+        assert_eq!(cached(), [true; 4]);
         nodes.shell.run(&nodes.command(0, &format!("forget {folder}")));
-        assert_eq!(cached(), [false, false, true]);
+        assert_eq!(cached(), [false, false, false, true]);
     }
 }
 

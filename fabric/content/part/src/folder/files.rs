@@ -146,7 +146,14 @@ impl Files {
 
     /// Forgets the descriptions of the files below a name.
     pub(crate) fn forget(&self, prefix: NameRef<'_>) {
-        self.seen.retain(|name, _| !name.as_name().starts_with(prefix));
+        let is_file = self
+            .seen
+            .remove(prefix.as_bytes())
+            .is_some_and(|(_, seen)| seen.try_lock().is_ok_and(|seen| matches!(&*seen, Some((_, Ok(_))))));
+        // The scan is needless below a file, and for an origin of this node, which is asked each time.
+        if !is_file && self.own_origin(prefix).is_none() {
+            self.seen.retain(|name, _| !name.as_name().starts_with(prefix));
+        }
         self.versions.retain(|(name, _), _| !name.as_name().starts_with(prefix));
     }
 

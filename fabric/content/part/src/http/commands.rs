@@ -10,7 +10,7 @@ use fabric_content::extents::Extent;
 use fabric_web::body::Validator;
 use fabric_web::hub::{Kind, Resource};
 use fabric_web::{Part, Record, name, record};
-use naming::{Digest, Name, NameRef};
+use naming::{Component, Digest, Name, NameRef};
 use percent_encoding::percent_decode;
 use serde::{Deserialize, Serialize};
 
@@ -81,16 +81,19 @@ impl Web {
     pub(crate) async fn list(&self, request: &ClientRequest, with_private: bool) -> Option<Vec<CachedEntry>> {
         let (cache, folder) = (&self.cache, name::plain(request.http.path.trim_end_matches('/')));
         let origin = request.http.key.as_name().prefix(ORIGIN);
-        let names = cache.store.names_below(origin).await?;
+        let mut names = self.names_in_folder(origin, &folder).await?;
+        if let Ok(own) = origin.child(Component::generic(folder.as_bytes())) {
+            names.extend(cache.store.names_below(own.as_name()).await?);
+        }
         let keys: BTreeSet<NameRef<'_>> = names.iter().map(|name| name.as_name().prefix(KEY)).collect();
         let mut entries = BTreeMap::<String, CachedEntry>::new();
-        for key in keys {
+        for &key in &keys {
             let Some(name) = entry_name(path_of(key), &folder) else { continue };
             let is_listed =
                 |record: &Arc<Record>| record.status == StatusCode::OK && (with_private || record.is_public);
             let Some(record) = cache.records.all(&key.to_name()).await.find(is_listed) else { continue };
             let object = &self.source(request, record).await.object;
-            let cached = match object.name.as_name().starts_with(origin) {
+            let cached = match keys.contains(&object.name.as_name().prefix(KEY)) {
                 true => cached_bytes(object, &names),
                 false => cached_bytes(object, &cache.store.names_below(object.name.as_name()).await?),
             };
@@ -146,14 +149,14 @@ impl Web {
         }
         request.site.permits.invalidate();
         let removed = cache.store.remove_all_below(&prefixes).await;
-        cache.records.forget(|key| prefixes.contains(key));
+        prefixes.iter().for_each(|key| cache.records.forget(key));
         removed
     }
 
     /// Removes all chunks from the store, and all records from memory. Returns `None` if the disk does not answer.
     pub(crate) async fn forget_everything(&self) -> Option<u64> {
         let removed = self.cache.store.remove_below(Name::root().as_name()).await;
-        self.cache.records.forget(|_| true);
+        self.cache.records.forget_all();
         removed
     }
 
@@ -167,25 +170,43 @@ impl Web {
             keys.extend(store.names_below(own.prefix(PATH)).await?.iter().map(key));
         }
         if keys.is_empty() || path.is_empty() || path.ends_with('/') {
-            let folder = name::plain(path.trim_end_matches('/')) + "/";
-            // A very long path stands in its key as a digest, so it may be inside.
-            let is_digest = |path: &[u8]| path.len() >= Digest::LEN && !path.starts_with(b"/");
-            let is_inside = |name: NameRef<'_>| {
-                folder == "/" || path_of(name).starts_with(folder.as_bytes()) || is_digest(path_of(name))
-            };
+            let folder = name::plain(path.trim_end_matches('/'));
             for own in own() {
-                keys.extend(
-                    store
-                        .names_below(own.prefix(ORIGIN))
-                        .await?
-                        .iter()
-                        .filter(|name| is_inside(name.as_name()))
-                        .map(key),
-                );
+                let origin = own.prefix(ORIGIN);
+                keys.extend(self.names_in_folder(origin, &folder).await?.iter().map(key));
+                // A very long path stands in its key as a digest, so it may be inside.
+                for path in self.digest_paths(origin).await? {
+                    keys.extend(store.names_below(path.as_name()).await?.iter().map(key));
+                }
             }
         }
         keys.extend(own().map(NameRef::to_name));
         Some(keys)
+    }
+
+    /// Returns the names of all chunks whose paths begin with `folder` and a slash. An empty `folder` is the whole origin.
+    async fn names_in_folder(&self, origin: NameRef<'_>, folder: &str) -> Option<BTreeSet<Name>> {
+        let store = &self.cache.store;
+        if folder.is_empty() {
+            return store.names_below(origin).await;
+        }
+        // The character after the slash is 0.
+        let [low, high] = ['/', '0'].map(|last| format!("{folder}{last}"));
+        let mut names = BTreeSet::new();
+        for path in store.children(origin, low.as_bytes(), Some(high.as_bytes())).await? {
+            names.extend(store.names_below(path.as_name()).await?);
+        }
+        Some(names)
+    }
+
+    /// Returns the prefixes of the paths that are digests: they are long enough, and do not begin with a slash.
+    async fn digest_paths(&self, origin: NameRef<'_>) -> Option<Vec<Name>> {
+        let store = &self.cache.store;
+        let mut low = [0; Digest::LEN];
+        let mut paths = store.children(origin, &low, Some(b"/")).await?;
+        low[0] = b'0';
+        paths.extend(store.children(origin, &low, None).await?);
+        Some(paths)
     }
 }
 

@@ -318,9 +318,14 @@ impl Records {
         self.known.insert(key.clone(), Decoded::tracked(variants.into(), keep));
     }
 
-    /// Drops the records of some keys from memory.
-    pub(super) fn forget(&self, is_gone: impl Fn(&Name) -> bool) {
-        self.known.retain(|key, _| !is_gone(key));
+    /// Drops the records of a key from memory.
+    pub(super) fn forget(&self, key: &Name) {
+        self.known.remove(key);
+    }
+
+    /// Drops all records from memory.
+    pub(super) fn forget_all(&self) {
+        self.known.retain(|_, _| false);
     }
 
     /// Forgets which keys have no records, so that the disk is asked again.
