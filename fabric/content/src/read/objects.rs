@@ -72,6 +72,14 @@ impl Objects {
         lock(&self.extents).retain(|_, _| false);
     }
 
+    /// Notes that the disk has nothing of an object, which saves its listing.
+    pub fn note_empty(&self, object: &Object) {
+        let mut lists = lock(&self.extents);
+        if !lists.contains_key(object) {
+            lists.insert(object.clone(), Tracked::new(Extents::default()));
+        }
+    }
+
     /// Runs `action` on the extents of an object. `None` if the disk does not list them.
     async fn with_extents<T>(&self, object: &Object, action: impl FnOnce(&mut Extents) -> T) -> Option<T> {
         let lists = || lock(&self.extents);

@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use axum::http::HeaderMap;
 use fabric_content::tracked::Tracked;
 use fabric_content::{Object, chunk};
-use fabric_store::{Chunk, Keep, Store};
+use fabric_store::{Chunk, Keep, Store, Stored};
 use fabric_web::record::{self, DecodeError};
 use fabric_web::{Access, Record, Request, Sha256};
 use naming::Name;
@@ -31,6 +31,8 @@ pub(crate) const RECORD_BYTES: u64 = KNOWN_BYTES + 2 * HINT_BYTES + WRITTEN_BYTE
 const ENTRY_BYTES: usize = 160;
 /// Variants of one URL, such as those of different users. A further one replaces the oldest.
 const MAX_VARIANTS: usize = 64;
+/// Maximum number of names in the first listing of a key. It has all records of most keys, because they come before the bytes.
+const FIRST_LISTING: usize = 4;
 
 /// The records of one key, the newest last. Each has the name of its chunk.
 type Variants = Arc<[(Name, Arc<Record>)]>;
@@ -42,11 +44,17 @@ struct Decoded {
     keep: Keep,
     /// The store's [epoch](Store::epoch) in which the stored records were last refreshed. It is `u64::MAX` before their first use.
     refreshed: AtomicU64,
+    /// Whether the disk has neither records nor bytes below the key.
+    is_new: bool,
 }
 
 impl Decoded {
-    fn tracked(variants: Variants, keep: Keep) -> Arc<Tracked<Self>> {
-        Arc::new(Tracked::new(Self { variants, keep, refreshed: AtomicU64::new(u64::MAX) }))
+    fn new(variants: Variants, keep: Keep) -> Self {
+        Self { variants, keep, refreshed: AtomicU64::new(u64::MAX), is_new: false }
+    }
+
+    fn tracked(self) -> Arc<Tracked<Self>> {
+        Arc::new(Tracked::new(self))
     }
 }
 
@@ -103,15 +111,18 @@ impl Records {
         self.all(&request.key).await.find(|record| record.is_variant_for(request))
     }
 
+    /// Whether the last lookup of a key has found nothing on disk, not even bytes, and no record has been stored since.
+    pub(super) fn is_new(&self, key: &Name) -> bool {
+        self.known.peek(key).is_some_and(|known| known.value.is_new)
+    }
+
     async fn variants(&self, key: &Name) -> Variants {
-        let load = async {
-            Box::pin(self.load(key)).await.map(|variants| Decoded::tracked(variants, Keep::Disk)).ok_or(())
-        };
+        let load = async { Box::pin(self.load(key)).await.map(Decoded::tracked).ok_or(()) };
         let Ok(known) = self.known.get_or_insert_async(key, load).await else {
             return Variants::default();
         };
         known.note_use();
-        let Decoded { variants, keep, refreshed } = &known.value;
+        let Decoded { variants, keep, refreshed, .. } = &known.value;
         if !variants.is_empty()
             && *keep == Keep::Disk
             && refreshed.load(Ordering::Relaxed) != self.store.epoch()
@@ -142,9 +153,18 @@ impl Records {
     }
 
     /// Reads the records of a key, and removes those that are damaged or unsafe. `None` if the disk does not answer.
-    async fn load(&self, key: &Name) -> Option<Variants> {
+    async fn load(&self, key: &Name) -> Option<Decoded> {
+        let prefix = record::prefix(key).ok()?;
+        let is_record = |stored: &Stored| stored.name.as_name().starts_with(prefix.as_name());
+        let mut listed = self.store.try_list(key.as_name(), FIRST_LISTING).await?;
+        let is_new = listed.is_empty();
+        if listed.len() == FIRST_LISTING
+            && listed.last().is_some_and(|last| last.name < prefix || is_record(last))
+        {
+            listed = self.store.try_list(prefix.as_name(), usize::MAX).await?;
+        }
         let mut variants = Vec::new();
-        for stored in self.store.try_list(record::prefix(key).ok()?.as_name(), usize::MAX).await? {
+        for stored in listed.into_iter().filter(is_record) {
             let Some((chunk, _)) = self.store.get(stored.name.as_name()).await else { continue };
             match chunk::data(&chunk.bytes).map_or(Err(DecodeError::Damaged), |data| Record::decode(&data)) {
                 Ok(record) => variants.push((stored.name, Arc::new(record))),
@@ -157,7 +177,7 @@ impl Records {
                 }
             }
         }
-        Some(variants.into())
+        Some(Decoded { is_new, ..Decoded::new(variants.into(), Keep::Disk) })
     }
 
     /// Stores the record of a response. A manifest is stored under its digest too, because clients may ask for it either way.
@@ -315,7 +335,7 @@ impl Records {
         }
         removed.extend(variants.drain(..variants.len().saturating_sub(MAX_VARIANTS)));
         removed.iter().for_each(|(name, _)| self.store.remove(name.as_name()));
-        self.known.insert(key.clone(), Decoded::tracked(variants.into(), keep));
+        self.known.insert(key.clone(), Decoded::new(variants.into(), keep).tracked());
     }
 
     /// Drops the records of a key from memory.
@@ -383,9 +403,30 @@ fn keys(request: &Request, record: &Record) -> impl Iterator<Item = Name> + use<
 
 #[cfg(test)]
 mod tests {
-    use fabric_store::Settings;
+    use fabric_store::{DiskSettings, Settings};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_key_is_new_only_while_the_disk_has_nothing_below_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let disks = vec![DiskSettings::new(folder.path().to_owned(), 1 << 30)];
+        let store = Store::open(Settings { memory: 1 << 20, disks }).await.unwrap();
+        let bytes = "/old/v=1/seg=0".parse::<Name>().unwrap();
+        store.put(bytes.clone(), Chunk::of("bytes"), Keep::Disk);
+        while !store.persist(&bytes).await {
+            tokio::task::yield_now().await;
+        }
+        let records = Records::new(store);
+        for (key, is_new) in [("/old", false), ("/new", true)] {
+            let key = key.parse::<Name>().unwrap();
+            assert!(!records.is_new(&key));
+            assert_eq!(records.all(&key).await.count(), 0);
+            assert_eq!(records.is_new(&key), is_new, "{key}");
+            records.replace(&key, None, |_| false).await;
+            assert!(!records.is_new(&key));
+        }
+    }
 
     #[tokio::test]
     async fn a_sweep_drops_only_idle_keys() {

@@ -17,6 +17,7 @@ use node_budget::Budget;
 use node_part::metrics::Metrics;
 use node_part::report::Traffic;
 use percent_encoding::percent_decode_str;
+use tokio::sync::OnceCell;
 
 use super::origin::client::Client;
 use super::origin::connector::Connector;
@@ -57,6 +58,8 @@ pub(super) struct State {
     pub(super) metrics: Arc<OriginMetrics>,
     pub(super) health: Health,
     pub(super) limiter: Arc<Limiter>,
+    /// Whether the disk has objects that version 0.1.0 has stored for this origin.
+    pub(super) has_earlier_objects: OnceCell<bool>,
 }
 
 /// The origin that a request is for.

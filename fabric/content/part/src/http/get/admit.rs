@@ -82,6 +82,9 @@ impl Get<'_> {
         let record = Arc::clone(&selection.record);
         let from = fetched.from;
         cache.sites.note(&request.site);
+        if cache.records.is_new(&request.http.key) {
+            cache.content.objects().note_empty(&record.object);
+        }
         if let (Coverage::Complete, verified) = cache.locate(request, &selection, lookahead(&selection)).await
         {
             // Another reader or another URL has brought these bytes.

@@ -10,11 +10,15 @@ use crate::folder::origin;
 use crate::http::cache::Cache;
 use crate::http::file_version::describe;
 use crate::http::request::ClientRequest;
+use crate::http::sites::Site;
 
 /// Makes a record for such an object, if the origin still has the same version.
 pub(super) async fn adopt(cache: &Cache, request: &ClientRequest) -> Option<()> {
     let http = &request.http;
-    if http.query.is_some() || http.path.ends_with('/') || cache.records.all(&http.key).await.next().is_some()
+    if http.query.is_some()
+        || http.path.ends_with('/')
+        || !has_objects(cache, &request.site).await?
+        || cache.records.all(&http.key).await.next().is_some()
     {
         return None;
     }
@@ -29,4 +33,14 @@ pub(super) async fn adopt(cache: &Cache, request: &ClientRequest) -> Option<()> 
     cache.store.has(record.object.chunk(0).ok()?.as_name()).await.then_some(())?;
     cache.records.insert(&anonymous, &Arc::new(record), request.began).await;
     Some(())
+}
+
+/// Whether the disk has such objects of an origin. It is asked once, because no later version stores any. `None` if it does not answer.
+async fn has_objects(cache: &Cache, site: &Site) -> Option<bool> {
+    let list = async || {
+        let folder = origin::name(&format!("/{}", site.name)).map_err(drop)?;
+        let first = cache.store.try_list(folder.as_name(), 1).await.ok_or(())?;
+        Ok::<_, ()>(!first.is_empty())
+    };
+    site.state.has_earlier_objects.get_or_try_init(list).await.ok().copied()
 }
