@@ -1,4 +1,4 @@
-"""Runs two nodes behind the real keepalived, with the configuration in docs/high-availability.md. It needs root."""
+"""Runs two nodes behind the real keepalived, with the configuration in docs/deployment.md. It needs root."""
 
 import argparse
 import json
@@ -23,7 +23,7 @@ from origins import HOST, MAX_LENGTH, MIB, Origins, content
 ADDRESS, PORT = "10.0.0.250", 9340
 # The guide allows an upgrade to delay requests for this long.
 UPGRADE_PAUSE_S = 15
-(CONFIGURATION,) = blocks("high-availability.md", "keepalived")["By hand"]
+(CONFIGURATION,) = blocks("deployment.md", "keepalived")["Two nodes in a rack"]
 
 
 class Server(Machine):

@@ -39,7 +39,7 @@ Examples:
   smartswitch --listen 127.0.0.1:0 --memory 1GiB
   smartswitch check node.toml              every problem of a configuration, with its line and a remedy
   smartswitch --config node.toml           a node as the file describes it
-  smartswitch init                         the first node of a fabric; prints the `join` command for the others
+  smartswitch init                         the first node of a fleet; prints the `join` command for the others
   smartswitch status                       what each part serves, and what it waits for
   smartswitch top                          live rates in the terminal
   smartswitch directory status             the name directory: its shards, their leaders and members
@@ -63,7 +63,7 @@ Examples:
 Once everything is served, exactly one line that begins with `ready:` goes to standard output. The log goes to standard
 error. SIGTERM and SIGINT let requests in flight finish, and then end the node.";
 
-/// One node: a switch that answers memcached requests where they pass, or memcached itself over kernel sockets.
+/// Serves data by name from the nearest copy, as a rack's cache or DPDK switch.
 #[derive(Debug, Parser)]
 #[command(name = "smartswitch", version, after_help = EXAMPLES)]
 struct Cli {

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: smartswitch
-description: A peer-to-peer pull-through cache on each machine, for images, models, packages and S3.
+description: Serves data by name from the nearest copy, as a rack's cache or DPDK switch. The chart runs the cache for images, models, packages and S3 on each machine.
 type: application
 version: 0.4.0
 appVersion: 0.4.0

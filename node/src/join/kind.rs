@@ -105,9 +105,9 @@ impl Kind for Joining {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Make this machine the first node of a fabric, and print the command with which others join it.
+    /// Make this machine the first node of a fleet, and print the command with which others join it.
     Init(setup::InitOptions),
-    /// Make this machine a node of a fabric: get a certificate, an id, the peers and the origins.
+    /// Make this machine a node of a fleet: get a certificate, an id, the peers and the origins.
     Join(setup::JoinOptions),
     /// Create, list and revoke the tokens for `join`, or revoke a node.
     Token(tokens::TokenOptions),

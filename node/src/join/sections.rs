@@ -40,7 +40,7 @@ pub(super) fn name_of(origin: &Table) -> &str {
 pub(super) fn text(machine: &Machine, member: &Membership) -> String {
     let (files, at) = (machine.files(), |port| string(SocketAddr::new(member.address.listen(), port)));
     let mut text =
-        "# This node's place in the fabric. `smartswitch help config` lists all keys.\n".to_owned();
+        "# This node's place in the fleet. `smartswitch help config` lists all keys.\n".to_owned();
     let node = [
         ("name", string(&machine.node.name)),
         ("id", string(member.node)),

@@ -192,7 +192,7 @@ fn check_can_join(machine: &Machine, token: &Token) -> Result<(), BoxError> {
     }
     let has_joined = machine.value("join", "server").is_some() && files.key.exists();
     let refusal = if machine.pki().join("ca.key").exists() {
-        "this is the first node of the fabric; run the command on another machine".to_owned()
+        "this is the first node of the fleet; run the command on another machine".to_owned()
     } else if has_joined {
         return Ok(());
     } else if machine.existing.contains_key("fabric") {

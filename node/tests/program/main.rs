@@ -21,6 +21,7 @@ mod join;
 mod layers;
 mod limits;
 mod logins;
+mod manual;
 mod membership;
 mod memory_limit;
 mod metrics_page;

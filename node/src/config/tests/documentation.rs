@@ -8,10 +8,9 @@ use crate::config::Config;
 use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
-const GUIDES: [(&str, &str); 15] = [
-    ("docs/mounted-ca.md", include_str!("../../../../docs/mounted-ca.md")),
-    ("docs/shared-configuration.md", include_str!("../../../../docs/shared-configuration.md")),
-    ("docs/rack.md", include_str!("../../../../docs/rack.md")),
+const GUIDES: [(&str, &str); 14] = [
+    ("docs/certificates.md", include_str!("../../../../docs/certificates.md")),
+    ("docs/operations.md", include_str!("../../../../docs/operations.md")),
     ("docs/intercept.md", include_str!("../../../../docs/intercept.md")),
     ("docs/web.md", include_str!("../../../../docs/web.md")),
     ("README.md", include_str!("../../../../README.md")),
@@ -20,7 +19,7 @@ const GUIDES: [(&str, &str); 15] = [
     ("docs/routes.md", include_str!("../../../../docs/routes.md")),
     ("docs/packet-path.md", include_str!("../../../../docs/packet-path.md")),
     ("docs/functions.md", include_str!("../../../../docs/functions.md")),
-    ("docs/directory.md", include_str!("../../../../docs/directory.md")),
+    ("docs/fleet.md", include_str!("../../../../docs/fleet.md")),
     ("docs/joining.md", include_str!("../../../../docs/joining.md")),
     ("docs/hdfs.md", include_str!("../../../../docs/hdfs.md")),
     ("docs/kafka.md", include_str!("../../../../docs/kafka.md")),

@@ -1,4 +1,4 @@
-//! Runs the commands of `docs/replacing-the-ca.md` as they are written.
+//! Runs the commands of `docs/certificates.md#replace-the-ca` as they are written.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +8,7 @@ use fabric_quic::pki::facts;
 use super::{Machine, wait_registered, with_own_pki};
 use crate::support::{Node, SMARTSWITCH, said};
 
-const GUIDE: &str = include_str!("../../../../docs/replacing-the-ca.md");
+const GUIDE: &str = include_str!("../../../../docs/certificates.md");
 
 /// A host is a machine's folder. Commands get the options that are the defaults on a real machine.
 const SHELL: &str = r#"
@@ -28,7 +28,7 @@ fn follow(heading: &str, variables: &[(&str, String)], machines: &[Machine], nod
         wait_registered(node, machine);
         fs::write(machine.home.join("admin"), node.admin.to_string()).unwrap();
     }
-    let section = GUIDE.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let section = GUIDE.split("\n### ").find(|section| section.starts_with(heading)).unwrap();
     let script: String = section.split("```").filter_map(|block| block.strip_prefix("sh\n")).collect();
     let (desk, mut shell) = (Machine::new(), Command::new("sh"));
     shell.args(["-euc", &format!("{SHELL}{script}")]).current_dir(&desk.home);

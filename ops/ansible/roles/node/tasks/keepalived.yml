@@ -1,4 +1,4 @@
-# Shares a virtual address between the nodes of a rack: see docs/high-availability.md.
+# Shares a virtual address between the nodes of a rack: see docs/deployment.md#two-nodes-in-a-rack.
 # The result of grep is 0 if this role wrote the file, 1 if somebody else did, and 2 if there is none.
 - name: Find out who has configured keepalived
   ansible.builtin.command: grep -qs "Written by Ansible for SmartSwitch" /etc/keepalived/keepalived.conf
