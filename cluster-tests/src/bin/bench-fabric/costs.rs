@@ -191,7 +191,7 @@ impl Proxies {
                 "access_log off; {tls}
                  location / {{
                    proxy_pass {scheme}://next; proxy_http_version 1.1; proxy_set_header Connection '';
-                   proxy_cache all; proxy_cache_key $uri; proxy_cache_valid 200 1h; proxy_ignore_headers X-Accel-Expires;
+                   proxy_cache all; proxy_cache_key $uri; proxy_cache_valid 200 1h;
                    proxy_buffer_size 256k; proxy_buffers 8 256k; proxy_busy_buffers_size 1m; proxy_temp_file_write_size 1m;
                  }}"
             );

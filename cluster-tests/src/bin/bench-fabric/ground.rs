@@ -8,8 +8,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use cluster_tests::bench::cpu_time;
-use cluster_tests::fleet::{CLIENT, Fleet, address};
+use cluster_tests::fleet::{CLIENT, Fleet, address, id};
 use cluster_tests::nginx::Nginx;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use crate::reader;
 
@@ -34,6 +35,7 @@ pub(crate) struct Ground {
 }
 
 /// A node or an nginx that runs.
+#[derive(Clone)]
 pub(crate) struct Cache {
     pub(crate) address: SocketAddr,
     pub(crate) processes: Vec<u32>,
@@ -60,9 +62,11 @@ impl Ground {
         let fleet = Fleet::prepare("bench-fabric", &[FIRST]);
         let upstream = (address(CLIENT), ORIGIN_PORT).into();
         // Only nginx reads `X-Accel-Expires`. With a time in the past it keeps a file, and revalidates it for each request.
+        // The origin sends it only to an nginx that asks for it, because a custom header costs a node CPU time.
         let serve = format!(
-            "root {files:?}; access_log off; keepalive_requests 1000000; add_header X-Accel-Expires @1;
+            "root {files:?}; access_log off; keepalive_requests 1000000; add_header X-Accel-Expires $http_x_expires;
              location /files/ {{ alias \"{}/\"; }}
+             location /fresh/ {{ rewrite ([^/]*)$ /$1 break; add_header Cache-Control 'public, max-age=3600'; }}
              location /{LOGGED}/ {{ default_type application/octet-stream; access_log {:?} bytes; }}",
             files.display(),
             fleet.path("sent"),
@@ -77,6 +81,25 @@ impl Ground {
         if node != FIRST {
             self.fleet.configure(node, &[FIRST], "");
         }
+        let cache = self.start_node(node, memory_bytes, disk_bytes, keys);
+        self.wait_connected(node, &cache);
+        cache
+    }
+
+    /// Starts three nodes with the least memory, which all vote in the directory. `keys` go into their `[[origin]]`.
+    pub(crate) fn three_voters(&mut self, keys: &str) -> [Cache; 3] {
+        let nodes = [1, 2, 3];
+        let caches = nodes.map(|node| {
+            self.fleet.configure(node, &nodes, &format!("founders = {:?}", nodes.map(id)));
+            self.start_node(node, LEAST_MEMORY_BYTES, 0, keys)
+        });
+        for (node, cache) in nodes.into_iter().zip(&caches) {
+            self.wait_connected(node, cache);
+        }
+        caches
+    }
+
+    fn start_node(&mut self, node: u64, memory_bytes: u64, disk_bytes: u64, keys: &str) -> Cache {
         let address = SocketAddr::from((address(node), NODE_PORT));
         let content = format!(
             "[content]\nlisten = \"{}:9340\"\nclients = [\"10.64.0.0/24\"]\nmemory = \"{}MiB\"\ndisk = {:?}\n\
@@ -89,10 +112,13 @@ impl Ground {
         );
         self.fleet.add_sections(node, &content);
         self.fleet.start(node);
-        // A node that has published a copy is connected to the origin and to the directory.
-        self.fleet.wait("a first file", |_| reader::read(address, &[format!("/probe-{node}")]).ok());
-        self.wait_published(node, 1);
         Cache { address, processes: vec![self.fleet.process_id(node)] }
+    }
+
+    /// Waits until a node has published a copy. It is then connected to the origin and to the directory.
+    fn wait_connected(&self, node: u64, cache: &Cache) {
+        self.fleet.wait("a first file", |_| reader::read(cache.address, &[format!("/probe-{node}")]).ok());
+        self.wait_published(node, 1);
     }
 
     /// Starts a node without a disk. It has the HTTP origin, or else reads from the first node.
@@ -161,8 +187,8 @@ impl Ground {
             self.upstream,
         );
         let validity = match revalidation {
-            Revalidation::Never => "proxy_ignore_headers X-Accel-Expires; proxy_cache_valid 200 206 1h;",
-            Revalidation::EachTime => "proxy_cache_revalidate on;",
+            Revalidation::Never => "proxy_cache_valid 200 206 1h;",
+            Revalidation::EachTime => "proxy_set_header X-Expires @1; proxy_cache_revalidate on;",
         };
         // More buffers make nginx slower: it holds those of all slices until the reply ends.
         let server = format!(
@@ -178,6 +204,19 @@ impl Ground {
         reader::read(cache.address, &[format!("/probe-{rack}")])?;
         self.proxies.push(proxy);
         Ok(cache)
+    }
+
+    /// Removes the cached files of each nginx from the kernel's page cache.
+    pub(crate) fn empty_page_cache(&self) -> io::Result<()> {
+        for rack in 1..=self.proxies.len() {
+            for entry in fs::read_dir(self.fleet.path(&format!("proxy-{rack}/cache")))? {
+                let file = File::open(entry?.path())?;
+                // The kernel drops only clean pages.
+                file.sync_data()?;
+                posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the number of chunks that a node has written to its disk and published.
@@ -215,6 +254,11 @@ pub(crate) fn random_file(path: &Path, bytes: u64) -> io::Result<()> {
     file.set_modified(SystemTime::now() - Duration::from_secs(3600))?;
     // Else the kernel writes it during a measurement.
     file.sync_data()
+}
+
+/// Returns so many paths at which the origin serves `file` with a lifetime of an hour. Each `set` has other paths.
+pub(crate) fn fresh_paths(set: &str, count: usize, file: &str) -> Vec<String> {
+    (0..count).map(|number| format!("/fresh/{set}/{number}/{file}")).collect()
 }
 
 /// Returns the programs in the order of a round. They take turns in being the first.

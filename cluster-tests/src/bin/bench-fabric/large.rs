@@ -11,13 +11,15 @@ use cluster_tests::rack::{Process, find_program};
 use serde_json::Value;
 
 use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, Revalidation, in_turn, random_file};
-use crate::reader;
 use crate::report::{NGINX, NODE, Report, Sample};
+use crate::{idle, reader};
 
 /// The node with memory for the files of all rounds, as nginx has in the page cache.
 const LARGE: u64 = FIRST;
 /// The node with too little memory for the file. It reads from its disk.
 const SMALL: u64 = 2;
+/// The node whose memory holds one file, and is full. Each new file reuses the pages of an old one.
+const FULL: u64 = 3;
 /// Readers at once.
 const MANY: usize = 64;
 const IPERF_SECONDS: &str = "2";
@@ -34,36 +36,50 @@ pub(crate) fn measure(
     let mut ground = Ground::new(files)?;
     let caches = [(NODE, ground.node(LARGE, room, room, "")), (NGINX, ground.nginx(Revalidation::Never)?)];
     let small = ground.node(SMALL, LEAST_MEMORY_BYTES, room, "");
+    let full = ground.node(FULL, mib << 20, room, "");
+    fs::hard_link(&file, files.join("fill"))?;
+    reader::read(full.address, [&"/fill".to_owned()])?;
     for round in 0..rounds {
-        // The file has a name for each round, so that each round begins without copies.
-        fs::hard_link(&file, files.join(round.to_string()))?;
+        // The file has new names in each round, so that each round begins without copies.
+        let other_name = format!("full-{round}");
+        fs::hard_link(&file, files.join(&other_name))?;
+        idle::wait_quiet(&full)?;
+        for &(program, cache) in in_turn(&[(NODE, &full), (NGINX, &caches[1].1)], round) {
+            report.add("cold, full cache", program, read(cache, &other_name, 1)?);
+        }
+        idle::wait_quiet(&full)?;
+        let name = &round.to_string();
+        fs::hard_link(&file, files.join(name))?;
         let published = [LARGE, SMALL].map(|node| ground.published(node));
         for (case, readers) in [("cold", 1), ("hot, one reader", 1), ("hot", MANY)] {
             for (program, cache) in in_turn(&caches, round) {
-                report.add(case, program, read(cache, round, readers)?);
+                report.add(case, program, read(cache, name, readers)?);
             }
         }
         ground.wait_published(LARGE, published[0] + mib);
-        report.add("from the neighbour", NODE, read_through(&[&small, &caches[0].1], round, 1)?);
+        report.add("from the neighbour", NODE, read_through(&[&small, &caches[0].1], name, 1)?);
         report.add("from the neighbour", "iperf3", iperf(&ground)?);
         // Chunks that came faster than the disk writes, and have left the memory, are kept at a later read.
         ground.fleet.wait("the file on disk", |_| {
-            read(&small, round, 1).ok().filter(|_| ground.published(SMALL) >= published[1] + mib)
+            read(&small, name, 1).ok().filter(|_| ground.published(SMALL) >= published[1] + mib)
         });
-        report.add("from disk", NODE, read(&small, round, 1)?);
+        ground.empty_page_cache()?;
+        for &(program, cache) in in_turn(&[(NODE, &small), (NGINX, &caches[1].1)], round) {
+            report.add("from disk", program, read(cache, name, 1)?);
+        }
         report.add("from disk", "fio", fio(&file, mib)?);
     }
     Ok(())
 }
 
-fn read(cache: &Cache, round: usize, readers: usize) -> io::Result<Sample> {
-    read_through(&[cache], round, readers)
+fn read(cache: &Cache, name: &str, readers: usize) -> io::Result<Sample> {
+    read_through(&[cache], name, readers)
 }
 
 /// Reads from the first of these caches, and counts the CPU time of all.
-fn read_through(caches: &[&Cache], round: usize, readers: usize) -> io::Result<Sample> {
+fn read_through(caches: &[&Cache], name: &str, readers: usize) -> io::Result<Sample> {
     let read = reader::measure(caches.iter().copied(), readers, |_| {
-        reader::read(caches[0].address, &[format!("/{round}")])
+        reader::read(caches[0].address, &[format!("/{name}")])
     })?;
     let gigabytes = read.bytes as f64 / 1e9;
     Ok(Sample { gb_per_s: gigabytes / read.seconds, cpu_s_per_gb: Some(read.cpu_s / gigabytes) })
@@ -87,7 +103,7 @@ fn iperf(ground: &Ground) -> Result<Sample, Box<dyn Error>> {
     Ok(Sample { gb_per_s: bits / 8e9, cpu_s_per_gb: None })
 }
 
-/// Reads a file of the same size in pieces of 1 MiB, past the page cache, with three threads.
+/// Reads a file of the same size in pieces of 1 MiB, past the page cache, with three threads. This is the limit of the drive.
 fn fio(file: &Path, mib: u64) -> Result<Sample, Box<dyn Error>> {
     let output = Command::new(find_program("fio")?)
         .args(["--name=read", "--readonly", "--rw=read", "--bs=1M", "--direct=1", "--numjobs=3", "--thread"])

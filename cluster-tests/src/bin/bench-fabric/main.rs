@@ -1,27 +1,35 @@
 //! `bench-fabric`: large files, ranges, small files and an image through nodes, beside nginx as a caching proxy in front of the same
-//! server; their CPU time, beside nginx with TLS and Varnish; files from another node and from disk, beside `iperf3` and `fio`; Interests answered by one core, beside testpmd; a crowd
-//! of racks, beside libtorrent; and the bytes between racks for several ways to choose and to keep copies.
+//! server; their CPU time, beside nginx with TLS and Varnish; files from another node and from disk, beside `iperf3` and nginx;
+//! the growth of costs with the cache; Interests answered by one core, beside testpmd; a crowd of racks, beside libtorrent;
+//! and the bytes between racks for several ways to choose and to keep copies.
 //!
 //! All of it runs on this machine.
 
 mod costs;
 mod crowd;
 mod ground;
+mod growth;
 mod host_port;
+mod idle;
 mod image;
 mod interests;
 mod large;
+mod lone;
 mod ranges;
 mod reader;
 mod report;
 mod segments;
 mod small;
+mod small_costs;
 mod spine;
+#[cfg(test)]
+mod tests;
 
 use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::RangedU64ValueParser;
 use clap::{Parser, Subcommand, ValueEnum};
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::report::Output;
@@ -44,6 +52,9 @@ struct Arguments {
     /// Size of the large file and of the image in MiB.
     #[arg(long, default_value_t = 1024)]
     mib: u64,
+    /// Number of objects in the larger caches of `growth`. The smaller ones have a tenth.
+    #[arg(long, default_value_t = 200_000, value_parser = RangedU64ValueParser::<usize>::new().range(10..))]
+    objects: usize,
     /// Rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -82,10 +93,21 @@ enum Case {
     Folder,
     /// Files of 4 KB with 20 ms to the origin.
     Far,
+    /// CPU time of a first read and of a hit of 4 KB, on a lone node and in a fleet of three.
+    SmallCosts,
+    /// A hit, a first read, a pin, a purge and a start, by the number of objects and by capacity.
+    Growth,
     /// 50 clients in three racks pull an image.
     Image,
     /// TCP from, to and through a node that is a switch.
     HostPort,
+}
+
+impl Case {
+    /// Returns `false` if the case times the node's code inside this program, and this program is not optimized.
+    fn is_measurable(self) -> bool {
+        !(cfg!(debug_assertions) && matches!(self, Self::Interests | Self::Segments))
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -100,7 +122,7 @@ enum Hidden {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let Arguments { output, mib, rounds, only, racks, uplink_mbit, hidden } = Arguments::parse();
+    let Arguments { output, mib, objects, rounds, only, racks, uplink_mbit, hidden } = Arguments::parse();
     match hidden {
         Some(Hidden::Interests { file }) => return interests::work(&file),
         Some(Hidden::Segments { lifetime_ms, file }) => return segments::work(lifetime_ms, &file),
@@ -111,6 +133,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     let cases = if only.is_empty() { Case::value_variants() } else { &only };
     let bar = Progress.bar("fabric", cases.len() as u64);
     for case in cases {
+        if !case.is_measurable() {
+            let problem = format!("the case {case:?} needs a release build of bench-fabric");
+            if !only.is_empty() {
+                return Err(problem.into());
+            }
+            bar.suspend(|| eprintln!("skipped: {problem}"));
+            bar.inc(1);
+            continue;
+        }
         let files = Scratch::new("bench-fabric-files")?;
         match case {
             Case::Spine => {
@@ -133,6 +164,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             Case::Small => small::hot(files.path(), rounds, &mut report)?,
             Case::Folder => small::folder(files.path(), rounds, &mut report)?,
             Case::Far => small::far(files.path(), rounds, &mut report)?,
+            Case::SmallCosts => small_costs::measure(files.path(), objects, rounds, &mut report)?,
+            Case::Growth => report.growth = Some(growth::measure(files.path(), objects, rounds)?),
             Case::Image => image::measure(files.path(), mib, rounds, &mut report)?,
             Case::HostPort => host_port::measure(files.path(), mib, rounds, &mut report)?,
         }

@@ -14,6 +14,9 @@ use crate::ground::Cache;
 const STALL: Duration = Duration::from_secs(60);
 /// A reader of ranges checks so many bytes at both ends of each piece that it receives.
 const SAMPLE_BYTES: usize = 64;
+/// The number of connections that fill a cache.
+const FILL_READERS: usize = 16;
+const CONTENT_LENGTH: &str = "content-length: ";
 
 /// The sums of all readers of a measurement.
 #[derive(Clone, Copy, Debug)]
@@ -50,10 +53,16 @@ pub(crate) fn read<'a>(server: SocketAddr, paths: impl IntoIterator<Item = &'a S
     let mut stream = connect(server)?;
     let get = |path| {
         stream.get_mut().write_all(format!("GET {path} HTTP/1.1\r\nHost: {server}\r\n\r\n").as_bytes())?;
-        reply(&mut stream, "http/1.1 200", |_, _| Ok(()))
+        reply(&mut stream, "HTTP/1.1 200", |_, _| Ok(()))
             .map_err(|error| io::Error::other(format!("{server}{path}: {error}")))
     };
     paths.into_iter().map(get).sum()
+}
+
+/// Reads each path once, over several connections.
+pub(crate) fn fill(server: SocketAddr, paths: &[String]) -> io::Result<()> {
+    measure([], FILL_READERS, |reader| read(server, paths.iter().skip(reader).step_by(FILL_READERS)))
+        .map(drop)
 }
 
 /// Reads ranges of one path over one connection, and compares samples with `file`. Returns the bytes of the bodies.
@@ -69,7 +78,7 @@ pub(crate) fn read_ranges<'a>(
         let request = format!("GET {path} HTTP/1.1\r\nHost: {server}\r\n{header}\r\n\r\n");
         stream.get_mut().write_all(request.as_bytes())?;
         let failed = |error| io::Error::other(format!("{server}{path}, {header}: {error}"));
-        match reply(&mut stream, "http/1.1 206", |offset, piece| check(file, range.start + offset, piece)) {
+        match reply(&mut stream, "HTTP/1.1 206", |offset, piece| check(file, range.start + offset, piece)) {
             Ok(length) if length == range.end - range.start => Ok(length),
             Ok(length) => Err(failed(format!("the reply has {length} bytes"))),
             Err(error) => Err(failed(error.to_string())),
@@ -104,9 +113,15 @@ fn reply(
     inspect: impl Fn(u64, &[u8]) -> io::Result<()>,
 ) -> io::Result<u64> {
     let mut head = String::new();
-    while stream.read_line(&mut head)? > "\r\n".len() {}
-    head.make_ascii_lowercase();
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.trim().parse().ok());
+    let mut length = None;
+    // No step looks at each byte of the head, so an unoptimized build keeps up with the caches.
+    while let line_bytes @ 3.. = stream.read_line(&mut head)? {
+        if let Some((name, value)) = head[head.len() - line_bytes..].split_at_checked(CONTENT_LENGTH.len())
+            && name.eq_ignore_ascii_case(CONTENT_LENGTH)
+        {
+            length = value.trim().parse().ok();
+        }
+    }
     let length: u64 = match length {
         Some(length) if head.starts_with(status) => length,
         _ => return Err(io::Error::other(format!("the reply is `{}`", head.trim()))),

@@ -11,12 +11,15 @@ use serde::Serialize;
 
 use crate::costs::Costs;
 use crate::crowd::Crowds;
+use crate::growth::Growth;
 use crate::interests::Capacity;
 use crate::reader::Measured;
 use crate::small::FILE_BYTES;
 use crate::spine::READ_BYTES;
 
 pub(crate) const NODE: &str = "SmartSwitch";
+/// A node without peers and without a directory.
+pub(crate) const LONE_NODE: &str = "SmartSwitch, lone node";
 pub(crate) const NGINX: &str = "nginx";
 
 /// One measurement.
@@ -36,6 +39,8 @@ pub(crate) struct Report {
     run: Run,
     /// Speed of SmartSwitch, relative to nginx in the same round.
     ratio_to_nginx: Ratios,
+    /// CPU time for files of 4 KB, relative to nginx in the same round, by case and program.
+    small_files_cpu_ratio: BTreeMap<String, BTreeMap<&'static str, Spread>>,
     pub(crate) ablation: Ablation,
     /// Interests on the packet path.
     pub(crate) capacity: Option<Capacity>,
@@ -47,6 +52,8 @@ pub(crate) struct Report {
     pub(crate) crowd: Option<Crowds>,
     /// CPU time with a full cache.
     pub(crate) costs: Option<Costs>,
+    /// Costs by the number of objects and by capacity.
+    pub(crate) growth: Option<Growth>,
     /// The large file.
     rows: Vec<Row>,
     /// Ranges of the large file, by pass and program.
@@ -63,6 +70,8 @@ struct Ratios {
     hot: Option<Spread>,
     hot_one_reader: Option<Spread>,
     cold: Option<Spread>,
+    cold_full_cache: Option<Spread>,
+    from_disk: Option<Spread>,
     /// By pass.
     ranges: BTreeMap<&'static str, Spread>,
     /// By case.
@@ -128,12 +137,14 @@ impl Report {
         Self {
             run,
             ratio_to_nginx,
+            small_files_cpu_ratio: BTreeMap::new(),
             ablation,
             capacity,
             first_segments: None,
             segments,
             crowd,
             costs,
+            growth: None,
             rows,
             ranges,
             small_files,
@@ -194,11 +205,13 @@ impl Report {
     pub(crate) fn compare(&mut self) {
         let ratio = |case| Spread::of_ratios(self.speeds(case, NODE), self.speeds(case, NGINX));
         let (hot, hot_one_reader, cold) = (ratio("hot"), ratio("hot, one reader"), ratio("cold"));
+        let cold_full_cache = ratio("cold, full cache");
+        let from_disk = ratio("from disk");
         let ranges = self.ranges.iter().filter_map(|(pass, by)| {
             Some((*pass, Spread::of_ratios(&by[NODE].gb_per_s, &by[NGINX].gb_per_s)?))
         });
         let small_files = self.small_files.iter().filter_map(|(case, by)| {
-            Some((case.clone(), Spread::of_ratios(&by[NODE].requests_per_s, &by[NGINX].requests_per_s)?))
+            Some((case.clone(), Spread::of_ratios(&by.get(NODE)?.requests_per_s, &by[NGINX].requests_per_s)?))
         });
         let image = self.image.iter().filter_map(|(origin, by)| {
             Some((*origin, Spread::of_ratios(&by[NGINX].seconds, &by[NODE].seconds)?))
@@ -207,10 +220,22 @@ impl Report {
             hot,
             hot_one_reader,
             cold,
+            cold_full_cache,
+            from_disk,
             ranges: ranges.collect(),
             small_files: small_files.collect(),
             image: image.collect(),
         };
+        for (case, programs) in &self.small_files {
+            let nodes = programs.iter().filter(|(program, _)| **program != NGINX);
+            let ratios = nodes.filter_map(|(program, rounds)| {
+                Some((
+                    *program,
+                    Spread::of_ratios(&rounds.cpu_us_per_request, &programs[NGINX].cpu_us_per_request)?,
+                ))
+            });
+            self.small_files_cpu_ratio.insert(case.clone(), ratios.collect());
+        }
     }
 
     fn speeds(&self, case: &str, program: &str) -> &[f64] {
@@ -262,17 +287,25 @@ impl Report {
     }
 
     fn small_table(&self) -> Table {
-        let heads = ["case", "program", "requests/s", "CPU µs per request", "relative to nginx"];
+        let heads = [
+            "case",
+            "program",
+            "requests/s",
+            "CPU µs per request",
+            "speed relative to nginx",
+            "CPU time relative to nginx",
+        ];
         let mut table = Table::new("Files of 4 KB", &heads);
         for (case, programs) in &self.small_files {
             for (&program, Requests { requests_per_s, cpu_us_per_request }) in programs {
-                let ratio = show_ratio(self.ratio_to_nginx.small_files.get(case).filter(|_| program == NODE));
+                let speed = Spread::of_ratios(requests_per_s, &programs[NGINX].requests_per_s);
                 table.row([
                     case.clone(),
                     program.to_owned(),
                     show(requests_per_s, 0),
                     show(cpu_us_per_request, 0),
-                    ratio,
+                    show_ratio(speed.as_ref().filter(|_| program != NGINX)),
+                    show_ratio(self.small_files_cpu_ratio[case].get(program)),
                 ]);
             }
         }
@@ -335,6 +368,8 @@ impl report::Report for Report {
                 (NODE, "hot") => &self.ratio_to_nginx.hot,
                 (NODE, "cold") => &self.ratio_to_nginx.cold,
                 (NODE, "hot, one reader") => &self.ratio_to_nginx.hot_one_reader,
+                (NODE, "cold, full cache") => &self.ratio_to_nginx.cold_full_cache,
+                (NODE, "from disk") => &self.ratio_to_nginx.from_disk,
                 _ => &None,
             };
             let ratio = show_ratio(ratio.as_ref());
@@ -366,6 +401,7 @@ impl report::Report for Report {
             .iter()
             .flat_map(Costs::tables)
             .chain(tables)
+            .chain(self.growth.iter().flat_map(Growth::tables))
             .chain(segments)
             .chain(crowd)
             .filter(|table| !table.is_empty())

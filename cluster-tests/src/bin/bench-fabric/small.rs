@@ -8,17 +8,20 @@ use std::{fs, io, thread};
 use cluster_tests::line;
 
 use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, Revalidation, in_turn, random_file};
+use crate::idle::Meter;
+use crate::lone::{LoneNode, Settings};
 use crate::reader::Measured;
-use crate::report::{NGINX, NODE, Report};
+use crate::report::{LONE_NODE, NGINX, NODE, Report};
 use crate::{ROUND_TRIP, reader};
 
 pub(crate) const FILE_BYTES: u64 = 4096;
-const HOT_FILES: usize = 100;
-const HOT_READERS: usize = 32;
+pub(crate) const HOT_FILES: usize = 100;
+pub(crate) const HOT_READERS: usize = 32;
 const HOT_TIME: Duration = Duration::from_secs(1);
 /// The wait after writing the files. A node opens a younger file on a blocking thread for each request, because it may still grow.
 const SETTLED: Duration = Duration::from_secs(2);
 const FAR_FILES: usize = 25;
+const REMEMBER: &str = "remember_s = 10";
 
 /// A cache with the names of its setting and of its program.
 type Arm = (&'static str, &'static str, Cache);
@@ -26,10 +29,10 @@ type Arm = (&'static str, &'static str, Cache);
 /// Measures many readers of files that the caches have.
 pub(crate) fn hot(files: &Path, rounds: usize, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let mut ground = Ground::new(files)?;
-    let arms = start(&mut ground)?;
+    let (arms, _running) = start(&mut ground)?;
     for round in 0..rounds {
         for (setting, program, cache) in in_turn(&arms, round) {
-            let measured = read_hot(cache, &new_files(files, HOT_FILES)?)?;
+            let measured = read_hot(cache, &new_files(files, HOT_FILES)?, HOT_READERS)?;
             report.add_small(&format!("hot, {setting}"), program, measured);
         }
     }
@@ -54,17 +57,18 @@ pub(crate) fn folder(files: &Path, rounds: usize, report: &mut Report) -> Result
     thread::sleep(SETTLED);
     for round in 0..rounds {
         for &(program, cache) in in_turn(&[(NODE, &node), (NGINX, &nginx)], round) {
-            report.add_small("hot, folder", program, read_hot(cache, &paths)?);
+            report.add_small("hot, folder", program, read_hot(cache, &paths, HOT_READERS)?);
         }
     }
     Ok(())
 }
 
-fn read_hot(cache: &Cache, paths: &[String]) -> io::Result<Measured> {
+/// Reads each path once, and then measures so many readers that repeat them.
+pub(crate) fn read_hot(cache: &Cache, paths: &[String], readers: usize) -> io::Result<Measured> {
     reader::read(cache.address, paths)?;
     let begun = Instant::now();
-    reader::measure([cache], HOT_READERS, |reader| {
-        let paths = paths.iter().cycle().skip(reader * HOT_FILES / HOT_READERS);
+    reader::measure([cache], readers, |reader| {
+        let paths = paths.iter().cycle().skip(reader * paths.len() / readers);
         reader::read(cache.address, paths.take_while(|_| begun.elapsed() < HOT_TIME))
     })
 }
@@ -73,26 +77,40 @@ fn read_hot(cache: &Cache, paths: &[String]) -> io::Result<Measured> {
 pub(crate) fn far(files: &Path, rounds: usize, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let mut ground = Ground::new(files)?;
     ground.upstream = line::to(ground.upstream, ROUND_TRIP)?;
-    let arms = start(&mut ground)?;
+    let (arms, _running) = start(&mut ground)?;
     for round in 0..rounds {
-        for (setting, program, cache) in in_turn(&arms, round) {
+        let meters = Meter::calibrate(arms.iter().map(|(_, _, cache)| cache));
+        let pairs: Vec<_> = arms.iter().zip(meters).collect();
+        for ((setting, program, cache), meter) in in_turn(&pairs, round) {
             let paths = new_files(files, FAR_FILES)?;
-            for pass in ["first", "repeated"] {
-                let measured = reader::measure([cache], 1, |_| reader::read(cache.address, &paths))?;
-                report.add_small(&format!("20 ms, {pass}, {setting}"), program, measured);
-            }
+            let read = || reader::read(cache.address, &paths);
+            report.add_small(&format!("20 ms, first, {setting}"), program, meter.writes(read)?);
+            report.add_small(&format!("20 ms, repeated, {setting}"), program, meter.reads(read)?);
         }
     }
     Ok(())
 }
 
-fn start(ground: &mut Ground) -> Result<[Arm; 4], Box<dyn Error>> {
-    Ok([
+fn start(ground: &mut Ground) -> Result<([Arm; 6], [LoneNode; 2]), Box<dyn Error>> {
+    let asks = start_lone(ground, FIRST + 2, "")?;
+    let remembers = start_lone(ground, FIRST + 3, REMEMBER)?;
+    let arms = [
+        ("asks each time", LONE_NODE, asks.cache.clone()),
         ("asks each time", NODE, ground.node(FIRST, LEAST_MEMORY_BYTES, 0, "")),
         ("asks each time", NGINX, ground.nginx(Revalidation::EachTime)?),
-        ("remembers", NODE, ground.node(FIRST + 1, LEAST_MEMORY_BYTES, 0, "remember_s = 10")),
+        ("remembers", LONE_NODE, remembers.cache.clone()),
+        ("remembers", NODE, ground.node(FIRST + 1, LEAST_MEMORY_BYTES, 0, REMEMBER)),
         ("remembers", NGINX, ground.nginx(Revalidation::Never)?),
-    ])
+    ];
+    Ok((arms, [asks, remembers]))
+}
+
+fn start_lone(ground: &Ground, node: u64, keys: &str) -> Result<LoneNode, Box<dyn Error>> {
+    let settings =
+        Settings { node, memory_bytes: LEAST_MEMORY_BYTES, capacity_bytes: 1 << 30, keys, preload: None };
+    let node = LoneNode::start(ground, &settings)?;
+    reader::read(node.cache.address, [&"/probe-1".to_owned()])?;
+    Ok(node)
 }
 
 /// Gives the origin files that no cache has. Returns their paths in URLs.
