@@ -30,6 +30,8 @@ CORES_ARE_LIGHT := ! cargo tree --prefix none $(CORES:%=-p %) | grep -E '^(raft-
 RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = $(BUILD_RELEASE) -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
+# Builds only that program, without optimization, for a node that is already built. It chooses the features of `BUILD`.
+BUILD_FAST_DRIVER = ops/cargo build --profile fast --workspace --features cluster-tests/bench --bin $@ --test example
 
 .PHONY: help env build run demo top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
 
@@ -159,10 +161,11 @@ bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then 
 	SEEDS=10000 $(RELEASE)/simulate-directory
 	$(RELEASE)/bench-directory $(if $(JSON),--json $(JSON)) $(if $(NAMES),--names $(NAMES))
 
-bench-fabric: setup-bench ## Files from a node beside nginx, a crowd of racks beside libtorrent, and pooled disks. JSON=FILE for scripts; ONLY=crowd or ONLY=capacity for one case.
-	$(PROGRAMS)
+bench-fabric: setup-bench ## Files beside nginx, the growth of costs, a crowd beside libtorrent, and pooled disks. ONLY=growth for one case, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+	$(if $(SMARTSWITCH_BIN),,$(PROGRAMS))
 ifneq ($(ONLY),capacity)
-	$(RELEASE)/bench-fabric $(if $(JSON),--json $(JSON)) $(patsubst %,--only %,$(filter-out capacity,$(ONLY)))
+	$(if $(SMARTSWITCH_BIN),$(BUILD_FAST_DRIVER))
+	$(if $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast,$(RELEASE))/bench-fabric $(if $(JSON),--json $(JSON)) $(patsubst %,--only %,$(filter-out capacity,$(ONLY))) $(ARGS)
 endif
 ifneq ($(filter capacity,$(or $(ONLY),capacity)),)
 	python3 -B cluster-tests/capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json)
