@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
-use fabric_dataplane::packet::{MacAddr, Sum};
+use fabric_dataplane::packet::MacAddr;
 
 use crate::packet::Data;
 use crate::request::{Part, Subject};
 use crate::segment::Chunk;
-use crate::signatures::Signatures;
+use crate::signatures::{Segment, Signatures};
 
 /// Questions of one worker that are open at a time. Interests that need a further one are dropped.
 pub const QUESTIONS: usize = 1024;
@@ -99,10 +99,10 @@ impl Answer {
         Subject { name: &self.name, part: self.part }
     }
 
-    /// Replaces the bytes in `out` with the packet of a segment, and returns their sum. `None` if this answer lacks the segment.
-    pub(crate) fn write_segment(&self, number: u64, out: &mut Vec<u8>) -> Option<Sum> {
+    /// Returns the packet of a segment, whose head replaces the bytes in `head`. `None` if this answer lacks the segment.
+    pub(crate) fn segment<'a>(&'a self, number: u64, head: &'a mut Vec<u8>) -> Option<Segment<'a>> {
         let Known::Chunk(chunk) = &self.known else { return None };
-        self.signatures.write_segment(chunk, &self.name, number, out)
+        self.signatures.segment(chunk, &self.name, number, head)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fabric_dataplane::packet::Sum;
 use naming::tlv::{self, NAME, read_element, write_number};
-use ring::digest::{SHA256, digest};
+use ring::digest::{Context, SHA256};
 
 /// Types of a name's components.
 pub(crate) const IMPLICIT_DIGEST: u64 = 1;
@@ -110,11 +110,35 @@ fn only_element(bytes: &[u8]) -> Option<(u64, &[u8])> {
 /// The value of a DigestSha256 signature. It is the end of a Data packet.
 pub(crate) type Signature = [u8; 32];
 
-/// Returns the SHA-256 of the signed part of a packet.
-pub(crate) fn sign(signed: &[u8]) -> Signature {
-    let mut signature = Signature::default();
-    signature.copy_from_slice(digest(&SHA256, signed).as_ref());
-    signature
+/// The end of a Data packet, from the end of its content on.
+pub(crate) type Trailer = [u8; SIGNED_BY_DIGEST.len() + 2 + size_of::<Signature>()];
+
+/// Returns the SHA-256 of `parts`, one after another.
+pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+    let mut context = Context::new(&SHA256);
+    parts.iter().for_each(|part| context.update(part));
+    let mut hash = [0; 32];
+    hash.copy_from_slice(context.finish().as_ref());
+    hash
+}
+
+/// Returns the end of the packet with this signature.
+#[inline]
+pub(crate) fn trailer(signature: &Signature) -> Trailer {
+    let mut trailer: Trailer = [0; _];
+    let (info, value) = trailer.split_at_mut(SIGNED_BY_DIGEST.len());
+    info.copy_from_slice(&SIGNED_BY_DIGEST);
+    value[..2].copy_from_slice(&[SIGNATURE_VALUE as u8, signature.len() as u8]);
+    value[2..].copy_from_slice(signature);
+    trailer
+}
+
+/// Positions in the head of a Data packet.
+pub(crate) struct Head {
+    /// The start of the signed part.
+    signed: usize,
+    /// The components of the name.
+    name: Range<usize>,
 }
 
 /// The fields of a Data packet.
@@ -131,8 +155,8 @@ pub struct Fields<'a> {
 }
 
 impl Fields<'_> {
-    /// Replaces the bytes in `out` with the packet. `sign` gets its signed part. Returns the position of the name's components.
-    pub(crate) fn write(&self, out: &mut Vec<u8>, sign: impl FnOnce(&[u8]) -> Signature) -> Range<usize> {
+    /// Replaces the bytes in `out` with the head of the packet. The content and the [`trailer`] follow it.
+    pub(crate) fn write_head(&self, out: &mut Vec<u8>) -> Head {
         let numbered_len = |kind, number| element_len(kind, integer_len(number));
         let freshness = self.freshness.as_millis() as u64;
         let name_len = self.name.len() + self.segment.map_or(0, |(this, _)| numbered_len(SEGMENT, this));
@@ -145,6 +169,7 @@ impl Fields<'_> {
             + SIGNED_BY_DIGEST.len();
         out.clear();
         write_header(out, DATA, signed_len + element_len(SIGNATURE_VALUE, SHA256.output_len()));
+        let signed = out.len();
         write_header(out, NAME, name_len);
         let name = out.len()..out.len() + name_len;
         out.extend(self.name);
@@ -157,11 +182,13 @@ impl Fields<'_> {
             write_header(out, FINAL_BLOCK_ID, len);
             write_integer(out, SEGMENT, last);
         }
-        write_element(out, CONTENT, self.content);
-        out.extend(SIGNED_BY_DIGEST);
-        let signature = sign(&out[out.len() - signed_len..]);
-        write_element(out, SIGNATURE_VALUE, &signature);
-        name
+        write_header(out, CONTENT, self.content.len());
+        Head { signed, name }
+    }
+
+    /// Returns the signature of the packet whose head is in `bytes`.
+    pub(crate) fn sign(&self, head: &Head, bytes: &[u8]) -> Signature {
+        sha256(&[&bytes[head.signed..], self.content, &SIGNED_BY_DIGEST])
     }
 }
 
@@ -182,8 +209,11 @@ impl Data {
             return None;
         }
         let mut bytes = Vec::new();
-        let name = fields.write(&mut bytes, sign);
-        (bytes.len() <= MAX_DATA).then(|| Self { sum: Sum::of(&bytes), bytes: bytes.into(), name })
+        let head = fields.write_head(&mut bytes);
+        let signature = fields.sign(&head, &bytes);
+        bytes.extend(fields.content);
+        bytes.extend(trailer(&signature));
+        (bytes.len() <= MAX_DATA).then(|| Self { sum: Sum::of(&bytes), bytes: bytes.into(), name: head.name })
     }
 
     /// The packet.
@@ -253,6 +283,7 @@ fn element_len(kind: u64, len: usize) -> usize {
 mod tests {
     use naming::{Name, NameRef};
     use proptest::prelude::*;
+    use ring::digest::digest;
 
     use super::*;
 

@@ -1,21 +1,22 @@
 //! Makes the reply to an Interest.
 
+use std::iter;
+
 use fabric_dataplane::function::Verdict;
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::Sum;
 use fabric_dataplane::packet::udp4::{Udp4, turn_around};
-use ring::digest::{SHA256, digest};
 
 use crate::host::{Answer, Known};
-use crate::packet::{Interest, write_link_header, write_nack};
+use crate::packet::{Interest, Trailer, sha256, write_link_header, write_nack};
 use crate::request::Lookup;
 
-/// The payload of a datagram in two parts.
+/// The payload of a datagram in parts, which are copied straight into the frame.
 pub(crate) struct Reply<'a> {
     /// The link headers, or a whole Nack.
     link: &'a [u8],
-    /// The Data packet. Empty for a Nack.
-    data: &'a [u8],
+    /// The Data packet: all of it and two empty parts, or head, content and trailer. Empty for a Nack.
+    data: [&'a [u8]; 3],
     sum: Sum,
 }
 
@@ -23,7 +24,8 @@ pub(crate) struct Reply<'a> {
 #[derive(Default)]
 pub(crate) struct Scratch {
     link: Vec<u8>,
-    segment: Vec<u8>,
+    head: Vec<u8>,
+    trailer: Option<Trailer>,
 }
 
 impl Scratch {
@@ -36,13 +38,18 @@ impl Scratch {
         answer: &'a Answer,
     ) -> Reply<'a> {
         let data = match &answer.known {
-            Known::Data(data) => request.has_name_of(data).then(|| (data.bytes(), data.sum())),
-            Known::Chunk(_) => {
-                answer.write_segment(request.segment, &mut self.segment).map(|sum| (&self.segment[..], sum))
-            }
+            Known::Data(data) => request.has_name_of(data).then(|| ([data.bytes(), &[], &[]], data.sum())),
+            Known::Chunk(_) => match answer.segment(request.segment, &mut self.head) {
+                Some(segment) => {
+                    let trailer = self.trailer.insert(segment.trailer);
+                    Some(([segment.head, segment.content, &trailer[..]], segment.sum))
+                }
+                None => None,
+            },
             Known::Neighbour(_) | Known::Nothing => None,
         };
-        let has_digest = |data| request.digest.is_none_or(|wanted| digest(&SHA256, data).as_ref() == wanted);
+        let has_digest =
+            |data: &[&[u8]; 3]| request.digest.is_none_or(|wanted| sha256(data)[..] == wanted[..]);
         let Some((data, sum)) = data.filter(|(data, _)| has_digest(data)) else {
             return nack(&mut self.link, interest);
         };
@@ -50,7 +57,7 @@ impl Scratch {
             return Reply { link: &[], data, sum };
         }
         self.link.clear();
-        write_link_header(&mut self.link, interest.token, data.len());
+        write_link_header(&mut self.link, interest.token, data.iter().map(|part| part.len()).sum());
         Reply { link: &self.link, data, sum: Sum::of(&self.link).then(sum) }
     }
 
@@ -62,27 +69,29 @@ impl Scratch {
 fn nack<'a>(link: &'a mut Vec<u8>, interest: &Interest<'_>) -> Reply<'a> {
     link.clear();
     write_nack(link, interest);
-    Reply { link, data: &[], sum: Sum::of(link) }
+    Reply { link, data: [&[]; 3], sum: Sum::of(link) }
 }
 
 impl Reply<'_> {
     #[inline]
     pub(crate) fn is_nack(&self) -> bool {
-        self.data.is_empty()
+        self.data[0].is_empty()
     }
 
     /// Turns the datagram in `packet` into this reply.
     #[inline]
     pub(crate) fn replace<P: PacketBuf>(&self, packet: &mut P, udp: &Udp4) -> Verdict {
-        let len = self.link.len() + self.data.len();
+        let len = self.link.len() + self.data.iter().map(|part| part.len()).sum::<usize>();
         if packet.set_len(udp.payload + len).is_err() {
             return Verdict::Drop;
         }
         let frame = packet.bytes_mut();
         turn_around(frame, udp, len, self.sum);
-        let (link, data) = frame[udp.payload..].split_at_mut(self.link.len());
-        link.copy_from_slice(self.link);
-        data.copy_from_slice(self.data);
+        let mut offset = udp.payload;
+        for part in iter::once(self.link).chain(self.data).filter(|part| !part.is_empty()) {
+            frame[offset..offset + part.len()].copy_from_slice(part);
+            offset += part.len();
+        }
         Verdict::Reply
     }
 }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use fabric_dataplane::packet::Sum;
 
-use crate::packet::{Signature, sign};
+use crate::packet::{Signature, Trailer, trailer};
 use crate::segment::{CHUNK_LEN, Chunk, SEGMENT_LEN, segment_len};
 
 #[derive(Clone, Copy, Debug)]
@@ -12,6 +12,15 @@ struct Signed {
     signature: Signature,
     /// The Internet checksum sum of the whole packet.
     sum: Sum,
+}
+
+/// The packet of a segment in three parts. The content stays in its chunk until it is copied into a frame.
+pub(crate) struct Segment<'a> {
+    pub(crate) head: &'a [u8],
+    pub(crate) content: &'a [u8],
+    pub(crate) trailer: Trailer,
+    /// The Internet checksum sum of the whole packet.
+    pub(crate) sum: Sum,
 }
 
 /// The signatures of one chunk under one encoded name. The host allocates the slots, and a worker fills them on demand.
@@ -26,28 +35,28 @@ impl Signatures {
         Self(vec![Cell::new(None); chunk.data.len().div_ceil(SEGMENT_LEN)].into())
     }
 
-    /// Replaces the bytes in `out` with the packet of a segment, and returns their sum. `None` if the segment is not in the chunk.
+    /// Returns the packet of a segment, whose head replaces the bytes in `head`. `None` if the segment is not in the chunk.
     ///
     /// All calls must pass the same `chunk` and `version`, because the signature covers both.
-    pub(crate) fn write_segment(
+    pub(crate) fn segment<'a>(
         &self,
-        chunk: &Chunk,
-        version: &[u8],
+        chunk: &'a Chunk,
+        version: &'a [u8],
         number: u64,
-        out: &mut Vec<u8>,
-    ) -> Option<Sum> {
+        head: &'a mut Vec<u8>,
+    ) -> Option<Segment<'a>> {
         let fields = chunk.segment(version, number)?;
+        let positions = fields.write_head(head);
         let slot = segment_len(version).and_then(|len| self.0.get((number % (CHUNK_LEN / len)) as usize));
-        if let Some(Signed { signature, sum }) = slot.and_then(Cell::get) {
-            fields.write(out, |_| signature);
-            return Some(sum);
-        }
-        fields.write(out, sign);
-        let sum = Sum::of(out);
-        if let Some(slot) = slot {
-            slot.set(out.last_chunk().map(|&signature| Signed { signature, sum }));
-        }
-        Some(sum)
+        let signed = slot.and_then(Cell::get).unwrap_or_else(|| {
+            let signature = fields.sign(&positions, head);
+            let sum = Sum::of(head).then_bytes(fields.content).then_bytes(&trailer(&signature));
+            if let Some(slot) = slot {
+                slot.set(Some(Signed { signature, sum }));
+            }
+            Signed { signature, sum }
+        });
+        Some(Segment { head, content: fields.content, trailer: trailer(&signed.signature), sum: signed.sum })
     }
 }
 
@@ -72,8 +81,8 @@ mod tests {
     fn a_repeated_segment_is_neither_hashed_nor_summed() {
         let (signatures, mut out) = (Signatures::new(&chunk(1)), Vec::new());
         let mut write = |chunk, number| {
-            let sum = signatures.write_segment(&chunk, b"name", number, &mut out).unwrap();
-            (sum, *out.last_chunk::<32>().unwrap())
+            let segment = signatures.segment(&chunk, b"name", number, &mut out).unwrap();
+            (segment.sum, segment.trailer)
         };
         for number in 1024..1027 {
             // Other content would change the result if it were computed again.
@@ -89,10 +98,19 @@ mod tests {
             let numbers = CHUNK_LEN / len..chunk.file_length.div_ceil(len);
             for number in numbers.clone().chain(numbers) {
                 let expected = Data::new(&chunk.segment(&version, number).unwrap()).unwrap();
-                let sum = signatures.write_segment(&chunk, &version, number, &mut out);
-                assert_eq!((&out[..], sum), (expected.bytes(), Some(expected.sum())), "{name_len} {number}");
+                let segment = signatures.segment(&chunk, &version, number, &mut out).unwrap();
+                let bytes = [segment.head, segment.content, &segment.trailer].concat();
+                assert_eq!(
+                    (&bytes[..], segment.sum),
+                    (expected.bytes(), expected.sum()),
+                    "{name_len} {number}"
+                );
+                assert!(
+                    chunk.data.as_ptr_range().contains(&segment.content.as_ptr()),
+                    "the content was copied"
+                );
             }
-            assert_eq!(signatures.write_segment(&chunk, &version, 0, &mut out), None);
+            assert!(signatures.segment(&chunk, &version, 0, &mut out).is_none());
         }
     }
 }
