@@ -223,6 +223,7 @@ pub struct Stations {
     aging_seconds: u32,
     seed: u64,
     has_topology_changed: AtomicBool,
+    flushes: AtomicU64,
 }
 
 impl Stations {
@@ -234,6 +235,7 @@ impl Stations {
             aging_seconds: config.aging.as_secs().min(u64::from(u32::MAX)) as u32,
             seed: config.seed,
             has_topology_changed: false.into(),
+            flushes: 0.into(),
         }
     }
 
@@ -276,6 +278,7 @@ impl Stations {
         if let Some((way, value)) = self.bucket(key).look(key) {
             self.bucket(key).empty(way, value);
         }
+        self.flushes.fetch_add(1, Ordering::Release);
     }
 
     /// Forgets the learned stations at the ports that `is_stale` selects, so that their frames are flooded. Reads the whole table.
@@ -287,6 +290,13 @@ impl Stations {
                 bucket.empty(way, value);
             }
         }
+        self.flushes.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns a number that grows after stations have been flushed or unpinned. A worker then has to learn its sources again.
+    #[inline]
+    pub(crate) fn flushes(&self) -> u64 {
+        self.flushes.load(Ordering::Acquire)
     }
 
     /// Returns whether a BPDU has announced a topology change since the last call. The caller then [flushes](Self::flush) the table.

@@ -337,6 +337,14 @@ mod tests {
     }
 
     #[test]
+    fn a_tag_with_only_a_priority_counts_as_no_tag() {
+        let request = frame(&packet(6, "10.0.1.1:40000", SERVER));
+        let tagged = [&request[..12], &[0x81, 0, 0x60, 0], &request[12..]].concat();
+        assert!(function().diverts(&tagged));
+        assert!(!Divert { vlan: Some(7), ..function() }.diverts(&tagged));
+    }
+
+    #[test]
     fn only_the_node_that_relays_a_connection_gets_its_replies() {
         let function = RefCell::new(function());
         let diverts = |from, to, ttl| {

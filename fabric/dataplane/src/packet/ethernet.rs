@@ -126,12 +126,12 @@ pub fn set_source(frame: &mut [u8], mac: MacAddr) {
     frame[6..12].copy_from_slice(&mac.0);
 }
 
-/// Returns whether the outer tag of a frame is the 802.1Q tag of `vlan`. `None` stands for no tag.
+/// Returns whether the outer tag of a frame is the 802.1Q tag of `vlan`. `None` stands for no tag, or one with only a priority.
 #[inline]
 pub fn is_on_vlan(frame: &[u8], vlan: Option<u16>) -> bool {
     let Some(&[a, b, c, d, ..]) = frame.get(ADDRESSES_LEN..) else { return false };
     let (ethertype, id) = (EtherType(u16::from_be_bytes([a, b])), u16::from_be_bytes([c, d]) & 0x0fff);
-    vlan.map_or(!ethertype.is_tag(), |vlan| ethertype == EtherType::VLAN && id == vlan)
+    if ethertype.is_tag() { ethertype == EtherType::VLAN && id == vlan.unwrap_or(0) } else { vlan.is_none() }
 }
 
 /// Tags a frame that begins [`TAG_LEN`] bytes into `buffer`. It then fills the buffer.

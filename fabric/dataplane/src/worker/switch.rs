@@ -37,6 +37,8 @@ pub(super) struct Switch<I: PacketIo> {
     transmitted: usize,
     /// Sources that the table was told of in this second, by their low hash: they need no telling again.
     told: Box<[(Key, PortId); TOLD]>,
+    /// The table's count of flushes when `told` was last cleared.
+    flushes: u64,
     /// Destinations found in this round, by their low hash.
     found: Box<[Found; FOUND]>,
     round: u64,
@@ -83,6 +85,7 @@ impl<I: PacketIo> Switch<I> {
             second: Second(0),
             transmitted: 0,
             told: Box::new([NOBODY; TOLD]),
+            flushes: 0,
             found: Box::new([Found { key: NOBODY.0, port: PortId::NONE, round: 0 }; FOUND]),
             round: 0,
         }
@@ -97,8 +100,10 @@ impl<I: PacketIo> Switch<I> {
         self.now = now;
         self.round += 1;
         let second = Second::of(now);
-        if second != self.second {
+        let flushes = self.stations.flushes();
+        if second != self.second || flushes != self.flushes {
             self.second = second;
+            self.flushes = flushes;
             *self.told = [NOBODY; TOLD];
         }
     }
