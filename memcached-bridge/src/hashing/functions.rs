@@ -93,20 +93,16 @@ impl KeyHash {
         }
     }
 
-    /// The hashes of four keys. The FNV functions take keys of equal length in step, byte by byte: four times as many
-    /// independent multiplications for the processor, in vector instructions.
+    /// The hashes of four keys. The FNV functions take them in step, byte by byte, which gives the processor four
+    /// independent multiplications at a time.
     #[inline]
     pub fn hash_four(self, keys: [&[u8]; 4]) -> [u32; 4] {
         let is_fnv =
             matches!(self, KeyHash::Fnv1a64 | KeyHash::Fnv1a32 | KeyHash::Fnv1_64 | KeyHash::Fnv1_32);
-        if is_fnv && keys.iter().all(|key| key.len() == keys[0].len()) {
-            self.fnv(keys)
-        } else {
-            keys.map(|key| self.hash(key))
-        }
+        if is_fnv { self.fnv(keys) } else { keys.map(|key| self.hash(key)) }
     }
 
-    /// The FNV hashes of keys of equal length.
+    /// The FNV hashes of several keys.
     #[inline]
     fn fnv<const N: usize>(self, keys: [&[u8]; N]) -> [u32; N] {
         let multiply_last = |prime: u32| move |hash: u32, byte: u32| (hash ^ byte).wrapping_mul(prime);
@@ -139,24 +135,19 @@ const FNV_64_PRIME: u32 = 0x0000_01b3;
 const FNV_32_BASIS: u32 = 0x811c_9dc5;
 const FNV_32_PRIME: u32 = 0x0100_0193;
 
-/// Folds keys of equal length byte by byte, four bytes to a round: the compiler makes vectors of the lanes.
+/// Folds several keys byte by byte: in step up to the length of the shortest, and then the rest of each.
 #[inline]
 fn in_step<const N: usize>(keys: [&[u8]; N], basis: u32, step: impl Fn(u32, u32) -> u32) -> [u32; N] {
     let mut hashes = [basis; N];
-    let len = keys.first().map_or(0, |key| key.len());
-    let whole = len / 4 * 4;
-    for at in (0..whole).step_by(4) {
-        let words = keys.map(|key| key[at..].first_chunk().map_or(0, |word| u32::from_le_bytes(*word)));
-        for shift in [24, 16, 8, 0] {
-            for (hash, word) in hashes.iter_mut().zip(words) {
-                *hash = step(*hash, ((word << shift) as i32 >> 24) as u32);
-            }
+    let common = keys.iter().map(|key| key.len()).min().unwrap_or(0);
+    let heads = keys.map(|key| &key[..common]);
+    for at in 0..common {
+        for (hash, head) in hashes.iter_mut().zip(heads) {
+            *hash = step(*hash, widen(head[at]));
         }
     }
-    for at in whole..len {
-        for (hash, key) in hashes.iter_mut().zip(keys) {
-            *hash = step(*hash, widen(key[at]));
-        }
+    for (hash, key) in hashes.iter_mut().zip(keys) {
+        *hash = key[common..].iter().fold(*hash, |hash, byte| step(hash, widen(*byte)));
     }
     hashes
 }
