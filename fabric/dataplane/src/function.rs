@@ -53,15 +53,20 @@ impl<P: PacketBuf> Burst<P> {
         self.verdicts = [Verdict::Pass; BURST];
     }
 
+    /// Returns a bit for each slot, empty ones included.
+    pub fn all_slots(&self) -> u64 {
+        !u64::MAX.unbounded_shl(self.len() as u32)
+    }
+
     /// Returns the slots that may have a UDP datagram, in order.
     pub fn maybe_udp(&self) -> impl Iterator<Item = usize> + use<P> {
-        slots(!self.classes.not_udp & !u64::MAX.unbounded_shl(self.len() as u32))
+        set_bits(!self.classes.not_udp & self.all_slots())
     }
 
     /// Returns the slots with ICMP, or with TCP from or to one of the [watched ports](NetworkFunction::tcp_ports). TCP with IPv4 options
     /// is always included. IPv6 and frames with two VLAN tags never are.
     pub fn watched(&self) -> impl Iterator<Item = usize> + use<P> {
-        slots(self.classes.watched)
+        set_bits(self.classes.watched)
     }
 
     /// How many slots there are, empty ones included.
@@ -101,8 +106,9 @@ impl<P: PacketBuf> Burst<P> {
     }
 }
 
+/// Returns the positions of the bits that are set, from the lowest one.
 #[inline]
-fn slots(mut bits: u64) -> impl Iterator<Item = usize> {
+pub fn set_bits(mut bits: u64) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let slot = NonZeroU64::new(bits)?.trailing_zeros();
         bits &= bits - 1;

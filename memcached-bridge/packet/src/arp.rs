@@ -20,6 +20,11 @@ pub(super) fn answer<P: PacketBuf>(
     vip: Ipv4Addr,
     burst: &mut Burst<P>,
 ) -> bool {
+    if request.sender == vip && request.target == vip {
+        // The node of another rack announces the same virtual address. This rack's clients have to stay with this node.
+        burst.decide(slot, Verdict::Drop);
+        return false;
+    }
     let ours = request.target == vip || (request.target == node.ip && !node.kernel_answers_arp);
     let asked = request.operation == Operation::Request && request.sender != request.target;
     if !ours || !asked {

@@ -131,6 +131,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         if let Some(cache) = &self.cache {
             for candidate in &mut candidates {
                 candidate.guess = cache.table.guess(candidate.hash);
+                if candidate.guess.is_some() {
+                    // Only a hit reads the key's epoch.
+                    self.state.coherence().prefetch(candidate.hash);
+                }
             }
             self.look_up_all(&mut candidates, burst, view, context);
         }
@@ -175,10 +179,11 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         view: &PoolView,
         now: Nanos,
     ) -> Looked {
+        let Some(guess) = candidate.guess else { return Looked::Missed };
         let Some(cache) = &mut self.cache else { return Looked::Missed };
         let Some(packet) = burst.undecided(usize::from(candidate.slot)) else { return Looked::Missed };
         let key = candidate.key(packet.bytes());
-        let Some(hit) = cache.table.find_at(candidate.guess, candidate.hash, key) else {
+        let Some(hit) = cache.table.find_at(guess, candidate.hash, key) else {
             return Looked::Missed;
         };
         let expires = hit.expires();

@@ -19,7 +19,7 @@
 //!                         └─ ARP for the virtual address ─► answer                (odd, arp)
 //! ```
 //!
-//! One instance per pool and worker. What the workers share is in [`PoolState`]: the epochs and writes in flight
+//! One instance per pool and worker; [`Pools`] shows it only the frames that may concern it. What the workers share is in [`PoolState`]: the epochs and writes in flight
 //! ([`Coherence`](memcached_bridge::coherence::Coherence)), and the servers with their liveness and the ring ([`ServerList`]).
 //! A reload replaces the servers: see [`PoolState::replace_servers`].
 //!
@@ -35,6 +35,7 @@ mod arp;
 mod counters;
 mod datagrams;
 mod direct;
+mod dispatch;
 pub mod embedded;
 mod fill;
 mod gather;
@@ -62,7 +63,7 @@ use std::time::Duration;
 
 use fabric_dataplane::counters::Published;
 use fabric_dataplane::fragments::Fragments;
-use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict, WorkerId};
+use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict, WorkerId, set_bits};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::udp4::Udp4;
 use fabric_dataplane::time::Nanos;
@@ -73,6 +74,7 @@ use memcached_bridge::hot::{HotTable, Hottest, Sampler, WorkerStatus};
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
 pub use counters::PoolCounters;
+pub use dispatch::Pools;
 pub use servers::ServerList;
 pub use state::PoolState;
 pub use wire::REPLY_PACKET_BYTES;
@@ -204,11 +206,21 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
     }
 
+    /// Decides about the frames in `slots`, which has a bit for each. Call [`adopt_servers`](Self::adopt_servers) first.
+    fn process_slots(&mut self, slots: u64, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
+        let view = self.state.coherence().snapshot(context.now());
+        self.sort(slots, burst);
+        self.decide_candidates(burst, &view, context);
+        if !self.others.is_empty() {
+            self.decide_others(burst, &view, context);
+        }
+    }
+
     /// Sorts the burst into candidates for the hot path and others, and starts loading what the candidates need.
     #[inline]
-    fn sort(&mut self, burst: &mut Burst<P>) {
+    fn sort(&mut self, slots: u64, burst: &mut Burst<P>) {
         let at = *self.state.address();
-        for slot in 0..burst.len() {
+        for slot in set_bits(slots) {
             let Some(packet) = burst.undecided(slot) else { continue };
             let frame = packet.bytes_mut();
             let Some(udp) = Udp4::parse(frame) else {
@@ -229,7 +241,6 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                     }
                     candidate.hash = self.state.hash(candidate.key(frame));
                     cache.table.prefetch(candidate.hash);
-                    self.state.coherence().prefetch(candidate.hash);
                 }
                 self.candidates.push(candidate);
             } else if udp.src == at.vip && udp.src_port == at.service_port && udp.vlan == at.vlan {
@@ -272,12 +283,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
         self.adopt_servers(context.now());
-        let view = self.state.coherence().snapshot(context.now());
-        self.sort(burst);
-        self.decide_candidates(burst, &view, context);
-        if !self.others.is_empty() {
-            self.decide_others(burst, &view, context);
-        }
+        self.process_slots(burst.all_slots(), burst, context);
     }
 
     fn tick(&mut self, context: &mut dyn Context<P>) {

@@ -71,14 +71,6 @@ impl Index {
         find_in(&self.buckets[home ^ 1], home ^ 1, tag(hash), &mut is_it)
     }
 
-    /// Any position in the home bucket that has the hash's tag: likely the record's.
-    #[inline]
-    pub(super) fn guess(&self, hash: u64) -> Option<usize> {
-        let bucket = self.buckets.get(self.home(hash))?;
-        let mask = bucket.matching(tag(hash));
-        (mask != 0).then(|| bucket.positions[mask.trailing_zeros() as usize % SLOTS] as usize)
-    }
-
     /// The positions in bucket `bucket`.
     pub(super) fn positions(&self, bucket: usize) -> impl Iterator<Item = usize> + '_ {
         let bucket = &self.buckets[bucket];

@@ -123,10 +123,10 @@ impl HotTable {
     }
 
     /// Where the record of a key with this hash likely is, which the processor is told to load. Reads the index:
-    /// call [`prefetch`](HotTable::prefetch) some time before.
+    /// call [`prefetch`](HotTable::prefetch) some time before. `None` if the table has no such key.
     #[inline]
     pub fn guess(&self, hash: u64) -> Option<Guess> {
-        let position = self.index.guess(hash)?;
+        let (_, position) = self.index.find(hash, |_| true)?;
         // Header and the reply of a small value: three cache lines.
         for line in 0..3 {
             prefetch_index::prefetch_index(&self.arena, position * UNIT + 64 * line);
@@ -135,15 +135,12 @@ impl HotTable {
     }
 
     /// Like [`find`](HotTable::find), with a look where the key was [guessed](HotTable::guess) to be before the
-    /// index is asked. `None` for a guess says that its bucket knows no such key; others may.
+    /// index is asked.
     // Inlined: a hit that came back through memory would be read before it is wholly written there.
     #[inline(always)]
-    pub fn find_at(&mut self, guess: Option<Guess>, hash: u64, key: &[u8]) -> Option<Hit<'_>> {
-        let guessed = guess.map(|guess| guess.0 as usize).filter(|position| self.holds(*position, hash, key));
-        let position = match guessed {
-            Some(position) => position,
-            None => self.locate(hash, key)?.1,
-        };
+    pub fn find_at(&mut self, guess: Guess, hash: u64, key: &[u8]) -> Option<Hit<'_>> {
+        let guessed = guess.0 as usize;
+        let position = if self.holds(guessed, hash, key) { guessed } else { self.locate(hash, key)?.1 };
         self.hit(position)
     }
 

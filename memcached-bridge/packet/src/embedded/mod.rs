@@ -30,7 +30,7 @@ mod waiting;
 use std::sync::Arc;
 
 use fabric_dataplane::counters::Published;
-use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict, WorkerId};
+use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict, WorkerId, set_bits};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::udp4::Udp4;
 use fabric_dataplane::packet::{Headers, Network, Transport, udp};
@@ -74,7 +74,7 @@ impl<P: PacketBuf> EmbeddedServer<P> {
         }
     }
 
-    fn pool(&self) -> &EmbeddedPool {
+    pub(crate) fn pool(&self) -> &EmbeddedPool {
         self.state.pool()
     }
 
@@ -85,6 +85,19 @@ impl<P: PacketBuf> EmbeddedServer<P> {
     /// Whether a frame is for the node, rather than switched past it.
     fn is_for_node(&self, frame: &[u8]) -> bool {
         frame[..6] == self.pool().node.mac.0
+    }
+
+    /// Decides about the frames in `slots`, which has a bit for each.
+    pub(crate) fn process_slots(&mut self, slots: u64, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
+        self.resume(context);
+        for slot in set_bits(slots) {
+            let Some(packet) = burst.undecided(slot) else { continue };
+            match Udp4::parse(packet.bytes()) {
+                Some(udp) if udp.vlan == self.vlan() => self.datagram(slot, &udp, burst, context),
+                Some(_) => {}
+                None => self.odd(slot, burst),
+            }
+        }
     }
 
     /// A UDP packet that may be the pool's.
@@ -138,15 +151,7 @@ impl<P: PacketBuf> EmbeddedServer<P> {
 
 impl<P: PacketBuf> NetworkFunction<P> for EmbeddedServer<P> {
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
-        self.resume(context);
-        for slot in 0..burst.len() {
-            let Some(packet) = burst.undecided(slot) else { continue };
-            match Udp4::parse(packet.bytes()) {
-                Some(udp) if udp.vlan == self.vlan() => self.datagram(slot, &udp, burst, context),
-                Some(_) => {}
-                None => self.odd(slot, burst),
-            }
-        }
+        self.process_slots(burst.all_slots(), burst, context);
     }
 
     fn tick(&mut self, context: &mut dyn Context<P>) {

@@ -10,4 +10,5 @@ mod pieces;
 mod redirects;
 mod reloads;
 mod rig;
+mod several_pools;
 mod writes;

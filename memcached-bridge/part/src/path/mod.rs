@@ -21,7 +21,7 @@ use memcached_bridge::members::Change;
 use memcached_packet::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState};
 use memcached_packet::kernel::{self, KernelPool, Memory, Plan};
 use memcached_packet::pool::{NodeAddress, Pool, Server};
-use memcached_packet::{HELD_PACKETS, MemcachedSwitch, PoolState};
+use memcached_packet::{HELD_PACKETS, MemcachedSwitch, PoolState, Pools};
 use memcached_server::session;
 use nix::time::{ClockId, clock_gettime};
 
@@ -117,13 +117,9 @@ impl PathPools {
 
 impl Functions for PathPools {
     fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
-        let function = |pool: &Arc<PoolState>| -> Box<dyn NetworkFunction<Packet>> {
-            Box::new(MemcachedSwitch::new(Arc::clone(pool), worker))
-        };
-        let embedded = |pool: &Arc<EmbeddedState>| -> Box<dyn NetworkFunction<Packet>> {
-            Box::new(EmbeddedServer::new(Arc::clone(pool), worker))
-        };
-        self.pools.iter().map(function).chain(self.embedded_pools.iter().map(embedded)).collect()
+        let pools = self.pools.iter().map(|pool| MemcachedSwitch::new(Arc::clone(pool), worker));
+        let embedded = self.embedded_pools.iter().map(|pool| EmbeddedServer::new(Arc::clone(pool), worker));
+        vec![Box::new(Pools::new(pools.collect(), embedded.collect()))]
     }
 
     fn counters(&self) -> Vec<CounterSet> {
