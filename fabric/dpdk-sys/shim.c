@@ -69,6 +69,11 @@ uint16_t fabric_partition_by_pool(const struct rte_mempool *pool, struct rte_mbu
 	return own;
 }
 
+uint32_t fabric_buffer_bytes(uint16_t data_room)
+{
+	return rte_mempool_calc_obj_size(sizeof(struct rte_mbuf) + RTE_PKTMBUF_HEADROOM + data_room, 0, NULL);
+}
+
 struct rte_mbuf *fabric_mbuf_alloc(struct rte_mempool *pool)
 {
 	return rte_pktmbuf_alloc(pool);

@@ -48,6 +48,9 @@ uint16_t fabric_offer(uint16_t port, uint16_t queue, struct rte_mbuf **packets, 
 /* Moves the packets that are not of `pool` to the end, the others keep their order; returns how many are of `pool`. */
 uint16_t fabric_partition_by_pool(const struct rte_mempool *pool, struct rte_mbuf **packets, uint16_t count);
 
+/* Returns the bytes that one buffer takes in a pool: the pool's header, the mbuf, its headroom, the data room, and padding. Needs no EAL. */
+uint32_t fabric_buffer_bytes(uint16_t data_room);
+
 /* An empty mbuf with one reference, or NULL. */
 struct rte_mbuf *fabric_mbuf_alloc(struct rte_mempool *pool);
 void fabric_mbuf_free(struct rte_mbuf *mbuf);

@@ -9,6 +9,7 @@ use crate::intercept::ip;
 use crate::interfaces::wait_ping;
 
 const SPARE: &str = "[[dataplane.port]]\nname = \"spare\"\ndevice = \"net_af_xdp9,iface=spare\"\n";
+const NODE: &str = "10.78.1.254";
 const ROUTER: &str = "10.78.1.253";
 
 /// Gives node 1 the second uplink `spare`, and puts the router's end of the first one into a bridge.
@@ -80,6 +81,24 @@ fn a_dead_link_loses_its_stations_and_is_reported() {
     }
     ip(router, "link set rack1 up");
     wait_status(&racks, "has lost its link", false);
+}
+
+#[test]
+fn the_node_announces_its_address_at_the_start_and_when_a_link_changes() {
+    let mut racks = racks("stp_state 0");
+    let outdated = format!("neighbour replace {NODE} lladdr 02:00:00:00:00:99 dev br0 nud stale");
+    let wait_update = |racks: &RoutedRacks| {
+        wait::until_true("the node's MAC address at the router", PATIENCE, || {
+            racks.router().exec("ip", &["neighbour", "show", NODE]).unwrap().contains("lladdr 02:53:")
+        })
+        .unwrap();
+    };
+    ip(racks.router(), &outdated);
+    racks.start(1, SPARE);
+    wait_update(&racks);
+    ip(racks.router(), &outdated);
+    ip(racks.router(), "link set spare down");
+    wait_update(&racks);
 }
 
 #[test]

@@ -13,6 +13,7 @@
 //! | [`visit`] | visits of packets to functions in other programs |
 //! | [`intercept`] | which packets go to the node's own kernel in place of their server |
 //! | [`allowlist`] | the clients that a function serves |
+//! | [`announce`] | gratuitous ARP for the node's addresses |
 //! | [`stations`] | the learning switch's table of stations, shared by the workers |
 //! | [`worker`] | receive, decide, deliver, transmit; idle back-off |
 //! | [`mod@counters`] | plain per-worker counters, published for scraping |
@@ -20,6 +21,7 @@
 //! | [`time`] | the monotonic time that shells pass in |
 
 pub mod allowlist;
+pub mod announce;
 mod classify;
 pub mod counters;
 pub mod fragments;

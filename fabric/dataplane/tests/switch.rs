@@ -2,12 +2,16 @@
 
 mod rig;
 
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use fabric_dataplane::announce::Announcer;
 use fabric_dataplane::io::PortId;
-use fabric_dataplane::packet::MacAddr;
+use fabric_dataplane::packet::{Headers, MacAddr, Network};
 use fabric_dataplane::stations::StationsConfig;
-use fabric_dataplane::worker::Mailboxes;
+use fabric_dataplane::worker::{Mailboxes, TICK};
 use proptest::prelude::*;
 use rig::{A, B, C, Rig, frame, tagged};
 
@@ -60,6 +64,38 @@ fn a_flush_forgets_only_the_learned_stations_of_its_port() {
     );
     rig.stations.unpin(0, C);
     assert_eq!(rig.stations.find(0, C, rig.now), None);
+}
+
+#[test]
+fn a_flushed_station_is_learned_from_its_next_frame() {
+    let mut rig = Rig::new(3);
+    rig.pass(0, &frame(A, B, b""));
+    rig.stations.flush(|_| true);
+    rig.pass(0, &frame(A, B, b""));
+    assert_eq!(rig.pass(1, &frame(B, A, b"")).len(), 1);
+}
+
+#[test]
+fn addresses_are_announced_on_their_vlans_when_that_is_due_but_not_to_the_host() {
+    let address = Ipv4Addr::new(10, 0, 0, 254);
+    let is_due = Arc::new(AtomicBool::new(true));
+    let announcer = Announcer::new(A, [(0, address), (7, address)], PortId(1), Arc::clone(&is_due));
+    let mut rig = Rig::with_functions(2, vec![Box::new(announcer)]);
+    let mut announced = || {
+        rig.wait(TICK);
+        rig.step();
+        let read = |(port, frame): (u16, Vec<u8>)| {
+            let headers = Headers::parse(&frame).unwrap();
+            let Network::Arp(arp) = headers.network else { panic!("no ARP") };
+            assert_eq!((arp.sender_mac, arp.sender, arp.target), (A, address, address));
+            (port, headers.vlan)
+        };
+        Vec::from_iter(rig.sent().into_iter().map(read))
+    };
+    assert_eq!(announced(), [(0, None), (0, Some(7))]);
+    assert_eq!(announced(), []);
+    is_due.store(true, Ordering::Relaxed);
+    assert_eq!(announced().len(), 2);
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     // net_pcap keeps a copy of the whole file in packets of the pool.
     let pool = PoolConfig { packets: 65536, ..PoolConfig::default() };
-    let options = EalOptions { memory_mib: pool.memory_mib() + 64, ..EalOptions::for_ports(&specs) };
+    let options = EalOptions { pool: Some(pool), ..EalOptions::for_ports(&specs) };
     let eal = Eal::init(&options)?;
     let pool = Mempool::create(eal, &pool)?;
     let (ports, workers) = Ports::open(eal, &PortsConfig::new(specs, 1, pool))?;

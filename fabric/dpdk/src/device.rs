@@ -1,5 +1,6 @@
 //! One opened device: attached, configured and started; stopped, closed and detached when dropped.
 
+use crate::congestion::{CopySocket, PacketSocket};
 use crate::errno::Errno;
 use crate::events::{is_unbound, packet_files};
 use crate::guest::{self, Guest};
@@ -43,6 +44,10 @@ pub(crate) struct Device {
     members: Vec<(String, u16)>,
     /// The open files that tell of packets, by queue. Empty for network cards.
     files: Vec<Vec<RawFd>>,
+    /// By queue: the socket of `net_af_xdp` that the worker has to flush. Empty for other drivers.
+    copy_sockets: Vec<Option<CopySocket>>,
+    /// By queue: the socket of `net_af_packet`. Empty for other drivers.
+    packet_sockets: Vec<Option<PacketSocket>>,
     /// The other end of a `net_vhost` port.
     pub(crate) guest: Option<&'static Guest>,
     /// The kernel's interface behind a port of `net_af_packet` or `net_af_xdp`.
@@ -64,7 +69,10 @@ impl Device {
         // SAFETY: `OPEN` is locked, and the libraries run only while a device is opened or closed.
         unsafe { sys::fabric_bpf_collect_warnings() };
         let interface = kernel_interface(spec).and_then(|name| Interface::find(name).ok());
-        let is_xdp = spec.vdev_driver() == Some("net_af_xdp");
+        let is_xdp = spec.is_xdp();
+        if is_xdp && let Some(interface) = &interface {
+            interface.keep_vlan_tags();
+        }
         let earlier = packet_files(spec);
         let members = spec.nics().into_iter().filter(|_| spec.is_bond());
         let members = members
@@ -78,6 +86,8 @@ impl Device {
             info: PortInfo { name: spec.name().to_owned(), queues: config.workers, ..PortInfo::default() },
             files: vec![Vec::new(); usize::from(config.workers)],
             members,
+            copy_sockets: Vec::new(),
+            packet_sockets: Vec::new(),
             guest: None,
             xdp_pool: (is_xdp && spec.argument("shared_umem").is_none()).then_some(config.pool),
             is_unfinished: interface.as_ref().is_some_and(|interface| !is_xdp || interface.is_virtual()),
@@ -124,6 +134,18 @@ impl Device {
     /// Returns the open files that tell of packets in a queue. They stay open as long as the device.
     pub(crate) fn files(&self, queue: u16) -> &[RawFd] {
         self.files.get(usize::from(queue)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the socket that has to be flushed after a transmit by this queue, if there is one.
+    #[inline]
+    pub(crate) fn copy_socket(&self, queue: u16) -> Option<CopySocket> {
+        *self.copy_sockets.get(usize::from(queue))?
+    }
+
+    /// Returns whether the driver might wait for its link if this queue got packets now.
+    #[inline]
+    pub(crate) fn would_wait(&self, queue: u16) -> bool {
+        self.packet_sockets.get(usize::from(queue)).copied().flatten().is_some_and(PacketSocket::is_congested)
     }
 
     pub(crate) fn info(&self) -> &PortInfo {
@@ -175,7 +197,8 @@ impl Device {
             rx_no_mbuf: counted.rx_nombuf,
             tx_packets: counted.opackets,
             tx_bytes: counted.obytes,
-            tx_errors: counted.oerrors,
+            // `net_af_xdp` counts only the packets that it refuses, and the workers count those too.
+            tx_errors: if self.copy_sockets.is_empty() { counted.oerrors } else { 0 },
             ..PortStatistics::default()
         }
     }
@@ -230,7 +253,21 @@ impl Device {
                 files.extend((file >= 0).then_some(file));
             }
         }
+        self.prepare_for_congestion(spec);
         self.fill_info()
+    }
+
+    /// Keeps the driver of a kernel interface from waiting for its link.
+    fn prepare_for_congestion(&mut self, spec: &PortSpec) {
+        if spec.is_xdp() {
+            // SAFETY: the sockets are those of this port, and no worker has its queues yet.
+            let take_over = |files: &Vec<RawFd>| unsafe { CopySocket::take_over(*files.first()?) };
+            self.copy_sockets = self.files.iter().map(take_over).collect();
+        } else if spec.ring_frame_bytes().is_some() {
+            // SAFETY: the sockets are those of this port.
+            let socket = |files: &Vec<RawFd>| Some(unsafe { PacketSocket::new(*files.first()?) });
+            self.packet_sockets = self.files.iter().map(socket).collect();
+        }
     }
 
     fn describe(&self) -> Result<sys::rte_eth_dev_info, PortProblem> {
@@ -285,11 +322,8 @@ impl Device {
         let mut tx = device.default_txconf;
         tx.offloads = ethernet.txmode.offloads;
         let pool: Mempool = config.pool;
-        let set_up_rx = if spec.vdev_driver() == Some("net_af_xdp") {
-            sys::fabric_xdp_rx_queue_setup
-        } else {
-            sys::rte_eth_rx_queue_setup
-        };
+        let set_up_rx =
+            if spec.is_xdp() { sys::fabric_xdp_rx_queue_setup } else { sys::rte_eth_rx_queue_setup };
         for queue in 0..config.workers {
             let earlier = packet_files(spec);
             // SAFETY: the port is ours and stopped, the queue is one of those configured, and the pool is never freed.

@@ -2,6 +2,7 @@
 
 use crate::errno::Errno;
 use crate::huge_pages::free_huge_pages_mib;
+use crate::mempool::PoolConfig;
 use crate::spec::PortSpec;
 use fabric_dataplane::io::HugePages;
 use fabric_dpdk_sys as sys;
@@ -11,14 +12,18 @@ use std::ffi::CString;
 use std::os::raw::{c_char, c_int};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// The memory that DPDK needs beside a pool, for its ports and queues.
+const OTHER_MIB: u32 = 64;
+
 /// How DPDK is started.
 #[derive(Clone, Debug)]
 pub struct EalOptions {
     /// Where its memory comes from.
     pub huge_pages: HugePages,
-    /// How much memory it takes at the start, in MiB. With huge pages it takes more if it needs more.
-    /// [`PoolConfig::memory_mib`](crate::PoolConfig::memory_mib) says what a pool needs.
+    /// The minimum of memory that it takes at the start, in MiB. With huge pages it takes more later if it needs more.
     pub memory_mib: u32,
+    /// A pool that will be made. DPDK takes enough memory for it.
+    pub pool: Option<PoolConfig>,
     /// Ports that will be opened. Of the machine's PCI devices, only those named here are touched.
     pub ports: Vec<PortSpec>,
     /// The cores of DPDK's own threads (interrupts, link states); if empty, those of the calling thread. Keep them apart
@@ -28,7 +33,13 @@ pub struct EalOptions {
 
 impl Default for EalOptions {
     fn default() -> Self {
-        Self { huge_pages: HugePages::Auto, memory_mib: 256, ports: Vec::new(), control_cores: Vec::new() }
+        Self {
+            huge_pages: HugePages::Auto,
+            memory_mib: 256,
+            pool: None,
+            ports: Vec::new(),
+            control_cores: Vec::new(),
+        }
     }
 }
 
@@ -38,14 +49,21 @@ impl EalOptions {
         Self { ports: specs.to_vec(), ..Self::default() }
     }
 
+    /// Returns the memory that DPDK takes at the start, in MiB.
+    pub fn wanted_mib(&self, has_huge_pages: bool) -> u32 {
+        let needed = self.pool.map_or(0, |pool| pool.memory_mib(has_huge_pages).saturating_add(OTHER_MIB));
+        self.memory_mib.max(needed)
+    }
+
     /// Whether memory will come from huge pages.
     fn takes_huge_pages(&self, free_mib: u64) -> Result<bool, EalError> {
-        let enough = free_mib >= u64::from(self.memory_mib);
+        let wanted_mib = self.wanted_mib(true);
+        let enough = free_mib >= u64::from(wanted_mib);
         match self.huge_pages {
             HugePages::Never => Ok(false),
             HugePages::Auto => Ok(enough),
             HugePages::Require if enough => Ok(true),
-            HugePages::Require => Err(EalError::HugePages { wanted_mib: self.memory_mib, free_mib }),
+            HugePages::Require => Err(EalError::HugePages { wanted_mib, free_mib }),
         }
     }
 
@@ -58,7 +76,7 @@ impl EalOptions {
         let mut arguments: Vec<String> =
             ["fabric", "--no-telemetry", "--log-level", "warning"].map(str::to_owned).into();
         arguments.extend(["--lcores".into(), format!("0@({cores})")]);
-        arguments.extend(["-m".into(), self.memory_mib.to_string()]);
+        arguments.extend(["-m".into(), self.wanted_mib(huge_pages).to_string()]);
         let memory: &[&str] = if huge_pages { &["--in-memory"] } else { &["--no-huge", "--no-shconf"] };
         arguments.extend(memory.iter().copied().map(str::to_owned));
         let pci: Vec<_> = self.ports.iter().flat_map(PortSpec::nics).collect();
@@ -138,7 +156,11 @@ impl Eal {
     #[cfg(test)]
     pub(crate) fn of_tests() -> Self {
         static EAL: std::sync::OnceLock<Eal> = std::sync::OnceLock::new();
-        let options = EalOptions { huge_pages: HugePages::Never, memory_mib: 64, ..EalOptions::default() };
+        let options = EalOptions {
+            huge_pages: HugePages::Never,
+            pool: Some(tests::LARGE_POOL),
+            ..EalOptions::default()
+        };
         *EAL.get_or_init(|| Self::init(&options).unwrap())
     }
 }
@@ -164,6 +186,9 @@ fn start(arguments: &[String]) -> Result<(), Errno> {
 mod tests {
     use super::*;
 
+    /// The buffers of a switch with 16 ports.
+    pub(super) const LARGE_POOL: PoolConfig = PoolConfig { packets: 70 * 1024, data_room_bytes: 2048 };
+
     #[test]
     fn arguments_name_only_the_pci_devices_of_the_ports() {
         let specs = ["0000:03:00.0,mprq_en=1", "net_null0"].map(|text| text.parse().unwrap());
@@ -174,6 +199,12 @@ mod tests {
         );
         let arguments = EalOptions::for_ports(&specs[1..]).arguments(false, &[0]).join(" ");
         assert!(arguments.ends_with("--lcores 0@(0) -m 256 --no-huge --no-shconf --no-pci"), "{arguments}");
+    }
+
+    #[test]
+    fn a_large_pool_fits_into_ordinary_pages() {
+        assert!(LARGE_POOL.memory_mib(true) < LARGE_POOL.memory_mib(false));
+        crate::Mempool::create(Eal::of_tests(), &LARGE_POOL).unwrap();
     }
 
     #[test]

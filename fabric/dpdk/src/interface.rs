@@ -22,6 +22,13 @@ pub(crate) struct Interface {
     pub(crate) index: u32,
 }
 
+/// The channels of an interface, as `ethtool -l` shows them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Channels {
+    pub(crate) rx: u32,
+    pub(crate) combined: u32,
+}
+
 impl Interface {
     pub(crate) fn find(name: &str) -> io::Result<Self> {
         Ok(Self { name: name.to_owned(), index: if_nametoindex(name)? })
@@ -45,11 +52,17 @@ impl Interface {
         }
     }
 
-    /// Returns the number of queues that get packets, and their kind in the words of `ethtool -L`. `None` if the driver does not tell.
-    pub(crate) fn receive_queues(&self) -> Option<(u32, &'static str)> {
+    /// Returns `None` if the driver does not tell.
+    pub(crate) fn channels(&self) -> Option<Channels> {
         let mut channels = [GET_CHANNELS, 0, 0, 0, 0, 0, 0, 0, 0];
         // SAFETY: this is a `struct ethtool_channels`.
         let [.., rx, _, _, combined] = unsafe { self.ethtool(&mut channels) }.then_some(channels)?;
+        Some(Channels { rx, combined })
+    }
+
+    /// Returns the number of queues that get packets, and their kind in the words of `ethtool -L`. `None` if the driver does not tell.
+    pub(crate) fn receive_queues(&self) -> Option<(u32, &'static str)> {
+        let Channels { rx, combined } = self.channels()?;
         // `ethtool -X` may have left some queues without flows.
         let mut table = vec![0; 2 + MAX_RSS_ENTRIES];
         table[..2].copy_from_slice(&[GET_RSS_TABLE, MAX_RSS_ENTRIES as u32]);
@@ -57,6 +70,27 @@ impl Interface {
         let last = unsafe { self.ethtool(&mut table) }.then(|| table[2..].iter().max().copied()).flatten();
         let queues = (rx + combined).min(last.map_or(u32::MAX, |last| last + 1));
         Some((queues, if combined > 0 { "combined" } else { "rx" }))
+    }
+
+    /// Returns whether the interface has `rxvlan on`. XDP then gets its frames without their tags.
+    pub(crate) fn strips_vlan_tags(&self) -> bool {
+        self.offload_flags() & RX_VLAN != 0
+    }
+
+    /// Turns `rxvlan` off, if the driver allows that.
+    pub(crate) fn keep_vlan_tags(&self) {
+        let flags = self.offload_flags();
+        if flags & RX_VLAN != 0 {
+            // SAFETY: this is a `struct ethtool_value`.
+            unsafe { self.ethtool(&mut [SET_FLAGS, flags & !RX_VLAN]) };
+        }
+    }
+
+    fn offload_flags(&self) -> u32 {
+        let mut value = [GET_FLAGS, 0];
+        // SAFETY: this is a `struct ethtool_value`. If the call fails, it writes nothing.
+        unsafe { self.ethtool(&mut value) };
+        value[1]
     }
 
     /// Runs the ethtool command with which `data` begins. Returns whether it succeeded.
@@ -171,6 +205,11 @@ const DRIVER_INFO_BYTES: usize = 196;
 const GET_CHANNELS: u32 = 0x3c;
 const GET_RSS_TABLE: u32 = 0x38;
 const MAX_RSS_ENTRIES: usize = 4096;
+
+// `ETHTOOL_GFLAGS`, `ETHTOOL_SFLAGS` and `ETH_FLAG_RXVLAN`.
+const GET_FLAGS: u32 = 0x25;
+const SET_FLAGS: u32 = 0x26;
+const RX_VLAN: u32 = 1 << 8;
 
 // Of `linux/netdev.h`.
 const GET_DEVICE: u8 = 1;

@@ -25,6 +25,7 @@
 //! |---|---|
 //! | [`eal`] | starting DPDK, once per process |
 //! | [`mempool`] | the pool that packets come from and go back to |
+//! | [`layout`] | the size of that pool, for a set of ports |
 //! | [`mbuf`] | one owned packet |
 //! | [`spec`] | what a configuration says about a port |
 //! | [`port`] | one device: its queues, capabilities, statistics |
@@ -33,6 +34,7 @@
 //! | `reset` | resets that drivers ask for |
 //! | [`worker_io`] | [`fabric_dataplane::io::PacketIo`] over one worker's queues |
 //! | `tap` | the port to the host's kernel |
+//! | `congestion` | keeps the drivers of kernel interfaces from waiting for a slow link |
 //! | `xdp_socket` | frees the buffers and sockets of `net_af_xdp` whose interface is gone |
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
@@ -45,6 +47,7 @@
 #![allow(unsafe_code)]
 
 pub mod clock;
+mod congestion;
 mod device;
 pub mod eal;
 mod errno;
@@ -53,6 +56,7 @@ mod guest;
 mod huge_pages;
 mod interface;
 pub mod kernel;
+pub mod layout;
 pub mod lcore;
 pub mod mbuf;
 pub mod mempool;
@@ -73,6 +77,7 @@ pub use fabric_dataplane::io::HugePages;
 pub use guest::MAX_PORTS;
 pub use huge_pages::free_huge_pages_mib;
 pub use kernel::{KernelError, KernelProgram, TrafficCounters};
+pub use layout::Layout;
 pub use lcore::{Lcore, LcoreError, LcoreThread};
 pub use mbuf::Mbuf;
 pub use mempool::{Mempool, PoolConfig, PoolError};

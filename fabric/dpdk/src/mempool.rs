@@ -11,8 +11,20 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Buffers that each registered thread keeps to itself, so that it seldom meets the others at the pool's ring.
 const CACHE: u32 = 256;
 
-/// What a buffer costs besides its data room: mbuf, headroom, the pool's header and its padding, rounded up.
-const BUFFER_OVERHEAD_BYTES: u64 = 128 + sys::RTE_PKTMBUF_HEADROOM as u64 + 64 + 4 * 64;
+/// The size of the smallest huge page.
+const HUGE_PAGE_BYTES: u64 = 2 << 20;
+
+/// Returns the bytes that a buffer with this data room takes in a pool.
+pub(crate) fn buffer_bytes(data_room_bytes: u16) -> u64 {
+    // SAFETY: this call only calculates.
+    unsafe { sys::fabric_buffer_bytes(data_room_bytes) }.into()
+}
+
+/// Returns the size of an ordinary page.
+pub(crate) fn page_bytes() -> u64 {
+    // SAFETY: this call has no preconditions.
+    unsafe { nix::libc::sysconf(nix::libc::_SC_PAGESIZE) as u64 }
+}
 
 /// The size of a pool.
 #[derive(Clone, Copy, Debug)]
@@ -33,13 +45,19 @@ impl Default for PoolConfig {
 }
 
 impl PoolConfig {
-    /// About how much of [`EalOptions::memory_mib`](crate::EalOptions::memory_mib) a pool takes.
-    pub fn memory_mib(&self) -> u32 {
-        let buffer = u64::from(self.data_room_bytes).next_multiple_of(64) + BUFFER_OVERHEAD_BYTES;
+    /// Returns about how much of DPDK's memory the pool takes, in MiB. Without huge pages it takes more.
+    pub fn memory_mib(&self, has_huge_pages: bool) -> u32 {
+        let page = if has_huge_pages { HUGE_PAGE_BYTES } else { page_bytes() };
+        let buffer = buffer_bytes(self.data_room_bytes);
+        // A buffer that fits into a page never crosses into the next one.
+        let pages = match page / buffer {
+            0 => u64::from(self.packets) * buffer.div_ceil(page),
+            per_page => u64::from(self.packets).div_ceil(per_page),
+        };
         let ring = u64::from(self.packets).next_power_of_two() * 8;
         // The caches are reserved for every lcore that there could be.
         let caches = 2 << 20;
-        let bytes = u64::from(self.packets) * buffer + ring + caches;
+        let bytes = pages * page + ring + caches;
         u32::try_from(bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX)
     }
 
@@ -124,7 +142,7 @@ impl Mempool {
             )
         };
         let raw = NonNull::new(raw).ok_or_else(|| {
-            let mib = config.memory_mib();
+            let mib = config.memory_mib(false);
             PoolError::Create { packets, data_room_bytes, mib, errno: Errno::last() }
         })?;
         POOLS.fetch_add(1, Ordering::SeqCst);

@@ -144,6 +144,18 @@ pub enum PortProblem {
         /// What may help.
         hint: &'static str,
     },
+    /// The interface has fewer queues than the arguments of `net_af_xdp` ask for.
+    #[error(
+        "`queue_count` and `start_queue` need {wanted} queues, and net_af_xdp can use {usable}; {remedy}"
+    )]
+    MissingQueues {
+        /// Queues that the arguments need.
+        wanted: u32,
+        /// Queues of the interface that the driver accepts.
+        usable: u32,
+        /// The command or the setting that helps.
+        remedy: String,
+    },
     /// Packets arrive in queues that no worker reads.
     #[error(
         "it receives in {queues} queues, and workers read only {workers}, so the flows of the others are lost; {remedy}"
@@ -179,6 +191,29 @@ pub enum PortProblem {
         least: u16,
         /// The most it can.
         most: u16,
+    },
+    /// The slots in the rings of `net_af_packet` are shorter than a frame of the MTU.
+    #[error(
+        "its rings cut off frames of an MTU of {mtu}; add `framesz={bytes},blocksz={bytes}` to the device"
+    )]
+    SmallRingFrames {
+        /// The configured MTU.
+        mtu: u16,
+        /// A size of slots that suffices.
+        bytes: u64,
+    },
+    /// The buffers that a port of `net_af_packet` needs are too large for `net_af_xdp`.
+    #[error("its packet buffers must fit into a page, but another port has `framesz={0}`; lower that")]
+    LargeRingFrames(u16),
+    /// The pool is too small for the fill rings of `net_af_xdp`.
+    #[error(
+        "the queues of net_af_xdp take {taken} packet buffers when they open, and there are {packets}; raise or remove `packet_buffers`"
+    )]
+    TooFewBuffers {
+        /// Buffers in the pool.
+        packets: u32,
+        /// Buffers that the queues take.
+        taken: u32,
     },
     /// A frame of the MTU does not fit in one packet buffer.
     #[error(

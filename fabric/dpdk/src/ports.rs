@@ -42,7 +42,7 @@ impl PortsConfig {
 
     /// Returns how many buffers must be free to open a port of `net_af_xdp` again without starving the others.
     fn buffers_to_reopen(&self) -> u32 {
-        let ports = self.specs.iter().filter(|spec| is_xdp(spec)).count() as u32;
+        let ports = self.specs.iter().filter(|spec| spec.is_xdp()).count() as u32;
         u32::from(self.workers) * (RING_BUFFERS + ports * SENT_BUFFERS)
     }
 }
@@ -136,6 +136,7 @@ impl Ports {
             let lane = |(driver, port): (&Driver, &Port)| Lane {
                 queue: driver.queue(number),
                 drops: Arc::clone(&port.drops[usize::from(number)]),
+                has_backlog: false,
             };
             let (sender, changes) = mpsc::channel();
             (
@@ -182,6 +183,14 @@ impl Ports {
         probe::device(&self.0.config.specs[usize::from(port.0)], self.0.config.workers)
     }
 
+    /// Returns whether a port of `net_af_xdp` gets its frames without their VLAN tags, because its interface has `rxvlan on`.
+    pub fn strips_vlan_tags(&self, port: PortId) -> bool {
+        let spec = &self.0.config.specs[usize::from(port.0)];
+        let interface =
+            spec.interface().filter(|_| spec.is_xdp()).and_then(|name| Interface::find(name).ok());
+        interface.is_some_and(|interface| interface.strips_vlan_tags())
+    }
+
     /// Returns whether a port needs a reset, or its kernel interface was deleted or replaced. The port then has to be
     /// [closed](Self::close): a second call may not say so again.
     pub fn is_lost(&self, port: PortId) -> bool {
@@ -212,7 +221,7 @@ impl Ports {
     pub fn reopen(&self, port: PortId) -> Result<(), PortProblem> {
         let (config, mut state) = (&self.0.config, self.state(port).ok_or(PortProblem::NoCard)?);
         let (spec, failure) = (&config.specs[usize::from(port.0)], state.failure.take());
-        if is_xdp(spec) && config.pool.available() < config.buffers_to_reopen() {
+        if spec.is_xdp() && config.pool.available() < config.buffers_to_reopen() {
             state.failure = failure;
             return Err(PortProblem::NoBuffers);
         }
@@ -263,10 +272,6 @@ impl Ports {
     fn driver(&self, port: PortId) -> Option<Driver> {
         self.state(port)?.driver.clone()
     }
-}
-
-fn is_xdp(spec: &PortSpec) -> bool {
-    spec.vdev_driver() == Some("net_af_xdp")
 }
 
 fn find_if_up(name: &str) -> Result<Interface, PortProblem> {

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{AccessFlags, eaccess};
 
-use crate::interface::Interface;
+use crate::interface::{Channels, Interface};
+use crate::layout::LONGEST_ETHERNET_HEADER;
+use crate::mempool::page_bytes;
 use crate::port::PortProblem;
 use crate::spec::PortSpec;
 
@@ -26,8 +28,8 @@ const QUEUE_HINTS: &[(&str, &str)] = &[
 
 /// The kernel's drivers beside `vfio-pci` through which DPDK can drive a NIC.
 const OTHER_DRIVERS: [&str; 5] = ["igb_uio", "uio_pci_generic", "mlx4_core", "mlx5_core", "mana"];
-/// The bytes of a page that `net_af_xdp` cannot use for a frame's payload.
-const XDP_OVERHEAD_BYTES: usize = 554;
+/// The bytes of a slot in the rings of `net_af_packet` that the kernel's header and the Ethernet header take.
+const RING_OVERHEAD_BYTES: u16 = 66 + LONGEST_ETHERNET_HEADER;
 
 pub(crate) fn queue_hint(spec: &PortSpec) -> &'static str {
     let hint = QUEUE_HINTS.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
@@ -50,7 +52,7 @@ pub fn device(spec: &PortSpec, workers: u16) -> Result<(), PortProblem> {
     let driver = ON_INTERFACES.iter().find(|(driver, _)| spec.vdev_driver() == Some(driver));
     let Some(((driver, queues), name)) = driver.zip(spec.interface()) else { return Ok(()) };
     let interface = Interface::find(name).map_err(|_| PortProblem::NoInterface(name.to_owned()))?;
-    let offered = spec.argument(queues).unwrap_or("1").parse().unwrap_or(workers);
+    let offered = spec.argument(queues).unwrap_or("1").parse().unwrap_or(0);
     if offered < workers {
         return Err(PortProblem::TooFewQueues {
             direction: "receive",
@@ -62,6 +64,7 @@ pub fn device(spec: &PortSpec, workers: u16) -> Result<(), PortProblem> {
     let (queues, remedy) = if *driver == "net_af_packet" {
         (offered.into(), queue_hint(spec).to_owned())
     } else {
+        xdp_queues(spec, &interface, offered, workers)?;
         // With these arguments, the operator chooses the packets that the node gets.
         let is_steered = spec
             .argument("start_queue")
@@ -78,7 +81,32 @@ pub fn device(spec: &PortSpec, workers: u16) -> Result<(), PortProblem> {
     }
 }
 
-/// Checks that DPDK's driver for a virtual device is installed, and takes frames of `mtu` bytes.
+/// Checks that an interface has the `count` queues that `net_af_xdp` asks for, and those that the workers bind.
+fn xdp_queues(spec: &PortSpec, interface: &Interface, count: u16, workers: u16) -> Result<(), PortProblem> {
+    let channels = interface.channels();
+    let first: u16 = spec.argument("start_queue").and_then(|queue| queue.parse().ok()).unwrap_or(0);
+    let bound = u32::from(first) + u32::from(workers);
+    // The driver compares `queue_count` with the combined channels only. Without any, as on a veth, it accepts one queue.
+    let combined = channels.map_or(0, |channels| channels.combined);
+    let (wanted, usable) = match channels {
+        _ if u32::from(count) > combined.max(1) => (u32::from(count).max(bound), combined.max(1)),
+        Some(Channels { rx, combined }) if bound > (rx + combined).max(1) => (bound, rx + combined),
+        _ => return Ok(()),
+    };
+    let name = &interface.name;
+    let remedy = if first > 0 && count == 1 {
+        "lower `start_queue`".to_owned()
+    } else if combined > 0 {
+        format!("run `ethtool -L {name} combined {wanted}`")
+    } else {
+        format!(
+            "{name} has no combined channels, so run one worker, or use net_af_packet with qpairs={workers}"
+        )
+    };
+    Err(PortProblem::MissingQueues { wanted, usable, remedy })
+}
+
+/// Checks that DPDK's driver for a virtual device is installed, and that its rings hold frames of `mtu` bytes.
 ///
 /// # Errors
 /// The first problem.
@@ -93,10 +121,12 @@ pub fn driver(spec: &PortSpec, mtu: u16) -> Result<(), PortProblem> {
     if fs::read_dir(plug_ins.trim_end_matches('\0')).is_ok_and(|files| !files.flatten().any(is_driver)) {
         return Err(PortProblem::NoDriver(driver.to_owned()));
     }
-    // SAFETY: this call has no preconditions.
-    let most = unsafe { nix::libc::sysconf(nix::libc::_SC_PAGESIZE) } as usize - XDP_OVERHEAD_BYTES;
-    if driver == "net_af_xdp" && usize::from(mtu) > most {
-        return Err(PortProblem::Mtu { wanted: mtu, least: 68, most: most as u16 });
+    let needed = mtu.saturating_add(RING_OVERHEAD_BYTES);
+    if spec.ring_frame_bytes().is_some_and(|bytes| bytes < needed) {
+        return Err(PortProblem::SmallRingFrames {
+            mtu,
+            bytes: u64::from(needed).next_multiple_of(page_bytes()),
+        });
     }
     Ok(())
 }

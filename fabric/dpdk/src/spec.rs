@@ -114,6 +114,19 @@ impl PortSpec {
         self.argument("iface")
     }
 
+    /// Returns whether the device is of `net_af_xdp`.
+    pub fn is_xdp(&self) -> bool {
+        self.vdev_driver() == Some("net_af_xdp")
+    }
+
+    /// Returns the size of a slot in the rings of `net_af_packet`. `None` for other drivers.
+    pub fn ring_frame_bytes(&self) -> Option<u16> {
+        if self.vdev_driver() != Some("net_af_packet") {
+            return None;
+        }
+        Some(self.argument("framesz").and_then(|bytes| bytes.parse().ok()).unwrap_or(2048))
+    }
+
     /// Whether the device shares memory with a guest by vhost-user.
     pub fn is_vhost(&self) -> bool {
         self.name().starts_with("net_vhost")

@@ -1,8 +1,10 @@
 //! One worker's queues of all ports.
 
+use crate::congestion::CopySocket;
 use crate::device::Device;
 use crate::events::Events;
 use crate::guest::Guest;
+use crate::layout::LONGEST_ETHERNET_HEADER;
 use crate::mbuf::Mbuf;
 use crate::mempool::Mempool;
 use crate::tap::TapQueue;
@@ -15,9 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::sync::mpsc::Receiver;
 use std::{io, mem};
-
-/// Bytes of an Ethernet header with two VLAN tags.
-const LONGEST_ETHERNET_HEADER: usize = 22;
 
 /// A counter with one writer, which anyone may read.
 #[derive(Debug, Default)]
@@ -47,6 +46,8 @@ pub(crate) struct Drops {
 pub(crate) struct Lane {
     pub(crate) queue: Queue,
     pub(crate) drops: Arc<Drops>,
+    /// Whether frames wait in the transmit ring of an XDP socket, because its link was busy. Each round then flushes the socket.
+    pub(crate) has_backlog: bool,
 }
 
 /// A worker's queue of a port. It keeps the port open.
@@ -166,7 +167,8 @@ fn finish(packets: &mut Packets<Mbuf>, first: usize, mtu: u16) -> u64 {
     let (mut index, mut dropped) = (first, 0);
     while let Some(packet) = packets.get_mut(index) {
         let frame = packet.bytes_mut();
-        if finish_checksum(frame) == Found::CutOff && frame.len() > usize::from(mtu) + LONGEST_ETHERNET_HEADER
+        if finish_checksum(frame) == Found::CutOff
+            && frame.len() > usize::from(mtu) + usize::from(LONGEST_ETHERNET_HEADER)
         {
             packets.remove(index);
             dropped += 1;
@@ -206,10 +208,11 @@ impl PacketIo for WorkerIo {
             Queue::Host(tap) => return tap.receive(port, self.pool, self.now, into),
             Queue::Closed => return,
         };
-        if device.is_bond() {
-            // The driver sends its LACPDUs only during a transmit, so an idle bond needs empty ones.
+        if device.is_bond() || lane.has_backlog {
+            // Only during a transmit does a bond send its LACPDUs, and does `net_af_xdp` free the frames that have been sent.
             // SAFETY: the port is open as long as `self` is, and the queue is only ours. No packet is read.
             unsafe { sys::fabric_offer(device.number(), self.queue, into.as_mut_ptr().cast(), 0) };
+            lane.has_backlog = device.copy_socket(self.queue).is_some_and(CopySocket::flush);
         }
         let (len, room) = (into.len(), into.remaining_capacity() as u16);
         if room == 0 {
@@ -241,9 +244,9 @@ impl PacketIo for WorkerIo {
             return given;
         };
         let device = match &mut lane.queue {
-            Queue::Dpdk(device) => device,
+            Queue::Dpdk(device) if !device.would_wait(self.queue) => device,
             Queue::Host(tap) => return tap.transmit(self.now, packets),
-            Queue::Closed => {
+            Queue::Dpdk(_) | Queue::Closed => {
                 lane.drops.refused.add(given as u64);
                 packets.clear();
                 return given;
@@ -266,6 +269,7 @@ impl PacketIo for WorkerIo {
                 None => sys::fabric_transmit(device.number(), self.queue, packets, own as u16),
             }
         };
+        lane.has_backlog = device.copy_socket(self.queue).is_some_and(CopySocket::flush);
         if refused > 0 {
             lane.drops.refused.add(u64::from(refused));
         }

@@ -63,7 +63,7 @@ impl UnboundSocket {
     /// # Safety
     /// The port is closed.
     pub(crate) unsafe fn close(self) {
-        for mapping in self.mappings() {
+        for mapping in mappings(&self.name) {
             // SAFETY: only the closed port has used this memory.
             unsafe { libc::munmap(mapping.start.cast(), mapping.len) };
         }
@@ -83,7 +83,7 @@ impl UnboundSocket {
                 option(self.fd, libc::SOL_SOCKET, libc::SO_MEMINFO)?,
             )
         };
-        let mappings = self.mappings();
+        let mappings = mappings(&self.name);
         let ring = |offset: u64, layout, entry_len| {
             Ring::read(mappings.iter().find(|mapping| mapping.offset == offset)?, layout, entry_len)
         };
@@ -100,20 +100,30 @@ impl UnboundSocket {
         let waiting = [&fill, &receive, &completion].into_iter().flat_map(|ring| ring.newest(ring.len()));
         Some(waiting.chain(transmit.newest(unsent)).collect())
     }
+}
 
-    fn mappings(&self) -> Vec<Mapping> {
-        let mapping = |line: &str| {
-            let [range, _, offset, _, _, name] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-                return None;
-            };
-            let (start, end) = range.split_once('-').filter(|_| name == self.name)?;
-            let [start, end, offset] = [start, end, offset].map(|text| u64::from_str_radix(text, 16).ok());
-            let len = end?.checked_sub(start?)? as usize;
-            Some(Mapping { start: ptr::with_exposed_provenance_mut(start? as usize), len, offset: offset? })
+/// Returns the address of the flags of an XDP socket's transmit ring. It is valid while the socket's port is open.
+pub(crate) fn transmit_flags(fd: RawFd) -> Option<*mut u32> {
+    // SAFETY: the struct has only integers.
+    let layout: libc::xdp_mmap_offsets = unsafe { option(fd, libc::SOL_XDP, libc::XDP_MMAP_OFFSETS) }?;
+    let mappings = mappings(&name(fd)?);
+    let ring = mappings.iter().find(|mapping| mapping.offset == libc::XDP_PGOFF_TX_RING as u64)?;
+    Some(ring.start.wrapping_add(layout.tx.flags as usize).cast())
+}
+
+/// Returns the memory that the process shares with the socket of this name.
+fn mappings(socket: &str) -> Vec<Mapping> {
+    let mapping = |line: &str| {
+        let [range, _, offset, _, _, name] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            return None;
         };
-        let maps = fs::read("/proc/self/maps").unwrap_or_default();
-        String::from_utf8_lossy(&maps).lines().filter_map(mapping).collect()
-    }
+        let (start, end) = range.split_once('-').filter(|_| name == socket)?;
+        let [start, end, offset] = [start, end, offset].map(|text| u64::from_str_radix(text, 16).ok());
+        let len = end?.checked_sub(start?)? as usize;
+        Some(Mapping { start: ptr::with_exposed_provenance_mut(start? as usize), len, offset: offset? })
+    };
+    let maps = fs::read("/proc/self/maps").unwrap_or_default();
+    String::from_utf8_lossy(&maps).lines().filter_map(mapping).collect()
 }
 
 impl Ring {

@@ -296,3 +296,22 @@ fn a_pool_that_cannot_be_is_refused() {
     assert!(matches!(refused(4 << 20, 2048), PoolError::Create { packets: 4194304, mib: 10000.., .. }));
     assert!(matches!(refused(0, 2048), PoolError::Create { packets: 0, .. }));
 }
+
+/// External functions have such ports too.
+#[test]
+fn a_guest_that_reads_nothing_loses_its_packets_and_is_not_waited_for() {
+    let bench = bench();
+    let socket = Scratch::new("stalled.sock");
+    let path = socket.path().display();
+    let (ports, mut io) = bench.open_one(&[&format!("net_vhost0,iface={path}")]);
+    let _guest = bench.open_one(&[&format!("net_virtio_user0,path={path}")]);
+    let start = Instant::now();
+    while io.transmit(FIRST, &mut Packets::from_iter([bench.packet(&frame(0, 60))])) > 0 {
+        assert!(start.elapsed() < Duration::from_secs(10), "the guest has not connected");
+    }
+    let before = ports.statistics(FIRST).unwrap().tx_refused;
+    let burst = || (0..50).map(|number| bench.packet(&frame(number, 60))).collect::<Packets<Mbuf>>();
+    let refused: usize = (0..40).map(|_| io.transmit(FIRST, &mut burst())).sum();
+    assert!(refused > 0);
+    assert_eq!(ports.statistics(FIRST).unwrap().tx_refused - before, refused as u64);
+}

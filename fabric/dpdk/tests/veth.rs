@@ -6,7 +6,7 @@ mod common;
 
 use common::{Bench, bench, frame, receive};
 use fabric_dataplane::io::{PacketBuf, PacketIo, Packets, PortId};
-use fabric_dpdk::{HugePages, Mbuf, PortInfo, Ports, WorkerIo};
+use fabric_dpdk::{HugePages, Layout, Mbuf, Mempool, PortInfo, Ports, PortsConfig, WorkerIo, probe};
 use std::process::{self, Command};
 use std::time::{Duration, Instant};
 
@@ -138,4 +138,86 @@ fn root_af_xdp_returns_all_buffers_when_its_interface_is_deleted() {
         drop((ports, io));
         bench.assert_all_returned();
     }
+}
+
+/// The link sends one more frame a minute, and holds the others as the ring of a NIC does.
+#[test]
+fn root_a_congested_port_refuses_frames_and_later_sends_those_that_it_took() {
+    let bench = bench(HugePages::Auto);
+    for driver in ["net_af_packet", "net_af_xdp"] {
+        let pair = Pair::new("c");
+        // The drivers bypass the queue of their own interface. So the slow link is behind the pair, where frames still belong to the socket.
+        ip(&["link", "add", "slow", "up", "type", "veth", "peer", "name", "end"]);
+        ip(&["link", "set", "end", "up"]);
+        tc("qdisc add dev slow root tbf rate 200bit burst 3000 limit 4000000");
+        ip(&["link", "add", "br0", "up", "type", "bridge"]);
+        ip(&["link", "set", &pair.far, "master", "br0"]);
+        ip(&["link", "set", "slow", "master", "br0"]);
+        let (ports, mut io) = bench.open_one(&[&format!("{driver}0,iface={}", pair.near)]);
+
+        let burst = || (0..50).map(|number| bench.packet(&frame(number, 1400))).collect::<Packets<Mbuf>>();
+        let refused: usize = (0..60).map(|_| io.transmit(NEAR, &mut burst())).sum();
+        let statistics = ports.statistics(NEAR).unwrap();
+        assert!(refused > 0, "{driver}");
+        assert_eq!((statistics.tx_refused, statistics.tx_errors), (refused as u64, 0), "{driver}");
+
+        tc("qdisc del dev slow root");
+        let start = Instant::now();
+        while received_frames(&pair.far) < statistics.tx_packets {
+            assert!(start.elapsed() < PATIENCE, "{driver} keeps frames back");
+            receive(&mut io, NEAR);
+        }
+        drop(pair);
+    }
+}
+
+fn tc(line: &str) {
+    assert!(Command::new("tc").args(line.split(' ')).status().unwrap().success(), "tc {line}");
+}
+
+/// Returns the number of frames that an interface of this thread's namespace has received.
+fn received_frames(interface: &str) -> u64 {
+    let table = std::fs::read_to_string("/proc/thread-self/net/dev").unwrap();
+    let row = table.lines().find_map(|line| line.trim_start().strip_prefix(&format!("{interface}:")));
+    row.unwrap().split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+#[test]
+fn root_af_xdp_turns_rxvlan_off_and_notices_its_return() {
+    let bench = bench(HugePages::Auto);
+    let pair = Pair::new("v");
+    let [near, _] = pair.devices("net_af_xdp");
+    let (ports, _io) = bench.open_one(&[&near]);
+    assert!(!ports.strips_vlan_tags(NEAR));
+    assert!(Command::new("ethtool").args(["-K", &pair.near, "rxvlan", "on"]).status().unwrap().success());
+    assert!(ports.strips_vlan_tags(NEAR));
+    drop(pair);
+}
+
+#[test]
+fn root_the_probe_refuses_queues_that_af_xdp_would_not_open() {
+    let _pair = Pair::new("n");
+    ip(&["link", "add", "two", "numrxqueues", "2", "numtxqueues", "2", "type", "veth"]);
+    for (arguments, workers, is_accepted) in
+        [("queue_count=2", 2, false), ("start_queue=1", 1, true), ("start_queue=2", 1, false)]
+    {
+        let spec = format!("net_af_xdp0,iface=two,{arguments}").parse().unwrap();
+        assert_eq!(probe::device(&spec, workers).is_ok(), is_accepted, "{arguments}");
+    }
+}
+
+#[test]
+fn root_af_xdp_carries_a_full_frame_of_the_largest_mtu() {
+    let bench = bench(HugePages::Auto);
+    let pair = Pair::new("m");
+    let specs = pair.devices("net_af_xdp").map(|device| device.parse().unwrap());
+    let layout = |mtu| Layout { specs: &specs, workers: 1, mtu, trailer_bytes: 0, packets: 4500 };
+    let mtu = (1500..=3500).rfind(|mtu| layout(*mtu).pool().is_ok()).unwrap();
+    let pool = Mempool::create(bench.eal, &layout(mtu).pool().unwrap()).unwrap();
+    let config = PortsConfig { mtu: Some(mtu), ..PortsConfig::new(specs.to_vec(), 1, pool) };
+    let (_ports, mut workers) = Ports::open(bench.eal, &config).unwrap();
+    let full = frame(0, usize::from(mtu) + 14);
+    let mut packets = Packets::from_iter(pool.allocate().unwrap().filled(&full));
+    assert_eq!(workers[0].transmit(NEAR, &mut packets), 0);
+    assert_eq!(receive_frames(&mut workers[0], FAR, 1), [full]);
 }

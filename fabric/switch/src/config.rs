@@ -6,9 +6,13 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use fabric_dataplane::io::HugePages;
+use fabric_dataplane::io::{HugePages, PortId};
 use fabric_dataplane::packet::MacAddr;
+#[cfg(feature = "dpdk")]
+use fabric_dataplane::visit::TICKET_LEN;
 use fabric_dataplane::worker::{Idle, MAX_EMITTED};
+#[cfg(feature = "dpdk")]
+use fabric_dpdk::{EalOptions, Layout, PoolConfig, PortError, PortSpec};
 use ipnet::Ipv4Net;
 use node_part::config::values::integer;
 use node_part::config::{Document, Located, Reader, Span};
@@ -165,6 +169,11 @@ impl Config {
                 "remove some; `host_interface`, each NIC of a bond and each function with a `socket` count too",
             );
         }
+        #[cfg(feature = "dpdk")]
+        if let Err(error) = config.memory(0) {
+            let is_about_mtu = matches!(error.problem, fabric_dpdk::PortProblem::Mtu { .. });
+            table.probe(if is_about_mtu { "mtu" } else { "packet_buffers" }, move || Err::<(), _>(error));
+        }
         if config.ports.is_empty() {
             let remedy = "add [[dataplane.port]] with `name` and `device`";
             table.error(&table.span, "[dataplane] has no port", remedy);
@@ -190,6 +199,38 @@ impl Config {
         let ports = self.port_count() + usize::from(!self.functions.is_empty());
         let of_each = of_worker + ports * QUEUED_PACKETS + held_packets;
         u32::try_from(self.cores.len() * of_each).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the port of the host interface, or [`PortId::NONE`] if there is none.
+    pub fn host_port(&self) -> PortId {
+        let exists = self.host_interface.is_some() && self.address.is_some();
+        if exists { PortId(self.ports.len() as u16) } else { PortId::NONE }
+    }
+
+    /// Returns DPDK's options, and the pool in them, if the functions of each worker hold `held_packets`. `check` and the start both
+    /// call this.
+    ///
+    /// # Errors
+    /// If a port would not open with these buffers.
+    #[cfg(feature = "dpdk")]
+    pub(crate) fn memory(&self, held_packets: usize) -> Result<(EalOptions, PoolConfig), PortError> {
+        // A device that does not parse has its own error.
+        let specs: Vec<PortSpec> = self.ports.iter().filter_map(|port| port.device.parse().ok()).collect();
+        let layout = Layout {
+            specs: &specs,
+            workers: self.cores.len() as u16,
+            mtu: self.mtu,
+            trailer_bytes: if self.functions.is_empty() { 0 } else { TICKET_LEN as u16 },
+            packets: self.packet_buffers(held_packets),
+        };
+        let pool = layout.pool()?;
+        let options = EalOptions {
+            huge_pages: self.huge_pages,
+            memory_mib: self.memory_mib,
+            pool: Some(pool),
+            ..EalOptions::for_ports(&specs)
+        };
+        Ok((options, pool))
     }
 
     /// Returns the number of all ports, with the members of bonds, and those of the host and of external functions.

@@ -38,6 +38,15 @@ pub(crate) struct Offer {
     pub(crate) workers: Option<Workers>,
 }
 
+/// Returns the memory that DPDK takes for the ports' queues. The packets that pools hold are not known here.
+fn dpdk_mib(config: &Config) -> u32 {
+    #[cfg(feature = "dpdk")]
+    if let Ok((options, _)) = config.memory(0) {
+        return options.wanted_mib(config.huge_pages == fabric_dpdk::HugePages::Require);
+    }
+    config.memory_mib
+}
+
 #[derive(Default)]
 struct PacketPath(Option<Arc<Switch>>);
 
@@ -56,7 +65,7 @@ impl Kind for PacketPath {
     }
 
     fn footprint(&self, document: &Document<'_>) -> Footprint {
-        let mib = |config: Config| u64::from(config.memory_mib) + WORKER_MIB * config.cores.len() as u64;
+        let mib = |config: Config| u64::from(dpdk_mib(&config)) + WORKER_MIB * config.cores.len() as u64;
         Footprint { other: Config::read(document).map_or(0, mib) << 20, ..Footprint::default() }
     }
 

@@ -78,8 +78,9 @@ pub trait Functions: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the VLANs on which the node has its address, beside the untagged network.
-    fn vlans(&self) -> Vec<u16> {
+    /// Returns the addresses for which the functions answer ARP, each with its VLAN, or 0 for the untagged network. The node has its own
+    /// address on these VLANs too.
+    fn virtual_addresses(&self) -> Vec<(u16, Ipv4Addr)> {
         Vec::new()
     }
 

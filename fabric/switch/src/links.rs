@@ -31,10 +31,11 @@ impl Link {
         }
     }
 
-    /// Reads the link, and acts on its changes.
-    pub(crate) fn check(&mut self, ports: &Ports, stations: &Stations) {
+    /// Reads the link, and acts on its changes. Returns whether a wired link has come up or gone down.
+    pub(crate) fn check(&mut self, ports: &Ports, stations: &Stations) -> bool {
         let (port, is_up, members) = (self.name.as_str(), ports.is_up(self.id), ports.members(self.id));
-        if is_up != self.is_up.unwrap_or(false) {
+        let has_changed = is_up != self.is_up.unwrap_or(false);
+        if has_changed {
             match self.is_up.replace(is_up).filter(|_| self.is_wired) {
                 Some(true) => tracing::warn!(port, "the link is down; its stations are forgotten"),
                 Some(false) => tracing::info!(port, "the link is up again"),
@@ -54,6 +55,7 @@ impl Link {
             }
         }
         self.members = members;
+        has_changed && self.is_wired
     }
 
     /// Returns a sentence for a link that was lost, and for each idle member of a bond.

@@ -4,6 +4,7 @@
 //! start: DPDK ─► packet buffers ─► ports ─► pinned stations ─► workers ─► maintenance thread ─► supervisor
 //! ```
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::Path;
@@ -12,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use fabric_dataplane::announce::Announcer;
 use fabric_dataplane::counters::{CounterSet, Published};
 use fabric_dataplane::function::WorkerId;
 use fabric_dataplane::io::PortId;
@@ -20,8 +22,8 @@ use fabric_dataplane::visit::{Chain, Function};
 use fabric_dataplane::worker::{Idle, Mailboxes, Worker};
 use fabric_dpdk::spec::SpecError;
 use fabric_dpdk::{
-    Doorbell, Eal, EalError, EalOptions, KernelError, LcoreError, LcoreThread, Mempool, PoolConfig,
-    PoolError, PortError, PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore, probe,
+    Doorbell, Eal, EalError, KernelError, LcoreError, LcoreThread, Mempool, PoolConfig, PoolError, PortError,
+    PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore, probe,
 };
 
 use crate::host::Host;
@@ -33,8 +35,6 @@ use crate::{Clock, Config, Functions, Packet, external, kernel, socket};
 
 /// Packets that wait for another worker at most. A full mailbox drops packets and counts them.
 const MAILBOX: usize = 1024;
-/// Further room in each buffer of a node with external functions. On `net_af_xdp` a full frame would leave none for its ticket.
-const TICKET_ROOM_BYTES: u16 = 64;
 /// Time between two calls of [`Functions::maintain`]. Well below the time between two probes of a server.
 const MAINTENANCE: Duration = Duration::from_millis(10);
 
@@ -77,6 +77,8 @@ pub struct Switch {
     /// The weaknesses of the NICs, for the status.
     pub(crate) notes: Vec<String>,
     pub(crate) stations: Arc<Stations>,
+    /// Set to have the first worker announce the node's addresses.
+    pub(crate) is_announcement_due: Arc<AtomicBool>,
     pub(crate) workers: Vec<RunningWorker>,
     pub(crate) counters: Vec<CounterSet>,
     chain: Option<Arc<Chain<Packet>>>,
@@ -107,17 +109,8 @@ impl Switch {
         let sleeps = matches!(config.idle, Idle::Backoff { .. });
         let specs: Vec<PortSpec> = names.iter().map(|(_, device)| device_for(device, sleeps)).collect();
         let held_packets = functions.iter().map(|functions| functions.held_packets()).sum();
-        let ticket_room = if config.functions.is_empty() { 0 } else { TICKET_ROOM_BYTES };
-        let buffers = PoolConfig {
-            packets: config.packet_buffers(held_packets),
-            // An Ethernet header, two tags, and what drivers add. Never less than a frame of 1500 bytes and its reply in place.
-            data_room_bytes: config.mtu.saturating_add(256 + ticket_room).max(2048),
-        };
-        let eal = Eal::init(&EalOptions {
-            huge_pages: config.huge_pages,
-            memory_mib: config.memory_mib.max(buffers.memory_mib() + 64),
-            ..EalOptions::for_ports(&specs)
-        })?;
+        let (options, buffers) = config.memory(held_packets)?;
+        let eal = Eal::init(&options)?;
         let pool = create_pool(eal, &buffers, &specs)?;
         let clock = fabric_dpdk::Clock::start();
         let mut opening = PortsConfig::new(specs, config.cores.len() as u16, pool);
@@ -147,6 +140,7 @@ impl Switch {
             traffic: kernel.as_ref().map(|kernel| kernel.traffic),
             names,
             stations,
+            is_announcement_due: Arc::default(),
             workers: Vec::new(),
             counters: functions.iter().flat_map(|functions| functions.counters()).chain(external).collect(),
             chain,
@@ -191,8 +185,11 @@ impl Switch {
             ios.into_iter().zip(config.cores.iter().copied()).zip(sleeps).enumerate()
         {
             let id = WorkerId(index as u16);
-            let functions = functions.iter().flat_map(|functions| functions.of_worker(id)).collect();
-            let mut worker = Worker::new(id, io, Arc::clone(&self.stations), mailboxes.clone(), functions);
+            let mut own: Vec<_> = functions.iter().flat_map(|functions| functions.of_worker(id)).collect();
+            if index == 0 {
+                own.push(Box::new(announcer(config, functions, Arc::clone(&self.is_announcement_due))));
+            }
+            let mut worker = Worker::new(id, io, Arc::clone(&self.stations), mailboxes.clone(), own);
             worker.forward_bpdus(config.forward_bpdus);
             if let Some(chain) = &self.chain {
                 worker.visit(Arc::clone(chain));
@@ -248,10 +245,22 @@ fn device_for(device: &PortSpec, sleeps: bool) -> PortSpec {
     let is_configured = device.argument("busy_budget").is_some();
     let is_card =
         device.interface().is_some_and(|name| Path::new("/sys/class/net").join(name).join("device").exists());
-    if !sleeps || is_configured || is_card || device.vdev_driver() != Some("net_af_xdp") {
+    if !sleeps || is_configured || is_card || !device.is_xdp() {
         return device.clone();
     }
     format!("{device},busy_budget=0").parse().unwrap_or_else(|_| device.clone())
+}
+
+/// Returns the function that announces the virtual addresses, and the node's own address on each of its VLANs.
+fn announcer(config: &Config, functions: &[Arc<dyn Functions>], is_due: Arc<AtomicBool>) -> Announcer {
+    let mut addresses: BTreeSet<_> =
+        functions.iter().flat_map(|functions| functions.virtual_addresses()).collect();
+    if let Some(own) = config.address {
+        let vlans: Vec<u16> =
+            addresses.iter().map(|(vlan, _)| *vlan).chain([config.vlan.unwrap_or(0)]).collect();
+        addresses.extend(vlans.into_iter().map(|vlan| (vlan, own.addr())));
+    }
+    Announcer::new(config.mac, addresses, config.host_port(), is_due)
 }
 
 fn how_to_sleep(io: &WorkerIo, idle: Idle) -> io::Result<Sleep> {

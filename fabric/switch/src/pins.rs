@@ -21,9 +21,9 @@ pub(crate) struct Pins {
 
 impl Pins {
     pub(crate) fn new(config: &Config, functions: &[Arc<dyn Functions>]) -> Self {
-        let has_host_port = config.host_interface.is_some() && config.address.is_some();
-        let port = if has_host_port { PortId(config.ports.len() as u16) } else { PortId::NONE };
-        let vlans = functions.iter().flat_map(|functions| functions.vlans()).chain([0]).chain(config.vlan);
+        let port = config.host_port();
+        let addresses = functions.iter().flat_map(|functions| functions.virtual_addresses());
+        let vlans = addresses.map(|(vlan, _)| vlan).chain([0]).chain(config.vlan);
         Self {
             functions: functions.to_vec(),
             own: vlans.map(|vlan| ((vlan, config.mac), port)).collect(),

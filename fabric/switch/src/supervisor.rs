@@ -1,6 +1,7 @@
 //! The thread that watches the ports. It opens a port again that needs a reset, or whose interface was created anew. It names
 //! the reason while a port does not work. The other ports go on meanwhile.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -29,7 +30,7 @@ const CUT_OFF_TROUBLE: Duration = Duration::from_secs(60);
 pub(crate) struct Problems {
     /// Ports that do not work.
     pub(crate) troubles: Vec<String>,
-    /// Lost links, which a redundant network survives.
+    /// Lost links, which a redundant network survives, and ports that lose VLAN tags.
     pub(crate) faults: Vec<String>,
 }
 
@@ -47,6 +48,7 @@ impl Supervisor {
         let mut watched = Watched {
             links: ports.ids().zip(&names).map(|(id, (name, device))| Link::new(id, name, device)).collect(),
             stations: Arc::clone(&switch.stations),
+            is_announcement_due: Arc::clone(&switch.is_announcement_due),
             pins,
             kernel,
             host,
@@ -57,11 +59,14 @@ impl Supervisor {
         };
         let thread = thread::spawn(move || {
             let mut found = Problems::default();
+            let mut stripping = Vec::new();
             for round in (1..=LINK_CHECKS).cycle() {
                 found.faults = watched.check_stations();
                 if round == LINK_CHECKS {
                     found.troubles = watched.check();
+                    stripping = watched.check_vlan_tags();
                 }
+                found.faults.extend_from_slice(&stripping);
                 published.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
                 if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
@@ -86,6 +91,7 @@ impl Drop for Supervisor {
 struct Watched {
     links: Vec<Link>,
     stations: Arc<Stations>,
+    is_announcement_due: Arc<AtomicBool>,
     pins: Pins,
     kernel: Option<Kernel>,
     host: Option<Host>,
@@ -98,11 +104,17 @@ struct Watched {
 }
 
 impl Watched {
-    /// Updates the stations for lost links, topology changes and reloads. Returns the faults.
+    /// Updates the stations for lost links, topology changes and reloads, and has the node announce itself. Returns the faults.
     fn check_stations(&mut self) -> Vec<String> {
-        self.links.iter_mut().for_each(|link| link.check(&self.ports, &self.stations));
-        if self.stations.take_topology_change() {
+        let mut have_paths_changed = self.stations.take_topology_change();
+        if have_paths_changed {
             self.stations.flush(|_| true);
+        }
+        for link in &mut self.links {
+            have_paths_changed |= link.check(&self.ports, &self.stations);
+        }
+        if have_paths_changed {
+            self.is_announcement_due.store(true, Ordering::Relaxed);
         }
         let unpinned = self.pins.apply(&self.stations).err().map(|error| error.to_string());
         self.kernel.iter_mut().for_each(|kernel| kernel.set_pins(&self.pins.current, &self.names));
@@ -114,6 +126,20 @@ impl Watched {
         let troubles = self.ports.ids().filter_map(|port| self.check_port(port)).collect();
         self.kernel.iter_mut().for_each(Kernel::maintain);
         troubles
+    }
+
+    /// Returns a fault for each port that loses the tags of its frames. `rxvlan` is turned off only when a port opens, and not all drivers
+    /// allow that.
+    fn check_vlan_tags(&self) -> Vec<String> {
+        let stripping =
+            self.ports.ids().zip(&self.names).filter(|(port, _)| self.ports.strips_vlan_tags(*port));
+        let fault = |(_, (name, device)): (PortId, &(String, PortSpec))| {
+            let interface = device.interface().unwrap_or_default();
+            format!(
+                "port `{name}` gets its frames without their VLAN tags, which joins the VLANs; run `ethtool -K {interface} rxvlan off`, or use net_af_packet"
+            )
+        };
+        stripping.map(fault).collect()
     }
 
     fn check_port(&mut self, port: PortId) -> Option<String> {

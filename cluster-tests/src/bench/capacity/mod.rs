@@ -37,7 +37,7 @@ fn pool() -> PoolConfig {
 
 /// What the buffers and DPDK itself take, in MiB. testpmd needs the most, if it gets no huge pages.
 fn memory_mib() -> u32 {
-    pool().memory_mib() + 160
+    pool().memory_mib(false) + 96
 }
 
 /// Starts DPDK in this process. Port 0 receives the packets of a file over and over, port 1 swallows what is sent.

@@ -36,7 +36,7 @@ pub(crate) fn bench(huge_pages: HugePages) -> Bench {
     let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let (eal, pool) = *STARTED.get_or_init(|| {
         let before = cores();
-        let memory_mib = POOL.memory_mib() + 64;
+        let memory_mib = POOL.memory_mib(false) + 64;
         // One core, so that a thread that DPDK moved would show.
         let control_cores = vec![before[0]];
         let options = EalOptions { huge_pages, memory_mib, control_cores, ..EalOptions::default() };

@@ -112,7 +112,8 @@ fn probe_machine(table: &Reader<'_, '_>, spec: PortSpec, workers: u16, mtu: u16)
         let is_prepared = |name: &str| rights::has_drop_in("ExecStartPre", name);
         probe::driver(&spec, mtu)?;
         match probe::device(&spec, workers) {
-            Err(PortProblem::UnservedQueues { .. }) if spec.interface().is_some_and(is_prepared) => {}
+            Err(PortProblem::UnservedQueues { .. } | PortProblem::MissingQueues { .. })
+                if spec.interface().is_some_and(is_prepared) => {}
             outcome => outcome?,
         }
         spec.nics().iter().filter(|nic| !is_prepared(nic.name())).try_for_each(probe::access)

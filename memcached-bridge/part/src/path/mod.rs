@@ -127,9 +127,10 @@ impl Functions for PathPools {
         self.pools.iter().map(|pool| pool.counters()).chain(embedded).cloned().collect()
     }
 
-    fn vlans(&self) -> Vec<u16> {
-        let embedded = self.embedded_pools.iter().map(|pool| pool.pool().vlan);
-        self.pools.iter().map(|pool| pool.pool().vlan).chain(embedded).flatten().collect()
+    fn virtual_addresses(&self) -> Vec<(u16, Ipv4Addr)> {
+        let pools = self.pools.iter().map(|state| (state.pool().vlan, state.pool().vip));
+        let embedded = self.embedded_pools.iter().map(|state| (state.pool().vlan, state.pool().vip));
+        pools.chain(embedded).map(|(vlan, vip)| (vlan.unwrap_or(0), vip)).collect()
     }
 
     fn stations(&self) -> Vec<Station> {
