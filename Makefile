@@ -148,9 +148,14 @@ fabric: setup-test ## Build three racks that share their files, with slow links 
 	$(PROGRAMS)
 	$(RELEASE)/fabric
 
-bench-memswitch: setup-bench ## Capacity and latency beside testpmd, twemproxy and no middle box. JSON=FILE for scripts.
+bench-memswitch: setup-bench ## Capacity and latency beside testpmd, twemproxy and no middle box. ONLY=defaults for one section, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+ifeq ($(SMARTSWITCH_BIN),)
 	$(PROGRAMS)
-	$(RELEASE)/bench-memswitch $(if $(JSON),--json $(JSON))
+	$(RELEASE)/bench-memswitch $(if $(JSON),--json $(JSON)) $(ONLY:%=--only %) $(ARGS)
+else
+	$(BUILD_FAST_DRIVER)
+	$(CARGO_TARGET_DIR)/fast/bench-memswitch $(if $(JSON),--json $(JSON)) $(patsubst %,--only %,$(or $(ONLY),defaults flood guests rack sizes)) $(ARGS)
+endif
 
 bench-memcached: setup-bench ## Cost and latency of a middle box for clients over TCP, beside twemproxy. JSON=FILE for scripts; PART=zipf for one part.
 	$(PROGRAMS)

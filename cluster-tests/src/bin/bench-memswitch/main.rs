@@ -3,13 +3,19 @@
 //! | section | what it measures | from the paper |
 //! |---|---|---|
 //! | `capacity` | packets each second of one core, beside testpmd's `macswap` on the same packets | "10 M requests/s" |
+//! | `defaults` | nanoseconds above testpmd of a node with default settings: redirects, and other traffic beside pools | |
 //! | `flood` | gets each second that one core redirects and answers in the kernel | |
 //! | `guests` | packets to a virtual machine and through a function, beside Open vSwitch | |
-//! | `rack` | throughput, latency and processor time in a rack of namespaces | Figures 3 and 4, Table 1 |
+//! | `rack` | throughput, latency and processor time in a rack of namespaces | Figure 3, Table 1 |
+//! | `sizes` | latency by value size at light load, in the same rack | Figure 4 |
+//!
+//! `capacity` runs the workers' code in this program, and needs an optimized build of it. The other sections run the node's binary, or
+//! the one in `SMARTSWITCH_BIN`.
 //!
 //! Sections run round by round, everything once in each round, so that what disturbs the machine disturbs all alike.
 
 mod capacity;
+mod defaults;
 mod flood;
 mod guests;
 mod rack;
@@ -61,9 +67,11 @@ enum Hidden {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Section {
     Capacity,
+    Defaults,
     Flood,
     Guests,
     Rack,
+    Sizes,
 }
 
 /// How much is measured.
@@ -106,9 +114,15 @@ fn bench(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
             "capacity",
             wanted(Section::Capacity).then(|| capacity::measure(&plan)),
         ),
+        defaults: keep(
+            &mut failures,
+            "defaults",
+            wanted(Section::Defaults).then(|| defaults::measure(&plan)),
+        ),
         flood: keep(&mut failures, "flood", wanted(Section::Flood).then(|| flood::measure(&plan))),
         guests: keep(&mut failures, "guests", wanted(Section::Guests).then(|| guests::measure(&plan))),
         rack: keep(&mut failures, "rack", wanted(Section::Rack).then(|| rack::measure(&plan))),
+        sizes: keep(&mut failures, "sizes", wanted(Section::Sizes).then(|| rack::sizes::measure(&plan))),
         failures,
     };
     Ok(arguments.output.publish(&report, &name(&arguments.only))?)

@@ -75,6 +75,9 @@ fn scenarios() -> Vec<Scenario> {
 /// # Errors
 /// What the first process that failed says.
 pub(crate) fn measure(plan: &Plan) -> Result<Capacity, Box<dyn Error>> {
+    if cfg!(debug_assertions) {
+        return Err("this section measures the benchmark's own build, which is not optimized".into());
+    }
     let scratch = Scratch::new("bench-memswitch")?;
     let scenarios = scenarios();
     let bar = Progress.bar("capacity", (plan.rounds * (scenarios.len() + 3)) as u64);

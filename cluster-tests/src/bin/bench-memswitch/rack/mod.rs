@@ -6,6 +6,7 @@
 
 mod arms;
 mod results;
+pub(crate) mod sizes;
 mod twemproxy;
 
 use arms::Arm;
@@ -91,7 +92,7 @@ fn measure_group(
     samples: &mut Samples,
 ) -> Result<(), Box<dyn Error>> {
     let rack = arms[0].rack()?;
-    fill(&rack)?;
+    fill(&rack, &VALUE_BYTES.map(keys))?;
     for arm in arms {
         bar.set_message(arm.to_string());
         let measured = Bench::new(&rack, *arm).and_then(|bench| bench.run(round, plan, samples));
@@ -104,10 +105,10 @@ fn measure_group(
 }
 
 /// Puts all keys into all servers: whichever a hash chooses has them.
-fn fill(rack: &Rack) -> Result<(), Box<dyn Error>> {
+fn fill(rack: &Rack, sets: &[Keys]) -> Result<(), Box<dyn Error>> {
     let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, MEMCACHED_PORT);
     for server in rack.servers() {
-        let fill = || VALUE_BYTES.iter().try_for_each(|bytes| prefill(address, keys(*bytes)));
+        let fill = || sets.iter().try_for_each(|keys| prefill(address, *keys));
         server.host.run(fill)?;
     }
     Ok(())

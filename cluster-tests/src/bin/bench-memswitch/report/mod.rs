@@ -10,6 +10,7 @@ use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
 use crate::capacity::Capacity;
+use crate::defaults::Defaults;
 use crate::flood::Flood;
 use crate::rack::RackResults;
 
@@ -22,6 +23,9 @@ pub(crate) struct Report {
     /// Section `capacity`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) capacity: Option<Capacity>,
+    /// Section `defaults`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) defaults: Option<Defaults>,
     /// Section `flood`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) flood: Option<Flood>,
@@ -31,6 +35,9 @@ pub(crate) struct Report {
     /// Section `rack`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rack: Option<RackResults>,
+    /// Section `sizes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sizes: Option<Comparison>,
     /// Sections that could not be measured, and why.
     pub(crate) failures: Vec<String>,
 }
@@ -42,11 +49,13 @@ impl report::Report for Report {
 
     fn tables(&self) -> Vec<Table> {
         let mut tables = Vec::new();
+        tables.extend(self.defaults.as_ref().map(Defaults::table));
         tables.extend(self.capacity.as_ref().map(Capacity::table));
         let twemproxy = self.rack.as_ref().and_then(RackResults::twemproxy_capacity);
         tables.extend(self.flood.as_ref().map(|flood| flood.table(twemproxy)));
         tables.extend(self.guests.as_ref().map(Comparison::table));
         tables.extend(self.rack.iter().flat_map(RackResults::tables));
+        tables.extend(self.sizes.as_ref().map(Comparison::table));
         tables
     }
 

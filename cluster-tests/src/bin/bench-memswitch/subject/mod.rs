@@ -9,7 +9,7 @@ mod traffic;
 
 pub(crate) use scenario::{Mode, Scenario};
 pub(crate) use servers::WithServers;
-pub(crate) use traffic::frames;
+pub(crate) use traffic::{frames, mixed_gets};
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -31,9 +31,9 @@ use memcached_packet::{MemcachedSwitch, PoolState};
 /// Where the servers are.
 pub(crate) const SERVERS: PortId = PortId(1);
 
-const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
-const NODE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
-const NODE_MAC: MacAddr = MacAddr([0x02, 0, 0, 0x77, 0, 0xfe]);
+pub(crate) const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
+pub(crate) const NODE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 254);
+pub(crate) const NODE_MAC: MacAddr = MacAddr([0x02, 0, 0, 0x77, 0, 0xfe]);
 /// A station that is no server, behind the servers' port.
 const BYSTANDER_MAC: MacAddr = MacAddr([0x02, 0, 0, 0x77, 2, 1]);
 const MEMCACHED: u16 = 11211;
@@ -130,7 +130,7 @@ where
     }
 }
 
-fn server_mac(server: u16) -> MacAddr {
+pub(crate) fn server_mac(server: u16) -> MacAddr {
     MacAddr([0x02, 0, 0, 0x77, 1, server as u8])
 }
 

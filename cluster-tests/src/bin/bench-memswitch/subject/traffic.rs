@@ -23,14 +23,27 @@ const PORTS_PER_HOST: usize = 256;
 /// `scenario` is not about requests, they are addressed to a bystander.
 pub(crate) fn frames(scenario: &Scenario) -> Vec<Vec<u8>> {
     let exponent = if scenario.mode == Mode::Cold { 0.0 } else { EXPONENT };
-    let (zipf, mut random) = (Zipf::new(KEYS, exponent), Random::new(99));
+    let zipf = Zipf::new(KEYS, exponent);
     let keys = Keys { count: KEYS, value_bytes: scenario.value_bytes };
+    gets(scenario.mode.is_get(), |random| keys.key(zipf.draw(random)))
+}
+
+/// Returns 4096 gets for the pool. Their keys are equally likely, and have 20 to 60 bytes.
+pub(crate) fn mixed_gets() -> Vec<Vec<u8>> {
+    gets(true, |random| {
+        let digits = 15 + random.below(41);
+        format!("item:{:0digits$}", random.below(KEYS))
+    })
+}
+
+fn gets(is_for_pool: bool, mut key: impl FnMut(&mut Random) -> String) -> Vec<Vec<u8>> {
+    let mut random = Random::new(99);
     let make = |number: usize| {
-        let request = format!("get {}\r\n", keys.key(zipf.draw(&mut random)));
+        let request = format!("get {}\r\n", key(&mut random));
         let host = random.below(CLIENT_HOSTS) as u8 + 1;
         let port = 20_000 + random.below(PORTS_PER_HOST) as u16;
         let (to, to_ip) =
-            if scenario.mode.is_get() { (NODE_MAC, VIP) } else { (BYSTANDER_MAC, [10, 77, 0, 201].into()) };
+            if is_for_pool { (NODE_MAC, VIP) } else { (BYSTANDER_MAC, [10, 77, 0, 201].into()) };
         let datagram = Datagram {
             from: SocketAddrV4::new(Ipv4Addr::new(10, 77, 0, host), port),
             to: SocketAddrV4::new(to_ip, MEMCACHED),
