@@ -95,6 +95,9 @@ impl Device {
             control: Mutex::new(()),
         };
         open.extend(device.numbers());
+        if !is_xdp && let Some(interface) = &device.interface {
+            interface.limit_arp();
+        }
         // `net_af_packet` opens the sockets of all queues at once, in their order.
         for (index, file) in packet_files(spec).difference(&earlier).enumerate() {
             device.files[index % usize::from(config.workers)].push(*file);

@@ -44,6 +44,16 @@ impl Interface {
         self.has_flag(libc::IFF_RUNNING)
     }
 
+    /// Lets Linux answer ARP on this interface only for the interface's own addresses. With `net_af_packet`, Linux gets each frame
+    /// too. It would answer for the addresses of the host interface, with the wrong MAC address, and sooner than a worker.
+    pub(crate) fn limit_arp(&self) {
+        let setting = format!("/proc/sys/net/ipv4/conf/{}/arp_ignore", self.name);
+        if std::fs::read_to_string(&setting).is_ok_and(|value| value.trim() == "0") {
+            // In a container, the setting may be read-only. The port works without it.
+            _ = std::fs::write(&setting, "1");
+        }
+    }
+
     fn has_flag(&self, flag: i32) -> bool {
         let mut request = Request::new(&self.name);
         // SAFETY: this call follows no pointer in the request, and writes the flags.
