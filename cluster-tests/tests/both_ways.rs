@@ -5,25 +5,25 @@
 mod support;
 
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, TcpClient};
-use cluster_tests::rack::{Driver, MEMCACHED_PORT, NODE_ADDRESS, Rack};
+use cluster_tests::rack::{Driver, MEMCACHED_PORT, NODE_ADDRESS, Rack, VIP};
 use cluster_tests::wait;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use support::{IN_TIME, get, heat, pool_client, set, smart};
 
 const ROUNDS: u32 = 100;
 
-fn rack(driver: Driver) -> Rack {
-    let rack = smart(driver, 2).configure(|config| {
+fn rack(driver: Driver, listen: Ipv4Addr) -> Rack {
+    let rack = smart(driver, 2).configure(move |config| {
         config.dataplane.host_interface = Some("ss0".to_owned());
         let pool = &mut config.pool[0];
-        pool.listen = Some(format!("0.0.0.0:{MEMCACHED_PORT}"));
+        pool.listen = Some(format!("{listen}:{MEMCACHED_PORT}"));
         pool.hot_threshold = 2;
     });
     rack.build().unwrap()
 }
 
-fn connect() -> TcpClient {
-    let at = SocketAddrV4::new(NODE_ADDRESS, MEMCACHED_PORT);
+fn connect(address: Ipv4Addr) -> TcpClient {
+    let at = SocketAddrV4::new(address, MEMCACHED_PORT);
     wait::until("a connection to the node", IN_TIME, || TcpClient::connect(at).ok()).unwrap()
 }
 
@@ -38,10 +38,10 @@ fn tcp_get(tcp: &mut TcpClient, key: &str) -> Option<Vec<u8>> {
 #[test]
 fn a_write_by_one_way_is_seen_by_the_other() {
     for driver in [Driver::AfXdp, Driver::AfPacket] {
-        let rack = rack(driver);
+        let rack = rack(driver, Ipv4Addr::UNSPECIFIED);
         let hits = || rack.admin().metrics().unwrap().sum("hits");
         rack.client(0).run(|| {
-            let (mut udp, mut tcp) = (pool_client(&rack), connect());
+            let (mut udp, mut tcp) = (pool_client(&rack), connect(NODE_ADDRESS));
             set(&mut udp, "k", b"first");
             heat(&rack, &mut udp, "k");
             let direct = rack.admin().metrics().unwrap().sum("direct_frames");
@@ -67,5 +67,24 @@ fn a_write_by_one_way_is_seen_by_the_other() {
             assert_eq!(after.sum("direct_frames"), direct, "the node's own connections are no strangers");
             assert!(hits() > before + f64::from(ROUNDS) / 2.0, "{} hits were too few", hits() - before);
         });
+    }
+}
+
+#[test]
+fn the_virtual_address_serves_tcp_beside_udp() {
+    for (driver, listen) in [(Driver::AfXdp, VIP), (Driver::AfPacket, Ipv4Addr::UNSPECIFIED)] {
+        let rack = rack(driver, listen);
+        rack.client(0).run(|| {
+            let mut udp = pool_client(&rack);
+            let mut tcp = connect(VIP);
+            set(&mut udp, "k", b"old");
+            heat(&rack, &mut udp, "k");
+            let command = Command::Set(Item::new(0, "new"));
+            assert_eq!(tcp.execute(Encoding::Text, b"k", &command).unwrap(), Outcome::Done);
+            assert_eq!(get(&mut udp, "k"), Some(b"new".to_vec()));
+        });
+        assert_eq!(rack.admin().metrics().unwrap().sum("direct_frames"), 0.0);
+        let mac = rack.client(0).neighbour(VIP).unwrap();
+        assert_eq!(mac.to_string(), "02:53:0a:4d:00:fe", "the port's own interface has answered ARP");
     }
 }

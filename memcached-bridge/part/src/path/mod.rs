@@ -44,6 +44,8 @@ pub enum PathError {
 pub struct PathPools {
     pub(crate) pools: Vec<Arc<PoolState>>,
     pub(crate) embedded_pools: Vec<Arc<EmbeddedState>>,
+    /// The virtual addresses at which pools with servers accept TCP connections.
+    tcp_addresses: Vec<Ipv4Addr>,
     /// What the kernel runs for the pools, until the switch takes it.
     program: Mutex<Option<KernelProgram>>,
     memory: Option<Memory>,
@@ -85,7 +87,13 @@ impl PathPools {
                 workers,
             ))
         });
-        Ok(Self { pools, embedded_pools: embedded_pools.collect(), program: Mutex::new(program), memory })
+        Ok(Self {
+            pools,
+            embedded_pools: embedded_pools.collect(),
+            tcp_addresses: tcp_addresses(config, switch),
+            program: Mutex::new(program),
+            memory,
+        })
     }
 
     /// Gives each pool the servers that it has in `config`.
@@ -145,7 +153,8 @@ impl Functions for PathPools {
     }
 
     fn host_addresses(&self) -> Vec<Ipv4Addr> {
-        self.embedded_pools.iter().map(|pool| pool.pool().vip).collect()
+        let embedded = self.embedded_pools.iter().map(|pool| pool.pool().vip);
+        embedded.chain(self.tcp_addresses.iter().copied()).collect()
     }
 
     fn kernel_program(&self) -> Option<KernelProgram> {
@@ -215,6 +224,19 @@ fn load(pools: &[Pool], switch: &fabric_switch::Config) -> Result<Option<InKerne
             Ok(None)
         }
     }
+}
+
+/// Returns the virtual addresses that their pool's `listen` covers. The host's kernel gets only the frames of the node's own VLAN.
+fn tcp_addresses(config: &Config, switch: &fabric_switch::Config) -> Vec<Ipv4Addr> {
+    let mut addresses = Vec::new();
+    for (pool, vip) in config.pools_on_path() {
+        let frontend = pool.tcp.as_ref().and_then(|tcp| tcp.frontend.as_ref());
+        let Some(listen) = frontend.and_then(|frontend| frontend.listen.tcp()) else { continue };
+        if pool.vlan == switch.vlan && (listen.ip() == vip || listen.ip().is_unspecified()) {
+            addresses.push(vip);
+        }
+    }
+    addresses
 }
 
 /// Returns the IPv4 networks: clients on the packet path have IPv4 addresses.
