@@ -3,7 +3,7 @@
 use super::host::{Host, LINK};
 use super::janitor;
 use super::server::Server;
-use super::switch::{Driver, SwitchProgram};
+use super::switch::{Driver, SwitchProgram, start_bridge};
 use super::turn::Turn;
 use super::{NODE_ADDRESS, Rack, VIP, ip, ip_batch};
 use crate::RackError;
@@ -14,6 +14,9 @@ use std::fs::File;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// The node's only port, if a bridge is the rack's switch.
+const BRIDGE_PORT: &str = "rack";
 
 type Edit = Box<dyn FnOnce(&mut NodeConfig)>;
 
@@ -28,6 +31,7 @@ pub struct RackBuilder {
     mtu: u16,
     server_threads: u16,
     alone: bool,
+    has_bridge: bool,
     edits: Vec<Edit>,
 }
 
@@ -43,6 +47,7 @@ impl RackBuilder {
             mtu: 1500,
             server_threads: 1,
             alone: true,
+            has_bridge: false,
             edits: Vec::new(),
         }
     }
@@ -75,6 +80,12 @@ impl RackBuilder {
     /// Another program than SmartSwitch.
     pub fn switch(mut self, program: SwitchProgram) -> Self {
         self.simple = Some(program);
+        self
+    }
+
+    /// Makes a Linux bridge the rack's switch, with SmartSwitch on one of its ports.
+    pub fn on_one_port(mut self) -> Self {
+        self.has_bridge = true;
         self
     }
 
@@ -122,9 +133,10 @@ impl RackBuilder {
     fn build_on(mut self, mut ground: Ground) -> Result<Rack, RackError> {
         let switch = ground.namespace("sw")?;
         prepare_switch(&switch)?;
+        let bridge = if self.has_bridge { ground.namespace("bridge")? } else { switch.clone() };
         let mut plan = self.plan().into_iter();
         let mut attach = |count: usize| -> Result<Vec<Host>, RackError> {
-            plan.by_ref().take(count).map(|planned| self.attach(&mut ground, &switch, planned)).collect()
+            plan.by_ref().take(count).map(|planned| self.attach(&mut ground, &bridge, planned)).collect()
         };
         let clients = attach(self.clients)?;
         let server_hosts = attach(self.servers)?;
@@ -137,7 +149,11 @@ impl RackBuilder {
         }
         let hosts: Vec<&Host> =
             clients.iter().chain(servers.iter().map(|server| &server.host)).chain(&others).collect();
-        let ports: Vec<String> = hosts.iter().map(|host| host.port.clone()).collect();
+        let mut ports: Vec<String> = hosts.iter().map(|host| host.port.clone()).collect();
+        if self.has_bridge {
+            connect_bridge(&bridge, &ports, &switch, self.mtu)?;
+            ports = vec![BRIDGE_PORT.to_owned()];
+        }
         let program = match self.simple.take() {
             Some(program) => program,
             None => SwitchProgram::SmartSwitch { config: Box::new(self.config(&ports, &servers)) },
@@ -189,7 +205,7 @@ impl RackBuilder {
             name: format!("mc{}", index + 1),
             address: format!("{}:{}", server.host.address, super::MEMCACHED_PORT),
             mac: server.host.mac.to_string(),
-            port: server.host.port.clone(),
+            port: if self.has_bridge { BRIDGE_PORT.to_owned() } else { server.host.port.clone() },
         };
         let mut config = NodeConfig {
             node: Node { name: "tor-1".to_owned(), address: format!("{NODE_ADDRESS}/24") },
@@ -341,6 +357,19 @@ pub(super) fn connect(host: &Host, switch: &Host, mtu: u16) -> Result<(), RackEr
     )?;
     // Now the host takes frames that the switch's kernel redirects to it. Linux tells the switch only if the link is up.
     host.exec("ethtool", &["-K", LINK, "gro", "on"]).map(drop)
+}
+
+/// Joins the hosts' `ports` in a Linux bridge, and wires the node's namespace to one more port of it.
+fn connect_bridge(bridge: &Host, ports: &[String], switch: &Host, mtu: u16) -> Result<(), RackError> {
+    prepare_switch(bridge)?;
+    let peer = format!("peer name {LINK} mtu {mtu} netns {}", bridge.namespace);
+    ip_batch(
+        &switch.namespace,
+        &[format!("link add {BRIDGE_PORT} mtu {mtu} promisc on up type veth {peer}")],
+    )?;
+    ip_batch(&bridge.namespace, &[format!("link set {LINK} up")])?;
+    bridge.exec("ethtool", &["-K", LINK, "tx", "off", "gro", "on"])?;
+    start_bridge(bridge, &[ports, &[LINK.to_owned()]].concat())
 }
 
 /// Direct server return: the server accepts packets to the VIP but never says that it has it.

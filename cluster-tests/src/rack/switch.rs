@@ -89,7 +89,7 @@ fn start_smartswitch(host: &Host, config: &NodeConfig) -> Result<Process, RackEr
     Ok(process)
 }
 
-fn start_bridge(host: &Host, ports: &[String]) -> Result<(), RackError> {
+pub(super) fn start_bridge(host: &Host, ports: &[String]) -> Result<(), RackError> {
     let mut lines = vec!["link add br0 type bridge".to_owned(), "link set br0 up".to_owned()];
     lines.extend(ports.iter().map(|port| format!("link set {port} master br0")));
     ip_batch(&host.namespace, &lines)?;

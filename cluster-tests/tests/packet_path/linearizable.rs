@@ -137,3 +137,33 @@ fn with_clients_of_the_node_over_tcp() {
         run(&rack, &Workload { routes, ..workload(&rack, seed) }, || pauses(&rack, seed));
     }
 }
+
+/// The node sees no reply to a client, so it caches a key only while nobody writes it. The servers have one thread each: with several,
+/// a fill can overtake a write that has waited for longer than a lease.
+#[test]
+fn with_the_node_on_one_port_of_a_bridge() {
+    const SHORT_LEASE_MS: u64 = 50;
+    let rack = smart(Driver::AfXdp, 2).on_one_port().configure(|config| {
+        config.dataplane.host_interface = Some("ss0".to_owned());
+        let pool = &mut config.pool[0];
+        pool.listen = Some(format!("0.0.0.0:{MEMCACHED_PORT}"));
+        pool.lease_ms = SHORT_LEASE_MS;
+        pool.hot_threshold = 2;
+        pool.auto_eject = false;
+    });
+    let rack = rack.build().unwrap();
+    let udp = Route::Udp(rack.vip());
+    until_enough_hits(seeds(2), 500, |seed| {
+        let rare_writes = Workload {
+            write_one_in: 60,
+            rest: Duration::from_millis(10),
+            encodings: vec![Encoding::Text],
+            routes: vec![udp, udp, udp, Route::Tcp(rack.vip())],
+            ..workload(&rack, seed)
+        };
+        run(&rack, &rare_writes, || pauses(&rack, seed)) as u64
+    });
+    let metrics = rack.admin().metrics().unwrap();
+    assert!(metrics.sum("hairpinned") > 0.0);
+    assert_eq!(metrics.sum("writes_acknowledged"), 0.0, "a reply has passed the node");
+}

@@ -141,6 +141,8 @@ pub trait Context<P: PacketBuf> {
     fn emit(&mut self, packet: P);
     /// Sends `packet` out of the port it counts as having come in by.
     fn emit_reply(&mut self, packet: P);
+    /// Sends a received packet on at once. Unlike an emitted one, it visits no external function again if it has the node's source MAC.
+    fn forward(&mut self, packet: P);
     /// Hands `packet` to another worker's functions, as if it had received it. Bounded: a full mailbox drops it and
     /// counts `mailbox_full`.
     fn hand_over(&mut self, to: WorkerId, packet: P);

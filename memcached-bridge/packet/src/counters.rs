@@ -10,6 +10,8 @@ fabric_dataplane::counters! {
         hits,
         /// Requests sent on to a server by rewriting the destination MAC.
         redirected,
+        /// Packets of redirected requests that left by their ingress port, because their server is behind it or was not seen yet.
+        hairpinned,
         /// Requests for several keys that the node put together from its cache and several servers.
         gathered,
         /// Write-class commands seen on their way to a server.

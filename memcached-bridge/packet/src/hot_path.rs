@@ -241,7 +241,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 burst.decide(slot, Verdict::Drop);
                 continue;
             }
-            packet.bytes_mut()[..6].copy_from_slice(&self.servers.mac(server).0);
+            self.readdress(packet, server, context);
             burst.decide(slot, Verdict::Deliver);
             self.counters.redirected += 1;
             self.servers.count_requests(server, self.worker.0, 1);

@@ -4,7 +4,7 @@
 //! A request to the pool's virtual address is read in flight. A get of a hot key turns into its own answer; what
 //! a server must answer is sent to it by rewriting the destination MAC, source untouched, so that the server
 //! answers the client directly; what no single server can answer the node gathers. Replies pass on their way back,
-//! so that the node knows when a write is done.
+//! so that the node knows when a write is done. `hairpin` has the exception: a server behind the client's own port.
 //!
 //! ```text
 //!  burst ─► whose is it? ─┬─ get of one key ──► hot table ─► answer in place      (hot_path)
@@ -39,6 +39,7 @@ mod dispatch;
 pub mod embedded;
 mod fill;
 mod gather;
+mod hairpin;
 mod hot_path;
 pub mod kernel;
 mod odd;

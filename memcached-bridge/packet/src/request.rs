@@ -160,11 +160,15 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     fn redirect_packets(&mut self, server: MemberIndex, context: &mut dyn Context<P>) {
-        let mac = self.servers.mac(server);
-        for mut packet in self.packets.drain(..) {
-            ethernet::set_destination(packet.bytes_mut(), mac);
-            context.emit(packet);
+        let mut packets = std::mem::take(&mut self.packets);
+        for mut packet in packets.drain(..) {
+            if self.readdress(&mut packet, server, context) {
+                context.forward(packet);
+            } else {
+                context.emit(packet);
+            }
         }
+        self.packets = packets;
         self.counters.redirected += 1;
         self.servers.count_requests(server, self.worker.0, 1);
     }
@@ -282,7 +286,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             self.state.coherence().expect_value(context.now());
         }
         let id = self.state.write_id(client.ip, client.port, client.request_id);
-        self.begin_write(id, request.replies(), request.keys(), context.now())
+        let replies = self.visible_replies(request, context);
+        self.begin_write(id, replies, request.keys(), context.now())
     }
 
     /// Counts a write of `keys` before it goes to its server. `false` if it cannot be tracked and must not go; that

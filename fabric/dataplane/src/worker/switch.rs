@@ -347,6 +347,12 @@ impl<I: PacketIo> Context<I::Packet> for Switch<I> {
         self.emit_by(Leg::Reply, packet);
     }
 
+    fn forward(&mut self, packet: I::Packet) {
+        // The packet must not overtake those that were emitted before it.
+        self.deliver_emitted();
+        self.deliver(packet);
+    }
+
     fn hand_over(&mut self, to: WorkerId, packet: I::Packet) {
         match self.mailboxes.put(to, packet) {
             Ok(()) => self.counters.handed_over += 1,

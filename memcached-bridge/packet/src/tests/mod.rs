@@ -3,6 +3,7 @@
 mod embedded;
 mod emptying;
 mod gathering;
+mod hairpins;
 mod hits;
 mod in_kernel;
 mod marker;
