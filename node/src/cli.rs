@@ -34,6 +34,7 @@ use crate::upgrade::ask::{UpgradeOptions, upgrade};
 const EXAMPLES: &str = "\
 Examples:
   smartswitch demo                         three nodes on this machine share one download
+  smartswitch demo switch                  as root: two racks whose switches answer by name
   smartswitch run --mirror docker.io       a pull-through cache, no configuration
   smartswitch                              memcached on 127.0.0.1:11211, no root, no configuration
   smartswitch --listen 127.0.0.1:0 --memory 1GiB
@@ -83,7 +84,7 @@ enum Command {
     /// Run a node until it is told to stop (the default).
     #[command(after_help = RUN_EXAMPLES)]
     Run(RunOptions),
-    /// Start three nodes on this machine, and show that they share one download.
+    /// Start three nodes on this machine, and show that they share one download. `demo switch` shows the switch.
     Demo(DemoOptions),
     /// Check a configuration and start nothing.
     Check(CheckOptions),

@@ -1,16 +1,17 @@
 //! `smartswitch demo`: three nodes and an origin on the loopback interface. A client reads one file through each node, and the origin
 //! counts what it sends.
 //!
-//! The origin runs in this process. The nodes are child processes with ordinary configurations.
+//! The origin runs in this process. The nodes are child processes with ordinary configurations. The module `switch` has the second demo.
 
 mod commands;
 mod fleet;
 mod origin;
+mod switch;
 
 use std::error::Error;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use node_part::terminal::{say, say_lines};
 use node_part::tls;
 use reqwest::{Client, Response};
@@ -32,12 +33,18 @@ const ABOUT: &str = "\
 It needs no root and no internet, and takes free ports of the loopback interface. Its last line begins with `ready:`.
 Ctrl-C stops the nodes and removes their files.";
 
+const ABOUT_SWITCH: &str = "\
+It needs root, iproute2 and a binary with DPDK, but no internet, no NIC and no huge pages. The machine's own network stays
+as it is. Its last line begins with `ready:`. Ctrl-C stops the nodes, and removes their files and the namespaces.";
+
 /// Options of `demo`.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
 pub struct DemoOptions {
+    #[command(subcommand)]
+    other: Option<OtherDemo>,
     /// End after the reads, and do not wait for Ctrl-C.
-    #[arg(long)]
+    #[arg(long, global = true)]
     once: bool,
     /// Be a node of the demo with this number.
     #[arg(long, hide = true, requires = "node")]
@@ -45,6 +52,13 @@ pub struct DemoOptions {
     /// The id of that node.
     #[arg(long, hide = true, requires = "of")]
     node: Option<usize>,
+}
+
+#[derive(Debug, Subcommand)]
+enum OtherDemo {
+    /// Build two racks in network namespaces, and show that their switches answer by name. Needs root.
+    #[command(after_help = ABOUT_SWITCH)]
+    Switch,
 }
 
 /// Runs the demo until it is told to stop.
@@ -66,9 +80,15 @@ pub fn demo(
         let mut terminate = signal(SignalKind::terminate())?;
         let mut hangup = signal(SignalKind::hangup())?;
         let mut quit = signal(SignalKind::quit())?;
+        let showing = async {
+            match options.other {
+                None => show(options.once).await,
+                Some(OtherDemo::Switch) => switch::show(options.once).await,
+            }
+        };
         // A signal drops the future, and with it the fleet.
         tokio::select! {
-            shown = show(options.once) => return shown,
+            shown = showing => return shown,
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
             _ = hangup.recv() => {}
@@ -81,8 +101,7 @@ pub fn demo(
 
 async fn show(once: bool) -> Result<(), Box<dyn Error>> {
     let client = Client::builder().no_proxy().tls_certs_only([]).timeout(TIMEOUT).build()?;
-    let origin =
-        Origin::start().await.map_err(|error| format!("cannot start the origin on 127.0.0.1: {error}"))?;
+    let origin = Origin::start().map_err(|error| format!("cannot start the origin on 127.0.0.1: {error}"))?;
     let mut fleet = Fleet::start(origin.address)?;
     say(format_args!(
         "Starting three nodes and an origin. Configurations and logs are in {}",
@@ -91,7 +110,9 @@ async fn show(once: bool) -> Result<(), Box<dyn Error>> {
     let nodes = fleet.wait_ready().await?;
     for node in &nodes {
         fleet
-            .wait(node.id, "find the other nodes", async || knows_all(&client, node, nodes.len()).await)
+            .wait(node.id, "find the other nodes", async || {
+                knows_all(&client, &node.admin, nodes.len()).await
+            })
             .await?;
     }
     read_through_each(&client, &origin, &nodes).await?;
@@ -106,8 +127,8 @@ async fn show(once: bool) -> Result<(), Box<dyn Error>> {
 }
 
 /// Returns `Some` if a node knows that all `count` nodes are up and have the origin. Before that it might not use its peers.
-async fn knows_all(client: &Client, node: &Node, count: usize) -> Option<()> {
-    let url = format!("{}/api/content/where?name=/files/{ORIGIN}/{MODEL}", node.admin);
+async fn knows_all(client: &Client, admin: &str, count: usize) -> Option<()> {
+    let url = format!("{admin}/api/content/where?name=/files/{ORIGIN}/{MODEL}");
     let found: Value =
         serde_json::from_slice(&client.get(url).send().await.ok()?.bytes().await.ok()?).ok()?;
     (found["origins"].as_array()?.len() == count).then_some(())
@@ -115,7 +136,7 @@ async fn knows_all(client: &Client, node: &Node, count: usize) -> Option<()> {
 
 /// Reads the model through each node, and prints the origin's count after each read.
 async fn read_through_each(client: &Client, origin: &Origin, nodes: &[Node]) -> Result<(), String> {
-    let (content, mib) = (origin.model(), |bytes: usize| bytes as f64 / MIB);
+    let (content, mib) = (origin.content(MODEL), |bytes: usize| bytes as f64 / MIB);
     say_lines(format!(
         "\nA client in each rack reads {MODEL} ({:.1} MiB) through its node:\n\n",
         mib(content.len())
@@ -129,9 +150,9 @@ async fn read_through_each(client: &Client, origin: &Origin, nodes: &[Node]) -> 
         if response.bytes().await.map_err(failed)? != content {
             return Err(format!("node {id} gave other bytes than the origin has"));
         }
-        say(format_args!("  {id:<4}  {rack:<11}  {source:<15}  {:.1} MiB", mib(origin.model_bytes_sent())));
+        say(format_args!("  {id:<4}  {rack:<11}  {source:<15}  {:.1} MiB", mib(origin.bytes_sent(MODEL))));
     }
-    let (read, sent) = (nodes.len() * content.len(), origin.model_bytes_sent());
+    let (read, sent) = (nodes.len() * content.len(), origin.bytes_sent(MODEL));
     let times = match sent == content.len() {
         true => "once".to_owned(),
         false => format!("{:.2} times", sent as f64 / content.len() as f64),

@@ -7,7 +7,7 @@
 //! | [`cli`] | the command line |
 //! | [`config`] | the configuration file |
 //! | [`check`] | `smartswitch check` |
-//! | [`demo`] | `smartswitch demo`: three nodes and an origin on this machine |
+//! | [`demo`] | `smartswitch demo`: three nodes and an origin on this machine, or two racks with their switches |
 //! | [`mirror`] | `smartswitch run --mirror`: a pull-through cache without a configuration file |
 //! | `memory` | the most memory that a node can take |
 //! | `parts` | the list of parts |

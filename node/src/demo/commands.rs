@@ -31,14 +31,14 @@ pub(super) fn list(origin: SocketAddr, nodes: &[Node]) -> Vec<String> {
 }
 
 /// Returns the word by which a shell runs this binary. After `make demo` it is not in the `PATH`.
-fn own_command() -> String {
+pub(super) fn own_command() -> String {
     let Ok(own) = env::current_exe() else { return "smartswitch".to_owned() };
     let folders = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&folders).find_map(|folder| folder.join("smartswitch").canonicalize().ok());
     if found.as_ref() == Some(&own) { "smartswitch".to_owned() } else { shell_word(&own.to_string_lossy()) }
 }
 
-fn shell_word(text: &str) -> String {
+pub(super) fn shell_word(text: &str) -> String {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }

@@ -27,6 +27,8 @@ use crate::telemetry::Telemetry;
 
 /// The rack of each node, each in a zone of its own. The ids of the nodes count from 1.
 const RACKS: [&str; 3] = ["east/rack1", "west/rack1", "north/rack1"];
+/// The folder of the CA, within that of the demo.
+const PKI_FOLDER: &str = "pki";
 /// How long a node may take for each step of its start.
 const START: Duration = Duration::from_secs(60);
 /// The pause between two checks of the nodes.
@@ -49,42 +51,63 @@ pub(super) struct Node {
 
 /// The processes of the nodes, and their folder.
 pub(super) struct Fleet {
+    /// The random number in the folder's name.
+    demo: u64,
     folder: PathBuf,
     processes: Vec<Child>,
 }
 
 impl Fleet {
-    /// Makes certificates and configurations, and starts the nodes.
+    /// Makes certificates and configurations, and starts three nodes on the loopback interface.
     pub(super) fn start(origin: SocketAddr) -> Result<Self, Box<dyn Error>> {
+        let mut fleet = Self::create()?;
+        let authority = fleet.create_authority()?;
+        let addresses = ids().map(free_address).collect::<io::Result<Vec<_>>>();
+        let addresses = addresses
+            .map_err(|error| format!("cannot find a free port on the loopback interface: {error}"))?;
+        for id in ids() {
+            let files = Self::issue(&authority, id)?;
+            fleet.start_node(&configuration(id, &fleet.data_folder(id), &files, &addresses, origin)?)?;
+        }
+        Ok(fleet)
+    }
+
+    /// Makes the folder of a fleet that has no nodes yet.
+    pub(super) fn create() -> Result<Self, Box<dyn Error>> {
         let demo = fastrand::u64(..);
         let folder = folder_of(demo)?;
         DirBuilder::new().mode(0o700).create(&folder).map_err(|error| {
             format!("cannot make {}: {error}; set TMPDIR to a folder that you may write to", folder.display())
         })?;
-        let mut fleet = Self { folder, processes: Vec::new() };
-        // A CA must outlast its certificates.
-        let authority =
-            Authority::create(&fleet.folder.join("pki"), "SmartSwitch demo CA", Validity::days(366)?)?;
-        let addresses = ids().map(free_address).collect::<io::Result<Vec<_>>>();
-        let addresses = addresses
-            .map_err(|error| format!("cannot find a free port on the loopback interface: {error}"))?;
-        for id in ids() {
-            let files = authority.issue(id.to_string().parse()?, &[], Validity::days(365)?)?;
-            let text = configuration(id, &fleet.folder, &files, &addresses, origin)?;
-            let started = fs::write(file_of(&fleet.folder, id, "toml"), text)
-                .and_then(|()| fleet.spawn(demo, id, &files.ca));
-            fleet.processes.push(started.map_err(|error| format!("cannot start node {id}: {error}"))?);
-        }
-        Ok(fleet)
+        Ok(Self { demo, folder, processes: Vec::new() })
     }
 
-    fn spawn(&self, demo: u64, id: usize, ca: &Path) -> io::Result<Child> {
+    pub(super) fn create_authority(&self) -> Result<Authority, Box<dyn Error>> {
+        // A CA must outlast its certificates.
+        Ok(Authority::create(&self.folder.join(PKI_FOLDER), "SmartSwitch demo CA", Validity::days(366)?)?)
+    }
+
+    /// Makes the certificate of node `id`.
+    pub(super) fn issue(authority: &Authority, id: usize) -> Result<Files, Box<dyn Error>> {
+        Ok(authority.issue(id.to_string().parse()?, &[], Validity::days(365)?)?)
+    }
+
+    /// Starts the next node, in the network namespace of the calling thread. The ids count from 1.
+    pub(super) fn start_node(&mut self, configuration: &str) -> Result<(), String> {
+        let id = self.processes.len() + 1;
+        let started =
+            fs::write(file_of(&self.folder, id, "toml"), configuration).and_then(|()| self.spawn(id));
+        self.processes.push(started.map_err(|error| format!("cannot start node {id}: {error}"))?);
+        Ok(())
+    }
+
+    fn spawn(&self, id: usize) -> io::Result<Child> {
         let log = fs::File::create(file_of(&self.folder, id, "log"))?;
         let mut command = Command::new(env::current_exe()?);
-        command.args(["demo", "--of", &demo.to_string(), "--node", &id.to_string()]);
+        command.args(["demo", "--of", &self.demo.to_string(), "--node", &id.to_string()]);
         HIDDEN_VARIABLES.iter().for_each(|name| _ = command.env_remove(name));
         // A node with HTTP origins needs some CA, and the machine may have none.
-        command.env("SSL_CERT_FILE", ca);
+        command.env("SSL_CERT_FILE", self.folder.join(PKI_FOLDER).join("ca.crt"));
         // In a group of its own, the node gets no signal from the terminal.
         command.process_group(0).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()
     }
@@ -93,16 +116,29 @@ impl Fleet {
         &self.folder
     }
 
-    /// Waits for the `ready:` line of each node.
+    pub(super) fn data_folder(&self, id: usize) -> PathBuf {
+        file_of(&self.folder, id, "data")
+    }
+
+    /// Waits for the `ready:` line of each of the three nodes.
     pub(super) async fn wait_ready(&mut self) -> Result<Vec<Node>, String> {
         let mut nodes = Vec::new();
         for id in ids() {
-            let log = file_of(&self.folder, id, "log");
-            nodes.push(
-                self.wait(id, "start", async || ready_node(id, &fs::read_to_string(&log).ok()?)).await?,
-            );
+            let line = self.wait_ready_line(id).await?;
+            nodes.push(ready_node(id, &line).ok_or_else(|| self.with_log(id, "serves no files"))?);
         }
         Ok(nodes)
+    }
+
+    /// Waits until a node has logged its whole `ready:` line, and returns the rest of that line.
+    pub(super) async fn wait_ready_line(&mut self, id: usize) -> Result<String, String> {
+        let path = file_of(&self.folder, id, "log");
+        let ready_line = async || {
+            let log = fs::read_to_string(&path).ok()?;
+            let (line, _) = log.split_once("ready: ")?.1.split_once('\n')?;
+            Some(line.to_owned())
+        };
+        self.wait(id, "start", ready_line).await
     }
 
     /// Waits until `check` returns something. Fails if a node ends, or if node `id` takes too long to `act`.
@@ -130,7 +166,7 @@ impl Fleet {
     /// Waits until a node ends, and returns the message about it.
     pub(super) async fn failure(&mut self) -> String {
         loop {
-            let ended = ids()
+            let ended = (1..)
                 .zip(&mut self.processes)
                 .find_map(|(id, process)| Some((id, process.try_wait().ok()??)));
             match ended {
@@ -210,14 +246,13 @@ fn free_address(id: usize) -> io::Result<SocketAddr> {
 
 fn configuration(
     id: usize,
-    folder: &Path,
+    data: &Path,
     files: &Files,
     addresses: &[SocketAddr],
     origin: SocketAddr,
 ) -> Result<String, String> {
-    let text = |path: &Path| Ok::<_, String>(quote(&path.to_str().ok_or("TMPDIR must be UTF-8")?.into()));
-    let (data, ca) = (text(&file_of(folder, id, "data"))?, text(&files.ca)?);
-    let (certificate, key) = (text(&files.certificate)?, text(&files.key)?);
+    let data = quote_path(data)?;
+    let certificate = certificate_keys(files)?;
     let (rack, listen) = (RACKS[id - 1], addresses[id - 1]);
     let founders: Vec<String> = ids().map(|id| id.to_string()).collect();
     let peer =
@@ -235,10 +270,7 @@ listen = "127.0.0.1:0"
 
 [fabric]
 listen = "{listen}"
-ca = {ca}
-certificate = {certificate}
-key = {key}
-
+{certificate}
 {peers}[directory]
 founders = {founders:?}
 
@@ -253,9 +285,21 @@ proxy = "none"
     ))
 }
 
-/// Returns a node, if its log has the whole `ready:` line.
-fn ready_node(id: usize, log: &str) -> Option<Node> {
-    let (line, _) = log.split_once("ready: ")?.1.split_once('\n')?;
+/// Returns the lines of `[fabric]` that name a node's certificate.
+pub(super) fn certificate_keys(files: &Files) -> Result<String, String> {
+    let ca = quote_path(&files.ca)?;
+    let certificate = quote_path(&files.certificate)?;
+    let key = quote_path(&files.key)?;
+    Ok(format!("ca = {ca}\ncertificate = {certificate}\nkey = {key}\n"))
+}
+
+/// Returns a path as a value in a configuration.
+pub(super) fn quote_path(path: &Path) -> Result<String, String> {
+    Ok(quote(&path.to_str().ok_or("TMPDIR must be UTF-8")?.into()))
+}
+
+/// Returns the node that a `ready:` line describes.
+fn ready_node(id: usize, line: &str) -> Option<Node> {
     let url = |name: &str| {
         line.split(", ").find_map(|words| words.strip_prefix(name)?.strip_suffix('/')).map(str::to_owned)
     };

@@ -1,5 +1,8 @@
 //! `smartswitch demo`: what it shows, the commands that it prints, and that nothing of it stays.
 
+#[cfg(feature = "dpdk")]
+mod switch;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -167,4 +170,17 @@ fn root_the_demo_needs_no_root_no_home_and_no_network() {
     command.args(["--net", "--mount", "sh", "-ec", script, SMARTSWITCH]).current_dir(scratch.path());
     assert!(said(&mut command, 0).ends_with(&format!("{ONCE}\n")));
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 1);
+}
+
+#[test]
+fn root_the_demo_of_the_switch_says_all_that_it_lacks() {
+    let scratch = Scratch::new("demo-lacks").unwrap();
+    fs::set_permissions(scratch.path(), Permissions::from_mode(0o777)).unwrap();
+    let script = r#"touch smartswitch; mount --bind "$0" smartswitch; mount -t tmpfs none /usr/sbin; mount -t tmpfs none /dev/net
+        exec setpriv --reuid 65534 --regid 65534 --clear-groups env -i PATH=/nowhere ./smartswitch demo switch"#;
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--mount", "sh", "-ec", script, SMARTSWITCH]).current_dir(scratch.path());
+    let message = said(&mut command, 1);
+    assert_has(&message, &["run it with sudo", "install iproute2", "modprobe tun"]);
+    assert_eq!(message.contains("install libdpdk-dev"), !cfg!(feature = "dpdk"));
 }

@@ -34,8 +34,8 @@ const ISOLATE: &str = "mount --make-rprivate /; ip link set lo up; mount -t tmpf
 const STAND_INS: [(&str, &str); 2] = [
     (
         "make",
-        r#"case $1 in run | demo | help) only=--assume-old=build ;; *) only=--dry-run ;; esac
-        exec /usr/bin/make -C "$CLONE" "$only" FAST=smartswitch "$@""#,
+        r#"case $1 in run | demo | demo-switch | help) only='-o build -o setup-switch' ;; *) only=--dry-run ;; esac
+        exec /usr/bin/make -C "$CLONE" $only FAST=smartswitch "$@""#,
     ),
     ("cargo", r#"[ "$1" = install ]"#),
 ];
@@ -88,7 +88,7 @@ fn fits(pattern: &str, line: &str) -> bool {
 fn is_server(command: &str) -> bool {
     let words: Vec<&str> = command.split_whitespace().take_while(|word| *word != "#").collect();
     match words[..] {
-        ["smartswitch"] | ["make" | "smartswitch", "run" | "demo", ..] => true,
+        ["smartswitch"] | ["make" | "smartswitch", "run" | "demo" | "demo-switch", ..] => true,
         ["smartswitch", option, ..] => option.starts_with('-') && !["--help", "--version"].contains(&option),
         _ => false,
     }
@@ -164,6 +164,9 @@ fn follow(steps: &[Step], home: &Path) {
             }
             Step::Run { command, expected } => (command, expected),
         };
+        if command == "make demo-switch" && !cfg!(feature = "dpdk") {
+            continue;
+        }
         println!("$ {command}");
         server.take_if(|_| is_server(command)).into_iter().for_each(Job::interrupt);
         let (job, output) = Job::start(command, home, number);
