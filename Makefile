@@ -33,7 +33,7 @@ PROGRAMS = $(BUILD_RELEASE) -p cluster-tests --features cluster-tests/bench --bi
 # Builds only that program, without optimization, for a node that is already built. It chooses the features of `BUILD`.
 BUILD_FAST_DRIVER = ops/cargo build --profile fast --workspace --features cluster-tests/bench --bin $@ --test example
 
-.PHONY: help env build run demo top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
+.PHONY: help env build run demo demo-switch top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -53,6 +53,9 @@ run: build ## Build and run a node: memcached on 127.0.0.1:11211, the folder doc
 
 demo: build ## Build as for `run`, start three nodes on this machine, and show that they share one download.
 	$(FAST) demo
+
+demo-switch: setup-switch build ## Build as for `run`, and show two racks whose switches answer by name. Needs root, or sudo.
+	$(if $(filter 0,$(shell id -u)),,sudo) $(FAST) demo switch
 
 top: build ## Show live rates of the node on this machine.
 	$(FAST) top
@@ -136,9 +139,9 @@ check: setup-check ## Format, the linters of all languages, the Helm chart, lice
 	@ops/step 'Check the Helm chart' python3 -B cluster-tests/chart
 	@ops/step 'Check the alerts' promtool test rules ops/monitoring/tests.yml
 
-rack: setup-test ## Build one rack in network namespaces that a person can play in. Needs root.
-	$(PROGRAMS)
-	$(RELEASE)/rack
+rack: setup-rack build ## Build one rack with real memcached servers in network namespaces, to play in. Needs root.
+	$(BUILD) --bin rack
+	$(dir $(FAST))rack
 
 lab: setup-lab ## Deploy three racks with Ansible, to Debian hosts on this machine that a person can play with. Needs root.
 	$(BUILD_WITHOUT_DPDK)
