@@ -33,7 +33,7 @@ fn commands_show_names_as_text() {
     assert_text(&json);
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()[0]["name"], ODD);
     assert_text(&said(node.command("get -o /dev/null").arg(format!("here/{ODD}")), 0));
-    wait("the missing folder", || (node.metric("smartswitch_part_troubles") > 0.0).then_some(()));
+    wait("the missing folder", || (node.metric("smartswitch_part_faults") > 0.0).then_some(()));
     assert_text(&node.run("status", 1));
     assert_text(&node.run("top --once --interval 0.05", 0));
     assert_text(&node.run("top --once --interval 0.05 --json", 0));

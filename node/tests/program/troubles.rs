@@ -34,13 +34,14 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
 
     let node = Node::start_file(&file);
     assert_eq!(node.ask("set a 0 0 1\r\n1\r\n"), "STORED\r\n");
-    node.wait_metric("smartswitch_part_troubles", 2.0);
+    node.wait_metric("smartswitch_part_troubles", 1.0);
+    node.wait_metric("smartswitch_part_faults", 1.0);
     for (command, code) in [("status", 1), ("top --once --interval 0.05", 0), ("reload --dry-run", 0)] {
         assert_has(&node.run(command, code), &causes);
     }
     assert_eq!(
-        ["", "/memcached", "/content"].map(|part| node.http(&format!("/healthz{part}")).0),
-        [200, 200, 503]
+        ["", "/memcached", "/content", "/directory"].map(|part| node.http(&format!("/healthz{part}")).0),
+        [200, 200, 200, 503]
     );
 
     // A reload refuses new trouble only.
@@ -52,7 +53,9 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
 
     fs::create_dir(folder).unwrap();
     authority.renew(NodeId::FIRST, &[], until(now + DAY)).unwrap();
-    wait("the end of the troubles", || (node.metric("smartswitch_part_troubles") == 0.0).then_some(()));
+    for metric in ["smartswitch_part_troubles", "smartswitch_part_faults"] {
+        wait(metric, || (node.metric(metric) == 0.0).then_some(()));
+    }
     assert_has(&node.run("status", 0), &["directory 127.0.0.1:"]);
     assert_has(&check(0), &["the `certificate` in [fabric], expires at"]);
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `files` | finds the origin of a file, and its current version |
 //! | `local` | a folder of this machine |
+//! | `probe` | notices a folder that is missing |
 //! | `remote` | a folder of other nodes |
 //! | `origin` | the interface of both, and the names of their files |
 //! | `descriptions` | the last known versions of other nodes' files, on this node's disk |
@@ -14,4 +15,5 @@ pub(crate) mod files;
 pub(crate) mod local;
 pub(crate) mod numbering;
 pub(crate) mod origin;
+pub(crate) mod probe;
 mod remote;

@@ -264,6 +264,7 @@ impl ContentPart {
         tasks.spawn(async move { answerer.answer_interests().await });
         let announcer = Arc::clone(&self);
         tasks.spawn(async move { announcer.files.announce(announcer.node).await });
+        tasks.spawn(folder::probe::probe_forever(self.files.watch_own()));
         tasks.spawn(Arc::clone(&self).follow_log());
         tasks.spawn(Arc::clone(&self).sweep_tables());
         if self.config.disks.len() > 1 {
@@ -349,12 +350,9 @@ impl Part for ContentPart {
             .extend_from_slice(&self.origin_digests.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    fn troubles(&self) -> Vec<String> {
-        self.files.own().values().filter_map(|own| own.place.probe().err()).collect()
-    }
-
     fn faults(&self) -> Vec<String> {
         status::disk::faults(&self.store.status())
+            .chain(self.files.own().values().filter_map(|own| own.fault.borrow().clone()))
             .chain(self.web.sites.faults())
             .chain(self.replay.faults())
             .collect()

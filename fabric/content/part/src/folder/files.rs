@@ -75,6 +75,8 @@ pub(crate) struct Own {
     /// `None` for an HTTP origin, which only the [HTTP cache](crate::http) reads.
     folder: Option<Arc<dyn FileTree>>,
     pub(crate) place: Place,
+    /// The reason why the folder could not be opened at the last probe.
+    pub(crate) fault: watch::Sender<Option<String>>,
     /// Places for questions of other nodes.
     pub(crate) questions: Semaphore,
 }
@@ -93,7 +95,12 @@ fn open_origin(place: &Place) -> Own {
         Place::Folder(path) => Some(Arc::new(Folder::new(path)) as Arc<dyn FileTree>),
         Place::Web(_) => None,
     };
-    Own { folder, place: place.clone(), questions: Semaphore::new(MAX_QUESTIONS) }
+    Own {
+        folder,
+        place: place.clone(),
+        fault: watch::Sender::default(),
+        questions: Semaphore::new(MAX_QUESTIONS),
+    }
 }
 
 /// Returns the identity of an origin. Two nodes with the same URL have the same origin, two nodes with a folder have different
@@ -137,6 +144,11 @@ impl Files {
     /// Returns the origins of this node.
     pub(crate) fn own(&self) -> OwnOrigins {
         self.own.borrow().clone()
+    }
+
+    /// Returns a watch of this node's origins.
+    pub(crate) fn watch_own(&self) -> watch::Receiver<OwnOrigins> {
+        self.own.subscribe()
     }
 
     /// Replaces the origins of this node.
