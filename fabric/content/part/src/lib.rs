@@ -129,6 +129,8 @@ pub struct ContentPart {
     replay: Replay,
     frontend: Arc<Frontend>,
     listeners: Mutex<Listeners>,
+    /// The time that downloads have when the node stops.
+    drain: Duration,
     origin_digests: Mutex<Vec<Setting>>,
     intercepted: Mutex<Intercepted>,
     node: NodeId,
@@ -190,6 +192,7 @@ impl ContentPart {
             recent_purges: RecentPurges::default(),
             replay: Replay::new(identity.data(), wiring.barrier.clone()),
             listeners: Mutex::default(),
+            drain: identity.drain,
             origin_digests: Mutex::default(),
             node: identity.id,
             rack: identity.rack.clone(),
@@ -213,9 +216,12 @@ impl ContentPart {
         self.pools.configure(config);
         self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
-        let versions = if self.config.http2 { Versions::All } else { Versions::Http1 };
-        self.listeners().serve(bound, versions, &self.server, &self.frontend);
+        self.listeners().serve(bound, self.versions(), &self.server, &self.frontend);
         self.intercepted().serve(config, &self.server, &self.frontend);
+    }
+
+    fn versions(&self) -> Versions {
+        if self.config.http2 { Versions::All } else { Versions::Http1 }
     }
 
     fn intercepted(&self) -> MutexGuard<'_, Intercepted> {
@@ -274,14 +280,17 @@ impl ContentPart {
             tasks.spawn(Arc::clone(routes).hand_over());
         }
         _ = draining.wait_for(|draining| *draining).await;
-        let (answering, intercepted) = (self.listeners().close(), self.intercepted().close());
+        let intercepted = self.intercepted().close();
+        let answering = self.close_listeners().await;
         if node_part::listen::handover::has_begun() {
             // The new process runs these background tasks from now on.
             tasks.shutdown().await;
             // No replay will release the requests that still wait for one.
             self.neighbours.purges.open();
         }
-        answering.join_all().await;
+        for connections in answering {
+            connections.join_all().await;
+        }
         intercepted.join_all().await;
         tasks.shutdown().await;
         // After a handover the store is read-only. It stays open then, because HDFS may still read from it.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -35,8 +37,14 @@ struct Settings {
 struct Listener {
     address: SocketAddr,
     settings: watch::Sender<Settings>,
-    /// Dropping it closes the address. Requests under way are answered.
-    _open: watch::Sender<bool>,
+    /// A duplicate of the socket, which stays open during a [pause](Listeners::pause).
+    spare: Option<OwnedFd>,
+    /// Dropping it ends the accepting. Requests under way are answered.
+    accepting: Option<watch::Sender<bool>>,
+}
+
+fn duplicate(socket: &OwnedFd) -> io::Result<TcpListener> {
+    TcpListener::from_std(socket.try_clone()?.into())
 }
 
 /// The addresses of a configuration, each with its socket if it is new.
@@ -99,6 +107,7 @@ impl Listeners {
             };
             let (settings, open) = (watch::Sender::new(settings), watch::Sender::new(false));
             let address = socket.local_addr().unwrap_or(key.0);
+            let spare = socket.as_fd().try_clone_to_owned().ok();
             self.tasks.spawn(serve(
                 Arc::clone(server),
                 socket,
@@ -107,7 +116,7 @@ impl Listeners {
                 Arc::clone(frontend),
                 open.subscribe(),
             ));
-            self.open.insert(key, Listener { address, settings, _open: open });
+            self.open.insert(key, Listener { address, settings, spare, accepting: Some(open) });
         }
     }
 
@@ -132,6 +141,32 @@ impl Listeners {
             (origin, text)
         };
         self.open.values().map(describe).collect::<BTreeMap<_, _>>().into_values().collect()
+    }
+
+    /// Stops accepting, and keeps the addresses open. The returned tasks end when their requests are answered.
+    pub(crate) fn pause(&mut self) -> JoinSet<()> {
+        for open in self.open.values_mut() {
+            open.accepting = None;
+        }
+        std::mem::take(&mut self.tasks)
+    }
+
+    /// Accepts again after a [pause](Self::pause).
+    pub(crate) fn resume(&mut self, versions: Versions, server: &Arc<Server>, frontend: &Arc<Frontend>) {
+        for open in self.open.values_mut() {
+            // Without a free descriptor, the clients of this address wait.
+            let Some(Ok(socket)) = open.spare.as_ref().map(duplicate) else { continue };
+            let closed = open.accepting.insert(watch::Sender::new(false)).subscribe();
+            let settings = open.settings.subscribe();
+            self.tasks.spawn(serve(
+                Arc::clone(server),
+                socket,
+                versions,
+                settings,
+                Arc::clone(frontend),
+                closed,
+            ));
+        }
     }
 
     /// Closes all addresses. The returned tasks end when their requests are answered.
