@@ -3,7 +3,7 @@
 //! | path | answer |
 //! |---|---|
 //! | `/` | a page that shows the status live, with `/page.css`, `/page.js` and `/icon.svg` |
-//! | `/healthz` | `ok`, or 503 while the node drains |
+//! | `/healthz` | `ok` |
 //! | `/healthz/PART` | the same, and 503 while the part waits for something |
 //! | `/metrics` | Prometheus text |
 //! | `/api/status` | the state of the node and its parts as JSON |
@@ -12,6 +12,8 @@
 //! | `/api/PART/...` | routes of the parts |
 //! | `POST /api/reload`, `POST /api/reload?dry_run=true` | [`Report`](crate::reload::Report) as JSON |
 //! | `POST /api/upgrade` | the outcome of an [upgrade](crate::upgrade) as JSON. It takes no parameter |
+//!
+//! A node that stops answers every request with 503 until its process ends. systemd keeps the socket open, so nobody would be refused.
 //!
 //! Requests that change something need the header [`CHANGE_HEADER`], which no page of another site can send, and the right to
 //! do so (`admin/rights.rs`). All requests must call the node by an address or a name of its own; `admin/hosts.rs` says why.
@@ -103,27 +105,22 @@ impl Listener {
         Ok(format!("{scheme}://{}/", self.tcp.local_addr()?))
     }
 
-    /// Serves until `draining` turns true and the open requests are answered.
+    /// Serves until `closing` turns true and the open requests are answered.
     pub(crate) async fn serve(
         self,
         reloader: Arc<Reloader>,
         upgrader: Arc<Upgrader>,
         gatherer: Arc<Gatherer>,
         draining: Draining,
+        closing: Draining,
     ) {
         let Self { tcp, tls, config } = self;
         let server = Server::new("admin", config.allow, LIMITS);
         let hosts = Arc::new(Hosts::new(config.hosts));
-        let router = router(Admin {
-            reloader,
-            upgrader,
-            gatherer,
-            server: Arc::clone(&server),
-            hosts,
-            draining: draining.clone(),
-        });
+        let router =
+            router(Admin { reloader, upgrader, gatherer, server: Arc::clone(&server), hosts, draining });
         let service = |peer: Peer| TowerToHyperService::new(router.layer(Extension(peer)));
-        server.serve_with(tcp, || tls.clone(), service, draining).await;
+        server.serve_with(tcp, || tls.clone(), service, closing).await;
     }
 }
 
@@ -146,7 +143,8 @@ fn router(admin: Admin) -> Router {
         .layer(middleware::from_fn_with_state(admin, check_request))
 }
 
-/// Refuses requests for foreign names, changes that a page of another site asks for, and changes without the right.
+/// Refuses all requests while the node stops. Also refuses requests for foreign names, changes that a page of another site asks for, and
+/// changes without the right.
 async fn check_request(
     State(admin): State<Admin>,
     Extension(peer): Extension<Peer>,
@@ -158,6 +156,9 @@ async fn check_request(
             "`{name}` is not known as a name of this node: add it to `hosts` in [admin], without the port, or ask by IP address\n"
         );
         return (StatusCode::MISDIRECTED_REQUEST, reason).into_response();
+    }
+    if *admin.draining.borrow() && !listen::handover::has_begun() {
+        return (StatusCode::SERVICE_UNAVAILABLE, "draining\n").into_response();
     }
     if request.method() == Method::POST && !request.headers().contains_key(CHANGE_HEADER) {
         let reason = format!("a change needs the header `{CHANGE_HEADER}`, which `smartswitch` sends\n");
@@ -214,10 +215,7 @@ async fn asset(content_type: &'static str, content: &'static str) -> Response {
     ([(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, "no-cache")], content).into_response()
 }
 
-async fn health(State(admin): State<Admin>) -> Response {
-    if *admin.draining.borrow() && !listen::handover::has_begun() {
-        return (StatusCode::SERVICE_UNAVAILABLE, "draining\n").into_response();
-    }
+async fn health() -> Response {
     "ok\n".into_response()
 }
 
@@ -225,7 +223,7 @@ async fn health_of_part(State(admin): State<Admin>, Path(name): Path<String>) ->
     match admin.reloader.registry.describe().iter().find(|part| part.name == name) {
         None => (StatusCode::NOT_FOUND, "this node has no such part; `smartswitch status` lists them\n")
             .into_response(),
-        Some(part) if part.troubles.is_empty() => health(State(admin)).await,
+        Some(part) if part.troubles.is_empty() => health().await,
         Some(part) => unavailable(part),
     }
 }

@@ -14,6 +14,7 @@
 //! | [`run`], `starter`, `upkeep` | open the parts, try again those that wait, run and drain them |
 //! | `certificates` | when the certificates of all parts end |
 //! | `capabilities` | drops the capabilities that the configuration does not need |
+//! | `space` | checks that a folder can be written |
 //! | `service` | the user of the package's service |
 //! | [`status`] | state and metrics of all parts, and the view of the fleet |
 //! | [`admin`] | health, metrics, status and a page over HTTP |
@@ -47,6 +48,7 @@ pub mod reload;
 pub mod run;
 mod service;
 mod sharing;
+mod space;
 mod starter;
 pub mod status;
 pub mod telemetry;

@@ -4,10 +4,12 @@
 //! request; other changes wait for a restart, and the report says so. A file with errors changes nothing.
 
 pub mod ask;
+mod freeze;
 mod shared;
 pub(crate) mod socket;
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use naming_directory_part::Directory;
@@ -26,6 +28,7 @@ use crate::sharing;
 use crate::starter::Starter;
 use crate::status::Registry;
 use crate::telemetry::Log;
+pub(crate) use freeze::Frozen;
 use shared::Sharing;
 
 /// The keys of the node itself that a reload takes on.
@@ -64,6 +67,8 @@ pub enum ReloadError {
     Unreadable(#[from] Unreadable),
     #[error("{0}; other parts may have taken on their changes, so reload again once this is mended")]
     Part(BoxError),
+    #[error("an upgrade or a stop is under way, so nothing has changed; reload again after it")]
+    Ending,
     #[error("the reload ended in a panic")]
     Panicked,
 }
@@ -84,6 +89,8 @@ pub(crate) struct Reloader {
     first_problems: Vec<Problem>,
     /// Locked during a reload and while a part opens, so that no part misses a change.
     current: Mutex<Current>,
+    /// Whether a [`Frozen`] exists.
+    is_frozen: AtomicBool,
 }
 
 struct Current {
@@ -118,6 +125,7 @@ impl Reloader {
             started: file,
             first_problems,
             current,
+            is_frozen: AtomicBool::new(false),
         }
     }
 
@@ -133,8 +141,10 @@ impl Reloader {
 
     /// Tries again to open the parts that wait.
     pub(crate) fn retry(&self) {
-        let Current { file, starter, .. } = &mut *self.current();
-        starter.retry(file, &self.registry);
+        let current = &mut *self.current();
+        if !self.is_ending(current) {
+            current.starter.retry(&current.file, &self.registry);
+        }
     }
 
     /// Reads the certificates and the token of the configuration in force again.
@@ -162,6 +172,9 @@ impl Reloader {
 
     fn reload_now(&self, dry_run: bool) -> Result<Report, ReloadError> {
         let mut current = self.current();
+        if self.is_ending(&current) {
+            return Err(ReloadError::Ending);
+        }
         let Merged { file, overrides, unapplied } = current.sharing.state.merge(&self.read_local()?, None);
         let mut notes = sharing::notes(&overrides, &unapplied);
         let problems = self.check(&file);

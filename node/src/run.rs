@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
+use futures_util::future::Fuse;
 use memcached_part::config::default_threads;
 use nix::sys::signal::{SIGTERM, kill};
 use nix::unistd::Pid;
@@ -21,6 +22,7 @@ use node_part::{BoxError, GRACE, listen, systemd, tls, watchdog};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::cli::RunOptions;
@@ -148,6 +150,8 @@ fn configure(
 enum End {
     Signal,
     Failure(BoxError),
+    /// This process has taken the node over, and serves worse than the old one did.
+    Regression(BoxError),
     Upgrade(Box<Prepared>),
 }
 
@@ -188,20 +192,22 @@ async fn serve(
     let socket = reload::socket::Socket::open()
         .inspect_err(|error| tracing::warn!(%error, "there is no socket for `systemctl reload`"));
     let announced = announce(&reloader.registry, &admin.url()?, explain);
-    match predecessor {
+    let mut probation = match predecessor {
         // The reader of the first process's line may have closed the pipe.
-        Some(old) => old.report_serving(&upgrader).await,
+        Some(old) => old.begin_probation(&upgrader).await.fuse(),
         None => {
             announced?;
             listen::handover::close_unused();
             systemd::ready();
+            Fuse::terminated()
         }
-    }
+    };
     let mut servers = JoinSet::new();
     if let Ok(Some(socket)) = socket {
         servers.spawn(socket.serve(Arc::clone(reloader), Arc::clone(&upgrader), running.draining()));
     }
-    servers.spawn(admin.serve(Arc::clone(reloader), upgrader, gatherer, running.draining()));
+    let (close_admin, closing) = watch::channel(false);
+    servers.spawn(admin.serve(Arc::clone(reloader), upgrader, gatherer, running.draining(), closing));
 
     let mut housekeeping = tokio::time::interval(Duration::from_secs(1));
     let end = loop {
@@ -214,6 +220,7 @@ async fn serve(
                 running.spawn(part);
             }
             Some(prepared) = upgrades.recv() => break End::Upgrade(prepared.into()),
+            Err(error) = &mut probation => break End::Regression(error),
             Some(error) = running.failure() => {
                 predecessor.inspect(|old| old.report_failure(&error));
                 break End::Failure(error);
@@ -221,7 +228,12 @@ async fn serve(
         }
     };
     drop((upkeep, upgrades));
-    let drained = drain(end, running, &config.node, stop).await;
+    if matches!(end, End::Upgrade(_) | End::Regression(_)) {
+        // Health checks wait for the next process.
+        close_admin.send_replace(true);
+    }
+    let drained = drain(end, running, &reloader.registry, &config.node, stop).await;
+    close_admin.send_replace(true);
     // A scraper may keep its connection open. The node does not wait for it.
     _ = tokio::time::timeout(Duration::from_millis(500), servers.join_all()).await;
     tracing::info!("stopped");
@@ -249,7 +261,13 @@ async fn open_parts(
 }
 
 /// Finishes the requests in flight. At an upgrade, the new process gets the node first.
-async fn drain(end: End, running: Running, node: &Node, mut stop: StopSignals) -> Result<(), BoxError> {
+async fn drain(
+    end: End,
+    running: Running,
+    registry: &Registry,
+    node: &Node,
+    mut stop: StopSignals,
+) -> Result<(), BoxError> {
     let outcome = match end {
         End::Signal => {
             tracing::info!("told to stop: requests in flight are finished");
@@ -257,6 +275,10 @@ async fn drain(end: End, running: Running, node: &Node, mut stop: StopSignals) -
         }
         End::Failure(error) => {
             tracing::error!(%error, "a part of the node has ended: requests in flight are finished");
+            Err(error)
+        }
+        End::Regression(error) => {
+            tracing::error!(%error, "this process gives the node back: requests in flight are finished");
             Err(error)
         }
         End::Upgrade(prepared) => match prepared.complete(&running).await {
@@ -281,7 +303,12 @@ async fn drain(end: End, running: Running, node: &Node, mut stop: StopSignals) -
         time = time.min(GRACE);
     }
     systemd::notify("STOPPING=1");
-    running.stop(time).await;
+    let began = Instant::now();
+    // Downloads take the longest. Clients of the other parts would wait for them at the sockets that systemd keeps.
+    if let Some(content) = registry.part("content") {
+        running.stop_first(&content, time).await;
+    }
+    running.stop(time.saturating_sub(began.elapsed())).await;
     outcome
 }
 

@@ -74,9 +74,6 @@ impl Starter {
 
     /// Tries the waiting parts again.
     pub(crate) fn retry(&mut self, file: &File, registry: &Registry) {
-        if self.is_draining() {
-            return;
-        }
         for mut kind in std::mem::take(&mut self.waiting) {
             match self.open(&mut *kind, file, registry) {
                 Ok(()) => self.late.extend(kind.about().sections().map(|section| (section, file.clone()))),

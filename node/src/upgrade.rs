@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!  old process                                   new process
-//!  starts the binary, and keeps serving ───────► checks the configuration
+//!  starts the binary, and keeps serving ───────► checks the configuration, the disks and the ports
 //!  stops accepting, frees disks and ports ◄───── Checked
 //!  sends its listeners ────────────────────────► opens the parts, and serves
-//!  waits a moment for a crash ◄───────────────── Serving
+//!  waits a moment for a crash ◄───────────────── Serving, once it works as well as the old one did
 //!  appoints it the service's main process ─────► talks to systemd from now on
 //! ```
 //!
@@ -16,13 +16,17 @@
 //! |---|---|
 //! | [`ask`] | the command |
 //! | `channel` | the messages between the two processes |
+//! | `preflight` | the check of disks and ports before the handover |
+//! | `condition` | compares the health of the two processes after the handover |
 //! | `successor` | the new process, as the old one sees it |
 //! | `predecessor` | the old process, as the new one sees it |
 //! | `process` | the path of the binary, and the supervisors that allow no upgrade |
 
 pub mod ask;
 mod channel;
+mod condition;
 pub(crate) mod predecessor;
+mod preflight;
 mod process;
 mod successor;
 
@@ -39,9 +43,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::capabilities;
-use crate::reload::Reloader;
+use crate::reload::{Frozen, Reloader};
 use crate::run::Running;
 use channel::Offer;
+use condition::Condition;
 use predecessor::Predecessor;
 pub use process::Stage;
 use successor::Successor;
@@ -97,6 +102,7 @@ pub(crate) struct Upgrader {
 pub(crate) struct Prepared {
     successor: Successor,
     listeners: Listeners,
+    frozen: Frozen,
     rollback: Offer,
     reply: oneshot::Sender<Outcome>,
 }
@@ -147,29 +153,41 @@ impl Upgrader {
         let (reloader, registry) = (Arc::clone(&self.reloader), &self.reloader.registry);
         let reloaded = reloader.reloaded.subscribe();
         let running = registry.describe().into_iter().filter(|part| part.runs);
-        let offer = Offer {
+        let mut offer = Offer {
             binary: self.binary.clone(),
             lacks_ebpf: self.lacks_ebpf,
             running_parts: running.map(|part| part.name).collect(),
             known_problems: reloader.known_problems(),
             rollback: None,
+            condition: None,
         };
         let check = move || {
             let file = reloader.file_in_force();
+            let shared_version = reloader.shared_version();
+            offer.condition = Some(Condition::of(&reloader).map_err(UpgradeError::failed)?);
             let texts = file.texts().map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
-            Ok((Successor::check(&offer.binary, &offer)?, Offer { rollback: Some(texts), ..offer }))
+            Ok((
+                Successor::check(&offer.binary, &offer)?,
+                Offer { rollback: Some(texts), ..offer },
+                shared_version,
+            ))
         };
         let checked: Result<_, UpgradeError> = spawn_blocking(check).await.map_err(UpgradeError::failed)?;
-        let ((successor, rollback), deadline) = (checked?, Instant::now() + MAX_DELAY);
+        let (successor, rollback, shared_version) = checked?;
+        let deadline = Instant::now() + MAX_DELAY;
         while registry.parts().iter().any(|part| part.delays_upgrade()) && Instant::now() < deadline {
             sleep(POLL).await;
         }
-        if reloaded.has_changed().unwrap_or(false) {
-            return Err(UpgradeError::failed("the configuration was reloaded after its check; try again"));
+        let reloader = Arc::clone(&self.reloader);
+        let freeze = move || (reloader.freeze(), reloader.shared_version());
+        let (frozen, frozen_version) = spawn_blocking(freeze).await.map_err(UpgradeError::failed)?;
+        if reloaded.has_changed().unwrap_or(false) || frozen_version != shared_version {
+            return Err(UpgradeError::failed("the configuration has changed after its check; try again"));
         }
         Ok(Prepared {
             successor,
             listeners: Listeners::duplicate().map_err(UpgradeError::failed)?,
+            frozen,
             rollback,
             reply,
         })
@@ -179,10 +197,11 @@ impl Upgrader {
 impl Prepared {
     /// Gives the node to the new process, or else to another process of the old binary. Returns the one that serves.
     pub(crate) async fn complete(self, running: &Running) -> Result<Upgraded, BoxError> {
-        let Self { successor, listeners, rollback, reply } = self;
+        let Self { successor, listeners, frozen, rollback, reply } = self;
         tracing::info!("a new process takes the node over");
         handover::begin();
         running.hand_over().await;
+        drop(frozen);
         let start = move || match successor.start(&listeners) {
             Ok(upgraded) => (Ok(upgraded.clone()), Ok(upgraded)),
             Err(cause) => {

@@ -2,6 +2,7 @@
 //!
 //! A version is merged with the local files as the last reload has read them. Edits that were made since then stay out of it.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use naming::NodeId;
@@ -11,14 +12,17 @@ use node_part::node::Node;
 use node_sharing::{Sections, State, Version};
 
 use super::{ReloadError, Reloader};
-use crate::config;
 use crate::sharing::follow::{Failure, Standing};
 use crate::sharing::state;
+use crate::{config, space};
 
 /// The parts that read shared sections, with the lists that they read. The pools come last, so a change that moves keys to other
 /// servers is never undone. `join` copies origins to new nodes.
 const READERS: [(&str, &[&str]); 3] =
     [("content", &["origin"]), ("join", &["origin"]), ("memcached", &["pool", "route"])];
+
+/// The free space that a node must have to store a version.
+const STATE_BYTES: u64 = 1 << 20;
 
 /// The shared configuration in a running node.
 pub(super) struct Sharing {
@@ -79,10 +83,10 @@ impl Reloader {
     /// Applies `version` as a whole or not at all, and stores it for the next start.
     pub(crate) fn apply_shared(&self, version: Version) -> Result<(), Failure> {
         let current = &mut *self.current();
-        let (number, sharing) = (version.number, &mut current.sharing);
-        if current.starter.is_draining() {
+        if self.is_ending(current) {
             return Ok(());
         }
+        let (number, sharing) = (version.number, &mut current.sharing);
         version.sections.check().map_err(|refusal| Failure::unapplied(number, refusal))?;
         let state = sharing.state.with(version, &current.file);
         let file = state.merge(&current.file, sharing.marked.as_ref()).file;
@@ -128,6 +132,17 @@ impl Reloader {
         }
         *self.registry.certificates() = crate::certificates::read(new);
         Ok(())
+    }
+
+    /// Returns the number of the version in force.
+    pub(crate) fn shared_version(&self) -> u64 {
+        self.current().sharing.state.applied.number
+    }
+
+    /// Checks that this node could store a version for its next start.
+    pub(crate) fn check_state_folder(&self) -> Result<(), String> {
+        let path = state::path(&self.started);
+        path.as_deref().and_then(Path::parent).map_or(Ok(()), |folder| space::check(folder, STATE_BYTES))
     }
 
     /// Describes the version in force.

@@ -17,21 +17,17 @@ const RELEASE: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(crate) struct Running {
-    first: Group,
+    draining: watch::Sender<bool>,
+    first: Vec<Member>,
     /// The parts that others need until they have stopped.
-    last: Group,
+    last: Vec<Member>,
     tasks: JoinSet<Result<(), BoxError>>,
-}
-
-/// Parts that are told to stop together.
-#[derive(Default)]
-struct Group {
-    drain: watch::Sender<bool>,
-    members: Vec<Member>,
 }
 
 struct Member {
     part: Arc<dyn Part>,
+    /// Tells the part to stop.
+    drain: watch::Sender<bool>,
     /// The part's task has the only receiver.
     alive: watch::Sender<()>,
 }
@@ -53,14 +49,15 @@ impl Member {
 impl Running {
     /// Returns the signal that turns true as soon as the node stops or hands over.
     pub(super) fn draining(&self) -> Draining {
-        self.first.drain.subscribe()
+        self.draining.subscribe()
     }
 
     pub(super) fn spawn(&mut self, part: Arc<dyn Part>) {
         let group = if part.outlives_others() { &mut self.last } else { &mut self.first };
         let (alive, receiver) = watch::channel(());
-        self.tasks.spawn(Arc::clone(&part).run(group.drain.subscribe()).inspect(move |_| drop(receiver)));
-        group.members.push(Member { part, alive });
+        let (drain, draining) = watch::channel(false);
+        self.tasks.spawn(Arc::clone(&part).run(draining).inspect(move |_| drop(receiver)));
+        group.push(Member { part, drain, alive });
     }
 
     /// Waits until a part fails, and returns why. `None` if no part runs. Cancel safe.
@@ -77,20 +74,37 @@ impl Running {
     /// Has the parts stop accepting, and waits until they have freed what a new process needs.
     pub(crate) async fn hand_over(&self) {
         for group in [&self.first, &self.last] {
-            let released = join_all(group.members.iter().map(Member::hand_over));
-            group.drain.send_replace(true);
+            let released = join_all(group.iter().map(Member::hand_over));
+            self.tell_to_stop(group);
             if released.await.contains(&false) {
                 tracing::warn!("a part did not free its files and ports in time");
             }
         }
     }
 
+    fn tell_to_stop(&self, members: &[Member]) {
+        self.draining.send_replace(true);
+        for member in members {
+            member.drain.send_replace(true);
+        }
+    }
+
+    fn longest_grace(&self) -> Duration {
+        self.first.iter().map(|member| member.part.grace()).fold(GRACE, Duration::max)
+    }
+
+    /// Stops one part while the others serve. Returns when it has ended, or when the others need the rest of the time `drain` to stop.
+    pub(super) async fn stop_first(&self, part: &Arc<dyn Part>, drain: Duration) {
+        let Some(member) = self.first.iter().find(|member| Arc::ptr_eq(&member.part, part)) else { return };
+        self.tell_to_stop(std::slice::from_ref(member));
+        _ = timeout(drain.saturating_sub(self.longest_grace()), member.alive.closed()).await;
+    }
+
     /// Stops the parts. Their transfers may take the time `drain`.
     pub(super) async fn stop(&self, drain: Duration) {
-        let longest = self.first.members.iter().map(|member| member.part.grace()).fold(GRACE, Duration::max);
-        for (group, time) in [(&self.first, drain), (&self.last, longest)] {
-            group.drain.send_replace(true);
-            let ended = group.members.iter().map(|member| member.wait(time, member.alive.closed()));
+        for (group, time) in [(&self.first, drain), (&self.last, self.longest_grace())] {
+            self.tell_to_stop(group);
+            let ended = group.iter().map(|member| member.wait(time, member.alive.closed()));
             if join_all(ended).await.contains(&false) {
                 tracing::warn!(
                     "clients did not drain in time; see `drain_s` and `upgrade_drain_s` in [node]"

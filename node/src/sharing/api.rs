@@ -117,6 +117,9 @@ async fn change(node: Arc<Reloader>, request: Request, planner: Planner) -> Resu
         return Ok(outcome);
     }
     if outcome.changed {
+        // Otherwise the command would change the fleet, and then fail at its own node.
+        let own = Arc::clone(&node);
+        spawn_blocking(move || own.check_state_folder()).await??;
         outcome.version = next.number;
         history.push(next);
         let expected = record.map_or(0, |record| record.version);

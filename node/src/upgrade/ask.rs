@@ -19,8 +19,9 @@ The node starts the path from which it was started itself, with the same argumen
 so this also applies the changes that a reload cannot. The old process finishes its downloads, for up to `upgrade_drain_s`.
 
 Exit codes:
-  0   The new process serves.
-  1   The upgrade has failed. The old binary serves with its old configuration, unless the message says otherwise.
+  0   The new process serves, and is as healthy as the old one was.
+  1   The upgrade has failed, for example on a full disk. The old binary serves with its old configuration, unless the message
+      says otherwise.
   3   Nothing has changed, because this node can only be restarted. The message says why.";
 
 /// The exit code for [`UpgradeError::NeedsRestart`].

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::UpgradeError;
+use super::condition::Condition;
 
 /// Maximum length of a message. The longest has the texts of a configuration.
 const MAX_BYTES: u64 = 32 << 20;
@@ -28,6 +29,9 @@ pub(super) struct Offer {
     pub(super) known_problems: Vec<String>,
     /// The names and texts of the configuration in force, if the old binary is started again.
     pub(super) rollback: Option<Vec<(String, String)>>,
+    /// The condition that the new process must reach. Release 0.4.0 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) condition: Option<Condition>,
 }
 
 /// The messages of the new process, in their order.

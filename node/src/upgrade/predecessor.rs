@@ -7,22 +7,32 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use node_part::config::{File, Problem, Severity};
 use node_part::listen::handover;
 use node_part::{BoxError, systemd};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
 
 use super::channel::{self, Offer, Progress};
 use super::process::{self, Stage};
-use super::{PACKET_PATH, UpgradeError, Upgrader, has_packet_path};
+use super::{PACKET_PATH, UpgradeError, Upgrader, has_packet_path, preflight};
 use crate::capabilities;
+use crate::reload::Reloader;
 use crate::status::Registry;
 
 /// How long inherited listeners wait for their part. Kafka opens the ports of its brokers only when it has reached one.
 const LATE_LISTENERS: Duration = Duration::from_secs(5);
+/// Maximum time in which this process must become as healthy as the old one. It covers an election and the expiry of a peer's lease.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The time before the first check of this process's health. Parts first try their servers in the background.
+const SETTLING_TIME: Duration = Duration::from_millis(500);
+/// The pause between two checks of this process's health.
+const RECOVERY_POLL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Predecessor {
     channel: Arc<UnixStream>,
-    offer: Offer,
+    offer: Arc<Offer>,
 }
 
 /// Carries out [`Stage::Detach`].
@@ -40,7 +50,7 @@ impl Predecessor {
             process::name().file_name().unwrap_or_default().as_encoded_bytes(),
         )?)?;
         let channel = Arc::new(channel::inherited()?);
-        Ok(Self { offer: channel::receive(&channel)?, channel })
+        Ok(Self { offer: Arc::new(channel::receive(&channel)?), channel })
     }
 
     pub(super) fn binary(&self) -> &Path {
@@ -76,11 +86,13 @@ impl Predecessor {
         let errors =
             problems.iter().filter(|problem| problem.severity == Severity::Error && !is_known(problem));
         let errors = Vec::from_iter(errors.map(ToString::to_string));
-        if errors.is_empty() {
-            Ok(())
-        } else {
-            Err(format!("the configuration has errors\n{}", errors.join("\n")).into())
+        if !errors.is_empty() {
+            return Err(format!("the configuration has errors\n{}", errors.join("\n")).into());
         }
+        if let Some(condition) = &self.offer.condition {
+            preflight::check_ports(&file.document(), &condition.ports)?;
+        }
+        preflight::check_disks(&file.document(), &self.offer)
     }
 
     /// Fails if this process could not open a part that was running in the old process.
@@ -91,22 +103,36 @@ impl Predecessor {
         lost.map_or(Ok(()), |part| Err(part.lines().join("\n").into()))
     }
 
-    /// Reports that this process serves. It becomes the main process when the old one closes the channel, or dies.
-    pub(crate) async fn report_serving(&self, upgrader: &Upgrader) {
-        let (upgrading, channel) =
-            (Arc::clone(&upgrader.prepared).lock_owned().await, Arc::clone(&self.channel));
+    /// Begins this process's probation, in which it serves and refuses further upgrades.
+    ///
+    /// The returned future reports success once this process is as healthy as the old one was, and fails if that takes too long. This
+    /// process becomes the main process when the old one then closes the channel, or dies.
+    pub(crate) async fn begin_probation(
+        &self,
+        upgrader: &Upgrader,
+    ) -> BoxFuture<'static, Result<(), BoxError>> {
+        let upgrading = Arc::clone(&upgrader.prepared).lock_owned().await;
+        let node = Arc::clone(&upgrader.reloader);
+        let channel = Arc::clone(&self.channel);
+        let offer = Arc::clone(&self.offer);
         handover::close_surplus();
-        _ = channel::send(&channel, &Progress::Serving);
-        tokio::task::spawn_blocking(move || {
-            _ = io::copy(&mut &*channel, &mut io::sink());
-            systemd::set_main(true);
-            systemd::ready();
-            drop(upgrading);
-        });
         tokio::spawn(async {
-            tokio::time::sleep(LATE_LISTENERS).await;
+            sleep(LATE_LISTENERS).await;
             handover::close_unused();
         });
+        Box::pin(async move {
+            if offer.rollback.is_none() {
+                await_recovery(offer, node).await?;
+            }
+            _ = channel::send(&channel, &Progress::Serving);
+            spawn_blocking(move || {
+                _ = io::copy(&mut &*channel, &mut io::sink());
+                systemd::set_main(true);
+                systemd::ready();
+                drop(upgrading);
+            });
+            Ok(())
+        })
     }
 
     /// Tells the old process why this one ends, if it still listens.
@@ -116,5 +142,20 @@ impl Predecessor {
             _ => UpgradeError::Failed(format!("the new process has failed: {error}")),
         };
         _ = channel::send(&self.channel, &Progress::Failed(error));
+    }
+}
+
+/// Waits until everything works that has worked in the old process.
+async fn await_recovery(offer: Arc<Offer>, node: Arc<Reloader>) -> Result<(), BoxError> {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
+    sleep(SETTLING_TIME).await;
+    loop {
+        let offer = Arc::clone(&offer);
+        let node = Arc::clone(&node);
+        let Some(regression) = spawn_blocking(move || offer.regression(&node)).await? else { return Ok(()) };
+        if Instant::now() >= deadline {
+            return Err(regression.into());
+        }
+        sleep(RECOVERY_POLL).await;
     }
 }

@@ -1,13 +1,17 @@
 //! The node as a service of systemd.
 
 use std::fs::File;
+use std::io::{BufReader, Write as _};
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::os::linux::fs::MetadataExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 
-use crate::support::{DEADLINE, Node, SMARTSWITCH, fresh_directory, said, write_config};
+use crate::support::{
+    DEADLINE, Node, SMARTSWITCH, ask_line, assert_has, connect, fresh_directory, is_served, said, wait,
+    write_config,
+};
 use nix::sys::signal::Signal;
 
 #[test]
@@ -38,6 +42,43 @@ fn systemd_learns_when_the_node_serves_and_when_it_stops() {
     // Lines for the journal have a priority and no time.
     let log = std::fs::read_to_string(path).unwrap();
     assert!(log.lines().any(|line| line.starts_with("<6> INFO node::run: stopped")), "{log}");
+}
+
+#[test]
+fn a_stopping_node_fails_its_health_check_and_serves_until_its_downloads_end() {
+    let folder = fresh_directory();
+    // The sockets in its unread messages stay open, as those that systemd keeps.
+    let _systemd = UnixDatagram::bind(folder.join("notify")).unwrap();
+    File::create(folder.join("large")).unwrap().set_len(64 << 20).unwrap();
+    File::create(folder.join("small")).unwrap().write_all(b"small").unwrap();
+    let any = "listen = '127.0.0.1:0'";
+    let text = format!(
+        "[node]\ndrain_s = 600\n[admin]\n{any}\n[embedded]\n{any}\n[content]\n{any}\n[[origin]]\nname = 'files'\npath = {folder:?}"
+    );
+    let file = write_config("stopping", &text);
+    let environment = format!("export NOTIFY_SOCKET={}/notify", folder.display());
+    let mut node = Node::start_after(&environment, &["--config", file.to_str().unwrap()], Stdio::inherit());
+    let get = |address, path: &str| {
+        let mut client = BufReader::new(connect(address));
+        let status = ask_line(&mut client, &format!("GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n"));
+        (status, client)
+    };
+    let files = node.address("files http://");
+    let mut download = get(files, "/files/large");
+    assert_has(&download.0, &["200"]);
+    node.signal(Signal::SIGTERM);
+    wait("a failing check", || get(node.admin, "/healthz").0.contains("503").then_some(()));
+    assert_has(&get(node.admin, "/healthz/content").0, &["503"]);
+    assert_has(&node.run("reload", 1), &["draining"]);
+    // Each download begins before the one before it ends.
+    for _ in 0..3 {
+        assert_has(&get(files, "/files/small").0, &["200"]);
+        assert!(is_served(node.connect()));
+        download = get(files, "/files/large");
+        assert_has(&download.0, &["200"]);
+    }
+    drop(download);
+    assert!(node.wait_for_exit().success());
 }
 
 #[test]

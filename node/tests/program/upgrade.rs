@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::process::{Command, Stdio};
 use std::thread;
 
+use cluster_tests::loopback::free_address;
 use cluster_tests::upgrade::Successor;
 
 use crate::support::upgrade::wait_for_end;
@@ -22,7 +23,7 @@ fn an_upgrade_refuses_no_client_and_keeps_the_items_on_disk() {
     let pool = format!(
         "[[pool]]\nname = 'local'\nlisten = 'unix:{}'\nserver = [{{ name = '{}' }}]",
         path.display(),
-        cluster_tests::loopback::free_address().unwrap()
+        free_address().unwrap()
     );
     let node = Node::start_file(&write_config(
         "upgrade",
@@ -95,17 +96,56 @@ fn a_bad_binary_or_configuration_leaves_the_node_serving() {
         assert_has(&node.run("upgrade", 1), &["goes on serving", cause]);
     }
     assert_eq!(node.post_as_page("/api/upgrade"), 403);
-    assert!(is_served(client));
-
-    // Only the start finds that a port is taken.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     fs::write(&file, CONFIG.replacen("127.0.0.1:0", &taken.local_addr().unwrap().to_string(), 1)).unwrap();
+    assert_has(&node.run("upgrade", 1), &["goes on serving", "cannot listen", "[admin]"]);
+    assert!(is_served(client));
+
+    // Only the start finds that memcached's UDP port is taken.
+    let address = free_address().unwrap();
+    let _taken = UdpSocket::bind(address).unwrap();
+    fs::write(
+        &file,
+        format!("admin.listen = '127.0.0.1:0'\nembedded = {{ listen = '{address}', udp = true }}"),
+    )
+    .unwrap();
     let said = node.run("upgrade", 1);
     let _replacement = Successor(said.split_whitespace().last().unwrap().parse().expect(&said));
     assert_has(&said, &["cannot listen", "serve again"]);
     assert!(is_served(node.connect()));
     install("/bin/true");
     assert_has(&node.run("upgrade", 1), &["has started no node"]);
+}
+
+#[test]
+fn a_node_with_a_taken_port_or_a_missing_folder_can_be_upgraded() {
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = format!("[content]\nlisten = '{}'", taken.local_addr().unwrap());
+    let folder = "[content]\nlisten = '127.0.0.1:0'\n[[origin]]\nname = 'gone'\npath = '/nonexistent'";
+    for (sections, metric) in
+        [(port.as_str(), "smartswitch_part_troubles"), (folder, "smartswitch_part_faults")]
+    {
+        let node = Node::start_file(&write_config("troubled-upgrade", &format!("{CONFIG}{sections}")));
+        node.wait_metric(metric, 1.0);
+        let _successor = node.upgrade();
+        node.wait_metric(metric, 1.0);
+    }
+}
+
+#[test]
+fn long_a_new_process_with_a_new_trouble_gives_the_node_back() {
+    let namenode = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = |namenode: String| {
+        let any = "'127.0.0.1:0'";
+        let hdfs = format!("[hdfs]\ncluster = 'c'\nnamenodes = ['{namenode}']\nlisten = {any}\ndata = {any}");
+        write_config("worse-upgrade", &format!("{CONFIG}[content]\nlisten = {any}\n{hdfs}"))
+    };
+    let node = Node::start_file(&config(namenode.local_addr().unwrap().to_string()));
+    config(free_address().unwrap().to_string());
+    let said = node.run("upgrade", 1);
+    let _replacement = Successor(said.split_whitespace().last().unwrap().parse().expect(&said));
+    assert_has(&said, &["no NameNode answers", "serve again"]);
+    node.run("status", 0);
 }
 
 #[test]

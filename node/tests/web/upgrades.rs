@@ -88,7 +88,7 @@ fn long_a_stop_and_an_upgrade_each_have_their_own_drain_time() {
         begin("GET", &nodes.url(node, &path), &[], b"").unwrap()
     });
     nodes[0].signal(Signal::SIGTERM);
-    wait("the end of accepting", || TcpStream::connect(nodes[0].admin).err());
+    wait("the end of accepting", || TcpStream::connect(nodes[0].address("files http://")).err());
     let _successor = nodes[1].upgrade();
     // This takes longer than the default drain time of a stop.
     wait_for_end(nodes[1].pid());

@@ -1,0 +1,85 @@
+//! How well a process serves. The old process describes its condition, and the new one must reach it.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+
+use super::channel::Offer;
+use super::preflight;
+use crate::reload::Reloader;
+use crate::sharing;
+
+/// The part whose work the old process keeps for a while after the handover. Its clients reach their servers in any case.
+const INTERCEPT: &str = "intercept";
+const NO_LEASE: &str = "it gets no lease in the directory; check the changes to [node] and [fabric], and `smartswitch directory status`";
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Condition {
+    /// The parts that have neither a trouble nor a fault.
+    sound_parts: Vec<String>,
+    /// Whether the node is registered in the directory.
+    has_lease: bool,
+    /// The ports that the process has, or may be waiting for.
+    pub(super) ports: BTreeSet<u16>,
+}
+
+impl Condition {
+    /// Describes this process. Blocks.
+    pub(super) fn of(node: &Reloader) -> io::Result<Self> {
+        let mut parts = node.registry.describe();
+        // The registry's troubles may be some seconds old.
+        for status in &mut parts {
+            status.troubles.extend(node.registry.part(&status.name).iter().flat_map(|part| part.troubles()));
+        }
+        let mut ports = preflight::own_ports()?;
+        if parts.iter().any(|part| !part.troubles.is_empty()) {
+            let configured = preflight::listen_addresses(&node.file_in_force().document());
+            ports.extend(configured.iter().map(|(_, address)| address.port()));
+        }
+        parts.retain(|part| part.runs && part.troubles.is_empty() && part.faults.is_empty());
+        let sound_parts = parts.into_iter().map(|part| part.name).collect();
+        Ok(Self { sound_parts, has_lease: has_lease(node), ports })
+    }
+}
+
+fn has_lease(node: &Reloader) -> bool {
+    let registration = node.directory().and_then(|directory| *directory.registration().borrow());
+    registration.is_some_and(|registration| Instant::now() < registration.until.into_std())
+}
+
+/// Release 0.4.0 sends no condition. It was sound if it names no problem.
+impl Offer {
+    pub(super) fn has_lease(&self) -> bool {
+        self.condition.as_ref().map_or_else(|| self.is_sound("directory"), |condition| condition.has_lease)
+    }
+
+    fn is_sound(&self, part: &str) -> bool {
+        let parts = match &self.condition {
+            Some(condition) => &condition.sound_parts,
+            None if self.known_problems.is_empty() && part != sharing::PART => &self.running_parts,
+            None => return false,
+        };
+        parts.iter().any(|sound| sound == part)
+    }
+
+    /// Names the first thing that worked in the old process, and does not work in this one. Blocks.
+    pub(super) fn regression(&self, node: &Reloader) -> Option<String> {
+        for name in self.running_parts.iter().filter(|name| *name != INTERCEPT && self.is_sound(name)) {
+            let Some(part) = node.registry.part(name) else { continue };
+            let mut problems = part.troubles();
+            // Release 0.4.0 may have had the same fault without reporting it.
+            if self.condition.is_some() {
+                problems.extend(part.faults());
+            }
+            if let Some(problem) = problems.first() {
+                return Some(format!("{name}: {problem}"));
+            }
+        }
+        if self.has_lease() && node.directory().is_some() && !has_lease(node) {
+            return Some(NO_LEASE.to_owned());
+        }
+        None
+    }
+}
