@@ -142,17 +142,24 @@ fn print_difference(Outcome { changed, version, changes, kept }: &Outcome, dry_r
     }
 }
 
-/// Waits until each node that answers has tried `version`, or until the timeout.
+/// Waits until the node knows the fleet and each node that answers has tried `version`, or until the timeout.
 fn await_rollout(admin: &Admin, version: u64) -> Result<Vec<Member>, Box<dyn Error>> {
     let deadline = Instant::now() + ROLLOUT_TIMEOUT;
     loop {
         // Waiting first usually saves a second, for which the node would reuse a view that came too early.
         std::thread::sleep(POLL_INTERVAL);
-        let Fleet { nodes, .. } = admin.get("/api/fleet", &[])?;
-        if Instant::now() > deadline
-            || nodes.iter().all(|node| Progress::of(node, version) != Progress::Behind)
-        {
-            return Ok(nodes);
+        let fleet: Fleet = admin.get("/api/fleet", &[])?;
+        let is_late = Instant::now() > deadline;
+        let is_done = fleet.nodes.iter().all(|node| Progress::of(node, version) != Progress::Behind);
+        if fleet.is_complete() && (is_done || is_late) {
+            return Ok(fleet.nodes);
+        }
+        if is_late {
+            let remedy = "`smartswitch status --all` on another node shows who has applied it";
+            return Err(format!(
+                "version {version} is stored, but this node has lost the directory; {remedy}"
+            )
+            .into());
         }
     }
 }

@@ -132,6 +132,9 @@ pub(crate) async fn forget(State(part): State<Arc<ContentPart>>, Query(order): Q
 }
 
 async fn spread(part: &Arc<ContentPart>, order: &Order) -> Response {
+    if let Err(text) = part.await_list_of_nodes(&order.nodes).await {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{text}\n")).into_response();
+    }
     let Selection { mut nodes, is_by_id } = match Selection::of(&order.nodes, &part.racks()) {
         Ok(selection) => selection,
         Err(text) => return (StatusCode::BAD_REQUEST, format!("{text}\n")).into_response(),

@@ -32,6 +32,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// A view is reused for this time for each of its nodes, and at least for the second one.
 const TTL_PER_NODE: Duration = Duration::from_millis(5);
 const MIN_TTL: Duration = Duration::from_secs(1);
+/// The problem of a gathering node that may not know all nodes.
+const INCOMPLETE: &str =
+    "this list of nodes may be incomplete or outdated, because this node has no lease in the directory";
 
 /// Gathers the view of the fleet for the admin server.
 pub(crate) struct Gatherer {
@@ -89,8 +92,7 @@ impl Gatherer {
     fn own_report(&self, reloader: &Reloader) -> Report {
         let mut report = reloader.registry.report().bounded();
         if self.directory.borrow().as_ref().is_some_and(|directory| !directory.knows_fleet()) {
-            let problem = "this list of nodes may be incomplete or outdated, because this node has no lease in the directory";
-            report.problems.push(problem.to_owned());
+            report.problems.push(INCOMPLETE.to_owned());
         }
         report
     }
@@ -109,6 +111,13 @@ impl Gatherer {
             answers.push((node, known.rack, answer));
         }
         answers
+    }
+}
+
+impl Fleet {
+    /// Returns whether the node that has gathered this view knew all nodes.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.nodes.iter().flat_map(|node| &node.problems).any(|problem| problem == INCOMPLETE)
     }
 }
 

@@ -1,10 +1,15 @@
 //! The nodes that an order is for: `all`, `zone:PREFIX`, or ids.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use naming::{NodeId, Rack};
+use tokio::time::timeout;
 
 use crate::ContentPart;
+
+/// How long a job waits for the list of nodes after a start.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Selection {
@@ -42,6 +47,21 @@ impl Selection {
 }
 
 impl ContentPart {
+    /// Waits for the list of nodes if `selection` needs it. Without the list, a job for all nodes would succeed on this one alone.
+    pub(super) async fn await_list_of_nodes(&self, selection: &str) -> Result<(), String> {
+        let Some(directory) = &self.directory else { return Ok(()) };
+        let needs_list = selection == "all" || selection.starts_with("zone:");
+        if !needs_list || directory.knows_fleet() {
+            return Ok(());
+        }
+        let mut nodes = directory.nodes();
+        if timeout(LIST_TIMEOUT, nodes.wait_for(|nodes| !nodes.is_empty())).await.is_ok() {
+            return Ok(());
+        }
+        let remedy = format!("see `smartswitch status`, or give `--nodes {}` for this node alone", self.node);
+        Err(format!("this node knows no other node, because it has not reached the directory; {remedy}"))
+    }
+
     /// Returns the racks of this node and of all that the directory knows, also those that are down.
     pub(super) fn racks(&self) -> BTreeMap<NodeId, Rack> {
         let mut racks = BTreeMap::new();
