@@ -187,7 +187,11 @@ pub fn get(options: &GetOptions) -> Result<(), Box<dyn Error>> {
     } else {
         let failed = |error| format!("cannot write {}: {error}", output.display());
         let part = part_of(output);
-        let from = copy(response, File::create(&part).map_err(failed)?, length, &progress)?;
+        let from = copy(response, File::create(&part).map_err(failed)?, length, &progress);
+        if from.is_err() && part != output {
+            _ = std::fs::remove_file(&part);
+        }
+        let from = from?;
         std::fs::rename(&part, output).map_err(failed)?;
         from
     };

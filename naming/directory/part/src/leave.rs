@@ -12,6 +12,7 @@ use naming_directory_client::Error;
 use naming_directory_client::balance::{HandOverError, hand_over};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use node_part::BoxError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -113,6 +114,7 @@ pub(super) async fn leave(directory: Arc<Directory>) -> Result<Left, LeaveError>
         tracing::warn!(%error, "the node has not left the fleet");
         // The marker may not exist yet.
         _ = std::fs::remove_file(marker);
+        _ = std::fs::remove_file(draft_of(marker));
         directory.server.set_leaving(false);
         phase.send_replace(Phase::Staying);
     })?;
@@ -129,10 +131,14 @@ pub(super) async fn leave(directory: Arc<Directory>) -> Result<Left, LeaveError>
 /// Returns the number of voters that remain in the smallest shard.
 async fn depart(directory: &Directory) -> Result<usize, LeaveError> {
     let (client, node, marker) = (&directory.client, directory.node, directory.leaving.marker.clone());
+    // A full disk must show before any vote has moved. The marker itself must not exist while the node votes.
+    let draft = draft_of(&marker);
+    on_disk(move || Ok(files::replace(&draft, MARKER_TEXT, Readers::All)?)).await?;
     hand_over(client, node, CHANGE_TIMEOUT).await?;
-    let write = move || files::replace(&marker, MARKER_TEXT, Readers::All).map_err(|error| error.to_string());
-    let written = tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.to_string()));
-    written.map_err(LeaveError::Marker)?;
+    on_disk(move || {
+        Ok(put_in_place(&marker).map_err(|error| format!("cannot write {}: {error}", marker.display()))?)
+    })
+    .await?;
 
     directory.leaving.phase.send_replace(Phase::Unregistering);
     let deadline = Instant::now() + 3 * LEASE;
@@ -146,6 +152,21 @@ async fn depart(directory: &Directory) -> Result<usize, LeaveError> {
     let voters = hand_over(client, node, CHANGE_TIMEOUT).await?;
     members::forget(client, node).await?;
     Ok(voters)
+}
+
+fn draft_of(marker: &Path) -> PathBuf {
+    marker.with_extension("draft")
+}
+
+/// Renames the draft to the marker, which needs no space.
+fn put_in_place(marker: &Path) -> std::io::Result<()> {
+    std::fs::rename(draft_of(marker), marker)?;
+    std::fs::File::open(marker.with_file_name("."))?.sync_all()
+}
+
+async fn on_disk(work: impl FnOnce() -> Result<(), BoxError> + Send + 'static) -> Result<(), LeaveError> {
+    let outcome = tokio::task::spawn_blocking(work).await.unwrap_or_else(|panic| Err(panic.into()));
+    outcome.map_err(|error| LeaveError::Marker(error.to_string()))
 }
 
 fn warnings(voters: usize, replicas: usize, ca_key: Option<&Path>) -> Vec<String> {
