@@ -1,8 +1,10 @@
 //! `smartswitch init`, `join` and `token`, and the renewal of certificates. Each node has a loopback address of its own.
 
 mod addresses;
+mod commands;
 mod new_ca;
 mod revocation;
+mod upgrades;
 
 use std::collections::BTreeMap;
 use std::fs;
