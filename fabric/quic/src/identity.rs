@@ -22,7 +22,7 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::node_name::{self, NoNode};
-use crate::pki::{Authority, PkiError};
+use crate::pki::{Authority, Facts, PkiError};
 use crate::release::{ALPN, LEGACY_ALPN};
 use crate::tcp;
 
@@ -47,8 +47,10 @@ pub enum IdentityError {
     Empty { path: PathBuf, wanted: &'static str },
     #[error("cannot use {}: {reason}; `smartswitch pki show FILE` says what is in a certificate", path.display())]
     Unfit { path: PathBuf, reason: String },
-    #[error("the certificate in {} expired at {}; renew it: `smartswitch pki node DIR --id {node} --renew`", path.display(), crate::pki::date(*at))]
+    #[error("the certificate in {} expired at {}; if this machine's clock is right, renew it: `smartswitch pki node DIR --id {node} --renew`", path.display(), crate::pki::date(*at))]
     Expired { path: PathBuf, node: NodeId, at: SystemTime },
+    #[error("the certificate in {} only begins at {}; correct this machine's clock, or renew the certificate if it was signed with a wrong one", path.display(), crate::pki::date(*at))]
+    NotValidYet { path: PathBuf, at: SystemTime },
     #[error("the certificate in {} is no node's: {reason}", path.display())]
     NoNode { path: PathBuf, reason: NoNode },
     #[error(
@@ -59,6 +61,30 @@ pub enum IdentityError {
     Signing(#[from] PkiError),
     #[error("{} does not vouch for the certificates that the CA in {} signs: {reason}; give a valid CA with its chain, and add its root to `ca`", ca.display(), signer.display())]
     UntrustedSigner { ca: PathBuf, signer: PathBuf, reason: String },
+}
+
+impl IdentityError {
+    /// Returns the message for a node that gets its certificates from an issuer, and not from `smartswitch pki`.
+    pub fn for_joined_node(&self) -> String {
+        match self {
+            Self::Expired { path, at, .. } => format!(
+                "the certificate in {} expired at {}; if this machine's clock is right, run `smartswitch join` with a new token",
+                path.display(),
+                crate::pki::date(*at)
+            ),
+            Self::NotValidYet { path, at } => format!(
+                "the certificate in {} only begins at {}; correct this machine's clock, and if it is right, the node renews the \
+                 certificate by itself",
+                path.display(),
+                crate::pki::date(*at)
+            ),
+            Self::OtherNode { path, found, own } => format!(
+                "the certificate in {} is for node {found}, but this is node {own}; set `id = \"{found}\"` in [node]",
+                path.display()
+            ),
+            other => other.to_string(),
+        }
+    }
 }
 
 /// A node's certificate and key, and the authorities it believes.
@@ -126,6 +152,11 @@ impl Identity {
         let expires = expiry(&chain).map_err(|error| unfit(certificate, error))?;
         if expires < SystemTime::now() {
             return Err(IdentityError::Expired { path: certificate.clone(), node, at: expires });
+        }
+        if let Some(own) = Facts::of(&chain[0])
+            && SystemTime::now() < own.not_before
+        {
+            return Err(IdentityError::NotValidYet { path: certificate.clone(), at: own.not_before });
         }
         checked.map_err(|error| unfit(certificate, error))?;
 

@@ -74,7 +74,8 @@ impl Authority {
             return Err(PkiError::Exists(certificate_file));
         }
         files::write_new(&key_file, &key.serialize_pem(), Readers::Owner)?;
-        files::write_new(&certificate_file, &certificate.pem(), Readers::All)?;
+        files::write_new(&certificate_file, &certificate.pem(), Readers::All)
+            .inspect_err(|_| drop(std::fs::remove_file(&key_file)))?;
         Self::open(dir)
     }
 

@@ -42,14 +42,26 @@ pub(super) fn write_new(path: &Path, text: &str, readers: Readers) -> Result<(),
 /// If it cannot be written.
 pub fn replace(path: &Path, content: &(impl AsRef<[u8]> + ?Sized), readers: Readers) -> Result<(), PkiError> {
     let new = path.with_extension("new");
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let replaced = fs::remove_file(&new)
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
         .and_then(|()| create(&new, readers))
         .and_then(|mut file| fill(&mut file, content.as_ref()))
-        .and_then(|()| fs::rename(&new, path))
-        .and_then(|()| File::open(folder)?.sync_all());
+        .and_then(|()| rename_durably(&new, path));
     replaced.inspect_err(|_| drop(fs::remove_file(&new))).map_err(|source| unwritable(path, source))
+}
+
+/// Puts a complete file in the place of another one in the same folder.
+///
+/// # Errors
+/// If it cannot be renamed.
+pub fn rename(new: &Path, path: &Path) -> Result<(), PkiError> {
+    rename_durably(new, path).map_err(|source| unwritable(path, source))
+}
+
+fn rename_durably(new: &Path, path: &Path) -> io::Result<()> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    fs::rename(new, path)?;
+    File::open(folder)?.sync_all()
 }
 
 /// Reads a file.

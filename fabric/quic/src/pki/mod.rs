@@ -45,7 +45,7 @@ pub enum PkiError {
     NoAuthority(PathBuf),
     #[error("cannot read {}: {source}; check the path and who may read it", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
-    #[error("cannot write {}: {source}; check the directory and its permissions", path.display())]
+    #[error("cannot write {}: {source}; check the folder, its permissions and its free space", path.display())]
     Unwritable { path: PathBuf, source: std::io::Error },
     #[error("cannot use {}: {reason}", path.display())]
     Unfit { path: PathBuf, reason: String },
