@@ -92,10 +92,8 @@ def found_fleet(hosts: list[Host]) -> None:
 
 
 def return_old_voter(host: Host) -> None:
-    (rejoin,) = GUIDE["Old voters return"]
     host.run("systemctl start smartswitch")
-    host.wait_fault("has been superseded")
-    host.follow(rejoin)
+    wait(f"{host.name} to set its replicas aside", lambda: host.run("smartswitch status | grep 'delete its replicas'"))
 
 
 def lose_a_disk(hosts: list[Host]) -> None:
@@ -121,16 +119,15 @@ def lose_all_voters(hosts: list[Host]) -> None:
 
 
 def lose_all_voters_without_backup(hosts: list[Host]) -> None:
-    (found,) = GUIDE["Start an empty directory"]
-    (rejoin,) = GUIDE["Old voters return"]
+    (found,) = GUIDE["There is no backup"]
     lost = voters(hosts)
     (survivor,) = set(hosts) - set(lost)
     for host in lost:
         host.crash()
-    survivor.follow(found, OWN_ID=survivor.id)
+    survivor.follow(found)
     wait("the empty directory", lambda: voters([survivor]))
     for host in lost:
-        host.follow(rejoin)
+        return_old_voter(host)
 
 
 def lose_the_quorum(hosts: list[Host]) -> None:

@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 from contextlib import closing
+from pathlib import Path
 
 from clients import HANG_S
 from faults import Scene
@@ -53,9 +54,16 @@ def restore(scene: Scene) -> None:
     for each in (*lost, node):
         each.start()
     for peer in lost:
-        scene.note(wait_named(node, peer, "has been superseded"))
-        delete_directory(peer)
-        peer.start()
+        delete_old_store(peer)
+
+
+def delete_old_store(node: Node) -> None:
+    def find() -> list[Path]:
+        return list(node.data.glob("directory.before-*"))
+
+    wait_until(f"{node} to set its superseded store aside", lambda: bool(find()))
+    for store in find():
+        shutil.rmtree(store)
 
 
 def delete_directory(node: Node) -> None:

@@ -54,6 +54,12 @@ impl Addresses {
             is_complete: names(fabric).iter().all(|name| lookups.contains_key(name)),
             ..Self::default()
         };
+        for (peer, last) in &fabric.last_addresses {
+            let known = addresses.peers.entry(*peer).or_default();
+            if !known.contains(last) {
+                known.push(*last);
+            }
+        }
         for (name, error) in lookups.iter().filter_map(|(name, last)| Some((name, last.error.as_ref()?))) {
             let text = format!("cannot resolve {name} in [fabric]: {error}; check DNS and /etc/hosts");
             if *name == fabric.address && addresses.own.is_empty() {

@@ -30,8 +30,23 @@ pub(super) fn begin(node: NodeId, config: &Config) -> Begin {
     }
 }
 
-/// Asks until the node takes part. If it must not, its server ends.
+/// Asks for each new store: at the start, and whenever the server has set a superseded store aside.
 pub(super) async fn keep(directory: Arc<Directory>) {
+    let mut kept_store = directory.server.kept_store();
+    loop {
+        if kept_store.borrow_and_update().is_some() {
+            // The server's first reply says whom to ask.
+            directory.waiting.send_replace(Some(Waiting { joins: true, ..Waiting::default() }));
+        }
+        ask(&directory).await;
+        if kept_store.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Asks until the node takes part. If it must not, its server ends.
+async fn ask(directory: &Directory) {
     let (mut said, mut answered) = (None, VecDeque::new());
     loop {
         let Some(waiting) = directory.waiting.borrow().clone() else { break };

@@ -14,21 +14,20 @@ use node_part::admin::{Admin, say};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+pub use recovery::{SERVICE_CONFIG, default_config};
+
 use crate::split::Split;
 use crate::view::{Entry, Overview, Resolved, Told};
 
 const EXAMPLES: &str = "\
 Examples:
   smartswitch directory status                 the shards, who leads them, how far each member is
-  smartswitch directory ls /node               the nodes that live
-  smartswitch directory resolve /hdfs/c1/BP-1/17/v=1001/seg=3
-  smartswitch directory watch /node --json     every change under /node, one line each
+  smartswitch directory members                the nodes, also dead ones
   smartswitch directory add-node 2             node 2 becomes a member, once it has caught up
   smartswitch directory add-node 4 --replace 3
-  smartswitch directory split /hdfs            the names from /hdfs on become a shard of their own
   smartswitch directory backup /backup/monday
 
-From one node to three, while the first one serves:
+From one node to three with a PKI of your own (`smartswitch init` and `join` need none of these steps):
   1. smartswitch pki init DIR; smartswitch pki node DIR --id 1, and 2, and 3
   2. on each node:  [fabric] with listen, ca, certificate, key; a [[fabric.peer]] for each other node; [directory]
   3. on node 1:         smartswitch reload; on nodes 2 and 3:  smartswitch run --config node.toml
@@ -36,7 +35,7 @@ From one node to three, while the first one serves:
      node:  smartswitch directory add-node 2; smartswitch directory add-node 3
 
 A member whose disk is lost exits with an error when it is started with an empty one. Its place is for another id:
-  smartswitch pki node DIR --id 4; then on the node: `id` in [node] and its files in [fabric]; then at a member:
+  on the node: `smartswitch join` without its old configuration, or a new `id` and certificate; then at a member:
   smartswitch directory add-node 4 --replace 3
 
 A majority of a shard's members has to run: of three one may be gone, of five two. All commands but `restore` and `recover`
@@ -44,12 +43,13 @@ ask a running node, which has to have a [directory] but need not be a member.";
 
 const RESTORE_EXAMPLES: &str = "\
 After the loss of a quorum, stop one node, run one of these commands on it, and start it again:
-  smartswitch directory recover --config node.toml                  if the node was a voter
-  smartswitch directory restore /backup/monday --config node.toml   if it has no folder `directory`
+  smartswitch directory recover                  if the node was a voter
+  smartswitch directory restore /backup/monday   if it has no folder `directory`
+  smartswitch directory recover --empty          without a voter and a backup
 
 The node becomes the only voter of a new generation of the directory. All nodes that reach it follow it, even if the old
-generation still works. Old voters report a fault: stop them, delete only the folder `directory` in their data folders,
-and start them. Keep the rest: `pki` may hold the only copy of the CA's key.";
+generation still works. Old voters keep their replicas in `directory.before-NUMBER` in their data folders, and may vote again.
+Never empty a data folder: `pki` may hold the only copy of the CA's key.";
 
 /// Options of `directory`.
 #[derive(Debug, Args)]
@@ -81,10 +81,13 @@ pub enum DirectoryCommand {
     /// Show the nodes, also dead ones: where they are, and which shards they lead, vote in or catch up with.
     Members,
     /// Show which nodes have copies of a name.
+    #[command(hide = true)]
     Resolve(NameOptions),
     /// List everything under a prefix.
+    #[command(hide = true)]
     Ls(NameOptions),
     /// Show everything under a prefix, and then every change, until interrupted.
+    #[command(hide = true)]
     Watch {
         /// The prefix, such as /node.
         prefix: Name,
@@ -108,6 +111,7 @@ pub enum DirectoryCommand {
     /// Split the shard that has a prefix there: the names from it on become a shard of their own, with the same members. Shards
     /// that grow are split without being told to; this is for before that, say, ahead of a load. In the order of names /mc is before /hdfs: shorter
     /// components come first. There is no way back.
+    #[command(hide = true)]
     Split {
         /// The first name of the new shard, such as /hdfs.
         #[arg(value_name = "PREFIX")]
@@ -127,7 +131,7 @@ pub enum DirectoryCommand {
     Restore(RestoreOptions),
     /// Start over from the replicas of a node that is not running, after the quorum is lost for good. Needs no backup.
     #[command(after_help = RESTORE_EXAMPLES)]
-    Recover(StoreOptions),
+    Recover(RecoverOptions),
 }
 
 /// Options of `directory resolve` and `directory ls`.
@@ -151,10 +155,21 @@ pub struct RestoreOptions {
     store: StoreOptions,
 }
 
+/// Options of `directory recover`.
+#[derive(Debug, Args)]
+pub struct RecoverOptions {
+    /// Start an empty directory, which the nodes fill again. The node need not have been a voter.
+    #[arg(long)]
+    pub empty: bool,
+    #[command(flatten)]
+    store: StoreOptions,
+}
+
 /// Options that find the store of a node that is not running.
 #[derive(Debug, Args)]
 pub struct StoreOptions {
-    /// The configuration that the node is to run with: it says which node it is, and where its data is.
+    /// The configuration that the node is to run with: it says which node it is, and where its data is. Default: that of
+    /// `init` and `join`, if it exists and --data names no other folder.
     #[arg(long, short, value_name = "CONFIG", value_hint = ValueHint::FilePath)]
     pub config: Option<PathBuf>,
     /// Where the node keeps its data. Overrides `data` in `[node]`.

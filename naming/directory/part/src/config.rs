@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fabric_quic::{Files, Identity};
@@ -10,6 +10,7 @@ use naming::{HostPort, NodeId};
 use naming_directory_transport::quic::Place;
 use node_part::config::values::{absolute, file, integer};
 use node_part::config::{Document, Located, Reader, Span, machine};
+use node_part::node::Node;
 
 use crate::peers_file;
 use crate::shards::{self, Shards};
@@ -34,6 +35,29 @@ pub struct Fabric {
     pub peers_file: Option<PathBuf>,
     /// The peers in `place` that come from that file.
     pub remembered: BTreeSet<NodeId>,
+    /// The addresses in that file for peers that the configuration names too. Such a peer may have moved.
+    pub last_addresses: BTreeMap<NodeId, SocketAddr>,
+    /// Whether the certificate comes from the issuer in `[join]`.
+    pub has_issuer: bool,
+}
+
+/// The defaults for the files in `[fabric]`, on a node with `[join]`.
+#[derive(Clone, Debug)]
+pub struct JoinedFiles {
+    /// `ca`, `certificate` and `key`.
+    pub files: Files,
+    /// `peers_file`.
+    pub peers_file: PathBuf,
+}
+
+impl JoinedFiles {
+    /// Returns the files of the node with this data folder.
+    pub fn in_data(data: &Path) -> Self {
+        let pki = data.join("pki");
+        let files =
+            Files { ca: pki.join("ca.crt"), certificate: pki.join("node.crt"), key: pki.join("node.key") };
+        Self { files, peers_file: pki.join("peers.json") }
+    }
 }
 
 /// `[directory]` and `[fabric]`
@@ -90,17 +114,23 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
         port,
         "where others reach this node, such as \"10.0.0.254:6364\"",
     );
-    let credentials = credentials(document, &mut table, node);
+    let has_issuer = document.has("join");
+    let data = if has_issuer { Node::read(document).data() } else { None };
+    let defaults = data.as_deref().map(JoinedFiles::in_data);
+    let credentials =
+        credentials(document, &mut table, node, defaults.as_ref().map(|defaults| &defaults.files));
     let peers = table.tables("peer", "[[fabric.peer]]");
     let mut known = BTreeMap::new();
     peers.into_iter().for_each(|table| peer(table, node, &mut known));
-    let peers_file = absolute(&mut table, "peers_file");
+    let peers_file = absolute(&mut table, "peers_file").or(defaults.map(|defaults| defaults.peers_file));
     let mut found = peers_file.as_deref().map_or_else(BTreeMap::new, |path| {
         let warn =
             |error: &String| table.warn(&table.span, error, "remove the file: the node writes it again");
         peers_file::read(path).inspect_err(warn).unwrap_or_default()
     });
-    found.retain(|peer, _| *peer != node && !known.contains_key(peer));
+    found.remove(&node);
+    let (last_addresses, found): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        found.into_iter().partition(|(peer, _)| known.contains_key(peer));
     let remembered = found.keys().copied().collect();
     known.extend(found.into_iter().map(|(peer, address)| (peer, address.into())));
     if let (Some(listen), None, false) = (&listen, &address, table.has("address"))
@@ -118,7 +148,7 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
         if !document.has("dataplane") {
             table.probe("listen", move || machine::own_address(listen));
         }
-        Some(Fabric { place, address, peers_file, remembered })
+        Some(Fabric { place, address, peers_file, remembered, last_addresses, has_issuer })
     })
 }
 
@@ -127,12 +157,27 @@ fn credentials(
     document: &Document<'_>,
     table: &mut Reader<'_, '_>,
     node: NodeId,
+    defaults: Option<&Files>,
 ) -> Option<(Files, Option<Duration>)> {
-    let ca = file(table, "ca", "\"/etc/smartswitch/pki/ca.crt\"");
+    let ca = match defaults {
+        Some(defaults) => Some(file_or(table, "ca", &defaults.ca)),
+        None => file(table, "ca", "\"/etc/smartswitch/pki/ca.crt\""),
+    };
     let Some(mut signer) = table.table_in("fabric.", "signer") else {
-        let files = key_pair(table, ca, "0000000000000001")?;
+        let files = match defaults {
+            Some(defaults) => Files {
+                ca: ca?,
+                certificate: file_or(table, "certificate", &defaults.certificate),
+                key: file_or(table, "key", &defaults.key),
+            },
+            None => key_pair(table, ca, "0000000000000001")?,
+        };
         let probed = files.clone();
-        table.probe("certificate", move || Identity::open(&probed)?.must_be(node));
+        let has_issuer = document.has("join");
+        table.probe("certificate", move || {
+            let checked = Identity::open(&probed).and_then(|identity| identity.must_be(node));
+            checked.map_err(|error| if has_issuer { error.for_joined_node() } else { error.to_string() })
+        });
         return Some((files, None));
     };
     for key in ["certificate", "key"] {
@@ -159,6 +204,10 @@ fn credentials(
         signer.probe("certificate", move || Identity::sign(&probed, node, lifetime));
         Some((files?, Some(lifetime)))
     })
+}
+
+fn file_or(table: &mut Reader<'_, '_>, key: &'static str, default: &Path) -> PathBuf {
+    table.file(key).map_or_else(|| default.to_owned(), |path| path.value)
 }
 
 /// Reads `certificate` and `key`. `example` is the stem of the file names that a remedy suggests.

@@ -24,7 +24,7 @@ impl Directory {
         let mut unconnected = self.unconnected();
         *unconnected = match self.link_up(fabric) {
             Ok(()) => None,
-            Err(error) if unconnected.is_some() => Some((fabric.clone(), error.to_string())),
+            Err(error) if unconnected.is_some() => Some((fabric.clone(), error.explain(fabric))),
             Err(error) => return Err(error),
         };
         Ok(())
@@ -37,7 +37,7 @@ impl Directory {
             self.endpoint().is_some_and(|endpoint| endpoint.certificate_expires() < SystemTime::now());
         let expired = || self.fabric.borrow().clone().filter(|_| has_expired);
         if let Some(fabric) = unconnected.take().map(|(fabric, _)| fabric).or_else(expired) {
-            *unconnected = self.link_up(&fabric).err().map(|error| (fabric, error.to_string()));
+            *unconnected = self.link_up(&fabric).err().map(|error| (fabric.clone(), error.explain(&fabric)));
         }
     }
 

@@ -28,12 +28,21 @@ impl Directory {
         self.client.identity()
     }
 
+    /// Names the folder with this node's superseded replicas, until the operator deletes it.
+    pub(super) fn kept_store_note(&self) -> Option<String> {
+        let kept = self.server.kept_store().borrow().clone().filter(|kept| kept.exists())?;
+        Some(format!(
+            "this node's earlier directory has been superseded; delete its replicas in {} once the fleet is healthy",
+            kept.display()
+        ))
+    }
+
     /// Describes a conflict with another directory, with its remedy.
     pub(super) fn identity_fault(&self) -> Option<String> {
         Some(match self.server.fence().conflict()? {
             Conflict::Superseded { old, new } => format!(
                 "this node's replicas have stopped, because their directory {old} has been superseded by {new}; the node goes on \
-                 serving. To let it vote again, stop it, delete only the folder {}, and start it",
+                 serving, but could not rename their folder. To let it vote again, stop it, empty only the folder {}, and start it",
                 self.server.path().display()
             ),
             Conflict::Rival { own, node, other } => format!(
@@ -70,7 +79,7 @@ pub(super) async fn keep(directory: Arc<Directory>) {
 }
 
 /// Selects the nodes to probe. A node without a lease asks any others, because they may know a successor of its directory.
-/// The leader of a restored directory asks the nodes that are down, because they may still follow the old one.
+/// The leader of a restored directory asks the nodes that are down, and the peers that it does not list, because they may still follow the old one.
 fn to_probe(directory: &Directory) -> BTreeSet<NodeId> {
     let has_lease = directory.has_lease();
     let leads_restored = directory.server.fence().followed().is_some_and(DirectoryId::is_restored)
@@ -78,8 +87,9 @@ fn to_probe(directory: &Directory) -> BTreeSet<NodeId> {
     if has_lease && !leads_restored {
         return BTreeSet::new();
     }
-    let mut nodes = if has_lease { BTreeSet::new() } else { peers(directory.fabric.borrow().as_ref()) };
+    let mut nodes = peers(directory.fabric.borrow().as_ref());
     let known = directory.nodes.borrow();
-    nodes.extend(known.iter().filter(|(_, known)| !(has_lease && known.lives)).map(|(node, _)| *node));
+    nodes.extend(known.keys());
+    nodes.retain(|node| !(has_lease && known.get(node).is_some_and(|known| known.lives)));
     fastrand::choose_multiple(nodes, PROBED).into_iter().collect()
 }

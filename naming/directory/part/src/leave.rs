@@ -23,8 +23,7 @@ use crate::{Directory, OpenError};
 
 /// The file in the data folder that keeps a node from starting after it has left.
 const MARKER: &str = "left";
-const MARKER_TEXT: &str =
-    "This node has left its fleet by `smartswitch leave`. Delete this file to let it rejoin.\n";
+const MARKER_TEXT: &str = "This node has left its fleet by `smartswitch leave`. To let it rejoin, run `smartswitch join` or delete this file.\n";
 /// The pause between two checks whether the lease has expired.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -70,10 +69,15 @@ pub(super) enum LeaveError {
     Directory(#[from] Error),
 }
 
+/// Returns the file that keeps the node with this data folder from starting, after it has left.
+pub fn left_marker(data: &Path) -> PathBuf {
+    data.join(MARKER)
+}
+
 impl Leaving {
     /// Fails if the node with this data folder has left.
     pub(super) fn open(data: &Path) -> Result<Self, OpenError> {
-        let marker = data.join(MARKER);
+        let marker = left_marker(data);
         if marker.is_file() {
             return Err(OpenError::Left(marker));
         }

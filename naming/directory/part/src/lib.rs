@@ -83,11 +83,13 @@ use node_part::{BoxError, Draining, GRACE, Part};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-pub use config::{Config, FABRIC_PORT, Fabric};
+pub use config::{Config, FABRIC_PORT, Fabric, JoinedFiles};
 pub use fan_out::NoReply;
+pub use leave::left_marker;
 pub use liveness::Registration;
 pub use naming_directory::DirectoryId;
 pub use nodes::{Neighbour, Nodes};
+pub use peers_file::MAX_REMEMBERED_PEERS;
 pub use records::{Record, RecordError, Records};
 pub use shards::Shards;
 
@@ -102,7 +104,7 @@ const FAREWELL: Duration = Duration::from_millis(500);
 pub enum OpenError {
     #[error("there is no place for the directory's data: give `data` in [node], or --data")]
     NoPlace,
-    #[error("this node has left its fleet by `smartswitch leave`; to let it rejoin, delete {}", .0.display())]
+    #[error("this node has left its fleet by `smartswitch leave`; to let it rejoin, run `smartswitch join` or delete {}", .0.display())]
     Left(PathBuf),
     #[error(transparent)]
     Listen(ListenError),
@@ -114,6 +116,16 @@ pub enum OpenError {
     Thread(std::io::Error),
     #[error("opening the directory ended in a panic")]
     Panicked,
+}
+
+impl OpenError {
+    /// Returns the message, with the remedy that suits the source of the node's certificate.
+    fn explain(&self, fabric: &Fabric) -> String {
+        match self {
+            Self::Link(LinkError::Identity(error)) if fabric.has_issuer => error.for_joined_node(),
+            other => other.to_string(),
+        }
+    }
 }
 
 impl From<LinkError> for OpenError {
@@ -202,7 +214,8 @@ impl Directory {
         let unconnected = fabric.clone().and_then(|fabric| {
             let _on = thread.enter();
             let error = OpenError::from(link.connect(&fabric.place, &revocations.nodes()).err()?);
-            Some((fabric, error.to_string()))
+            let reason = error.explain(&fabric);
+            Some((fabric, reason))
         });
         let (split_names, accepts) = (shards.split_names, shards.accept);
         let settings = Settings { split_names, accepts, waits_for_disk, ..Settings::new(node, path, begin) };
@@ -403,7 +416,9 @@ impl Part for Directory {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.addresses.borrow().notes.clone()
+        let mut notes = self.addresses.borrow().notes.clone();
+        notes.extend(self.kept_store_note());
+        notes
     }
 
     fn troubles(&self) -> Vec<String> {
@@ -427,12 +442,16 @@ impl Part for Directory {
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
         match Config::read(new, self.node).and_then(|config| config.fabric) {
-            Some(fabric) if self.takes(&fabric) => Ok(self.connect(&fabric)?),
+            Some(fabric) if self.takes(&fabric) => {
+                Ok(self.connect(&fabric).map_err(|error| error.explain(&fabric))?)
+            }
             // The rest waits for a restart, but a renewed certificate does not.
             Some(fabric) => {
                 let running =
                     self.fabric.borrow().clone().filter(|running| running.place.files == fabric.place.files);
-                Ok(running.map_or(Ok(()), |running| self.connect(&running))?)
+                Ok(running.map_or(Ok(()), |running| {
+                    self.connect(&running).map_err(|error| error.explain(&running))
+                })?)
             }
             None => Ok(()),
         }

@@ -17,7 +17,7 @@ use node_part::BoxError;
 use crate::{Directory, Nodes};
 
 /// The most nodes in the file. A start asks all of them.
-const MAX_PEERS: usize = 8;
+pub const MAX_REMEMBERED_PEERS: usize = 8;
 /// The least time between two writes.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -25,7 +25,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(super) fn read(path: &Path) -> Result<BTreeMap<NodeId, SocketAddr>, String> {
     let parse = |bytes: &[u8]| -> Result<_, BoxError> {
         let peers: BTreeMap<String, SocketAddr> = serde_json::from_slice(bytes)?;
-        peers.into_iter().take(MAX_PEERS).map(|(node, address)| Ok((node.parse()?, address))).collect()
+        peers
+            .into_iter()
+            .take(MAX_REMEMBERED_PEERS)
+            .map(|(node, address)| Ok((node.parse()?, address)))
+            .collect()
     };
     match std::fs::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(BTreeMap::new()),
@@ -42,18 +46,31 @@ pub(super) fn choose(own: NodeId, nodes: &Nodes) -> BTreeMap<String, SocketAddr>
     let mut peers: Vec<_> =
         others.filter_map(|(node, known)| Some((!known.lives, *node, *known.addresses.first()?))).collect();
     peers.sort_unstable();
-    peers.into_iter().take(MAX_PEERS).map(|(_, node, address)| (node.to_string(), address)).collect()
+    peers
+        .into_iter()
+        .take(MAX_REMEMBERED_PEERS)
+        .map(|(_, node, address)| (node.to_string(), address))
+        .collect()
 }
 
 /// Keeps the file up to date. Never empties it: with an empty store, a node without peers would start a second directory.
+///
+/// A node without a lease writes nothing. Its list is outdated, and `smartswitch join` may have put the present peers into the file.
 pub(super) async fn keep(directory: Arc<Directory>) {
     let (mut nodes, mut written) = (directory.nodes(), None);
     loop {
+        while !directory.has_lease() {
+            tokio::time::sleep(PAUSE).await;
+        }
         let path = directory.fabric.borrow().as_ref().and_then(|fabric| fabric.peers_file.clone());
         let wanted = path.map(|path| (path, directory.some_peers())).filter(|(_, peers)| !peers.is_empty());
         if let Some((path, peers)) = wanted.filter(|wanted| written.as_ref() != Some(wanted)) {
             let (file, text) = (path.clone(), serde_json::json!(peers).to_string());
-            match tokio::task::spawn_blocking(move || files::replace(&file, &text, Readers::All)).await {
+            let write = move || {
+                files::directory(file.parent().unwrap_or(&file))?;
+                files::replace(&file, &text, Readers::All)
+            };
+            match tokio::task::spawn_blocking(write).await {
                 Ok(Err(error)) => tracing::warn!(%error, "the peers are not saved for the next start"),
                 _ => written = Some((path, peers)),
             }

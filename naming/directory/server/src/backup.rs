@@ -11,8 +11,9 @@ use naming::{Name, NodeId};
 use naming_directory::backup::{FORMAT, Part};
 use naming_directory::catalog::NameRange;
 use naming_directory::catalog::snapshot::{Restore, Sequence, SnapshotError};
-use naming_directory::{Bytes, ShardId};
+use naming_directory::{Bytes, DirectoryId, ShardId};
 
+use crate::store::replace::next_generation;
 use crate::store::{Store, StoreError};
 
 mod parts;
@@ -61,24 +62,41 @@ pub fn check(backup: &mut dyn Read) -> Result<u32, BackupError> {
 /// shards, in a new generation of the directory. The backup is read twice, and checked before anything is written.
 ///
 /// # Errors
-/// If `path` has a directory, if the backup is not complete, or if the store cannot be written. The error
-/// says whether to remove anything.
+/// If `path` has a directory, if the backup is not complete, or if the store cannot be written. An error changes nothing, except for
+/// [`BackupError::Half`].
 pub fn restore(path: &Path, node: NodeId, backup: &mut (impl Read + Seek)) -> Result<u32, BackupError> {
     let begin = backup.stream_position()?;
     check(backup)?;
     backup.seek(SeekFrom::Start(begin))?;
     let source = Parts::open(backup)?.directory;
     backup.seek(SeekFrom::Start(begin))?;
-    let store = Store::open(path, node)?;
-    if store.has_begun() || !store.load(0)?.is_empty() {
+    let is_new_folder = !path.exists();
+    let earlier = Store::identity_at(path, node)?;
+    if earlier.as_ref().is_some_and(|earlier| earlier.begun) {
         return Err(BackupError::Used(path.to_owned()));
     }
-    store.record_directory(store.identity().restored(source))?;
-    let half = |error| BackupError::Half { path: path.to_owned(), error: Box::new(error) };
-    fill(&store, backup).map_err(half)
+    // The store is filled in its place, because its folder may be a mount point.
+    let error = match Store::open(path, node) {
+        Ok(store) if !store.load(0)?.is_empty() => return Err(BackupError::Used(path.to_owned())),
+        Ok(store) => match fill(&store, next_generation(path, source), backup) {
+            Ok(count) => return Ok(count),
+            Err(error) => error,
+        },
+        Err(error) if earlier.is_some() || !error.is_of_disk() => return Err(error.into()),
+        Err(error) => error.into(),
+    };
+    if Store::revert(path, earlier.as_ref()).is_err() {
+        return Err(BackupError::Half { path: path.to_owned(), error: Box::new(error) });
+    }
+    if is_new_folder {
+        // An empty folder does no harm.
+        _ = std::fs::remove_dir(path);
+    }
+    Err(error)
 }
 
-fn fill(store: &Store, backup: &mut dyn Read) -> Result<u32, BackupError> {
+fn fill(store: &Store, directory: DirectoryId, backup: &mut dyn Read) -> Result<u32, BackupError> {
+    store.record_directory(directory)?;
     let count = each_shard(backup, |shard, chunks| {
         let mut restore = Restore::new(0);
         while let Some(chunk) = chunks.next()? {
@@ -167,7 +185,7 @@ mod tests {
     use super::*;
 
     fn header() -> Vec<u8> {
-        naming_directory::backup::header(naming_directory::DirectoryId::founded(7))
+        naming_directory::backup::header(DirectoryId::founded(7))
     }
 
     /// A backup of two empty shards.
@@ -220,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_half_way_is_told_where_to_remove_it() {
+    fn a_restore_that_fails_half_way_changes_nothing() {
         let place = tempfile::tempdir().unwrap();
         let path = place.path().join("directory");
         // A checked file that is another one when it is read again.
@@ -239,10 +257,31 @@ mod tests {
                 self.0.seek(to)
             }
         }
-        let mut changing = Changing(Cursor::new(with(file(), Part::End(2))));
-        let half = restore(&path, NodeId::new(1).unwrap(), &mut changing).unwrap_err().to_string();
-        assert!(half.contains("unexpected end") && half.ends_with("remove it"), "{half}");
-        assert!(half.contains(&path.display().to_string()), "{half}");
+        let fail = || {
+            let mut changing = Changing(Cursor::new(with(file(), Part::End(2))));
+            let error = restore(&path, NodeId::FIRST, &mut changing).unwrap_err().to_string();
+            assert!(error.contains("unexpected end"), "{error}");
+        };
+        fail();
+        assert!(!path.exists());
+
+        let earlier = Store::open(&path, NodeId::FIRST).unwrap().identity();
+        fail();
+        let store = Store::open(&path, NodeId::FIRST).unwrap();
+        assert_eq!(store.identity(), earlier);
+        assert!(store.load(0).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_restore_supersedes_a_store_that_was_moved_away_although_the_clock_is_behind() {
+        let place = tempfile::tempdir().unwrap();
+        let path = place.path().join("directory");
+        let future = DirectoryId { id: 7, generation: u64::MAX / 2 };
+        let moved = Store::open(&path.with_extension("before-1"), NodeId::FIRST).unwrap();
+        moved.record_directory(future).unwrap();
+        restore(&path, NodeId::FIRST, &mut Cursor::new(with(file(), Part::End(2)))).unwrap();
+        let restored = Store::identity_at(&path, NodeId::FIRST).unwrap().unwrap();
+        assert!(restored.directory.unwrap().supersedes(future));
     }
 
     proptest! {

@@ -42,7 +42,8 @@
 //! - it accepts messages only from nodes that answered and do not have it as a voter;
 //! - it never votes: a node that asks for its vote has it as a voter.
 //!
-//! A founder that finds a directory of other founders, or a restored one, waits to be added to it.
+//! A founder that finds a directory of other founders, or a restored one, waits to be added to it. So does a voter
+//! whose replicas a restore has superseded: it sets its store aside, and begins with a new one.
 //!
 //! The rules cannot find out whether a silent or outdated member has the node as a voter. Once a leader has
 //! filled such a node, it has everything that was acknowledged, but its votes in the leader's term and later
@@ -104,9 +105,11 @@ pub enum Refused {
 }
 
 /// A node cannot tell whether it has lost its disk or is a copy of a healthy node. The advice is safe in both cases.
-const REMEDY: &str = "either another machine has the same id, or its disk was lost or emptied; in both cases give this node an unused `id` \
-    in [node] and the files that `smartswitch pki node DIR --id NEW` makes, and start it. If `smartswitch directory status` on a member \
-    then shows that the old id does not answer, and no other machine has it, run `smartswitch directory add-node NEW --replace OLD` there";
+const REMEDY: &str = "either another machine has the same id, or its disk was lost or emptied; in both cases this node needs a new id. \
+    With [join], move its configuration and its data folder away, and run `smartswitch join`; if that folder has `pki/ca.key`, keep it \
+    (see docs/joining.md#move-the-issuer). With your own PKI, give it an unused `id` in [node] and a certificate for that id. Then start \
+    it. If `smartswitch directory status` on a member then shows that the old id does not answer, and no other machine has it, run \
+    `smartswitch directory add-node NEW --replace OLD` there";
 
 /// The state of a node that does not take part yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -16,6 +16,7 @@
 //! | `split` | splits large shards |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -94,6 +95,8 @@ pub(crate) struct Shared {
     pub(crate) is_leaving: tokio::sync::watch::Sender<bool>,
     /// The reason why the store is not open.
     pub(crate) disk_failure: tokio::sync::watch::Sender<Option<String>>,
+    /// The new path of the last store that was set aside, because its replicas were superseded.
+    pub(crate) kept_store: tokio::sync::watch::Sender<Option<PathBuf>>,
     /// The tables' memory at the last request for the status.
     pub(crate) memory: tokio::sync::watch::Sender<Vec<Fill>>,
 }
@@ -160,8 +163,16 @@ pub(crate) enum End {
 }
 
 impl Driver {
-    /// Opens the store and loads all groups.
+    /// Opens the store and loads all groups. A new store takes the place of one whose replicas are superseded.
     pub(crate) fn open(shared: &Arc<Shared>, life: u64) -> Result<Self, StoreError> {
+        let driver = Self::open_store(shared, life)?;
+        let Some(successor) = driver.successor() else { return Ok(driver) };
+        drop(driver);
+        membership::set_aside(shared, successor);
+        Self::open_store(shared, life)
+    }
+
+    fn open_store(shared: &Arc<Shared>, life: u64) -> Result<Self, StoreError> {
         let settings = &shared.settings;
         let io = |problem| StoreError::Io { path: settings.path.clone(), problem };
         let store = Arc::new(Store::open(&settings.path, settings.node)?);
@@ -170,7 +181,7 @@ impl Driver {
         if loaded.values().any(|loaded| loaded.state.is_some()) || !store.retired()?.is_empty() {
             store.begin()?;
         }
-        let beginning = begin::begin(&store, settings, loaded.is_empty())?;
+        let beginning = begin::begin(&store, shared, loaded.is_empty())?;
         if loaded.is_empty() && store.has_begun() {
             loaded = store.load(settings.history_bytes)?;
         }

@@ -1,8 +1,6 @@
-//! Starts a new generation of a directory from the replicas of one surviving node, without a quorum or a backup.
+//! Starts a new generation of a directory from the replicas of one surviving node, or from nothing. Needs no quorum and no backup.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use naming::{Name, NodeId};
@@ -10,13 +8,15 @@ use naming_directory::catalog::{ApplyError, Catalog, NameRange};
 use naming_directory::log::EntryKind;
 use naming_directory::{DirectoryId, Position, ShardId};
 
+use crate::random::random;
+use crate::store::replace::{Draft, known_directories, next_generation};
 use crate::store::{Loaded, Store, StoreError};
 
 /// An error while a directory is recovered.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum RecoveryError {
-    #[error("{path} has no replica: run this command on a node that was a voter, or restore a backup", path = .0.display())]
+    #[error("{path} has no replica: run this command on a node that was a voter, or restore a backup; `recover --empty` starts over without either", path = .0.display())]
     NoReplica(PathBuf),
     #[error("cannot apply the replica's log: {0}")]
     Log(#[from] ApplyError),
@@ -33,8 +33,8 @@ pub struct Recovered {
     pub shards: usize,
     /// The ranges of which the node had no replica. They begin as empty shards.
     pub missing: Vec<NameRange>,
-    /// The folder to which the old store was moved.
-    pub old_store: PathBuf,
+    /// The folder to which the old store was moved, if there was one.
+    pub old_store: Option<PathBuf>,
 }
 
 /// Replaces the store at `path` with one in which `node` is the only member of all shards. The old store is kept beside it.
@@ -42,25 +42,48 @@ pub struct Recovered {
 /// # Errors
 /// If the store is in use, is damaged or has no replica, or if the new one cannot be written.
 pub fn recover(path: &Path, node: NodeId) -> Result<Recovered, RecoveryError> {
-    let io = |problem| StoreError::Io { path: path.to_owned(), problem };
-    if !path.try_exists().map_err(io)? {
+    if Store::identity_at(path, node)?.is_none() {
         return Err(RecoveryError::NoReplica(path.to_owned()));
     }
     // The open store keeps the node from starting meanwhile.
     let old = Store::open(path, node)?;
-    let (states, missing) = cover(replay(old.load(0)?)?);
+    let states = replay(old.load(0)?)?;
     if states.is_empty() {
         return Err(RecoveryError::NoReplica(path.to_owned()));
     }
-    let directory = old.identity().restored(old.identity().directory.unwrap_or(DirectoryId::LEGACY));
-    // If the folder is a link to another disk, the new store belongs on that disk.
-    let path = path.canonicalize().map_err(io)?;
-    let draft = path.with_extension("recovering");
-    match fs::remove_dir_all(&draft) {
-        Err(problem) if problem.kind() != ErrorKind::NotFound => return Err(io(problem).into()),
-        _ => {}
-    }
-    let new = Store::open(&draft, node)?;
+    let source = old.identity().directory.unwrap_or(DirectoryId::LEGACY);
+    start_over(path, node, Some(old), source, states)
+}
+
+/// Like [`recover`], but the new directory is empty, and the node needs no replica and no store.
+///
+/// It is a new generation of the directory that the node has followed, so all nodes follow it at once.
+///
+/// # Errors
+/// If the store is in use, or if the new one cannot be written.
+pub fn found_empty(path: &Path, node: NodeId) -> Result<Recovered, RecoveryError> {
+    let identity = Store::identity_at(path, node)?;
+    let old = identity.as_ref().map(|_| Store::open(path, node)).transpose()?;
+    let followed = identity.and_then(|identity| {
+        identity.successor.or(identity.directory).or(identity.begun.then_some(DirectoryId::LEGACY))
+    });
+    let remembered = || known_directories(path).into_iter().max_by_key(|known| known.generation);
+    let source = followed.or_else(remembered).unwrap_or_else(|| DirectoryId::founded(random().max(1)));
+    start_over(path, node, old, source, BTreeMap::new())
+}
+
+/// Writes the next generation of `source` beside the `old` store, and then puts it in its place.
+fn start_over(
+    path: &Path,
+    node: NodeId,
+    old: Option<Store>,
+    source: DirectoryId,
+    states: BTreeMap<ShardId, Catalog>,
+) -> Result<Recovered, RecoveryError> {
+    let (states, missing) = cover(states);
+    let draft = Draft::beside(path)?;
+    let directory = next_generation(path, source);
+    let new = Store::open(draft.path(), node)?;
     new.record_directory(directory)?;
     for (shard, state) in &states {
         new.create_alone(*shard, state)?;
@@ -74,15 +97,8 @@ pub fn recover(path: &Path, node: NodeId) -> Result<Recovered, RecoveryError> {
     }
     new.join()?;
     drop((new, old));
-    let old_store = path.with_extension(format!("before-{}", directory.generation));
-    swap(&path, &draft, &old_store).map_err(io)?;
+    let old_store = draft.commit(directory)?;
     Ok(Recovered { directory, shards: states.len(), missing, old_store })
-}
-
-fn swap(path: &Path, draft: &Path, old_store: &Path) -> io::Result<()> {
-    fs::rename(path, old_store)?;
-    fs::rename(draft, path)?;
-    path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
 /// Applies each log to its end. An entry may have been acknowledged although this node never heard that it was committed.

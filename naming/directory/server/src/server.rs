@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -72,6 +72,7 @@ impl Server {
             end: EndSignal::default(),
             is_leaving: Default::default(),
             disk_failure: Default::default(),
+            kept_store: Default::default(),
             memory: Default::default(),
         });
         let driver = match Driver::open(&shared, 0) {
@@ -99,6 +100,12 @@ impl Server {
     /// The folder of the store.
     pub fn path(&self) -> &Path {
         &self.shared.settings.path
+    }
+
+    /// Watches the new path of the last store that was set aside, because a restore has superseded its replicas. After each change the
+    /// server has a new store, and needs [answers](Self::take_answers) again.
+    pub fn kept_store(&self) -> tokio::sync::watch::Receiver<Option<PathBuf>> {
+        self.shared.kept_store.subscribe()
     }
 
     /// Sets the source of hints about shards for clients. Replicas move, and a client may know only this

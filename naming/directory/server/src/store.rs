@@ -38,6 +38,7 @@ mod identity;
 mod keys;
 mod load;
 mod options;
+pub(crate) mod replace;
 mod snapshots;
 #[cfg(test)]
 mod tests;
@@ -93,6 +94,24 @@ impl Store {
         let (path, last, generations) = (path.to_owned(), Mutex::default(), Mutex::default());
         let (write_buffers, next_flush) = (AtomicU64::new(0), Mutex::new(Instant::now() + TRIM));
         Ok(Self { path, db, identity, last, generations, write_buffers, next_flush })
+    }
+
+    /// Reads the identity of a store without opening it. Returns `None` if there is no store.
+    pub(crate) fn identity_at(path: &Path, node: NodeId) -> Result<Option<Identity>, StoreError> {
+        identity::find(path, node)
+    }
+
+    /// Undoes all writes to a closed store that had no shard. `earlier` is its identity at that time, if it existed.
+    pub(crate) fn revert(path: &Path, earlier: Option<&Identity>) -> Result<(), StoreError> {
+        let io = |problem| StoreError::Io { path: path.to_owned(), problem };
+        let database = path.join(options::FOLDER);
+        if database.exists() {
+            std::fs::remove_dir_all(database).map_err(io)?;
+        }
+        match earlier {
+            Some(earlier) => identity::write(path, earlier),
+            None => identity::remove(path).map_err(io),
+        }
     }
 
     /// The memory of RocksDB's write buffers after the last synced batch.

@@ -1,11 +1,12 @@
 //! Running nodes follow a recovered, restored or empty directory, and publish their disks again.
 
 use std::fs;
+use std::process::Command;
 
 use nix::sys::signal::Signal;
 
 use super::{Site, three_voters, wait_for_origin};
-use crate::support::{Node, assert_has, smartswitch, wait};
+use crate::support::{Node, SMARTSWITCH, assert_has, smartswitch, wait};
 
 impl Site {
     /// Runs `smartswitch directory` with the configuration of node `id`.
@@ -16,6 +17,15 @@ impl Site {
 
     fn delete_directory(&self, id: usize) {
         fs::remove_dir_all(self.home.join(format!("data-{id}/directory"))).unwrap();
+    }
+
+    /// Replaces the store of a node by the one that it has set aside.
+    fn put_old_store_back(&self, id: usize) {
+        let data = self.home.join(format!("data-{id}"));
+        let mut paths = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
+        let kept = paths.find(|path| path.to_string_lossy().contains("directory.before-")).unwrap();
+        fs::rename(data.join("directory"), data.join("directory.unwanted")).unwrap();
+        fs::rename(kept, data.join("directory")).unwrap();
     }
 
     /// Starts node 2 with a disk.
@@ -43,8 +53,15 @@ fn wait_for_copy(voter: &Node) {
     wait_for_text(voter, "directory ls /files", "seg=0");
 }
 
+fn add_voter(leader: &Node, id: usize) {
+    let command = format!("directory add-node {id}");
+    wait("the old voter's return", || {
+        leader.command(&command).output().unwrap().status.success().then_some(())
+    });
+}
+
 #[test]
-fn a_survivor_starts_over_and_old_voters_serve_without_their_replicas() {
+fn a_survivor_starts_over_and_old_voters_keep_their_replicas_and_vote_again() {
     let site = Site::new();
     let [mut first, mut second, third] = three_voters(&site);
     assert_has(&site.offline(1, &["recover"], 1), &["in use by another process"]);
@@ -54,20 +71,50 @@ fn a_survivor_starts_over_and_old_voters_serve_without_their_replicas() {
     assert_has(&site.offline(1, &["recover"], 0), &["2 recovered shards"]);
     let (mut second, first) = (site.start(2), site.start(1));
     for (id, old) in [(2, &second), (3, &third)] {
-        wait_for_text(old, "status", "has been superseded");
-        assert_has(&old.run("status", 1), &[&format!("data-{id}/directory")]);
+        wait_for_text(old, "status", &format!("data-{id}/directory.before-"));
         assert_eq!(old.http("/healthz/content").0, 200);
         wait_for_text(old, "directory ls /origin", "folder-1");
+        add_voter(&first, id);
     }
+
+    // The restore was a mistake.
     second.stop(Signal::SIGKILL);
+    site.put_old_store_back(2);
     assert_has(&site.offline(2, &["recover"], 0), &["2 recovered shards"]);
-    site.delete_directory(2);
-    assert_has(&site.offline(2, &["recover"], 1), &["has no replica"]);
     let second = site.start(2);
+    add_voter(&second, 1);
+}
+
+#[test]
+fn an_old_store_that_is_put_back_does_not_vote_a_second_time() {
+    let site = Site::new();
+    let [mut first, mut second, _third] = three_voters(&site);
+    first.stop(Signal::SIGKILL);
+    site.offline(1, &["recover"], 0);
+    let first = site.start(1);
+    add_voter(&first, 2);
+    second.stop(Signal::SIGKILL);
+    site.put_old_store_back(2);
+    let output = Command::new("timeout")
+        .args(["60", SMARTSWITCH, "run", "--config"])
+        .arg(site.home.join("2.toml"))
+        .output();
+    assert_has(&String::from_utf8_lossy(&output.unwrap().stderr), &["has node 0000000000000002 as a voter"]);
+}
+
+#[test]
+fn a_node_without_a_replica_starts_an_empty_directory_and_the_only_voter_joins_it() {
+    let site = Site::new();
+    let (first, mut second) = (site.start(1), site.start(2));
     wait_for_origin(&second, 1, true);
-    wait("the old voter's return", || {
-        first.command("directory add-node 2").output().unwrap().status.success().then_some(())
-    });
+    assert_has(&site.offline(2, &["recover", "--empty"], 1), &["in use by another process"]);
+    second.stop(Signal::SIGTERM);
+    assert_has(&site.offline(2, &["recover"], 1), &["has no replica"]);
+    assert_has(&site.offline(2, &["recover", "--empty"], 0), &["the empty directory"]);
+    let second = site.start(2);
+    wait_for_text(&first, "status", "data-1/directory.before-");
+    wait_for_origin(&second, 1, true);
+    add_voter(&second, 1);
 }
 
 #[test]

@@ -9,8 +9,8 @@ use crate::leave::Left;
 
 const DETAILS: &str = "\
 Other nodes take over the node's votes in the directory. If there are none, its shards shrink. The node then waits up to
-10 s for its lease to end, removes its names, and stops. It does not start again until you delete the file `left` in its
-data folder. The command refuses if the directory has no quorum, or would lose it.
+10 s for its lease to end, removes its names, and stops. It does not start again until you run `smartswitch join`, or
+delete the file `left` in its data folder. The command refuses if the directory has no quorum, or would lose it.
 
 For a node that is dead already, run `smartswitch directory remove-node ID` on another one.";
 
@@ -30,7 +30,7 @@ pub(crate) fn leave(options: &LeaveOptions) -> Result<(), Box<dyn Error>> {
     let left: Left = Admin::new(&options.admin).post("/api/directory/leave", &[])?;
     super::output(options.json, &left, |Left { node, marker, warnings }| {
         say(format_args!("node {node} has left the fleet, and stops"));
-        say(format_args!("it does not start again until you delete {marker}"));
+        say(format_args!("it does not start again until you run `smartswitch join`, or delete {marker}"));
         warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
     })
 }

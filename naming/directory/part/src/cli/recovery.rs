@@ -11,11 +11,25 @@ use naming::NodeId;
 use naming_directory_server::backup;
 use naming_directory_server::recovery::{self, Recovered};
 use node_part::admin::say;
+use node_part::config;
 use node_part::node::Node;
 use serde_json::json;
 
-use super::{RestoreOptions, StoreOptions, print, show};
-use crate::{OpenError, store};
+use super::{RecoverOptions, RestoreOptions, StoreOptions, print, show};
+use crate::{OpenError, left_marker, store};
+
+/// The configuration of the package's service.
+pub const SERVICE_CONFIG: &str = "/etc/smartswitch/node.toml";
+
+/// Returns the path of this machine's configuration, for commands without `--config`. The file need not exist.
+pub fn default_config() -> Option<PathBuf> {
+    if nix::unistd::geteuid().is_root() {
+        return Some(SERVICE_CONFIG.into());
+    }
+    let folder = |variable| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
+    let folder = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")))?;
+    Some(folder.join("smartswitch/node.toml"))
+}
 
 pub(super) fn restore(options: &RestoreOptions, json: bool) -> Result<(), Box<dyn Error>> {
     let unreadable = |error| format!("cannot read {}: {error}", options.file.display());
@@ -31,12 +45,15 @@ pub(super) fn restore(options: &RestoreOptions, json: bool) -> Result<(), Box<dy
     Ok(())
 }
 
-pub(super) fn recover(options: &StoreOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let (node, data) = locate(options)?;
-    let recovered = recovery::recover(&data, node);
+pub(super) fn recover(options: &RecoverOptions, json: bool) -> Result<(), Box<dyn Error>> {
+    let (node, data) = locate(&options.store)?;
+    let recovered =
+        if options.empty { recovery::found_empty(&data, node) } else { recovery::recover(&data, node) };
     give_to_owner(&data);
     let Recovered { directory, shards, missing, old_store } = recovered?;
-    give_to_owner(&old_store);
+    if let Some(old_store) = &old_store {
+        give_to_owner(old_store);
+    }
     let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
     if json {
         return print(&json!({
@@ -44,36 +61,64 @@ pub(super) fn recover(options: &StoreOptions, json: bool) -> Result<(), Box<dyn 
             "missing": missing, "old_store": old_store,
         }));
     }
-    say(format_args!(
-        "node {node} is the only voter of directory {directory}, with {}",
-        show::count(shards, "recovered shard")
-    ));
-    for range in missing {
-        say(format_args!("it had no replica of the names {range}: the nodes will publish them again"));
+    if options.empty {
+        say(format_args!("node {node} is the only voter of the empty directory {directory}"));
+    } else {
+        let shards = show::count(shards, "recovered shard");
+        say(format_args!("node {node} is the only voter of directory {directory}, with {shards}"));
+        for range in missing {
+            say(format_args!("it had no replica of the names {range}: the nodes will publish them again"));
+        }
     }
-    say(format_args!(
-        "Start the node now. Once the fleet is healthy, delete the old replicas in {}",
-        old_store.display()
-    ));
+    match old_store {
+        Some(old) => {
+            say(format_args!("Start the node now. Once the fleet is healthy, delete {}", old.display()))
+        }
+        None => {
+            say(format_args!("Start the node now. Then restart each node that reports another directory."))
+        }
+    }
     Ok(())
 }
 
 /// Returns the node's id and the folder of its store.
 fn locate(options: &StoreOptions) -> Result<(NodeId, PathBuf), Box<dyn Error>> {
-    let mut node = match &options.config {
-        Some(path) => {
-            let file = node_part::config::File::open(path)?;
-            let document = file.document();
-            let node = Node::read(&document);
-            if document.errors() > 0 {
-                return Err(format!("{} has errors; `smartswitch check` shows them", path.display()).into());
-            }
-            node
-        }
-        None => Node::default(),
+    let data = options.data.as_ref().map(std::path::absolute).transpose()?;
+    let mut file = match &options.config {
+        Some(path) => config::File::open(path)?,
+        None => machine_config(data.as_deref())?,
     };
-    node.data = options.data.clone().or(node.data);
-    Ok((node.id, store(node.data().ok_or(OpenError::NoPlace)?)))
+    file.options.extend(data.map(|data| ("node", "data", data.display().to_string())));
+    let node = read_node(&file)?;
+    let data = node.data().ok_or(OpenError::NoPlace)?;
+    if left_marker(&data).exists() {
+        return Err(OpenError::Left(left_marker(&data)).into());
+    }
+    // Without a stored id, `id = "auto"` would give the store another id than the node's next start.
+    node.create_id()?;
+    Ok((read_node(&file)?.id, store(data)))
+}
+
+/// Returns this machine's configuration. Returns an empty one if there is none, or if `data` is not its node's folder.
+fn machine_config(data: Option<&Path>) -> Result<config::File, Box<dyn Error>> {
+    let empty = config::File::new("", "");
+    let Some(path) = default_config().filter(|path| path.exists()) else { return Ok(empty) };
+    let file = config::File::open(&path)?;
+    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    if data.is_some() && data.map(real) != read_node(&file)?.data().as_deref().map(real) {
+        return Ok(empty);
+    }
+    Ok(file)
+}
+
+fn read_node(file: &config::File) -> Result<Node, Box<dyn Error>> {
+    let document = file.document();
+    let node = Node::read(&document);
+    if document.errors() > 0 {
+        let name = file.texts().next().map_or("", |(name, _)| name);
+        return Err(format!("{name} has errors; `smartswitch check` shows them").into());
+    }
+    Ok(node)
 }
 
 /// Gives a store to the owner of the data folder. The command may run as root, while the service has a user of its own.

@@ -1,25 +1,34 @@
 //! The beginning of a new store. [`beginning`](crate::beginning) has the rules.
 
+use std::collections::BTreeSet;
+
 use naming::NodeId;
 use naming_directory::catalog::{Catalog, NameRange};
 use naming_directory::log::{Base, Log, Members, Record};
 use naming_directory::{DirectoryId, Position, ShardId};
 use naming_directory_transport::wire;
 
-use super::{Driver, End};
+use super::{Driver, End, Shared};
 use crate::beginning::{Beginning, Step, Waiting};
 use crate::settings::{Begin, Settings};
 use crate::store::{Founders, Identity, Store, StoreError, StoreId};
 
 /// Begins a new store, if the settings allow it at once. Returns a `Beginning` if other nodes must be asked
 /// first.
-pub(super) fn begin(
-    store: &Store,
-    settings: &Settings,
-    is_empty: bool,
-) -> Result<Option<Beginning>, StoreError> {
+pub(super) fn begin(store: &Store, shared: &Shared, is_empty: bool) -> Result<Option<Beginning>, StoreError> {
+    let settings = &shared.settings;
     if store.has_begun() {
         return Ok(None);
+    }
+    // A store that follows a restored directory founds no other one. It may replace a store that has voted, so it always asks.
+    if store.identity().directory.is_some_and(DirectoryId::is_restored) && settings.begin != Begin::Join {
+        let mut peers = BTreeSet::from_iter(shared.fence.introducer());
+        if let Begin::Ask { founders, peers: configured } = &settings.begin {
+            peers.extend(founders.union(configured));
+        }
+        let mut beginning = Beginning::new(store.identity(), &BTreeSet::new(), &peers);
+        beginning.give_up_founding();
+        return Ok(Some(beginning));
     }
     match &settings.begin {
         Begin::Join => Ok(None),

@@ -6,8 +6,8 @@ use naming_directory::{DirectoryId, ShardId};
 use naming_directory_transport::identity::{Fence, Membership};
 
 use super::empty::is_empty;
-use super::{Driver, End};
-use crate::store::{Loaded, Store, StoreError};
+use super::{Driver, End, Shared};
+use crate::store::{Loaded, Store, StoreError, replace};
 
 /// Compares a store that was just loaded with the followed directory. Removes the shards that must not run from `loaded`.
 pub(super) fn open(
@@ -34,7 +34,24 @@ pub(super) fn open(
     Ok(membership)
 }
 
+/// Renames the closed store, so that the node can vote in `successor`. After a failure its replicas stay stopped, which the fence reports.
+pub(super) fn set_aside(shared: &Shared, successor: DirectoryId) {
+    match replace::set_aside(&shared.settings.path, shared.settings.node, successor) {
+        Ok(kept) => {
+            tracing::warn!(directory = %successor, ?kept, "this node's replicas have been superseded, and are set aside");
+            shared.kept_store.send_replace(kept);
+        }
+        Err(error) => tracing::error!(%error, "cannot set this node's superseded replicas aside"),
+    }
+}
+
 impl Driver {
+    /// Returns the followed directory, if it is a later generation than that of the store's replicas.
+    pub(super) fn successor(&self) -> Option<DirectoryId> {
+        let replicas = self.membership.replicas?;
+        self.membership.followed.filter(|followed| followed.supersedes(replicas))
+    }
+
     /// Returns [`End::Moved`], which restarts the driver, if the node now follows another directory. Waits for the disk only when it
     /// stores the node's first directory id.
     pub(super) fn check_membership(&mut self) -> Result<(), End> {

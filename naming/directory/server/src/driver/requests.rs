@@ -102,7 +102,7 @@ impl Driver {
                 self.shared.respond(from, id, response::Body::Description(description));
             }
             Some(request::Body::Unwatch(unwatch)) => self.watches.end(from, unwatch.watch),
-            // The replicas on the disk belong to another directory than the request, and only an operator deletes them.
+            // The replicas on the disk belong to another directory than the request, and must be kept.
             Some(request::Body::Retire(_)) if self.membership.is_superseded() => {
                 self.shared.respond(from, id, response::Body::Done(wire::Done {}));
             }

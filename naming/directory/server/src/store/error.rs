@@ -11,7 +11,7 @@ use super::identity::FORMAT;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum StoreError {
-    #[error("{path}: {problem}; check that it is a directory that this process may write to", path = path.display())]
+    #[error("{path}: {problem}; check that it is a directory that this process may write to, and that its disk is not full", path = path.display())]
     Io { path: PathBuf, problem: std::io::Error },
     #[error(
         "{path} contains `{file}` and is not a directory store: give the directory a place of its own",

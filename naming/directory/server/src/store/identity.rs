@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
 use naming::NodeId;
 use naming_directory::DirectoryId;
@@ -47,7 +46,7 @@ impl StoreId {
         self.0
     }
 
-    fn draw() -> Self {
+    pub(super) fn draw() -> Self {
         Self(random().max(1))
     }
 }
@@ -83,32 +82,51 @@ impl Identity {
     pub(crate) fn new(node: NodeId, store: StoreId) -> Self {
         Self { node, store, founders: Founders::new(), begun: false, directory: None, successor: None }
     }
-
-    /// Returns a generation of `source` that supersedes all those that this store knows of.
-    pub(crate) fn restored(&self, source: DirectoryId) -> DirectoryId {
-        let newest = self.successor.or(self.directory).filter(|known| known.supersedes(source));
-        newest.unwrap_or(source).restored(UNIX_EPOCH.elapsed().unwrap_or_default())
-    }
 }
 
 /// Reads the identity and checks the node and the format. Creates it if the directory is empty.
 pub(super) fn check(path: &Path, node: NodeId) -> Result<Identity, StoreError> {
-    let io = |problem| StoreError::Io { path: path.to_owned(), problem };
-    fs::create_dir_all(path).map_err(io)?;
-    match fs::read_to_string(path.join(FILE)) {
-        Ok(text) => read(path, &text, node),
-        Err(problem) if problem.kind() == ErrorKind::NotFound => {
-            let others = fs::read_dir(path).map_err(io)?.filter_map(Result::ok);
-            let name =
-                others.map(|entry| entry.file_name()).find(|name| name != ASIDE && name != "lost+found");
-            if let Some(name) = name {
-                return Err(StoreError::NotEmpty { path: path.to_owned(), file: name.into() });
-            }
-            let new = Identity::new(node, StoreId::draw());
-            write(path, &new).map(|()| new)
-        }
-        Err(problem) => Err(io(problem)),
+    fs::create_dir_all(path).map_err(|problem| StoreError::Io { path: path.to_owned(), problem })?;
+    if let Some(found) = find(path, node)? {
+        return Ok(found);
     }
+    let new = Identity::new(node, StoreId::draw());
+    write(path, &new).map(|()| new)
+}
+
+/// Like [`check`], but returns `None` if the directory is missing or empty.
+pub(super) fn find(path: &Path, node: NodeId) -> Result<Option<Identity>, StoreError> {
+    let io = |problem| StoreError::Io { path: path.to_owned(), problem };
+    match fs::read_to_string(path.join(FILE)) {
+        Ok(text) => read(path, &text, node).map(Some),
+        Err(problem) if problem.kind() != ErrorKind::NotFound => Err(io(problem)),
+        Err(_) if !path.exists() => Ok(None),
+        Err(_) => {
+            let others = fs::read_dir(path).map_err(io)?.filter_map(Result::ok);
+            match others.map(|entry| entry.file_name()).find(|name| name != ASIDE && name != "lost+found") {
+                Some(name) => Err(StoreError::NotEmpty { path: path.to_owned(), file: name.into() }),
+                None => Ok(None),
+            }
+        }
+    }
+}
+
+/// Returns the directories that the identity of any node names. A folder without a valid identity has none.
+pub(super) fn directories(path: &Path) -> Vec<DirectoryId> {
+    let text = fs::read_to_string(path.join(FILE)).unwrap_or_default();
+    let values =
+        text.lines().filter_map(|line| line.strip_prefix("directory ").or(line.strip_prefix("successor ")));
+    values.filter_map(DirectoryId::parse).collect()
+}
+
+/// Removes the identity, if there is one.
+pub(super) fn remove(path: &Path) -> std::io::Result<()> {
+    for file in [ASIDE, FILE].map(|name| path.join(name)) {
+        if file.exists() {
+            fs::remove_file(file)?;
+        }
+    }
+    Ok(())
 }
 
 fn read(path: &Path, text: &str, node: NodeId) -> Result<Identity, StoreError> {

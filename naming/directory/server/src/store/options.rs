@@ -9,6 +9,9 @@ use rocksdb::{
 
 use super::StoreError;
 
+/// RocksDB's folder in the store.
+pub(super) const FOLDER: &str = "db";
+
 pub(super) const META: &str = "meta";
 pub(super) const LOG: &str = "log";
 pub(super) const STATE: &str = "state";
@@ -33,7 +36,7 @@ pub(super) fn open(path: &Path) -> Result<DB, StoreError> {
     let cache = Cache::new_lru_cache(limit::scaled_len(CACHE));
     let families = [(META, STATE_BUFFER), (LOG, LOG_BUFFER), (STATE, STATE_BUFFER)]
         .map(|(name, buffer)| ColumnFamilyDescriptor::new(name, family(buffer, &cache)));
-    DB::open_cf_descriptors(&database(), path.join("db"), families).map_err(|problem| {
+    DB::open_cf_descriptors(&database(), path.join(FOLDER), families).map_err(|problem| {
         let path = path.to_owned();
         // RocksDB has no error codes for these cases.
         let says = |text: &str| problem.as_ref().contains(text);
