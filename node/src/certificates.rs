@@ -1,21 +1,32 @@
 //! The ends of all certificates that a configuration names, for `check`, the log and the metrics.
 
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fabric_quic::pki::{date, facts};
-use node_part::config::Document;
-use node_part::config::machine::NamedFile;
+use naming_directory_part::JoinedFiles;
+use node_part::config::{Document, Span};
 use node_part::metrics::Metrics;
+use node_part::node::Node;
 
 /// The warning begins this long before the end, but only in the last quarter of a certificate's life. Tools renew earlier than that.
 const NOTICE: Duration = Duration::from_secs(30 * 86_400);
 
 /// A file with certificates, as it was when it was read.
 pub(crate) struct Certificate {
-    file: NamedFile,
+    file: Source,
     ends: SystemTime,
     life: Duration,
     renewal: Renewal,
+}
+
+/// A file, and the key that names it or has it as its default.
+#[derive(Clone)]
+struct Source {
+    path: PathBuf,
+    key: &'static str,
+    section: String,
+    span: Span,
 }
 
 /// The way in which a new certificate reaches the running node.
@@ -32,7 +43,7 @@ enum Renewal {
 /// Reads the certificates of the sections that were read. Leaves out files that cannot be used: their probes report them.
 pub(crate) fn read(document: &Document<'_>) -> Vec<Certificate> {
     let place = |certificate: &Certificate| (certificate.file.path.clone(), certificate.file.section.clone());
-    let mut certificates: Vec<_> = document.files().into_iter().filter_map(Certificate::read).collect();
+    let mut certificates: Vec<_> = sources(document).into_iter().filter_map(Certificate::read).collect();
     let has_signer = document.files().iter().any(|file| file.section == "[fabric.signer]");
     for Certificate { file, renewal, .. } in &mut certificates {
         *renewal = match file.section.as_str() {
@@ -46,6 +57,23 @@ pub(crate) fn read(document: &Document<'_>) -> Vec<Certificate> {
     certificates
 }
 
+/// Returns the files of the sections that were read, with those that `[join]` gives to `[fabric]`.
+fn sources(document: &Document<'_>) -> Vec<Source> {
+    let named = document.files().into_iter();
+    let mut sources: Vec<_> = named
+        .map(|file| Source { path: file.path, key: file.key, section: file.section, span: file.span })
+        .collect();
+    let Some(join) = document.table("join") else { return sources };
+    let Some(data) = Node::read(document).data() else { return sources };
+    let defaults = JoinedFiles::in_data(&data).files;
+    for (key, path) in [("ca", defaults.ca), ("certificate", defaults.certificate)] {
+        if !sources.iter().any(|source| source.section == "[fabric]" && source.key == key) {
+            sources.push(Source { path, key, section: "[fabric]".to_owned(), span: join.span.clone() });
+        }
+    }
+    sources
+}
+
 /// Warns of certificates that end soon.
 pub(crate) fn check(document: &Document<'_>) {
     for certificate in read(document) {
@@ -56,7 +84,7 @@ pub(crate) fn check(document: &Document<'_>) {
 }
 
 impl Certificate {
-    fn read(file: NamedFile) -> Option<Self> {
+    fn read(file: Source) -> Option<Self> {
         let all = || facts(&file.path).into_iter().flatten();
         // A chain ends with its first link. A list of authorities may have old ones beside their successors.
         let decisive = match file.key {
@@ -91,7 +119,7 @@ impl Certificate {
             Ok(_) => "expires",
             Err(_) => "expired",
         };
-        let NamedFile { path, key, section, .. } = &self.file;
+        let Source { path, key, section, .. } = &self.file;
         Some(format!("{}, the `{key}` in {section}, {verb} at {}", path.display(), date(self.ends)))
     }
 

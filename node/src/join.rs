@@ -3,6 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `setup` | the commands `init` and `join` |
+//! | `repair` | `join` on a machine that has joined before |
 //! | `machine` | this machine's configuration, folders and addresses, as these commands find them |
 //! | `address` | their option `--address` |
 //! | `sections` | the configuration that they write |
@@ -13,9 +14,11 @@
 //! | `issuer` | the CA and the ledger: answers requests |
 //! | `published` | the issuer's address in the directory |
 //! | `renewal` | keeps this node's certificate valid |
+//! | `certificate` | replaces the certificate, and keeps the replaced ones |
 //! | `tls` | both ends of a connection to the issuer |
 
 mod address;
+mod certificate;
 mod changes;
 mod issuer;
 pub(crate) mod kind;
@@ -23,6 +26,7 @@ mod machine;
 mod part;
 mod published;
 mod renewal;
+mod repair;
 mod revoke;
 mod sections;
 mod setup;

@@ -20,7 +20,7 @@ pub const MAX_NODES: usize = 10_000;
 pub struct Ledger {
     /// The tokens, oldest first.
     pub tokens: Vec<TokenRecord>,
-    /// The nodes that got a certificate. A record is dropped some time after the certificate has expired.
+    /// The nodes that got a certificate. Expired records are dropped only if the ledger is full, because the clock may be ahead.
     pub nodes: BTreeMap<Id, NodeRecord>,
     /// The address at which an issuer first ran with this ledger. An issuer at another address has moved.
     pub first_address: Option<String>,
@@ -133,12 +133,16 @@ impl Ledger {
     /// Admits the owner of `public_key`, and returns its id. The id is derived from the key: a repeated request gets the same one, and
     /// an old backup of the ledger cannot give one id to two nodes.
     ///
+    /// A node that has another id keeps it, such as a former first node. That id is listed for its key, or it is `certified`: the caller
+    /// has checked that the CA signed a certificate for it and `public_key`.
+    ///
     /// # Errors
     /// If the token is not valid, or the node may not have a certificate.
     pub fn join(
         &mut self,
         token: &Token,
         public_key: &[u8],
+        certified: Option<NodeId>,
         name: &str,
         term: Term,
     ) -> Result<NodeId, Refusal> {
@@ -150,7 +154,7 @@ impl Ledger {
             Some(record) if !record.is_valid(term.now) => return Err(Refusal::ExpiredToken(token.id())),
             Some(_) => {}
         }
-        let node = id_of(public_key);
+        let node = certified.unwrap_or_else(|| self.id_for(public_key));
         let record = self.grant(node, public_key, term)?;
         (record.name, record.token) = (Some(name.to_owned()), Some(token.id()));
         Ok(node)
@@ -163,6 +167,16 @@ impl Ledger {
     /// If the node may not have a certificate.
     pub fn renew(&mut self, node: NodeId, public_key: &[u8], term: Term) -> Result<(), Refusal> {
         self.grant(node, public_key, term).map(drop)
+    }
+
+    /// Returns the id that is derived from a key, unless the key is listed only under another id.
+    fn id_for(&self, public_key: &[u8]) -> NodeId {
+        let derived = id_of(public_key);
+        if self.nodes.contains_key(&Id(derived)) {
+            return derived;
+        }
+        let key = hex(&sha256(public_key));
+        self.nodes.iter().find(|(_, record)| record.key == key).map_or(derived, |(id, _)| id.0)
     }
 
     fn grant(&mut self, node: NodeId, public_key: &[u8], term: Term) -> Result<&mut NodeRecord, Refusal> {
@@ -178,8 +192,13 @@ impl Ledger {
             }
             _ => {}
         }
-        self.nodes.retain(|_, record| is_current(record));
-        let record = self.nodes.entry(Id(node)).or_insert(NodeRecord { key, ..NodeRecord::default() });
+        if self.nodes.len() >= MAX_NODES {
+            self.nodes.retain(|_, record| is_current(record));
+        }
+        let record = self.nodes.entry(Id(node)).or_default();
+        if record.key != key {
+            *record = NodeRecord { key, ..NodeRecord::default() };
+        }
         // An earlier certificate may last longer.
         record.expires = record.expires.max(term.until);
         Ok(record)

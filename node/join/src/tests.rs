@@ -137,9 +137,10 @@ fn only_valid_tokens_and_nodes_that_are_not_revoked_get_certificates() {
                 }
                 (3, Some((node, ..))) => (ledger.renew(node, &[key], term).map(|()| node), !is_revoked),
                 (4, Some((node, ..))) => (ledger.renew(node, b"another key", term).map(|()| node), false),
-                _ => {
-                    (ledger.join(&tokens[chosen].0, &[key], "n", term), now < tokens[chosen].1 && !is_revoked)
-                }
+                _ => (
+                    ledger.join(&tokens[chosen].0, &[key], None, "n", term),
+                    now < tokens[chosen].1 && !is_revoked,
+                ),
             };
             assert_eq!(granted.is_ok(), is_expected, "seed {seed}: {granted:?}");
             let Ok(node) = granted else {
@@ -163,7 +164,8 @@ fn a_full_ledger_refuses_until_something_expires() {
     ledger.add_token(&token(random), 10, 20).unwrap();
     assert_eq!(ledger.tokens.len(), MAX_TOKENS);
 
-    let join = |key: u8, now, ledger: &mut Ledger| ledger.join(&first, &[key], "n", Term { now, until: 50 });
+    let join =
+        |key: u8, now, ledger: &mut Ledger| ledger.join(&first, &[key], None, "n", Term { now, until: 50 });
     let node = join(1, 0, &mut ledger).unwrap();
     let record = ledger.nodes[&Id(node)].clone();
     let others = (1..MAX_NODES as u64).filter_map(naming::NodeId::new);
@@ -195,4 +197,19 @@ fn origins_lose_what_is_local_and_those_with_secrets_stay() {
     ] {
         assert_eq!(shared(keys), None, "{keys}");
     }
+}
+
+#[test]
+fn a_clock_that_is_ahead_drops_no_record_and_a_known_key_keeps_its_id() {
+    let mut ledger = Ledger::default();
+    let valid = token(&mut Random::new(1));
+    ledger.add_token(&valid, 0, 100).unwrap();
+    let term = Term { now: 0, until: 50 };
+    let first = naming::NodeId::FIRST;
+    assert_eq!(ledger.join(&valid, b"first", Some(first), "first", term), Ok(first));
+    let other = ledger.join(&valid, b"other", None, "other", term).unwrap();
+    ledger.renew(other, b"other", Term { now: 1000, until: 1050 }).unwrap();
+    assert_eq!(ledger.nodes[&Id(first)].name.as_deref(), Some("first"));
+    assert_eq!(ledger.join(&valid, b"first", None, "first", term), Ok(first));
+    assert_eq!(ledger.join(&valid, b"thief", Some(first), "thief", term), Err(Refusal::OtherKey(first)));
 }

@@ -13,11 +13,15 @@ pub(super) struct Changes {
     /// The user that makes them, if that is not this process's own.
     user: Option<User>,
     made: Vec<PathBuf>,
+    /// Complete drafts, each with the file that it replaces at the commit.
+    drafts: Vec<(PathBuf, PathBuf)>,
+    /// The files that the commit removes.
+    obsolete: Vec<PathBuf>,
 }
 
 impl Changes {
     pub(super) fn new(user: Option<User>) -> Self {
-        Self { user, made: Vec::new() }
+        Self { user, made: Vec::new(), drafts: Vec::new(), obsolete: Vec::new() }
     }
 
     /// Runs `work`, which may make the `paths`, in folders that exist.
@@ -43,13 +47,43 @@ impl Changes {
         self.make(&[path], || if path.exists() { Ok(()) } else { Ok(files::replace(path, text, readers)?) })
     }
 
+    /// Writes a draft, which replaces the file at the commit. So a full disk fails the command before the file has changed.
+    pub(super) fn replace_at_commit(
+        &mut self,
+        path: &Path,
+        text: &str,
+        readers: Readers,
+    ) -> Result<(), BoxError> {
+        let draft = path.with_extension("draft");
+        self.make(&[&draft], || Ok(files::replace(&draft, text, readers)?))?;
+        self.drafts.push((draft, path.to_owned()));
+        Ok(())
+    }
+
+    /// Removes a file at the commit, if it exists.
+    pub(super) fn remove_at_commit(&mut self, path: PathBuf) {
+        self.obsolete.push(path);
+    }
+
     /// Returns what was made so far.
     pub(super) fn made(&self) -> &[PathBuf] {
         &self.made
     }
 
-    pub(super) fn commit(mut self) {
+    pub(super) fn commit(mut self) -> Result<(), BoxError> {
+        service::as_user(self.user.as_ref(), || self.finish())??;
         self.made.clear();
+        Ok(())
+    }
+
+    fn finish(&self) -> Result<(), BoxError> {
+        for path in self.obsolete.iter().filter(|path| path.exists()) {
+            fs::remove_file(path).map_err(|error| format!("cannot remove {}: {error}", path.display()))?;
+        }
+        for (draft, path) in &self.drafts {
+            files::rename(draft, path)?;
+        }
+        Ok(())
     }
 }
 

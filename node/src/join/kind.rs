@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use naming::HostPort;
+use naming_directory_part::JoinedFiles;
 use node_part::config::Document;
 use node_part::config::values::integer;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Wiring};
+use node_part::node::Node;
 
 use super::issuer::Issuer;
 use super::part::Join;
@@ -60,8 +62,10 @@ impl Config {
         }
         if let Some(listen) = &listen {
             document.listens("[join]", listen.value, &listen.span);
-            if let Some(ca) = document.table("fabric").and_then(|mut fabric| fabric.text("ca")) {
-                table.probe("listen", move || Issuer::open(&folder_of(Path::new(&ca.value))));
+            let configured = document.table("fabric").and_then(|mut fabric| fabric.text("ca"));
+            let default = || Some(JoinedFiles::in_data(&Node::read(document).data()?).files.ca);
+            if let Some(ca) = configured.map(|ca| PathBuf::from(ca.value)).or_else(default) {
+                table.probe("listen", move || Issuer::open(&folder_of(&ca)));
             }
         }
         table.finish();
@@ -107,7 +111,7 @@ impl Kind for Joining {
 enum Command {
     /// Make this machine the first node of a fleet, and print the command with which others join it.
     Init(setup::InitOptions),
-    /// Make this machine a node of a fleet: get a certificate, an id, the peers and the origins.
+    /// Make this machine a node of a fleet: get a certificate, an id, the peers and the origins. Also repairs a node.
     Join(setup::JoinOptions),
     /// Create, list and revoke the tokens for `join`, or revoke a node.
     Token(tokens::TokenOptions),

@@ -7,10 +7,12 @@ use clap::{Args, ValueHint};
 use fabric_quic::Files;
 use ipnet::IpNet;
 use naming::Rack;
+use naming_directory_part::JoinedFiles;
+use naming_directory_part::cli::{SERVICE_CONFIG, default_config};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
-use nix::unistd::{User, geteuid, gethostname};
+use nix::unistd::{User, gethostname};
 use node_part::BoxError;
 use node_part::config::{ByteSize, File, Severity};
 use node_part::node::Node;
@@ -19,8 +21,7 @@ use toml::{Table, Value};
 use super::address::Address;
 use crate::{config, service};
 
-/// The configuration and the data of the package's service.
-const SERVICE_CONFIG: &str = "/etc/smartswitch/node.toml";
+/// The data of the package's service.
 const SERVICE_DATA: &str = "/var/lib/smartswitch";
 /// The default size of the disk cache. The cache leaves some space free on a smaller disk.
 const CAPACITY: ByteSize = ByteSize(10 << 30);
@@ -117,18 +118,28 @@ impl Machine {
         self.existing.get(section)?.get(key)
     }
 
-    /// Returns the folder with the keys. It is with the data, because the service cannot write to `/etc`.
+    /// Returns the folder with the keys. By default it is with the data, because the service cannot write to `/etc`.
     pub(super) fn pki(&self) -> PathBuf {
-        self.data.join("pki")
+        let ca = self.files().ca;
+        ca.parent().unwrap_or(&ca).to_owned()
     }
 
     pub(super) fn files(&self) -> Files {
-        let [ca, certificate, key] = ["ca.crt", "node.crt", "node.key"].map(|name| self.pki().join(name));
-        Files { ca, certificate, key }
+        let default = JoinedFiles::in_data(&self.data).files;
+        Files {
+            ca: self.path("ca").unwrap_or(default.ca),
+            certificate: self.path("certificate").unwrap_or(default.certificate),
+            key: self.path("key").unwrap_or(default.key),
+        }
     }
 
     pub(super) fn peers_file(&self) -> PathBuf {
-        self.pki().join("peers.json")
+        self.path("peers_file").unwrap_or_else(|| JoinedFiles::in_data(&self.data).peers_file)
+    }
+
+    /// Returns a path in the `[fabric]` that exists.
+    fn path(&self, key: &str) -> Option<PathBuf> {
+        Some(self.value("fabric", key)?.as_str()?.into())
     }
 
     /// Returns the errors in the text of the configuration, as it is on disk now.
@@ -157,18 +168,6 @@ pub(super) fn shell_word(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = text.chars().all(|sign| sign.is_ascii_alphanumeric() || "/._-".contains(sign));
     if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
-}
-
-fn default_config() -> Option<PathBuf> {
-    if geteuid().is_root() {
-        return Some(SERVICE_CONFIG.into());
-    }
-    let folder = |variable| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(
-        folder("XDG_CONFIG_HOME")
-            .or_else(|| Some(folder("HOME")?.join(".config")))?
-            .join("smartswitch/node.toml"),
-    )
 }
 
 /// Returns the host name, if it can be the name of a node and of a rack.

@@ -228,12 +228,11 @@ impl Part for Join {
     }
 
     fn notes(&self) -> Vec<String> {
-        self.renewal
-            .failure()
-            .into_iter()
-            .filter(|failure| !failure.is_urgent)
-            .map(|failure| failure.text)
-            .collect()
+        match self.renewal.failure() {
+            Some(failure) if failure.is_urgent => Vec::new(),
+            Some(failure) => vec![failure.text],
+            None => self.renewal.clock_note().into_iter().collect(),
+        }
     }
 
     fn faults(&self) -> Vec<String> {

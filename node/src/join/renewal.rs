@@ -1,18 +1,18 @@
 //! Keeps this node's certificate valid. It is renewed after a third of its lifetime, so the issuer may be down for the other two thirds.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
-use fabric_quic::pki::files::{self, Readers};
 use fabric_quic::pki::{Facts, SKEW, date, facts};
 use fabric_quic::{Files, Identity};
-use naming::{HostPort, NodeId};
+use naming::HostPort;
 use naming_directory_part::Directory;
 use node_join::message::{Reply, Request};
 use node_part::BoxError;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
+use super::certificate::{self, ClockMismatch, install};
 use super::issuer::Issuer;
 use super::kind::{Config, Role};
 use super::part::lock;
@@ -22,8 +22,10 @@ use super::tls::{self, Credentials};
 /// The node looks at its certificate a hundred times in its lifetime, within these limits for the pause.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(60);
-/// Maximum pause while the certificate is not valid yet, and the node is therefore cut off.
+/// Maximum pause while the certificate is not valid, or the clocks differ.
 const CUT_OFF_PAUSE: Duration = Duration::from_secs(5);
+/// The pause between two checks whether the clock was set. A change by more than that counts.
+const CLOCK_PAUSE: Duration = Duration::from_secs(2);
 
 pub(super) struct Renewal {
     config: watch::Sender<Config>,
@@ -32,13 +34,15 @@ pub(super) struct Renewal {
     /// The issuer signs its own certificate.
     issuer: Option<Arc<Issuer>>,
     failure: Mutex<Option<Failure>>,
+    /// The certificate that was replaced last.
+    replaced: Mutex<Option<Facts>>,
 }
 
 /// The reason why the last renewal failed.
 #[derive(Clone, PartialEq)]
 pub(super) struct Failure {
     pub(super) text: String,
-    /// Whether less than a third of the certificate's lifetime is left, or it is not valid yet.
+    /// Whether less than a third of the certificate's lifetime is left, it is not valid, or the clocks differ.
     pub(super) is_urgent: bool,
 }
 
@@ -55,6 +59,7 @@ impl Renewal {
             directory,
             issuer,
             failure: Mutex::default(),
+            replaced: Mutex::default(),
         })
     }
 
@@ -87,45 +92,85 @@ impl Renewal {
         }
     }
 
+    /// Returns a hint if the clock may be the reason why nodes miss each other.
+    pub(super) fn clock_note(&self) -> Option<String> {
+        if let Some(problem) = self.issuer.as_ref().and_then(|issuer| issuer.clock_problem()) {
+            return Some(problem);
+        }
+        let is_whole =
+            self.directory.knows_fleet() && self.directory.nodes().borrow().values().all(|node| node.lives);
+        if is_whole {
+            return None;
+        }
+        // After an ordinary renewal, the replaced certificate is valid until the next renewal and beyond.
+        let replaced = lock(&self.replaced).clone()?;
+        if replaced.is_valid_at(SystemTime::now()) {
+            return None;
+        }
+        Some(format!(
+            "by this machine's clock, the previous certificate was not valid (from {} until {}); if the clock is wrong, correct it",
+            date(replaced.not_before),
+            date(replaced.not_after)
+        ))
+    }
+
     pub(super) async fn keep(self: Arc<Self>) {
         let mut configured = self.config.subscribe();
         loop {
             let pause = self.step().await;
-            _ = tokio::time::timeout(pause, configured.changed()).await;
+            *lock(&self.replaced) = block_in_place(|| certificate::last_replaced(&self.files));
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                _ = configured.changed() => {}
+                () = clock_is_set() => {}
+            }
         }
     }
 
     /// Renews the certificate if it is due. Returns the pause until the next look.
     async fn step(&self) -> Duration {
         // The directory reports a certificate that cannot be read.
-        let Ok(old) = block_in_place(|| facts(&self.files.certificate)).map(|mut chain| chain.swap_remove(0))
-        else {
-            return MAX_PAUSE;
-        };
-        let (issued, now) = (old.not_before + SKEW, SystemTime::now());
-        let mut life = old.not_after.duration_since(issued).unwrap_or_default();
+        let Some(old) = block_in_place(|| self.current()) else { return MAX_PAUSE };
+        let now = SystemTime::now();
+        let mut life = lifetime(&old);
         if self.issuer.is_some() {
             life = life.min(self.config().life);
         }
-        // A certificate that is not valid yet was signed by a clock that was ahead.
+        // Either this clock is behind, or the certificate was signed by one that was ahead.
         let is_early = now < old.not_before;
         let has_new_ca =
             self.issuer.as_ref().is_some_and(|issuer| issuer.ca().authority.facts().subject != old.issuer);
-        let is_due = is_early || has_new_ca || now >= issued + life / 3;
+        let is_due = is_early || has_new_ca || now >= old.not_before + SKEW + life / 3;
         let renewed = if is_due { self.renew(&old).await } else { Ok(()) };
+        let applied = block_in_place(|| self.apply(is_due && renewed.is_ok()));
+        let error = renewed.and(applied).err();
+        let is_cut_off =
+            !old.is_valid_at(now) || error.as_ref().is_some_and(|error| error.is::<ClockMismatch>());
         let (verb, time) = if is_early { ("only begins", old.not_before) } else { ("ends", old.not_after) };
-        let failure =
-            renewed.and_then(|()| block_in_place(|| self.apply(is_due))).err().map(|error| Failure {
-                text: format!("the certificate {verb} at {}, and renewing it failed: {error}", date(time)),
-                is_urgent: is_early || now + life / 3 >= old.not_after,
-            });
+        self.report(error.map(|error| Failure {
+            text: format!("the certificate {verb} at {}, and renewing it failed: {error}", date(time)),
+            is_urgent: is_cut_off || now + life / 3 >= old.not_after,
+        }));
+        (life / 100).clamp(MIN_PAUSE, if is_cut_off { CUT_OFF_PAUSE } else { MAX_PAUSE })
+    }
+
+    /// Reads the certificate. If it is not valid now, a kept one that is valid takes its place.
+    fn current(&self) -> Option<Facts> {
+        let current = facts(&self.files.certificate).ok()?.swap_remove(0);
+        if current.is_valid_at(SystemTime::now()) {
+            return Some(current);
+        }
+        certificate::return_to_kept(&self.files, self.directory.node()).or(Some(current))
+    }
+
+    /// Stores the outcome of a step. Logs a failure if it is new, or its urgency has changed.
+    fn report(&self, failure: Option<Failure>) {
         let before = std::mem::replace(&mut *lock(&self.failure), failure.clone());
         if let Some(failure) =
             failure.filter(|failure| before.is_none_or(|before| before.is_urgent != failure.is_urgent))
         {
             tracing::warn!("{}", failure.text);
         }
-        (life / 100).clamp(MIN_PAUSE, if is_early { CUT_OFF_PAUSE } else { MAX_PAUSE })
     }
 
     async fn renew(&self, old: &Facts) -> Result<(), BoxError> {
@@ -134,6 +179,15 @@ impl Renewal {
             Some(issuer) => issuer.sign_own(node, &old.names, &old.public_key, self.config().life)?,
             None => self.request().await?,
         };
+        let now = SystemTime::now();
+        // A valid certificate does not give way to one that is due for renewal at once.
+        if let Some(new) = certificate::parse(&certificate)
+            && old.is_valid_at(now)
+            && now >= new.not_before + SKEW + lifetime(&new) / 3
+            && let Some(mismatch) = ClockMismatch::find(&new, now)
+        {
+            return Err(mismatch.into());
+        }
         let identity = block_in_place(|| install(&self.files, node, &certificate))?;
         tracing::info!(until = date(identity.expires()), "this node's certificate was renewed");
         Ok(())
@@ -157,7 +211,7 @@ impl Renewal {
 
     /// Has new connections use the certificate in the file. `smartswitch join` may have replaced it, too.
     fn apply(&self, is_renewed: bool) -> Result<(), BoxError> {
-        let identity = Identity::open(&self.files)?;
+        let identity = Identity::open(&self.files).map_err(|error| error.for_joined_node())?;
         match self.directory.endpoint() {
             Some(endpoint) if is_renewed || endpoint.certificate_expires() != identity.expires() => {
                 Ok(endpoint.reload(identity)?)
@@ -167,15 +221,20 @@ impl Renewal {
     }
 }
 
-/// Replaces a node's certificate, but only by one that works with its key, its CA and its clock.
-pub(super) fn install(files: &Files, node: NodeId, certificate: &str) -> Result<Identity, BoxError> {
-    let trial = Files { certificate: files.certificate.with_extension("next"), ..files.clone() };
-    files::replace(&trial.certificate, certificate, Readers::All)?;
-    let identity = Identity::open(&trial).and_then(|identity| identity.must_be(node).map(|()| identity));
-    _ = std::fs::remove_file(&trial.certificate);
-    let identity = identity.map_err(|error| {
-        format!("the new certificate does not work, so compare the clocks of both nodes: {error}")
-    })?;
-    files::replace(&files.certificate, certificate, Readers::All)?;
-    Ok(identity)
+/// Returns the time from a certificate's signing to its end.
+fn lifetime(certificate: &Facts) -> Duration {
+    certificate.not_after.duration_since(certificate.not_before + SKEW).unwrap_or_default()
+}
+
+/// Waits until somebody sets the clock, as NTP does after a boot.
+async fn clock_is_set() {
+    let began = Instant::now();
+    let began_by_clock = SystemTime::now();
+    loop {
+        tokio::time::sleep(CLOCK_PAUSE).await;
+        let expected = began_by_clock + began.elapsed();
+        if !(expected - CLOCK_PAUSE..expected + CLOCK_PAUSE).contains(&SystemTime::now()) {
+            return;
+        }
+    }
 }

@@ -38,9 +38,8 @@ pub(super) fn name_of(origin: &Table) -> &str {
 }
 
 pub(super) fn text(machine: &Machine, member: &Membership) -> String {
-    let (files, at) = (machine.files(), |port| string(SocketAddr::new(member.address.listen(), port)));
-    let mut text =
-        "# This node's place in the fleet. `smartswitch help config` lists all keys.\n".to_owned();
+    let at = |port| string(SocketAddr::new(member.address.listen(), port));
+    let mut text = "# This node's place in the fleet. `smartswitch help config` lists all keys.\n".to_owned();
     let node = [
         ("name", string(&machine.node.name)),
         ("id", string(member.node)),
@@ -52,16 +51,10 @@ pub(super) fn text(machine: &Machine, member: &Membership) -> String {
     if member.address.ip.is_loopback() && machine.value("admin", "listen").is_none() {
         text += &section("[admin]", [("listen", at(ADMIN_PORT))]);
     }
-    let mut fabric = vec![
-        ("listen", at(FABRIC_PORT)),
-        ("ca", path(&files.ca)),
-        ("certificate", path(&files.certificate)),
-        ("key", path(&files.key)),
-        ("peers_file", path(&machine.peers_file())),
-    ];
+    let mut fabric = vec![("listen", at(FABRIC_PORT))];
     let address = string(member.address.host.with_port(FABRIC_PORT));
     if address != at(FABRIC_PORT) {
-        fabric.insert(1, ("address", address));
+        fabric.push(("address", address));
     }
     text += &section("[fabric]", fabric);
     if let Some((id, address)) = &member.peer {

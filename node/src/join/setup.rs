@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use fabric_quic::pki::files::Readers;
-use fabric_quic::pki::{Authority, Validity, date};
+use fabric_quic::pki::{Authority, Facts, Validity};
 use naming::HostPort;
 use naming_directory_part::{records, revocation};
 use node_join::message::{Reply, Request, Welcome};
@@ -17,20 +17,22 @@ use node_join::{Token, origins};
 use node_part::BoxError;
 use node_part::terminal::say;
 use rcgen::{CertificateParams, KeyPair, PublicKeyData as _};
-use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 
 use super::address::Address;
+use super::certificate::install;
 use super::changes::Changes;
 use super::issuer::{Issuer, LEDGER};
 use super::kind::Role;
 use super::machine::{Machine, MachineOptions, default_address, private_network, shell_word};
-use super::renewal::install;
+use super::repair;
 use super::sections::{self, Membership, name_of};
 use super::tls::{self, Credentials};
 use super::{CERTIFICATE_LIFE, FABRIC_PORT, JOIN_PORT};
 use crate::service;
 use crate::sharing::state;
 
+pub(super) const IS_ISSUER: &str = "this is the first node of the fleet; run the command on another machine";
 const CA_DAYS: u32 = 3650;
 const FIRST_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 /// The most bytes of standard input that are read as a token.
@@ -43,7 +45,8 @@ Examples:
   smartswitch join - < token.txt                keeps the token out of the shell's history and of `ps`
 
 Nodes need port 6364 of each other (UDP and TCP), and port 6365 of the first node (TCP). Certificates renew themselves.
-On a node that has joined, `join` only gets a new certificate. `smartswitch token` creates, lists and revokes tokens.";
+On a node that has joined before, `join` gets a new certificate and the present peers, and undoes `leave`. The node keeps its id.
+`smartswitch token` creates, lists and revokes tokens.";
 
 /// Options of `init`.
 #[derive(Debug, Args)]
@@ -103,7 +106,7 @@ pub(super) fn init(options: &InitOptions) -> Result<(), BoxError> {
     let (role, clients) = (Role::Issuer(listen), private_network(address.ip));
     let member = Membership { node, address, clients, role, peer: None, origins: Vec::new() };
     let written = configure(&machine, &member)?;
-    changes.commit();
+    changes.commit()?;
 
     describe(&machine, &member, &written);
     say(format_args!("CA             {}: back this folder up, and keep it secret", pki.display()));
@@ -119,22 +122,13 @@ pub(super) fn join(options: &JoinOptions) -> Result<(), BoxError> {
     let token = read_token(&options.token)?;
     let machine = Machine::find(&options.machine)?;
     check_can_join(&machine, &token)?;
+    repair::check_address(&machine, &options.machine)?;
     let (files, key) = (machine.files(), private_key(&machine)?);
-    let (welcome, source) = ask(&token, &key, &machine.node.name)?;
-    let (node, mut changes) = (welcome.node.0, Changes::new(machine.service.clone()));
+    let (welcome, source) = ask(&token, &machine, &key)?;
     if machine.existing.contains_key("fabric") {
-        let identity = changes.make(&[], || install(&files, machine.node.id, &welcome.certificate))?;
-        say(format_args!(
-            "node {node} has joined before; its new certificate is valid until {}",
-            date(identity.expires())
-        ));
-        if machine.value("join", "server").and_then(|server| server.as_str()?.parse().ok())
-            != Some(token.server.clone())
-        {
-            say(format_args!("set `server = \"{}\"` in [join], and run `smartswitch reload`", token.server));
-        }
-        return Ok(());
+        return repair::repair(&machine, &token, &welcome);
     }
+    let (node, mut changes) = (welcome.node.0, Changes::new(machine.service.clone()));
     let address = options.machine.address.clone().unwrap_or(Address::own(source));
     let (issuer, issuer_address) = welcome.issuer;
     if address.ip == issuer_address.ip() || address.host == token.server.host() {
@@ -144,7 +138,7 @@ pub(super) fn join(options: &JoinOptions) -> Result<(), BoxError> {
     changes.folder(&machine.pki())?;
     changes.file(&files.key, &key.serialize_pem(), Readers::Owner)?;
     changes.file(&files.ca, &welcome.ca, Readers::All)?;
-    changes.file(&machine.peers_file(), &serde_json::to_string(&welcome.peers)?, Readers::All)?;
+    repair::stage_return(&mut changes, &machine, &welcome)?;
     changes.make(&[&files.certificate], || install(&files, node, &welcome.certificate))?;
     let is_new =
         |new: &toml::Table| sections::origins(&machine.existing).all(|own| name_of(own) != name_of(new));
@@ -158,7 +152,7 @@ pub(super) fn join(options: &JoinOptions) -> Result<(), BoxError> {
     let (role, peer) = (Role::Member(token.server), Some((issuer.0, issuer_address)));
     let member = Membership { node, clients: private_network(address.ip), address, role, peer, origins };
     let written = configure(&machine, &member)?;
-    changes.commit();
+    changes.commit()?;
 
     describe(&machine, &member, &written);
     if !member.origins.is_empty() {
@@ -190,9 +184,11 @@ fn check_can_join(machine: &Machine, token: &Token) -> Result<(), BoxError> {
     if files.ca.exists() && !tls::pins(&files.ca)?.contains(&token.pin) {
         return Err(other_fabric(machine));
     }
-    let has_joined = machine.value("join", "server").is_some() && files.key.exists();
-    let refusal = if machine.pki().join("ca.key").exists() {
-        "this is the first node of the fleet; run the command on another machine".to_owned()
+    let has_joined = machine.existing.contains_key("join") && files.key.exists();
+    // A former issuer may join its successor.
+    let is_own_token = !has_joined || repair::configured_host(machine) == Some(token.server.host());
+    let refusal = if machine.pki().join("ca.key").exists() && is_own_token {
+        IS_ISSUER.to_owned()
     } else if has_joined {
         return Ok(());
     } else if machine.existing.contains_key("fabric") {
@@ -213,7 +209,8 @@ fn check_can_join(machine: &Machine, token: &Token) -> Result<(), BoxError> {
 }
 
 fn other_fabric(machine: &Machine) -> BoxError {
-    let remedy = "to leave that one, stop the node, and remove its configuration and its data";
+    let remedy = "to leave that one, stop the node, and remove its configuration and its data. If the fleet has only replaced \
+                  its CA, copy ca.crt from the first node into that folder, and run `smartswitch join`";
     format!("{} has the keys for another fabric; {remedy}", machine.pki().display()).into()
 }
 
@@ -227,11 +224,25 @@ fn private_key(machine: &Machine) -> Result<KeyPair, BoxError> {
     Ok(KeyPair::try_from(&key).map_err(|error| format!("cannot use {}: {error}", path.display()))?)
 }
 
+/// Returns the machine's certificate for `key`, if it has one. It proves the node's id to the issuer.
+fn earlier_certificate(machine: &Machine, key: &KeyPair) -> Option<CertificateDer<'static>> {
+    let read = || tls::read_pem::<CertificateDer<'static>>(&machine.files().certificate).ok();
+    let certificate = service::as_user(machine.service.as_ref(), read).ok()??;
+    if Facts::of(&certificate)?.public_key != key.subject_public_key_info() {
+        return None;
+    }
+    Some(certificate)
+}
+
 /// Asks the issuer. Also returns the address from which this machine has reached it.
-fn ask(token: &Token, key: &KeyPair, name: &str) -> Result<(Box<Welcome>, IpAddr), BoxError> {
-    let certificate = CertificateParams::default().self_signed(key)?.der().clone();
+fn ask(token: &Token, machine: &Machine, key: &KeyPair) -> Result<(Box<Welcome>, IpAddr), BoxError> {
+    let certificate = match earlier_certificate(machine, key) {
+        Some(certificate) => certificate,
+        None => CertificateParams::default().self_signed(key)?.der().clone(),
+    };
+    let name = machine.node.name.clone();
     let own = Credentials { certificate, key: PrivatePkcs8KeyDer::from(key.serialize_der()).into() };
-    let (server, request) = (&token.server, Request::Join { token: token.clone(), name: name.to_owned() });
+    let (server, request) = (&token.server, Request::Join { token: token.clone(), name });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match runtime.block_on(tls::ask(server, vec![token.pin], own, &request))? {
         (Reply::Welcome(welcome), source) => Ok((welcome, source)),
@@ -252,7 +263,7 @@ fn configure(machine: &Machine, member: &Membership) -> Result<PathBuf, BoxError
     changes.file(&path, &sections::text(machine, member), Readers::Owner)?;
     changes.made().iter().try_for_each(|path| service::let_read(path))?;
     machine.check()?;
-    changes.commit();
+    changes.commit()?;
     forget_earlier_fleet(machine);
     Ok(path)
 }
@@ -293,7 +304,7 @@ fn describe(machine: &Machine, member: &Membership, written: &Path) {
     }
 }
 
-fn next(step: &str, command: &str) {
+pub(super) fn next(step: &str, command: &str) {
     for line in ["", step, &format!("  {command}")] {
         say(format_args!("{line}"));
     }

@@ -1,8 +1,10 @@
 //! `smartswitch init`, `join` and `token`, and the renewal of certificates. Each node has a loopback address of its own.
 
 mod addresses;
+mod clocks;
 mod commands;
 mod new_ca;
+mod repair;
 mod revocation;
 mod upgrades;
 
@@ -339,7 +341,9 @@ fn a_certificate_that_has_expired_or_is_of_another_ca_is_not_renewed() {
         let certificate =
             Authority::open(&ca.pki("")).unwrap().sign(old.node.unwrap(), &[], validity, &old.public_key);
         fs::write(second.pki("node.crt"), certificate.unwrap()).unwrap();
-        wait_status(&second.start(), message);
+        let member = second.start();
+        wait_status(&member, message);
+        assert!(!member.status().to_string().contains("pki node"));
     }
     assert_has(&second.join(&token), &["has joined before"]);
     assert_eq!(second.certificate().node, old.node);
