@@ -6,6 +6,7 @@ mod rates;
 mod scroll;
 mod view;
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::IsTerminal;
 use std::thread;
@@ -15,6 +16,7 @@ use crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use fabric_switch::status::{PortStatus, WorkerStatus};
 use memcached_part::status::{EmbeddedStatus, PoolStatus, RouteStatus};
 use node_part::admin::Admin;
+use node_part::report::Traffic;
 use node_part::terminal::{say, say_lines};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +31,7 @@ use scroll::Scroll;
 struct Status {
     node: NodeStatus,
     parts: Vec<PartStatus>,
+    traffic: BTreeMap<String, Traffic>,
     workers: Vec<WorkerStatus>,
     ports: Vec<PortStatus>,
     stations: u64,

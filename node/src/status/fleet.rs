@@ -11,7 +11,7 @@ mod agreement;
 pub(crate) mod gather;
 #[cfg(test)]
 mod tests;
-pub(super) mod text;
+pub(crate) mod text;
 pub mod tree;
 
 use std::collections::BTreeMap;

@@ -13,8 +13,10 @@ use super::latency::Latency;
 pub(super) struct Rates {
     /// Seconds between the looks.
     pub(super) seconds: f64,
-    /// Requests of all pools and of the embedded server.
+    /// Requests of all services.
     pub(super) requests: f64,
+    /// Requests by service, such as `files` or `kafka`. memcached has its rates by pool and by command instead.
+    pub(super) services: BTreeMap<String, f64>,
     /// Packets received by port.
     pub(super) received: BTreeMap<String, f64>,
     /// Packets sent by port.
@@ -44,6 +46,11 @@ impl Rates {
             |old: Option<u64>, new: u64| new.saturating_sub(old.unwrap_or(0)) as f64 / seconds.max(1e-3);
         let traffic = super::parts::traffic(before, after, seconds.max(1e-3));
         let mut rates = Rates { seconds, traffic, ..Rates::default() };
+        for (service, traffic) in after.traffic.iter().filter(|(service, _)| *service != "memcached") {
+            let per_second = rate(before.traffic.get(service).map(|old| old.requests), traffic.requests);
+            rates.requests += per_second;
+            rates.services.insert(service.clone(), per_second);
+        }
         for port in &after.ports {
             let old = before.ports.iter().find(|old| old.name == port.name);
             rates.received.insert(port.name.clone(), rate(old.map(|old| old.rx_packets), port.rx_packets));
@@ -103,6 +110,7 @@ mod tests {
     use super::*;
     use crate::status::NodeStatus;
     use memcached_part::status::EmbeddedStatus;
+    use node_part::report::Traffic;
 
     fn status(uptime_seconds: f64, gets: u64) -> Status {
         let commands = BTreeMap::from([("cmd_get".to_owned(), gets)]);
@@ -111,6 +119,17 @@ mod tests {
             embedded: Some(EmbeddedStatus { commands, ..EmbeddedStatus::default() }),
             ..Status::default()
         }
+    }
+
+    #[test]
+    fn the_requests_of_each_service_count_once() {
+        let mut after = status(2.0, 100);
+        for (service, requests) in [("memcached", 100), ("files", 40), ("kafka", 2)] {
+            after.traffic.insert(service.to_owned(), Traffic { requests, ..Traffic::default() });
+        }
+        let rates = Rates::between(&status(0.0, 0), &after);
+        assert_eq!(rates.requests, 71.0);
+        assert_eq!(rates.services["files"], 20.0);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use super::Status;
 use super::latency::Latency;
 use super::rates::Rates;
 use super::scroll::Scroll;
+use crate::status::fleet::text::hit_ratio;
 
 /// Draws the part of the view that `scroll` shows. `wrong` says why the status is not new.
 pub(super) fn draw(
@@ -67,6 +68,11 @@ fn paint(line: String) -> Line<'static> {
 /// Everything as lines of text.
 pub(super) fn lines(status: &Status, rates: &Rates) -> Vec<String> {
     let mut lines = vec![headline(status), format!("{} requests/s", count(rates.requests))];
+    for (service, traffic) in &status.traffic {
+        if let Some(rate) = rates.services.get(service) {
+            lines.push(format!("  {service:<20} {:>9}/s, hit ratio {}", count(*rate), hit_ratio(traffic)));
+        }
+    }
     lines.extend(super::parts::lines(status, &rates.traffic));
     if let Some(embedded) = &status.embedded {
         lines.extend(embedded_lines(embedded, rates));

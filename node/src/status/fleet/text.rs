@@ -139,13 +139,20 @@ fn table(texts: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Vec<String>
     rows.iter().filter(|_| rows.len() > 1).map(line).collect()
 }
 
-/// The hit ratio is that of bytes, or that of lookups if no bytes were served.
 fn figures(traffic: &Traffic) -> Vec<String> {
-    let (requests, served, spared) =
-        (traffic.requests.to_string(), traffic.served_bytes, traffic.spared_bytes());
-    match served {
-        0 => vec![requests, percent(traffic.hits, traffic.lookups), "-".to_owned(), "-".to_owned()],
-        _ => vec![requests, percent(spared, served), size(served), size(spared)],
+    let mut figures = vec![traffic.requests.to_string(), hit_ratio(traffic)];
+    match traffic.served_bytes {
+        0 => figures.extend(["-".to_owned(), "-".to_owned()]),
+        served => figures.extend([size(served), size(traffic.spared_bytes())]),
+    }
+    figures
+}
+
+/// Returns the hit ratio of bytes, or that of lookups if no bytes were served.
+pub(crate) fn hit_ratio(traffic: &Traffic) -> String {
+    match traffic.served_bytes {
+        0 => percent(traffic.hits, traffic.lookups),
+        served => percent(traffic.spared_bytes(), served),
     }
 }
 
