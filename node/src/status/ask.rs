@@ -1,9 +1,11 @@
 //! `smartswitch status`: what each part of a running node serves, and what it waits for. With `--all`, the whole fleet.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 
 use clap::Args;
 use node_part::admin::{Admin, say};
+use node_part::report::Traffic;
 use serde::{Deserialize, Serialize};
 
 use super::fleet::{Fleet, Member, text};
@@ -36,6 +38,8 @@ struct Status {
     /// A node of the first release does not list its parts.
     #[serde(default)]
     parts: Vec<PartStatus>,
+    #[serde(default, skip_serializing)]
+    traffic: BTreeMap<String, Traffic>,
 }
 
 /// Asks the node and prints what it says.
@@ -52,6 +56,10 @@ pub fn status(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
     } else {
         say(format_args!("node {}, version {}", status.node.name, status.node.version));
         status.parts.iter().flat_map(PartStatus::lines).for_each(|line| say(format_args!("{line}")));
+        if !status.traffic.is_empty() {
+            say(format_args!(""));
+            text::services(&status.traffic).iter().for_each(|line| say(format_args!("{line}")));
+        }
     }
     let named = |what: &str, has: fn(&PartStatus) -> bool| {
         let names: Vec<&str> = status.parts.iter().filter(|part| has(part)).map(|part| &*part.name).collect();

@@ -54,6 +54,24 @@ fn get_brings_a_file_of_a_folder_to_a_named_node_and_forget_removes_it() {
 }
 
 #[test]
+fn status_and_top_show_the_traffic_of_files() {
+    let file = random(1, MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for _ in 0..2 {
+        get(&nodes.url(0, "web/a"), &[]).assert(200, file);
+    }
+    let status = nodes.shell.run(&nodes.command(0, "status"));
+    for text in ["origins: folder-0, web", "peers: 1 of 1 up", "HIT RATIO"] {
+        assert!(status.contains(text), "{status}");
+    }
+    let files = status.lines().find(|line| line.starts_with("files ")).unwrap();
+    assert!(files.contains(" 50.0 % "), "{status}");
+    let top = nodes.shell.run(&nodes.command(0, "top --once --interval 0.05"));
+    assert!(top.lines().any(|line| line.starts_with("  files ") && line.contains("hit ratio")), "{top}");
+}
+
+#[test]
 fn where_counts_the_chunks_of_each_node() {
     let file = random(1, 4 * MIB);
     let origin = Origin::start(move |request| request.file("1", file));

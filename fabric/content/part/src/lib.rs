@@ -368,8 +368,9 @@ impl Part for ContentPart {
     }
 
     fn details(&self) -> Vec<String> {
-        status::disk::detail(&self.store.status())
+        self.origins_detail()
             .into_iter()
+            .chain(status::disk::detail(&self.store.status()))
             .chain(self.pools.status().iter().map(status::disk::pool))
             .collect()
     }

@@ -27,6 +27,9 @@ use crate::pools::PoolStatus;
 use crate::tables::Fill;
 use crate::{ContentPart, UNRESERVED, jobs};
 
+/// Maximum number of origins that `smartswitch status` names.
+const MAX_NAMED_ORIGINS: usize = 12;
+
 /// The content of a node, in `/api/status`.
 #[derive(Serialize)]
 struct ContentStatus {
@@ -126,6 +129,20 @@ impl ContentPart {
                 .map(|interests| interests.counters().totals())
                 .unwrap_or_default(),
         }
+    }
+
+    /// Names the first origins of this node. `None` if it has none.
+    pub(crate) fn origins_detail(&self) -> Option<String> {
+        let origins = self.files.own();
+        if origins.is_empty() {
+            return None;
+        }
+        let names: Vec<&str> = origins.keys().take(MAX_NAMED_ORIGINS).map(String::as_str).collect();
+        let mut line = format!("origins: {}", names.join(", "));
+        if origins.len() > names.len() {
+            line += &format!(" and {} more; `smartswitch ls` lists all", origins.len() - names.len());
+        }
+        Some(line)
     }
 
     fn quic_fallbacks(&self) -> BTreeMap<String, String> {

@@ -405,6 +405,10 @@ impl Part for Directory {
         self.collect(metrics);
     }
 
+    fn details(&self) -> Vec<String> {
+        Vec::from_iter(nodes::describe_peers(&self.nodes.borrow(), self.node))
+    }
+
     fn faults(&self) -> Vec<String> {
         let mut faults = self.revocation_faults();
         faults.extend(self.addresses.borrow().fault.clone());

@@ -33,6 +33,17 @@ pub struct Neighbour {
     pub epoch: u64,
 }
 
+/// Counts the other nodes for `smartswitch status`. `None` if the directory knows none.
+pub(super) fn describe_peers(nodes: &Nodes, this: NodeId) -> Option<String> {
+    let peers = || nodes.iter().filter(|(node, _)| **node != this);
+    let all = peers().count();
+    if all == 0 {
+        return None;
+    }
+    let up = peers().filter(|(_, peer)| peer.lives).count();
+    Some(format!("peers: {up} of {all} up; `smartswitch status --all` lists them"))
+}
+
 /// Watches the registrations of nodes.
 pub(super) async fn watch(directory: Arc<Directory>) {
     let (client, began) = (&directory.client, Instant::now());

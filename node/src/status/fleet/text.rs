@@ -38,7 +38,8 @@ pub(crate) fn summary(fleet: &Fleet) -> Vec<String> {
     ];
     lines.extend((!total.bypasses.is_empty()).then(|| format!("bypasses: {}", counts(&total.bypasses))));
     lines.extend(fleet.notes.iter().map(|note| format!("NOTE: {note}")));
-    let blocks = [services(fleet), zones(fleet), notable_nodes(fleet), rollout::summary(fleet, MAX_ROWS)];
+    let blocks =
+        [services(&fleet.traffic), zones(fleet), notable_nodes(fleet), rollout::summary(fleet, MAX_ROWS)];
     for block in blocks.into_iter().chain(fleet.transfers.iter().map(|transfer| tree(fleet, transfer))) {
         lines.extend((!block.is_empty()).then(String::new));
         lines.extend(block);
@@ -78,9 +79,10 @@ fn notable_nodes(fleet: &Fleet) -> Vec<String> {
     lines
 }
 
-fn services(fleet: &Fleet) -> Vec<String> {
+/// Returns a table with the traffic of each service.
+pub(crate) fn services(traffic: &BTreeMap<String, Traffic>) -> Vec<String> {
     let row = |(name, traffic): (&String, &Traffic)| [vec![name.clone()], figures(traffic)].concat();
-    table(&["SERVICE"], fleet.traffic.iter().take(MAX_ROWS).map(row))
+    table(&["SERVICE"], traffic.iter().take(MAX_ROWS).map(row))
 }
 
 fn zones(fleet: &Fleet) -> Vec<String> {
