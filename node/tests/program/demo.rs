@@ -98,7 +98,7 @@ fn two_demos_show_one_download_each_and_their_commands_work() {
     let (script, last) = shown[1].split_once("another terminal:\n").unwrap().1.split_once("ready: ").unwrap();
     let printed = said(Command::new("sh").args(["-ec", script]).envs(proxy), 0);
     let counts = ["model.bin", "dataset.bin"].map(|file| format!("{file}: 16777216 bytes sent, 1.00 times"));
-    assert_has(&printed, &["x-cache: memory", "node 0000000000000003: 100 %", &counts[0], &counts[1]]);
+    assert_has(&printed, &["x-cache: memory", "node-3 (north/rack1): 100 %", &counts[0], &counts[1]]);
     let curl = |url: &str| said(Command::new("curl").args(["-fsS", "--noproxy", "*", "-I", url]), 0);
     assert_has(&curl(last.split(' ').find(|word| word.starts_with("http")).unwrap()), &["text/html"]);
 

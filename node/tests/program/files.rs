@@ -84,14 +84,16 @@ fn where_finds_origins_that_are_called_as_the_roots_of_names() {
     );
     let node = Node::start_file(&write_config("where", &(text + &origins.concat())));
     for (path, answer) in [
-        ("files/one.txt", "/files/files/one.txt/"),
-        ("mc/one.txt", "/files/mc/one.txt/"),
-        ("files/docs/one.txt", "/files/docs/one.txt/"),
+        ("files/one.txt", "/files/one.txt  "),
+        ("mc/one.txt", "/mc/one.txt  "),
+        ("files/docs/one.txt", "/docs/one.txt  "),
         ("mc/web/key", "one "),
     ] {
         for slash in ["", "/"] {
             let said = node.run(&format!("where {slash}{path}"), 0);
-            assert!(said.starts_with(answer), "{slash}{path}: {said}");
+            let after_address =
+                said.trim_start_matches("http://127.0.0.1:").trim_start_matches(char::is_numeric);
+            assert!(after_address.starts_with(answer), "{slash}{path}: {said}");
         }
     }
     node.run("where files/two.txt", 1);

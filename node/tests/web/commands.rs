@@ -81,9 +81,11 @@ fn where_counts_the_chunks_of_each_node() {
         let is_told = |node| nodes.shell.run(&nodes.command(node, "where web/a")).ends_with(lines);
         wait(lines, || (0..2).all(is_told).then_some(()));
     };
-    wait_for("on disk  node 0000000000000001: 25 %");
+    wait_for("on disk    node 1 (r1): 25 %");
     get(&nodes.url(1, "web/a"), &[]).assert(200, file);
-    wait_for("on disk  node 0000000000000002: 100 %");
+    wait_for("on disk    node 2 (r2): 100 %");
+    let shown = nodes.shell.run(&nodes.command(0, "where web/a"));
+    assert!(shown.starts_with(&format!("{}  4.00 MiB", nodes.url(0, "web/a"))), "{shown}");
 }
 
 #[test]

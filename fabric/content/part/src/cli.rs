@@ -5,6 +5,7 @@ mod collections;
 mod jobs;
 mod list;
 mod progress;
+mod whereabouts;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -17,17 +18,17 @@ use axum::http::{HeaderName, HeaderValue};
 use clap::{Args, ValueHint};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use node_part::admin::Admin;
-use node_part::terminal::{Escaped, say, say_error};
+use node_part::terminal::{Escaped, say_error};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde_json::Value;
 
 pub use jobs::{ForgetOptions, forget};
 pub use list::list;
+pub use whereabouts::whereabouts;
 
 use crate::UNRESERVED;
 use crate::jobs::describe::Description;
 use crate::reply::{SOURCES, refusal};
-use crate::status::Whereabouts;
 use client::{Client, Headers};
 
 /// Characters of a path that stay as they are in a name.
@@ -246,60 +247,6 @@ fn summary(from: &BTreeMap<String, u64>) -> String {
     let total = from.values().sum::<u64>().max(1);
     let parts = from.iter().map(|(source, bytes)| format!("{source} {} %", bytes * 100 / total));
     parts.collect::<Vec<_>>().join(", ")
-}
-
-/// Shows where the copies of a file are, or which server has a key of memcached.
-///
-/// # Errors
-/// If there is no such file.
-pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
-    let path = utf8_percent_encode(options.path.trim_start_matches('/'), NAMED).to_string();
-    let as_path = || copies_of_file(options, format!("/files/{path}"));
-    let as_name = match path.split_once('/') {
-        Some(("mc", _)) => server_of_key,
-        Some(("files", _)) => copies_of_file,
-        _ => return as_path(),
-    };
-    // An origin may be called `files` or `mc`, as the roots of names are. Names begin with a slash, so that decides which is tried first.
-    let as_name = || as_name(options, format!("/{path}"));
-    if options.path.starts_with('/') {
-        as_name().or_else(|error| as_path().map_err(|_| error))
-    } else {
-        as_path().or_else(|first| {
-            as_name().map_err(|second| match first.to_string() == second.to_string() {
-                true => first,
-                false => format!("{first}\nas the name /{path}: {second}").into(),
-            })
-        })
-    }
-}
-
-fn copies_of_file(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
-    let found: Whereabouts = Admin::new(&options.node.admin).get("/api/content/where", &[("name", name)])?;
-    if options.json {
-        say(format_args!("{}", serde_json::to_string(&found)?));
-        return Ok(());
-    }
-    say(format_args!("{}  {} in {} chunks", found.name, HumanBytes(found.length), found.chunks));
-    found.origins.iter().for_each(|node| say(format_args!("  origin   {node}")));
-    for (node, chunks) in &found.copies {
-        let tier = if found.in_memory.contains(node) { "memory " } else { "on disk" };
-        say(format_args!("  {tier}  node {node}: {} %", chunks * 100 / found.chunks.max(1)));
-    }
-    Ok(())
-}
-
-/// Shows which memcached server has a key. Its part of the node answers.
-fn server_of_key(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
-    let server: Value = Admin::new(&options.node.admin).get("/api/memcached/where", &[("name", name)])?;
-    if options.json {
-        say(format_args!("{server}"));
-        return Ok(());
-    }
-    let text = |key: &str| server[key].as_str().unwrap_or_default().to_owned();
-    let state = if server["alive"] == true { "up".to_owned() } else { format!("down: {}", text("down")) };
-    say(format_args!("{} {} {state}", text("name"), text("address")));
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,0 +1,96 @@
+//! `smartswitch where`: the nodes that have a file, or the memcached server that has a key.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use indicatif::HumanBytes;
+use node_part::admin::Admin;
+use node_part::terminal::say;
+use percent_encoding::{percent_decode_str, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{NAMED, PathOptions};
+use crate::status::Whereabouts;
+
+/// The part of `/api/fleet` that names the nodes.
+#[derive(Default, Deserialize)]
+struct Fleet {
+    nodes: Vec<Member>,
+}
+
+#[derive(Deserialize)]
+struct Member {
+    id: String,
+    name: String,
+    rack: String,
+}
+
+/// Shows where the copies of a file are, or which server has a key of memcached.
+///
+/// # Errors
+/// If there is no such file.
+pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
+    let path = utf8_percent_encode(options.path.trim_start_matches('/'), NAMED).to_string();
+    let as_path = || copies_of_file(options, format!("/files/{path}"));
+    let as_name = match path.split_once('/') {
+        Some(("mc", _)) => server_of_key,
+        Some(("files", _)) => copies_of_file,
+        _ => return as_path(),
+    };
+    // An origin may be called `files` or `mc`, as the roots of names are. Names begin with a slash, so that decides which is tried first.
+    let as_name = || as_name(options, format!("/{path}"));
+    if options.path.starts_with('/') {
+        as_name().or_else(|error| as_path().map_err(|_| error))
+    } else {
+        as_path().or_else(|first| {
+            as_name().map_err(|second| match first.to_string() == second.to_string() {
+                true => first,
+                false => format!("{first}\nas the name /{path}: {second}").into(),
+            })
+        })
+    }
+}
+
+fn copies_of_file(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
+    let admin = Admin::new(&options.node.admin);
+    let path =
+        percent_decode_str(name.strip_prefix("/files").unwrap_or(&name)).decode_utf8_lossy().into_owned();
+    let found: Whereabouts = admin.get("/api/content/where", &[("name", name)])?;
+    if options.json {
+        say(format_args!("{}", serde_json::to_string(&found)?));
+        return Ok(());
+    }
+    let (listen, has_tls) = options.node.listener()?;
+    let scheme = if has_tls { "https" } else { "http" };
+    say(format_args!("{scheme}://{listen}{path}  {}", HumanBytes(found.length)));
+    let names = node_names(&admin);
+    let name_of = |node: &String| names.get(node).unwrap_or(node).clone();
+    for node in &found.origins {
+        say(format_args!("  origin at  {}", name_of(node)));
+    }
+    for (node, chunks) in &found.copies {
+        let tier = if found.in_memory.contains(node) { "in memory" } else { "on disk  " };
+        say(format_args!("  {tier}  {}: {} %", name_of(node), chunks * 100 / found.chunks.max(1)));
+    }
+    Ok(())
+}
+
+/// Returns the name and the rack of each node, by its id. The result is empty if the node does not tell them.
+fn node_names(admin: &Admin) -> BTreeMap<String, String> {
+    let fleet: Fleet = admin.get("/api/fleet", &[]).unwrap_or_default();
+    fleet.nodes.into_iter().map(|Member { id, name, rack }| (id, format!("{name} ({rack})"))).collect()
+}
+
+/// Shows which memcached server has a key. Its part of the node answers.
+fn server_of_key(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
+    let server: Value = Admin::new(&options.node.admin).get("/api/memcached/where", &[("name", name)])?;
+    if options.json {
+        say(format_args!("{server}"));
+        return Ok(());
+    }
+    let text = |key: &str| server[key].as_str().unwrap_or_default().to_owned();
+    let state = if server["alive"] == true { "up".to_owned() } else { format!("down: {}", text("down")) };
+    say(format_args!("{} {} {state}", text("name"), text("address")));
+    Ok(())
+}
