@@ -18,6 +18,7 @@ use node_part::terminal::{Escaped, say_lines};
 use crate::check::{CheckOptions, check};
 use crate::demo::{DemoOptions, demo};
 use crate::generate::{GenerateOptions, generate};
+use crate::help;
 use crate::import::{ImportOptions, import};
 use crate::mirror::{MirrorOptions, hide_credentials};
 use crate::parts;
@@ -181,8 +182,8 @@ fn commands_of_parts() -> impl Iterator<Item = Commands> {
 
 /// Returns the whole command line, with the commands of all parts.
 pub(crate) fn command_line() -> clap::Command {
-    commands_of_parts()
-        .fold(Command::augment_subcommands(Cli::command()), |all, commands| (commands.add)(all))
+    let own = Command::augment_subcommands(Cli::command());
+    help::with_groups(commands_of_parts().fold(own, |all, commands| (commands.add)(all)))
 }
 
 /// Returns an option, or else the value of an environment variable that is not empty.

@@ -37,6 +37,7 @@ pub mod cli;
 pub mod config;
 pub mod demo;
 pub mod generate;
+mod help;
 pub mod import;
 mod join;
 pub mod journal;

@@ -65,7 +65,7 @@ impl Kind for Hdfs {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Ask the bridge for HDFS.
+    /// Show what the HDFS cache serves.
     Hdfs(cli::HdfsOptions),
 }
 

@@ -64,7 +64,7 @@ impl Kind for Kafka {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Ask about Kafka: what is read, and what a view would show.
+    /// Show what Kafka clients read, or what a view would give them.
     Stream(cli::StreamOptions),
 }
 
