@@ -6,7 +6,7 @@
  * @typedef {{node: {name: string, version: string, uptime_seconds: number}, parts: Part[], traffic: Services,
  *   pools: {counters: Record<string, number>}[], ports: {drops: number}[], workers: {drops: Record<string, number>}[]}} Status
  * @typedef {{old: Status | null, grown: (now: number, then: number | undefined) => number}} Since
- * @typedef {{place: number, sections: (status: Status, since: Since) => Node[], tiles?: (status: Status) => Node[]}} View
+ * @typedef {{place: number, sections?: (status: Status, since: Since) => Node[], tiles?: (status: Status) => Node[]}} View
  */
 
 const PERIOD_MS = 1000;
@@ -15,7 +15,7 @@ const PERIOD_PER_NODE_MS = 5;
 /** Returns the pause after an answer that lists all nodes. @type {(nodes: unknown[]) => number} */
 const periodFor = nodes => Math.max(PERIOD_MS, PERIOD_PER_NODE_MS * nodes.length);
 
-/** The script of each part adds a view: its `place` from the top, its sections, and perhaps tiles. @type {View[]} */
+/** The script of each part adds a view: its `place` from the top, and its sections and tiles. @type {View[]} */
 const views = [];
 const latest = {
   /** @type {Status | null} */ status: null,
@@ -69,7 +69,7 @@ function nodeView(status) {
     node("div", { class: "tiles" }, ...trafficTiles(status.traffic, ownRates)),
     ...trafficSections(status.traffic, ownRates),
     node("div", { class: "tiles" }, ...tiles),
-    ...views.flatMap(view => view.sections(status, since)),
+    ...views.flatMap(view => view.sections?.(status, since) ?? []),
     node("h2", {}, "Parts"),
     table("What this node serves", ["Part", "State", "~Where"], status.parts.map(part => [part.name, stateOf(part), part.serves.join(", ")])),
   ];

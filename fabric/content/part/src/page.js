@@ -1,8 +1,5 @@
 // Files on the admin page. This script follows admin/page.js.
 
-/** Where bytes of files come from: the key in the status, and the name on the page. */
-const SOURCES = [["memory_bytes", "Memory"], ["disk_bytes", "Disk"], ["nodes_bytes", "Other nodes"], ["origin_bytes", "Origins"]];
-
 function contentTiles({ content }) {
   if (!content) return [];
   const disk = content.store.disk;
@@ -22,14 +19,4 @@ function contentTiles({ content }) {
   return tiles;
 }
 
-function contentSection({ content }, { old, grown }) {
-  if (!content) return [];
-  const all = sum(SOURCES.map(([key]) => content[key]));
-  const then = (old && old.content) || {};
-  const rows = SOURCES.map(([key, name]) =>
-    [name, meter(share(content[key], all)), `${bytes(Math.round(grown(content[key], then[key])))}/s`, bytes(content[key])]);
-  return [node("h2", {}, "Files", node("a", { class: "soft", href: `http://${content.listen}/` }, content.listen)),
-    table("Where the chunks of files and HDFS blocks come from", ["From", "=", "#Now", "#Since the start"], rows)];
-}
-
-views.push({ place: 20, tiles: contentTiles, sections: contentSection });
+views.push({ place: 20, tiles: contentTiles });

@@ -5,6 +5,8 @@ let directory = null;
 
 /** Shards that are drawn; of a directory that has more, these come first. */
 const DRAWN = 32;
+/** The width of a character in the picture, in pixels. It is enough for digits and usual names. */
+const CHARACTER_WIDTH = 8;
 
 /** Ids of nodes as people write them: without the zeros in front. */
 const shortId = id => id.replace(/^0+(?=.)/, "");
@@ -13,15 +15,19 @@ const shortId = id => id.replace(/^0+(?=.)/, "");
 function shardPicture({ shards, nodes, silent }) {
   const racks = new Map(nodes.map(({ id, rack }) => [id, rack]));
   const columns = [...new Set(shards.flatMap(shard => shard.members.map(member => member.node)))].sort();
-  const [left, top, width, height] = [250, 46, 84, 32];
+  const cut = (text, length = 32) => text.length > length ? `${text.slice(0, length - 1)}…` : text;
+  const idLabel = id => `node ${cut(shortId(id), 7)}`;
+  const rackLabel = id => cut(racks.get(id) || "", 16);
+  const longestLabel = Math.max(...columns.flatMap(id => [idLabel(id).length, rackLabel(id).length]), 8);
+  const [left, top, height] = [250, 46, 32];
+  const width = CHARACTER_WIDTH * (longestLabel + 2);
   const x = column => left + width * (column + 0.5);
-  const cut = text => text.length > 32 ? `${text.slice(0, 31)}…` : text;
-  const text = (attributes, content) => node("text", attributes, content);
   const size = [left + width * columns.length, top + height * Math.min(shards.length, DRAWN)];
   const picture = node("svg", { viewBox: `0 0 ${size.join(" ")}`, width: size[0], height: size[1], role: "img", "aria-label": "shards and their leaders" });
   columns.forEach((id, column) => {
-    picture.append(text({ x: x(column), y: 16, class: silent.includes(id) ? "bad name" : "name" }, `node ${shortId(id)}`),
-      text({ x: x(column), y: 34, class: "rack" }, cut(racks.get(id) || "")));
+    picture.append(
+      node("text", { x: x(column), y: 16, class: silent.includes(id) ? "bad name" : "name" }, idLabel(id), node("title", {}, id)),
+      node("text", { x: x(column), y: 34, class: "rack" }, rackLabel(id)));
   });
   shards.slice(0, DRAWN).forEach((shard, row) => {
     const y = top + height * (row + 0.5);
