@@ -1,6 +1,9 @@
 //! Public content stays readable while its origin is down, hangs, or limits its rate.
 
+use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicU16, Ordering::SeqCst};
+
+use socket2::{Domain, Socket, Type};
 
 use crate::client::{Headers, get, send, sha256};
 use crate::nodes::Nodes;
@@ -321,4 +324,22 @@ fn the_cache_control_of_a_304_holds_in_a_later_outage() {
     assert_eq!(statuses(), [200; 4]);
     origin.leave();
     assert_eq!(statuses(), [200, 502, 502, 502]);
+}
+
+/// The kernel drops the SYNs for a listener whose queue is full.
+#[test]
+fn a_registry_that_drops_packets_costs_one_timeout() {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    socket.listen(0).unwrap();
+    let address = socket.local_addr().unwrap().as_socket().unwrap();
+    let _queued = TcpStream::connect(address).unwrap();
+    let nodes =
+        Nodes::start(&format!("[[origin]]\nname = 'web'\nkind = 'registry'\nurl = 'http://{address}/'\n"));
+    let fails_early = |tag: u32| {
+        let reply = get(&nodes.url(0, &format!("web/v2/app/manifests/{tag}")), &[("accept", KIND)]);
+        assert_eq!(reply.status, 502);
+        String::from_utf8_lossy(&reply.body).contains(&format!("connections to {address} time out"))
+    };
+    assert_eq!([1, 2, 3].map(fails_early), [false, true, true]);
 }

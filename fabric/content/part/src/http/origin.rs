@@ -5,9 +5,11 @@
 //! | `exchange`, `redirect` | one request with the origin's rules: redirects, digests and links |
 //! | `login` | the node's own tokens for a registry |
 //! | `refreshes` | the queue of background revalidations |
-//! | `health`, `recent` | the circuit breaker, and recent problems for the status |
+//! | `health`, `recent` | the circuit breaker for requests, and recent problems for the status |
+//! | `breaker` | the circuit breaker for connections to a registry |
 //! | `client`, `connector`, `dial`, `trust` | connections, also through a proxy, and their certificates |
 
+mod breaker;
 pub(crate) mod client;
 pub(crate) mod connector;
 mod dial;

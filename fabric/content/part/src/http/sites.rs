@@ -150,8 +150,8 @@ impl Sites {
     ) -> Arc<Site> {
         let identity = origin.identity(name);
         state.limiter.set(origin.bandwidth);
-        let client =
-            Client::new(&self.connector, &origin.proxy, Arc::clone(&state.limiter), self.budget.clone());
+        let connector = self.connector.for_origin(origin.rules.is_registry);
+        let client = Client::new(&connector, &origin.proxy, Arc::clone(&state.limiter), self.budget.clone());
         Arc::new(Site {
             name: name.to_owned(),
             identity,

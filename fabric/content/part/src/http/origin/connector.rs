@@ -23,6 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, lookup_host};
 use tower::util::{BoxCloneSyncService, ServiceExt as _, service_fn};
 
+use super::breaker::Breaker;
 use super::{dial, trust};
 
 /// How often the other end of a silent connection is asked whether it still lives.
@@ -37,12 +38,18 @@ type Stream = MaybeHttpsStream<TokioIo<Counted>>;
 pub(crate) struct Connector {
     tls: Arc<ClientConfig>,
     received: Arc<AtomicU64>,
+    breaker: Option<Arc<Breaker>>,
 }
 
 impl Connector {
     /// Reads the machine's CA certificates.
     pub(crate) fn new() -> Result<Self, rustls::Error> {
-        Ok(Self { tls: Arc::new(trust::client_config()?), received: Arc::default() })
+        Ok(Self { tls: Arc::new(trust::client_config()?), received: Arc::default(), breaker: None })
+    }
+
+    /// Returns the connector for one origin. A registry gets a [`Breaker`] of its own.
+    pub(crate) fn for_origin(&self, is_registry: bool) -> Self {
+        Self { breaker: is_registry.then(|| Arc::new(Breaker::new())), ..self.clone() }
     }
 
     /// Returns the bytes that all origins have sent, headers included.
@@ -85,20 +92,29 @@ impl Connector {
     fn tcp(&self, takes_whole_urls: bool) -> BoxCloneSyncService<Uri, TokioIo<Counted>, BoxError> {
         let received = Arc::clone(&self.received);
         let counted = move |stream| TokioIo::new(Counted { stream, received, takes_whole_urls });
-        BoxCloneSyncService::new(service_fn(open).map_response(counted))
+        let breaker = self.breaker.clone();
+        BoxCloneSyncService::new(service_fn(move |uri| open(uri, breaker.clone())).map_response(counted))
     }
 }
 
 /// Connects to the host of a URL.
-async fn open(uri: Uri) -> Result<TcpStream, BoxError> {
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+async fn open(uri: Uri, breaker: Option<Arc<Breaker>>) -> Result<TcpStream, BoxError> {
+    let host = uri.host().unwrap_or_default();
     let port = uri.port_u16().unwrap_or(if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
-    let addresses = lookup_host((host, port)).await.map_err(|error| format!("{host}: {error}"))?;
-    let tcp = dial::connect(addresses).await?;
+    let attempt = resolve_and_connect(host.trim_matches(['[', ']']).to_owned(), port);
+    let tcp = match breaker {
+        Some(breaker) => breaker.guard(&format!("{host}:{port}"), attempt).await?,
+        None => attempt.await?,
+    };
     tcp.set_nodelay(true)?;
     setsockopt(&tcp, sockopt::KeepAlive, &true)?;
     setsockopt(&tcp, sockopt::TcpKeepIdle, &(KEEP_ALIVE.as_secs() as u32))?;
     Ok(tcp)
+}
+
+async fn resolve_and_connect(host: String, port: u16) -> io::Result<TcpStream> {
+    let addresses = lookup_host((host.as_str(), port)).await;
+    dial::connect(addresses.map_err(|error| io::Error::other(format!("{host}: {error}")))?).await
 }
 
 /// A proxy that cannot be reached, or that refuses a tunnel.
