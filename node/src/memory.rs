@@ -19,9 +19,9 @@ const ALLOCATOR_DIVISOR: u64 = 8;
 const MIN_PROCESS_BYTES: u64 = 24 << 20;
 /// The memory that a busy node needs beside its caches and buffers, even with empty tables.
 const WORKING_BYTES: u64 = 48 << 20;
-/// A budget with which a node caches six downloads at a time.
+/// A budget with which a node caches up to 18 downloads at a time.
 const MIN_BUDGET_BYTES: u64 = 32 << 20;
-/// A budget with which a node caches nine downloads at a time.
+/// A budget with which a node caches up to 27 downloads at a time.
 const SMALL_BUDGET_BYTES: u64 = 48 << 20;
 /// The environment variable that replaces the limit of the cgroup.
 const LIMIT_VARIABLE: &str = "SMARTSWITCH_MEMORY_LIMIT";

@@ -48,7 +48,7 @@ pub use download::Downloads;
 pub use fragment::Fragment;
 pub use objects::{EXTENT_BYTES, Objects};
 pub use pipeline::pipeline;
-pub use plan::{Intent, SEEK_BYTES, TRANSFER_BYTES};
+pub use plan::{Intent, SEEK_BYTES, TRANSFER_BYTES, reserve_transfer};
 pub use reader::Reader;
 pub use run::{Body, ByteStream, Frame, Frames, Run, RunError};
 

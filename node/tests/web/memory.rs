@@ -9,9 +9,9 @@ use node_part::http::CONNECTION_BYTES;
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 
-use crate::client::{Shell, get};
+use crate::client::{Received, Shell, begin, get};
 use crate::nodes::{Nodes, listener};
-use crate::origin::{Origin, Reply};
+use crate::origin::{Flag, Origin, Reply};
 use crate::support::{DEADLINE, Node, peak_resident_bytes, smartswitch, wait};
 use crate::{MIB, random};
 
@@ -73,6 +73,25 @@ fn a_full_budget_fails_no_download_over_quic_and_counts_each_chunk_once() {
         get(url, &[]).assert(200, file);
         // Each chunk counts with its header.
         assert_eq!(from_memory() - before, file.len() + 4 * file.len().div_ceil(MIB), "{url}");
+    }
+}
+
+/// A node with the Helm chart's default limit has more than this budget.
+#[test]
+fn thirty_two_downloads_at_a_time_are_cached_with_a_budget_of_96_mib() {
+    let file = random(1, 4 * MIB + 3);
+    let release = Flag::new();
+    let origin = Origin::start(move |request| request.file("1", file).hold(MIB / 2, release));
+    let nodes = Nodes::start_adjusted([&origin.section("web", ""), ""], |[node, _]| {
+        *node = node.replace("[node]\n", "[node]\nbuffers = '96MiB'\n");
+    });
+    let start = |index| begin("GET", &nodes.url(0, &format!("web/{index}")), &[], b"").unwrap();
+    let downloads: Vec<_> = (0..32).map(start).collect();
+    release.set();
+    for download in downloads {
+        let reply = Received::read(download);
+        reply.assert(200, file);
+        assert!(reply.header("cache-status").contains("stored"), "{}", reply.header("cache-status"));
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use node_budget::{Permit, Reservation};
+use node_budget::{Budget, Permit, Priority, Reservation};
 
 use super::fragment::Fragment;
 use crate::chunk::CHUNK_LEN;
@@ -16,8 +16,10 @@ use crate::{FetchedFrom, Stripe};
 pub(super) const REACH: u64 = 8 * CHUNK_LEN;
 /// Bytes by which a transfer may be ahead of its fastest reader.
 pub(super) const MAX_AHEAD: u64 = 3 * CHUNK_LEN;
-/// The memory that a transfer of plain bytes holds for a reader that stands still.
+/// The memory that a transfer of plain bytes with read-ahead holds for a reader that stands still.
 pub const TRANSFER_BYTES: u64 = MAX_AHEAD + CHUNK_LEN;
+/// A new transfer gets read-ahead only within this fraction of the budget. The rest is for many transfers without it.
+const READ_AHEAD_BUDGET_DIVISOR: u64 = 4;
 /// So many plain bytes of a [seek](Intent::Seek) pass piece by piece, at the reader's pace. Whole chunks follow.
 pub const SEEK_BYTES: u64 = 8 * CHUNK_LEN;
 /// The transfer of a range reads ahead by this fraction of what it has brought.
@@ -26,6 +28,16 @@ pub(super) const AHEAD_DIVISOR: u64 = 16;
 const STRIPE_ROOM_DIVISOR: u64 = 4;
 /// Maximum distance of a reader to a stored frame whose source is remembered for it.
 const MAX_LAG: u64 = 64 * CHUNK_LEN;
+
+/// Reserves the memory for a transfer of the plain bytes in `range`: one chunk, and the read-ahead if the budget has much room.
+///
+/// Returns `None` if the budget is used up.
+pub fn reserve_transfer(budget: &Budget, range: &Range<u64>) -> Option<Reservation> {
+    let has_room =
+        budget.used().saturating_add(TRANSFER_BYTES) <= budget.capacity() / READ_AHEAD_BUDGET_DIVISOR;
+    let bytes = if has_room { TRANSFER_BYTES } else { CHUNK_LEN };
+    budget.try_reserve(bytes.min(range.end - range.start), Priority::Transfer)
+}
 
 /// How much of its range a client probably reads. The numbers are part of the protocol between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -46,6 +58,8 @@ pub(super) struct Pace {
     pub(super) is_striped: bool,
     /// Whether frames arrive. Unlike a response, their source need not have a socket buffer that reads ahead.
     pub(super) is_framed: bool,
+    /// Whether its reservation is too small for read-ahead.
+    pub(super) lacks_memory: bool,
 }
 
 impl Pace {
@@ -65,6 +79,7 @@ impl Pace {
         // The other half is for other readers.
         let usual = MAX_AHEAD + if self.is_framed { CHUNK_LEN + in_flight.min(room / 2) } else { 0 };
         match self.intent {
+            _ if self.lacks_memory => 0,
             _ if self.is_cautious() => usual.min(brought / AHEAD_DIVISOR),
             // A slow stripe does not hold up the other one. Only so can the arbiter see that it is slow.
             Intent::Whole if self.is_striped => usual.max(room / STRIPE_ROOM_DIVISOR),

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_chunk::Keep;
-use node_budget::{PIECE_BYTES, Priority, Reservation};
+use node_budget::{PIECE_BYTES, Reservation};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use super::download::Position;
-use super::plan::Arrival;
+use super::plan::{Arrival, reserve_transfer};
 use super::transfer::{self, Failure, Gaps};
-use super::{FRAME_TIMEOUT, Fragment, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, TRANSFER_BYTES, late};
+use super::{FRAME_TIMEOUT, Fragment, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, late};
 use crate::chunk::CHUNK_LEN;
 use crate::counters::add;
 use crate::extents::chunk_around;
@@ -251,8 +251,8 @@ impl Reader {
         timeout: Duration,
     ) -> Result<(), ReadError> {
         read.ensure_digest().await?;
-        let (stripe, bytes) = (read.resolved.stripe, TRANSFER_BYTES.min(rest.end - rest.start));
-        match read.content.budget().try_reserve(bytes, Priority::Transfer) {
+        let stripe = read.resolved.stripe;
+        match reserve_transfer(read.content.budget(), &rest) {
             Some(memory) => {
                 let gap = read.gap(rest.clone()).await;
                 let run = read.open(gap.clone(), stripe, timeout).await?;

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use self::bytes::Partial;
 use super::download::Progress;
-use super::plan::{Memory, Pace};
+use super::plan::{Memory, Pace, TRANSFER_BYTES};
 use super::{Body, Fragment, Read, ReadError, Retention, Run};
 use crate::chunk::{self, CHUNK_LEN};
 use crate::extents::chunk_around;
@@ -138,12 +138,15 @@ impl Transfer {
         stripes: &[Option<Stripe>],
         memory: &Option<Arc<Reservation>>,
     ) -> Vec<Self> {
+        let wanted = TRANSFER_BYTES.min(range.end.saturating_sub(range.start));
+        let lacks_memory = memory.as_ref().is_some_and(|memory| memory.bytes() < wanted);
         let transfer = |&stripe: &Option<Stripe>| {
             let range = stripe.map_or(range.start, |stripe| stripe.next(range.start))..range.end;
             let pace = Pace {
                 intent: read.resolved.intent,
                 is_striped: stripe.is_some(),
                 is_framed: read.is_framed(),
+                lacks_memory,
             };
             let progress = read.download.add_transfer(range.clone(), stripe, pace.reach());
             let (read, memory) = (Arc::clone(read), memory.clone());

@@ -7,6 +7,7 @@ use std::time::Duration;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::read::TRANSFER_BYTES;
 use futures_util::future::join_all;
+use node_budget::{Priority, Reservation};
 use test_kit::size::sized;
 use tokio::time::{Instant, sleep};
 
@@ -41,6 +42,34 @@ fn a_crowd_costs_the_origin_one_copy() {
     with_trees_and_owners(async |fleet, _| {
         crowd(&fleet, 6).await;
         assert!(fleet.origin_copies() < 1.1, "{} copies", fleet.origin_copies());
+    });
+}
+
+/// Takes a third of each node's budget, so that new transfers get no read-ahead.
+fn use_budgets(fleet: &Fleet) -> Vec<Reservation> {
+    let budgets = fleet.world.nodes().iter().map(|node| node.content.budget());
+    budgets.map(|budget| budget.try_reserve(budget.capacity() / 3, Priority::Request).unwrap()).collect()
+}
+
+#[test]
+fn a_crowd_without_read_ahead_costs_the_origin_one_copy() {
+    with_trees_and_owners(async |fleet, _| {
+        let _used = use_budgets(&fleet);
+        crowd(&fleet, 6).await;
+        assert!(fleet.origin_copies() < 1.1, "{} copies", fleet.origin_copies());
+    });
+}
+
+#[test]
+fn a_paused_reader_on_a_busy_node_holds_one_chunk() {
+    with_trees(async |fleet, _| {
+        let used = use_budgets(&fleet);
+        let download = fleet.begin(0, 0..LENGTH).await;
+        sleep(10 * SECOND).await;
+        let node = &fleet.world.nodes()[0];
+        assert_eq!(node.content.budget().used() - used[0].bytes(), CHUNK_LEN);
+        assert_eq!(node.disk.names().len(), 1);
+        download.finish().await;
     });
 }
 

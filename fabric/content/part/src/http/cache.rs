@@ -68,7 +68,7 @@ impl Cache {
         }
     }
 
-    /// Reserves memory for a transfer. `None` if the budget is used up.
+    /// Reserves memory for a body that is held whole. `None` if the budget is used up.
     pub(super) fn reserve(&self, bytes: u64) -> Option<Reservation> {
         self.content.budget().try_reserve(bytes, Priority::Transfer)
     }

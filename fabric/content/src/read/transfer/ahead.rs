@@ -34,8 +34,9 @@ pub(super) enum Purpose {
     Part { _slot: Slot },
 }
 
-pub(super) fn reserve(read: &Read, range: &Range<u64>, priority: Priority) -> Option<Reservation> {
-    read.content.budget().try_reserve(TRANSFER_BYTES.min(range.end - range.start), priority)
+/// Reserves the memory for a transfer that only makes its download faster.
+pub(super) fn reserve(read: &Read, range: &Range<u64>) -> Option<Reservation> {
+    read.content.budget().try_reserve(TRANSFER_BYTES.min(range.end - range.start), Priority::Speed)
 }
 
 pub(super) fn spawn(read: &Arc<Read>, range: &Range<u64>, run: Run, memory: Reservation, ahead: Ahead) {
@@ -79,10 +80,7 @@ impl Transfer {
         let parts = limit.parts(now, &(position..self.range.end), throughput, store.room_ahead());
         let (end, count) = (parts.first()?.0.start, parts.len());
         let max_bytes = (end - position) * (count as u64 + 1);
-        let memories = parts
-            .iter()
-            .map(|(range, _)| reserve(&read, range, Priority::Speed))
-            .collect::<Option<Vec<_>>>()?;
+        let memories = parts.iter().map(|(range, _)| reserve(&read, range)).collect::<Option<Vec<_>>>()?;
         // All parts are open before this response gives up its rest. So a token that expires meanwhile breaks nothing.
         let opening =
             timeout(OPEN_TIMEOUT, join_all(parts.iter().map(|(range, _)| origin.open_part(range.clone()))));

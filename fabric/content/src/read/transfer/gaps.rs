@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_chunk::Keep;
-use node_budget::{Priority, Reservation};
+use node_budget::Reservation;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::ahead::{Ahead, Purpose, reserve, spawn};
 use super::{OPEN_TIMEOUT, follow};
 use crate::chunk::CHUNK_LEN;
-use crate::read::plan::MAX_AHEAD;
+use crate::read::plan::{MAX_AHEAD, reserve_transfer};
 use crate::read::{Intent, Read, ReadError, Retention, Run, Upstream};
 
 /// Maximum number of bytes ahead of a reader in which uncached ranges (gaps) are requested during its download.
@@ -107,7 +107,7 @@ impl Gaps {
         if slot.is_none() && !has_urgent_slices(read) {
             return None;
         }
-        let memory = reserve(read, &gap, Priority::Speed)?;
+        let memory = reserve(read, &gap)?;
         let alone = read.download.request_lock(gap.start).try_lock_owned().ok()?;
         let read = Arc::clone(read);
         self.opening.spawn(async move {
@@ -150,7 +150,9 @@ async fn open_first_gap(read: &Arc<Read>, range: Range<u64>) -> Result<u64, Read
     };
     let mut gap = first_request(read, start..range.end).await;
     // Without memory, the reader relays the rest when it arrives.
-    let Some(memory) = reserve(read, &(start..range.end), Priority::Transfer) else { return Ok(range.end) };
+    let Some(memory) = reserve_transfer(read.content.budget(), &(start..range.end)) else {
+        return Ok(range.end);
+    };
     let run = read.open(gap.clone(), None, EARLY_RETRY_TIMEOUT.saturating_sub(began.elapsed())).await?;
     if !run.can_seek {
         // Without range requests, each later gap would download all earlier bytes again. So this response fills all gaps.

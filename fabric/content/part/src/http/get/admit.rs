@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use fabric_content::FetchedFrom;
-use fabric_content::read::TRANSFER_BYTES;
+use fabric_content::read::reserve_transfer;
 use fabric_web::decision::{self, Admission, Coverage, Selection};
 use fabric_web::{Outcome, Reason, Sha256};
 
@@ -95,8 +95,7 @@ impl Get<'_> {
                 .serve(&selection, &verified, Coverage::Complete, headers, Outcome::Revalidated)
                 .await;
         }
-        let Some(memory) = cache.reserve(TRANSFER_BYTES.min(selection.range.end - selection.range.start))
-        else {
+        let Some(memory) = reserve_transfer(cache.content.budget(), &selection.range) else {
             return self.pass(fetched, Reason::NoMemory).await;
         };
         if let Some(digest) =

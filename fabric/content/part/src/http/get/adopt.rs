@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::http::HeaderValue;
 use fabric_content::FetchedFrom;
-use fabric_content::read::TRANSFER_BYTES;
+use fabric_content::read::reserve_transfer;
 use fabric_web::decision::{self, Coverage};
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Outcome, Part, Reason, Record, fields};
@@ -57,7 +57,7 @@ impl Get<'_> {
         if (&part.body, &part.range) != (&record.body, &selection.range) {
             return None;
         }
-        let memory = cache.reserve(TRANSFER_BYTES.min(part.range.end - part.range.start))?;
+        let memory = reserve_transfer(cache.content.budget(), &part.range)?;
         let cache_status = response.headers().get_all(CACHE_STATUS).iter().cloned().collect();
         let coverage = if facts.cached_end.is_some() { Coverage::Start } else { Coverage::Complete };
         let is_incomplete = request.is_incomplete(&fetched);
