@@ -86,6 +86,52 @@ class Manifests(unittest.TestCase):
         }.items():
             self.assertEqual(re.findall(r'name: EXEMPT, value: "(.*)"', render(f"--set={values}")), [exempt], values)
 
+    def test_only_a_pattern_needs_the_default_folder(self) -> None:
+        def folders(*options: str) -> list[str]:
+            [names] = re.findall(r'name: MIRRORED, value: "(.*)"', render(ONLY_IMAGE, *options))
+            return names.split()
+
+        self.assertIn("docker.io", folders())
+        self.assertNotIn("_default", folders())
+        for values, expected in [
+            ({"registries": ["a.example:5000", "b.example:443"]}, ["a.example:5000", "b.example", "b.example:443"]),
+            ({"registries": ["*.a.example"]}, ["_default"]),
+            ({"publicRegistries": ["registry.example", "quay.io"]}, ["quay.io"]),
+            ({"registries": ["registry.example"]}, ["registry.example"]),
+            ({"origins": {"a": {"kind": "registry", "url": "https://me:${PASSWORD}@A.example/"}}}, ["a.example"]),
+            ({"origins": {"a": {"kind": "registry", "url": "https://registry-1.docker.io"}}}, ["docker.io", "registry-1.docker.io"]),
+            ({"origins": {"a": {"kind": "registry", "url": "https://${HOST}/"}}}, ["_default"]),
+            ({"origins": {"a": {"url": "https://a.example/"}}}, []),
+        ]:
+            options = [f"--set-json={key}={json.dumps(value)}" for key, value in ({"publicRegistries": []} | values).items()]
+            self.assertEqual(folders(*options), expected, values)
+
+    def test_hooks_need_a_cluster_or_a_value(self) -> None:
+        self.assertNotIn("helm.sh/hook", render(ONLY_IMAGE))
+        hooks = [text for text in render(ONLY_IMAGE, "--set=alwaysRenderHooks=true").split("\n---\n") if "helm.sh/hook" in text]
+        self.assertIn("post-delete", "".join(hooks))
+        self.assertNotIn("priorityClassName", "".join(hooks))
+
+    def test_the_quota_names_the_system_priorities(self) -> None:
+        for values, expected in {
+            "logLevel=info": ['["system-node-critical","system-cluster-critical"]'],
+            "cache.priorityClassName=ours": ['["system-cluster-critical"]'],
+            "cache.priorityClassName=,directory.priorityClassName=": [],
+            "priorityQuota=false": [],
+        }.items():
+            self.assertEqual(re.findall(r"scopeName: PriorityClass.*values: (.*)}", render(ONLY_IMAGE, f"--set={values}")), expected)
+
+    def test_a_default_startup_taint_includes_the_other_default(self) -> None:
+        defaults = ["startup-taint.cluster-autoscaler.kubernetes.io/smartswitch", "smartswitch/not-ready"]
+        for values, expected in {"enabled=true": defaults, f"key={defaults[1]}": defaults, "key=ours": ["ours"]}.items():
+            manifests = render(ONLY_IMAGE, "--set=startupTaint.enabled=true", f"--set=startupTaint.{values}")
+            [keys] = re.findall(r"name: TAINTS, value: (.*)}", manifests)
+            self.assertEqual(json.loads(json.loads(keys)), expected)
+
+    def test_waiting_for_the_zone_adds_to_the_users_affinity(self) -> None:
+        self.assertNotIn("- key: topology.kubernetes.io/zone", render(ONLY_IMAGE))
+        self.assertRegex(render(ALL_VALUES), r"- key: virtual\s+operator: DoesNotExist\s+- key: topology.kubernetes.io/zone")
+
     def test_wrong_values_are_refused(self) -> None:
         for values, text in REFUSALS.items():
             with self.subTest(values):

@@ -6,14 +6,21 @@ imagePullPolicy: IfNotPresent
 # Each entry is {name: SECRET}.
 imagePullSecrets: []
 
-# Registries that are mirrored with `honor_max_age` and `remember_s = 60`. `*` stands for any text.
+# Registries that are mirrored with `honor_max_age` and `remember_s = 60`.
+# In both lists, `*` stands for any text. Prefer hosts: with a pattern, containerd sends the pulls of all registries to the cache first.
 publicRegistries:
   - docker.io
   - ghcr.io
   - quay.io
   - gcr.io
-  - "*.gcr.io"
-  - "*-docker.pkg.dev"
+  - us.gcr.io
+  - eu.gcr.io
+  - asia.gcr.io
+  - k8s.gcr.io
+  - mirror.gcr.io
+  - us-docker.pkg.dev
+  - europe-docker.pkg.dev
+  - asia-docker.pkg.dev
   - registry.k8s.io
   - registry.gitlab.com
   - mcr.microsoft.com
@@ -44,11 +51,16 @@ ports:
 # Set this with `helm template` or Argo CD, which would make a new CA each time.
 existingSecret: ""
 logLevel: info
+# The hooks of `helm test` and `helm uninstall` are rendered only if Helm sees a cluster, because `kubectl apply` would run them at once.
+# Set this for Argo CD, which renders without a cluster, and runs hooks at the right time.
+alwaysRenderHooks: false
+# Whether the chart adds a ResourceQuota without limits for the system's priority classes. GKE refuses the pods without one.
+priorityQuota: true
 
 containerd:
   # Whether the chart makes the cache a mirror of containerd.
   enabled: true
-  # The value of `config_path` in containerd's configuration.
+  # The value of `config_path` in containerd's configuration, or its first folder.
   configPath: /etc/containerd/certs.d
 
 cache:
@@ -66,6 +78,9 @@ cache:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 512Mi}
+  # Whether a cache starts only once its machine has the label topology.kubernetes.io/zone. Set it in a cloud, which labels new machines late.
+  # A cache that starts earlier is in the zone `default`.
+  waitForZone: false
   # The cache resolves names as containerd does. An origin that is a Service needs ClusterFirstWithHostNet.
   dnsPolicy: Default
   # Environment variables in the format of a pod, such as https_proxy, or passwords from Secrets.
@@ -91,7 +106,8 @@ directory:
 # Removes a taint from each new machine when its cache has joined the others, or after the timeout. Your node pools must set the taint.
 startupTaint:
   enabled: false
-  key: smartswitch/not-ready
+  # The cluster autoscaler knows startup taints by this prefix. With this key, smartswitch/not-ready is removed too.
+  key: startup-taint.cluster-autoscaler.kubernetes.io/smartswitch
   timeoutSeconds: 120
 
 # A ServiceMonitor for the Prometheus Operator.

@@ -19,6 +19,8 @@ ipv6: true
 ports: {http: 19340, admin: 19311, fabric: 16364}
 existingSecret: our-ca
 logLevel: debug
+alwaysRenderHooks: true
+priorityQuota: false
 containerd: {enabled: true, configPath: /etc/cri/hosts}
 cache:
   parentDir: /mnt/nvme
@@ -27,6 +29,7 @@ cache:
   drainSeconds: 600
   maxUnavailable: 2
   resources: {limits: {memory: 4Gi}}
+  waitForZone: true
   dnsPolicy: ClusterFirstWithHostNet
   env: [{name: PASSWORD, valueFrom: {secretKeyRef: {name: harbor, key: password}}}]
   podAnnotations: {team: platform}

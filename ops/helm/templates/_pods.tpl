@@ -37,15 +37,35 @@ imagePullSecrets: {{ toJson . }}
 securityContext: {runAsNonRoot: true, runAsUser: 9311, runAsGroup: 9311, seccompProfile: {type: RuntimeDefault}}
 {{- end }}
 
+{{/* The keys of the startup taint, as a JSON list. Node pools may have the default key of 0.4.0, or today's. */}}
+{{- define "smartswitch.taintKeys" -}}
+{{- $defaults := list "startup-taint.cluster-autoscaler.kubernetes.io/smartswitch" "smartswitch/not-ready" }}
+{{- has .Values.startupTaint.key $defaults | ternary $defaults (list .Values.startupTaint.key) | toJson }}
+{{- end }}
+
+{{/* The fields that select the machines with a cache. A pod gets its machine's zone only once, when it is scheduled. */}}
+{{- define "smartswitch.cacheMachines" -}}
+{{- $affinity := .Values.cache.affinity | default dict | deepCopy }}
+{{- if .Values.cache.waitForZone }}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $terms := dig "nodeAffinity" $required "nodeSelectorTerms" (list dict) $affinity }}
+{{- $hasZone := dict "key" "topology.kubernetes.io/zone" "operator" "Exists" }}
+{{- range $terms }}{{ $_ := set . "matchExpressions" (append (.matchExpressions | default list) $hasZone) }}{{ end }}
+{{- $affinity = mergeOverwrite $affinity (dict "nodeAffinity" (dict $required (dict "nodeSelectorTerms" $terms))) }}
+{{- end }}
+{{- set (pick .Values.cache "nodeSelector") "affinity" $affinity | toYaml }}
+{{- end }}
+
 {{/* The fields that put a pod on the machines with a cache, also before the startup taint is removed. */}}
 {{- define "smartswitch.besideCache" -}}
 {{- $tolerations := .Values.cache.tolerations | default list }}
 {{- if .Values.startupTaint.enabled }}
-{{- $tolerations = append $tolerations (dict "key" .Values.startupTaint.key "operator" "Exists") }}
+{{- range include "smartswitch.taintKeys" . | fromJsonArray }}{{ $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}{{ end }}
 {{- end -}}
 hostNetwork: true
 automountServiceAccountToken: false
-{{ set (pick .Values.cache "nodeSelector" "affinity") "tolerations" $tolerations | toYaml }}
+{{ include "smartswitch.cacheMachines" . }}
+{{ dict "tolerations" $tolerations | toYaml }}
 {{- end }}
 
 {{- define "smartswitch.image" -}}
@@ -101,4 +121,9 @@ volumeMounts:
 
 {{- define "smartswitch.caSecret" -}}
 {{ .Values.existingSecret | default (print (include "smartswitch.name" .) "-ca") | quote }}
+{{- end }}
+
+{{/* Renders some text if hooks are wanted. `helm template` sees no cluster, and `kubectl apply` would run its hooks at once. */}}
+{{- define "smartswitch.hasHooks" -}}
+{{ if or .Values.alwaysRenderHooks (lookup "v1" "ServiceAccount" .Release.Namespace "") }}true{{ end }}
 {{- end }}

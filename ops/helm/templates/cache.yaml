@@ -1,5 +1,7 @@
 {{- $component := list . "cache" }}
 {{- $config := include "smartswitch.cacheConfig" . }}
+{{- /* In containerd's default, and on EKS, Docker's folder follows this one in config_path. */}}
+{{- $hasLaterHosts := and .Values.containerd.enabled (eq (clean .Values.containerd.configPath) "/etc/containerd/certs.d") }}
 {{- $originPorts := list }}
 {{- range .Values.origins }}{{ with .port }}{{ $originPorts = append $originPorts . }}{{ end }}{{ end }}
 {{- $ports := concat (values .Values.ports) $originPorts | sortAlpha }}
@@ -66,12 +68,19 @@ spec:
             {{- if .Values.containerd.enabled }}
             - {name: HOSTS, value: /host/hosts}
             - {name: MIRROR, value: "http://127.0.0.1:{{ .Values.ports.http }}"}
+            - {name: MIRRORED, value: {{ include "smartswitch.mirroredFolders" . | quote }}}
             - {name: EXEMPT, value: {{ include "smartswitch.exemptRegistry" . | quote }}}
+            {{- end }}
+            {{- if $hasLaterHosts }}
+            - {name: LATER_HOSTS, value: /host/later-hosts}
             {{- end }}
           volumeMounts:
             - {name: data, mountPath: /host/data}
             {{- if .Values.containerd.enabled }}
             - {name: hosts, mountPath: /host/hosts}
+            {{- end }}
+            {{- if $hasLaterHosts }}
+            - {name: later-hosts, mountPath: /host/later-hosts, readOnly: true}
             {{- end }}
       containers:
         - name: cache
@@ -117,4 +126,7 @@ spec:
         - {name: data, hostPath: {path: {{ clean .Values.cache.parentDir }}/{{ include "smartswitch.owner" . }}, type: DirectoryOrCreate}}
         {{- if .Values.containerd.enabled }}
         - {name: hosts, hostPath: {path: {{ .Values.containerd.configPath }}, type: DirectoryOrCreate}}
+        {{- end }}
+        {{- if $hasLaterHosts }}
+        - {name: later-hosts, hostPath: {path: /etc/docker/certs.d, type: DirectoryOrCreate}}
         {{- end }}

@@ -11,6 +11,8 @@ annotations:
   helm.sh/hook-weight: {{ last . | quote }}
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
 {{- end }}
+
+{{- if include "smartswitch.hasHooks" . }}
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "smartswitch.cleanupHook" (list . 0) | nindent 2 }}
@@ -41,7 +43,7 @@ spec:
     spec:
       {{- include "smartswitch.pod" . | nindent 6 }}
       {{- include "smartswitch.besideCache" . | nindent 6 }}
-      priorityClassName: {{ .Values.cache.priorityClassName | quote }}
+      # These pods have no priority class, because the release's quota is gone by now.
       terminationGracePeriodSeconds: 1
       initContainers:
         - name: machine
@@ -92,3 +94,4 @@ spec:
             - {name: DAEMON_SET, value: /apis/apps/v1/namespaces/{{ .Release.Namespace }}/daemonsets/{{ $name }}}
             - {name: TEST_POD, value: /api/v1/namespaces/{{ .Release.Namespace }}/pods/{{ $testPod }}}
             - {name: TIMEOUT_S, value: {{ quote .Values.cleanup.timeoutSeconds }}}
+{{- end }}

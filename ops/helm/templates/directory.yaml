@@ -46,7 +46,9 @@ spec:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 10}
         {{- if .Values.startupTaint.enabled }}
-        - {key: {{ quote .Values.startupTaint.key }}, operator: Exists}
+        {{- range include "smartswitch.taintKeys" . | fromJsonArray }}
+        - {key: {{ quote . }}, operator: Exists}
+        {{- end }}
         {{- end }}
         {{- with .Values.directory.tolerations }}{{ toYaml . | nindent 8 }}{{ end }}
       containers:

@@ -16,7 +16,7 @@ volumeMounts:
 {{- end }}
 
 {{- /* `helm test` counts the cache's requests, lets the kubelet pull an image, and counts again. */}}
-{{- if .Values.containerd.enabled }}
+{{- if and .Values.containerd.enabled (include "smartswitch.hasHooks" .) }}
 {{- $image := .Values.test.image }}
 {{- if not $image }}
 {{- $image = empty (include "smartswitch.exemptRegistry" .) | ternary .Values.image "registry.k8s.io/e2e-test-images/busybox:1.36.1-1" }}
@@ -35,7 +35,8 @@ metadata:
     kubectl.kubernetes.io/default-container: verdict
 spec:
   {{- include "smartswitch.pod" . | nindent 2 }}
-  {{- set (pick .Values.cache "nodeSelector" "affinity") "tolerations" $tolerations | toYaml | nindent 2 }}
+  {{- include "smartswitch.cacheMachines" . | nindent 2 }}
+  tolerations: {{ toJson $tolerations }}
   hostNetwork: true
   automountServiceAccountToken: false
   restartPolicy: Never

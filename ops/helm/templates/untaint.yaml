@@ -51,6 +51,6 @@ spec:
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: ADMIN, value: "http://127.0.0.1:{{ .Values.ports.admin }}"}
-            - {name: TAINT, value: {{ quote .Values.startupTaint.key }}}
+            - {name: TAINTS, value: {{ include "smartswitch.taintKeys" . | quote }}}
             - {name: TIMEOUT_S, value: {{ quote .Values.startupTaint.timeoutSeconds }}}
 {{- end }}

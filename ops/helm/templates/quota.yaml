@@ -1,0 +1,15 @@
+{{- /* GKE admits the system's priority classes only in a namespace with a quota for them. This one limits nothing. */}}
+{{- $classes := list }}
+{{- range list .Values.cache .Values.directory }}
+{{- if hasPrefix "system-" (.priorityClassName | default "") }}{{ $classes = append $classes .priorityClassName }}{{ end }}
+{{- end }}
+{{- /* The value is missing after `helm upgrade --reuse-values` from 0.4.0. */}}
+{{- if and $classes (ne (toString .Values.priorityQuota) "false") }}
+apiVersion: v1
+kind: ResourceQuota
+metadata: {{- include "smartswitch.metadata" (list . "priority") | nindent 2 }}
+spec:
+  scopeSelector:
+    matchExpressions:
+      - {scopeName: PriorityClass, operator: In, values: {{ uniq $classes | toJson }}}
+{{- end }}
