@@ -123,7 +123,7 @@ test-kube: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Run the chart and its imag
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	python3 -B cluster-tests/chart $(or $(SMARTSWITCH_BIN),$(FAST))
 	ops/container/build $(or $(SMARTSWITCH_BIN),$(FAST)) $(CACHE)/image/{test,base}.tar
-	PATH="$(CACHE)/kube/bin:$$PATH" python3 -B cluster-tests/kube $(CACHE)/image/test.tar $(ONLY:%=--only %)
+	PATH="$(CACHE)/kube/bin:$(CACHE)/containerd/usr/bin:$$PATH" python3 -B cluster-tests/kube $(CACHE)/image/test.tar $(ONLY:%=--only %)
 
 soak: $(if $(SMARTSWITCH_BIN),,setup-test) setup-soak ## Nodes under load and faults for MINUTES=30, then a differential test of REQUESTS=50000. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))

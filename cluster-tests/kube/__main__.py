@@ -17,6 +17,7 @@ sys.path.extend(str(Path(__file__).resolve().parent.parent / folder) for folder 
 import cgroups
 import failures
 import lifecycle
+import managed
 from cluster import Cluster
 from commands import run
 from expectations import Failure
@@ -30,6 +31,7 @@ MACHINES = 3
 CHECKS: dict[str, Callable[[Release], None]] = {
     "image": lifecycle.the_image_matches_the_dockerfile,
     "install": lifecycle.the_defaults_mirror_a_public_registry,
+    "errors": managed.a_failed_pull_names_its_cause,
     "crash": failures.a_cache_that_cannot_start_stops_no_pull,
     "sharing": lifecycle.machines_share_images_and_models,
     "directory": failures.sharing_outlasts_the_directory,
@@ -37,9 +39,11 @@ CHECKS: dict[str, Callable[[Release], None]] = {
     "unreachable": failures.a_cache_without_its_registry_stops_no_pull,
     "freeze": failures.a_frozen_cache_stops_no_pull,
     "replace": failures.sharing_outlasts_replaced_machines,
+    "new-machine": managed.a_new_machine_gets_its_zone_and_loses_its_taint,
     "upgrade": lifecycle.an_upgrade_fails_no_pull,
     "uninstall": lifecycle.uninstalling_leaves_nothing,
-    # These two are last, because they leave too few machines, and one without `config_path`.
+    "old-chart": managed.an_upgrade_from_the_last_release_removes_its_default,
+    # These two are last, because they leave too few machines, and one whose `config_path` turns the mirror off.
     "dead-machine": failures.a_dead_machine_blocks_nothing,
     "helm-test": lifecycle.helm_test_names_the_cause,
 }
@@ -57,8 +61,8 @@ def parse_options() -> argparse.Namespace:
         parser.error("namespaces need root")
     if "memory" not in cgroups.own():
         parser.error("the cluster needs cgroup v1; boot with systemd.unified_cgroup_hierarchy=0")
-    if not (shutil.which("kubelet") and shutil.which("helm")):
-        parser.error("kubelet or helm is not in the PATH; run: make test-kube")
+    if not all(map(shutil.which, ["kubelet", "helm", "containerd"])) or "containerd/v2" not in run("containerd", "--version"):
+        parser.error("kubelet, helm or containerd 2 is not in the PATH; run: make test-kube")
     return options
 
 

@@ -10,6 +10,7 @@ import os
 import secrets
 import signal
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 
 import cgroups
@@ -18,17 +19,31 @@ from expectations import eventually, expect
 
 CONTROL = "10.88.0.100"
 CONFIG_PATH = "/etc/containerd/certs.d"
+TWO_FOLDERS = f"{CONFIG_PATH}:/etc/docker/certs.d"
 ORIGIN_HOSTS = ["registry.k8s.io", "own.test", "blocked.test", "private.test", "hub.test", "data.test"]
 
 
+@dataclass(frozen=True)
+class Containerd:
+    """The settings that decide how containerd finds its mirrors. By default, it pulls with its transfer service."""
+
+    config_path: str = CONFIG_PATH
+    discards_layers: bool = False
+
+
+PLAIN = Containerd()
+EKS = Containerd(TWO_FOLDERS, discards_layers=True)
+
+
 class Machine:
-    def __init__(self, folder: Path, number: int, taint: str = "", config_path: str = CONFIG_PATH) -> None:
+    def __init__(self, folder: Path, number: int, taint: str = "", containerd: Containerd = PLAIN, zone: str = "") -> None:
         self.number, self.name = number, f"node{number}"
         home = folder / self.name
         home.mkdir()
         command = ["unshare", "--mount-proc", "--pid", "--uts", "--ipc", "--cgroup", "--kill-child", *(["--net"] if number else [])]
         command += [str(Path(__file__).resolve().with_name("machine")), str(folder), str(number), *cgroups.own()]
-        variables = os.environ | {"TAINT": taint, "CONFIG_PATH": config_path}
+        variables = os.environ | {"TAINT": taint, "ZONE": zone, "CONFIG_PATH": containerd.config_path}
+        variables["DISCARDS_LAYERS"] = json.dumps(containerd.discards_layers)
         with cgroups.inside(self.name), (home / "boot.log").open("w") as log:
             self.process = subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         eventually(lambda: expect((home / "isolated").exists(), f"{self.name} does not boot: {(home / 'boot.log').read_text()}"))
@@ -83,9 +98,11 @@ class Cluster:
         (self.folder / "kubeconfig").touch(0o600)
         (self.folder / "kubeconfig").write_text(json.dumps(kubeconfig))
 
-    def add(self, taint: str = "", config_path: str = CONFIG_PATH) -> Machine:
-        """Boots a machine, without waiting for its kubelet."""
-        machine = Machine(self.folder, next(self.numbers), taint, config_path)
+    def add(self, taint: str = "", containerd: Containerd | None = None, has_zone: bool = True) -> Machine:
+        """Boots a machine, without waiting for its kubelet. By default, every second one has the settings of EKS."""
+        number = next(self.numbers)
+        containerd = containerd or (PLAIN if number % 2 else EKS)
+        machine = Machine(self.folder, number, taint, containerd, f"zone{number % 2}" if has_zone else "")
         run("ip", "link", "add", machine.name, "up", "master", "spine", "type", "veth", "peer", "eth0", "netns", str(machine.init))
         run("ip", "route", "add", f"10.89.{machine.number}.0/24", "via", f"10.88.0.{machine.number}")
         self.machines.append(machine)

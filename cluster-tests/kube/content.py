@@ -108,6 +108,10 @@ class Origins:
         rows = map(str.split, (self.folder / "origins.log").read_text().splitlines())
         return sum(int(size) for _, path, size, *_ in rows if path.endswith(endings))
 
+    def expect_one_image(self, sample: Sample) -> None:
+        copies = self.sent(*sample.layers) / (LAYERS * LAYER_BYTES)
+        expect(1 <= copies <= MAX_COPIES, f"the registry sent {copies:.2f} copies")
+
     def expect_one_copy(self, sample: Sample, label: str) -> None:
         copies = self.sent(*sample.layers) / (LAYERS * LAYER_BYTES), self.sent(sample.model_path) / MODEL_BYTES
         text = f"{label}: the origins sent {copies[0]:.2f} copies of the image, and {copies[1]:.2f} of the model"

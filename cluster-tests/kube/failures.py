@@ -1,10 +1,10 @@
 """Checks in which machines and pods fail. Nobody helps the release to recover."""
 
 import workloads
-from cluster import CONFIG_PATH, Machine
+from cluster import CONFIG_PATH
 from commands import TIMEOUT_S, get, run
 from expectations import eventually, expect
-from release import NAMESPACE, TAINT, VALUES, Release, admin, pods
+from release import NAMESPACE, TAINT, VALUES, Release, admin, await_published, pods, published
 
 REPLACEMENTS = 5
 
@@ -21,19 +21,17 @@ def sharing_outlasts_replaced_machines(release: Release) -> None:
     sample = release.origins.sample()
     workloads.use(sample, release.machines)
     for _ in range(REPLACEMENTS):
+        holder = release.machines[-1]
+        before = published(holder)
         release.cluster.destroy(release.machines[0])
+        # The directory may have been on that machine. The startup taint does not wait until a new one is filled.
+        await_published(holder, before)
         workloads.use(sample, [release.cluster.add(TAINT)])
     release.origins.expect_one_copy(sample, f"old content, on {len(release.machines) + REPLACEMENTS} machines")
     release.await_fleet()
     expect_sharing(release)
     # The command fails while the directory lists a departed machine.
     eventually(lambda: release.in_directory("smartswitch", "status", "--all"), TIMEOUT_S)
-
-
-def published(machine: Machine) -> set[str]:
-    """Returns the HTTP objects that the machine's cache has published, without their versions."""
-    node = admin(machine, "/api/status")["directory"]["node"]
-    return {entry["name"].split("/v=")[0] for entry in admin(machine, "/api/directory/ls?prefix=/web") if entry.get("node") == node}
 
 
 def sharing_outlasts_deleted_pods(release: Release, selector: str) -> None:
@@ -44,12 +42,7 @@ def sharing_outlasts_deleted_pods(release: Release, selector: str) -> None:
     before = published(holder)
     run("kubectl", "delete", "pods", NAMESPACE, f"--selector={selector}")
     release.ensure()
-
-    def is_published_again() -> None:
-        missing = before - published(holder)
-        expect(not missing, f"the new directory lacks {missing}")
-
-    eventually(is_published_again)
+    await_published(holder, before)
     workloads.use(sample, others)
     release.origins.expect_one_copy(sample, "old content")
     expect_sharing(release)

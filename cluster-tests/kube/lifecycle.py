@@ -4,11 +4,11 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 
 import workloads
-from cluster import CONFIG_PATH
-from commands import TIMEOUT_S, get, run
-from content import LAYER_BYTES, LAYERS, MAX_COPIES, PASSWORD, USER
+from cluster import CONFIG_PATH, TWO_FOLDERS, Containerd
+from commands import TIMEOUT_S, run
+from content import PASSWORD, USER
 from expectations import Failure, eventually, expect
-from release import CACHE, NAMESPACE, OPS, VALUES, Release, admin, pods
+from release import CACHE, NAMESPACE, OPS, VALUES, Release, pods
 
 USERS_HOSTS_FILE = '[host."https://own.test"]\ncapabilities = ["pull", "resolve"]\n'
 
@@ -35,8 +35,7 @@ def the_defaults_mirror_a_public_registry(release: Release) -> None:
     release.ensure({})
     sample = release.origins.sample()
     workloads.finish(workloads.start(sample, release.machines, hub=""))
-    copies = release.origins.sent(*sample.layers) / (LAYERS * LAYER_BYTES)
-    expect(1 <= copies <= MAX_COPIES, f"the registry sent {copies:.2f} copies")
+    release.origins.expect_one_image(sample)
     expect("PASSED" in release.test(), "`helm test --logs` shows no verdict")
     racks = {node["name"]: node["rack"] for node in release.fleet()["nodes"]}
     for machine in release.machines:
@@ -67,14 +66,10 @@ def machines_share_images_and_models(release: Release) -> None:
 def an_upgrade_fails_no_pull(release: Release) -> None:
     release.ensure()
 
-    def identities() -> object:
-        ids = [admin(machine, "/api/status")["directory"]["node"] for machine in release.machines]
-        return ids, get("secret", "smartswitch-ca", NAMESPACE)["data"]
-
     def pull() -> list[str]:
         return workloads.start(release.origins.sample(is_slow=True), release.machines, hub="")
 
-    before = identities()
+    before = release.identities()
     # Each kubelet has a second pull in its queue, so it is never idle.
     rounds = [pull()]
     with ThreadPoolExecutor() as executor:
@@ -85,7 +80,7 @@ def an_upgrade_fails_no_pull(release: Release) -> None:
         upgrade.result()
     workloads.finish(rounds[-1])
     expect(all(pod["spec"]["containers"][0]["image"].endswith(":2") for pod in pods("cache")), "a cache has the old image")
-    expect(identities() == before, "the upgrade has changed the CA or a node's id")
+    expect(release.identities() == before, "the upgrade has changed the CA or a node's id")
     print(f"     {sum(map(len, rounds))} pulls, and none failed")
 
 
@@ -99,20 +94,19 @@ def expect_failed_test(release: Release, text: str) -> None:
 
 
 def helm_test_names_the_cause(release: Release) -> None:
-    """Also covers `existingSecret`, and a capacity beyond the free space."""
+    """The transfer service ignores a `config_path` with two folders. Also covers `existingSecret`, and a capacity beyond the free space."""
     release.cluster.certificate("own-ca")
-    machine = release.cluster.add(config_path="")
+    machine = release.cluster.add(containerd=Containerd(TWO_FOLDERS))
     machine.await_ready()
     cache = {"nodeSelector": {"kubernetes.io/hostname": machine.name}, "capacity": "100%"}
     release.apply({"existingSecret": "own-ca", "cache": cache})
     ca = release.cluster.folder / "own-ca"
     run("kubectl", "create", "secret", "tls", "own-ca", NAMESPACE, f"--cert={ca}.crt", f"--key={ca}.key")
     eventually(lambda: expect(machine.name in [node["name"] for node in release.fleet()["nodes"]], "the cache has not joined"), TIMEOUT_S)
-    expect_failed_test(release, f'config_path = "{CONFIG_PATH}"')
+    expect_failed_test(release, "it may ignore a list of folders")
     used = int(machine.run("df", "--output=pcent", "/var/lib").split()[-1].rstrip("%"))
     expect(70 < used < 85, f"{used} % of the disk are used")
 
-    machine.path(f"{CONFIG_PATH}/registry.k8s.io").mkdir()
     machine.path(f"{CONFIG_PATH}/registry.k8s.io/hosts.toml").write_text(USERS_HOSTS_FILE)
     expect_failed_test(release, "registry.k8s.io/hosts.toml does not name the cache")
 
@@ -120,7 +114,7 @@ def helm_test_names_the_cause(release: Release) -> None:
 def uninstalling_leaves_nothing(release: Release) -> None:
     users_file = f"{CONFIG_PATH}/quay.io/hosts.toml"
     for machine in release.machines:
-        machine.path(users_file).parent.mkdir(parents=True)
+        machine.path(users_file).parent.mkdir(parents=True, exist_ok=True)
         machine.path(users_file).write_text(USERS_HOSTS_FILE)
     release.ensure(release.values or VALUES)
     release.test()
@@ -131,7 +125,7 @@ def uninstalling_leaves_nothing(release: Release) -> None:
         expect(machine.path(users_file).read_text() == USERS_HOSTS_FILE, "the user's file has changed")
 
     def no_objects() -> None:
-        kinds = "all,configmaps,secrets,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings"
+        kinds = "all,resourcequotas,configmaps,secrets,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings"
         left = [name for name in run("kubectl", "get", kinds, NAMESPACE, "--output=name").split() if "smartswitch" in name]
         expect(not left, f"the cluster has {left}")
 

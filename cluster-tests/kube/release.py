@@ -10,9 +10,11 @@ from content import Origins
 from expectations import eventually, expect
 
 OPS = Path(__file__).resolve().parents[2] / "ops"
+CHART = OPS / "helm"
 NAMESPACE = "--namespace=smartswitch"
 TIMEOUT = f"--timeout={TIMEOUT_S}s"
-TAINT = "smartswitch/not-ready:NoSchedule"
+TAINT = "startup-taint.cluster-autoscaler.kubernetes.io/smartswitch:NoSchedule"
+OLD_TAINT = "smartswitch/not-ready:NoSchedule"
 CACHE: dict[str, object] = {"resources": {"limits": {"memory": "256Mi"}}}
 # The values of most checks, beyond the image and the origins' CA.
 VALUES: dict[str, object] = {
@@ -23,7 +25,7 @@ VALUES: dict[str, object] = {
         # No proxy listens there, so only containerd can reach this registry.
         "blocked": {"url": "https://blocked.test/", "kind": "registry", "proxy": "http://127.0.0.1:3128"},
     },
-    "cache": CACHE | {"maxUnavailable": "100%"},
+    "cache": CACHE | {"maxUnavailable": "100%", "waitForZone": True},
     "directory": {"forgetAfterSeconds": 60},
     "startupTaint": {"enabled": True},
 }
@@ -32,6 +34,22 @@ VALUES: dict[str, object] = {
 def admin(machine: Machine, path: str) -> Any:
     """Returns the JSON of a route of the machine's cache."""
     return json.loads(machine.run("busybox", "wget", "-qO-", f"http://127.0.0.1:9311{path}"))
+
+
+def published(machine: Machine) -> set[str]:
+    """Returns the HTTP objects that the machine's cache has published, without their versions."""
+    node = admin(machine, "/api/status")["directory"]["node"]
+    return {entry["name"].split("/v=")[0] for entry in admin(machine, "/api/directory/ls?prefix=/web") if entry.get("node") == node}
+
+
+def await_published(machine: Machine, names: set[str]) -> None:
+    """Waits until a new directory knows that the machine's cache has these objects."""
+
+    def attempt() -> None:
+        missing = names - published(machine)
+        expect(not missing, f"the new directory lacks {missing}")
+
+    eventually(attempt, TIMEOUT_S)
 
 
 def pods(component: str, *options: str) -> Any:
@@ -48,11 +66,11 @@ class Release:
     def machines(self) -> list[Machine]:
         return self.cluster.machines
 
-    def apply(self, values: dict[str, object], *flags: str) -> None:
+    def apply(self, values: dict[str, object], *flags: str, chart: Path = CHART) -> None:
         """Installs or upgrades the release."""
         required = {"image": "own.test/smartswitch:1", "originCAs": (self.cluster.folder / "ca.crt").read_text()}
         options = [NAMESPACE, "--create-namespace", "--values=-", *flags]
-        run("helm", "upgrade", "--install", "smartswitch", OPS / "helm", *options, stdin=json.dumps(required | values))
+        run("helm", "upgrade", "--install", "smartswitch", chart, *options, stdin=json.dumps(required | values))
         self.values = values
 
     def ensure(self, values: dict[str, object] = VALUES) -> None:
@@ -73,6 +91,20 @@ class Release:
                 expect(sorted((node["name"], node["health"]) for node in live) == expected, f"{fleet['node']} sees {live}")
 
         eventually(attempt, TIMEOUT_S)
+
+    def unpack_chart(self, commit: str) -> Path:
+        """Returns the chart of a released commit. A shallow clone needs `git fetch --unshallow`."""
+        archive = self.cluster.folder / f"{commit}.tar"
+        run(
+            "git", "-c", "safe.directory=*", "-C", OPS.parent, "archive", f"--output={archive}", f"--prefix={commit}/", f"{commit}:ops/helm"
+        )
+        run("tar", "-xf", archive, "-C", self.cluster.folder)
+        return self.cluster.folder / commit
+
+    def identities(self) -> object:
+        """Returns the ids of the caches, and the CA."""
+        ids = [admin(machine, "/api/status")["directory"]["node"] for machine in self.machines]
+        return ids, get("secret", "smartswitch-ca", NAMESPACE)["data"]
 
     def in_directory(self, *command: str) -> str:
         return run("kubectl", "exec", NAMESPACE, "deployment/smartswitch-directory", "--request-timeout=20s", "--", *command)
