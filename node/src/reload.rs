@@ -34,6 +34,10 @@ use shared::Sharing;
 /// The keys of the node itself that a reload takes on.
 const OWN_KEYS: [&str; 2] = ["admin.token_file", "telemetry.log"];
 
+/// The parts that a reload changes last, because it cannot undo that. Keys that move back to their old servers would have stale values,
+/// and a new `[fabric]` cannot be closed.
+const IRREVERSIBLE: [&str; 2] = ["memcached", "directory"];
+
 /// The outcome of a reload.
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Report {
@@ -65,8 +69,10 @@ pub enum ReloadError {
     NoFile,
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
-    #[error("{0}; other parts may have taken on their changes, so reload again once this is mended")]
+    #[error("{0}; the node goes on with the configuration that it had")]
     Part(BoxError),
+    #[error("{0}; some other changes may be in force, so reload again once this is mended")]
+    Incomplete(BoxError),
     #[error("an upgrade or a stop is under way, so nothing has changed; reload again after it")]
     Ending,
     #[error("the reload ended in a panic")]
@@ -162,8 +168,7 @@ impl Reloader {
         *self.registry.certificates() = certificates;
     }
 
-    /// Reads the file again and, unless it is a `dry_run`, gives it to the parts. If one of them fails, those before it have taken on
-    /// the new configuration.
+    /// Reads the file again and, unless it is a `dry_run`, gives it to the parts.
     pub(crate) async fn reload(self: Arc<Self>, dry_run: bool) -> Result<Report, ReloadError> {
         tokio::task::spawn_blocking(move || self.reload_now(dry_run))
             .await
@@ -185,11 +190,7 @@ impl Reloader {
         let changes = self.changes(&current, &document);
         notes.extend(self.registry.parts().iter().flat_map(|part| part.reload_notes(&document)));
         if !dry_run {
-            self.registry
-                .parts()
-                .iter()
-                .try_for_each(|part| part.reload(&document))
-                .map_err(ReloadError::Part)?;
+            self.reload_parts(&current.file.document(), &document)?;
             self.read_files(&file);
             if changes.iter().any(|change| change.path == "telemetry.log") {
                 self.log.set(&Config::read(&document).telemetry.log);
@@ -203,6 +204,26 @@ impl Reloader {
             tracing::info!(changes = changes.len(), "the configuration is reloaded");
         }
         Ok(Report { applied: !dry_run, changes, problems, notes })
+    }
+
+    /// Gives the parts a new configuration. If one fails, those before it get the old one back.
+    fn reload_parts(&self, old: &Document<'_>, new: &Document<'_>) -> Result<(), ReloadError> {
+        let mut parts = self.registry.named_parts();
+        parts.sort_by_key(|(name, _)| IRREVERSIBLE.contains(name));
+        for (done, (_, part)) in parts.iter().enumerate() {
+            let Err(error) = part.reload(new) else { continue };
+            let mut is_undone = true;
+            for (name, earlier) in &parts[..done] {
+                if IRREVERSIBLE.contains(name) {
+                    is_undone = false;
+                } else if let Err(error) = earlier.reload(old) {
+                    tracing::error!(%error, "a part cannot return to its previous configuration");
+                    is_undone = false;
+                }
+            }
+            return Err(if is_undone { ReloadError::Part(error) } else { ReloadError::Incomplete(error) });
+        }
+        Ok(())
     }
 
     /// Returns the configuration in force.

@@ -135,6 +135,11 @@ impl Registry {
         self.entries().iter().filter_map(|entry| entry.part.clone()).collect()
     }
 
+    /// Returns the parts that were opened, with their names.
+    pub(crate) fn named_parts(&self) -> Vec<(&'static str, Arc<dyn Part>)> {
+        self.entries().iter().filter_map(|entry| Some((entry.name, entry.part.clone()?))).collect()
+    }
+
     /// Returns the part with this name, if it is open.
     pub(crate) fn part(&self, name: &str) -> Option<Arc<dyn Part>> {
         self.entries().iter().find(|entry| entry.name == name)?.part.clone()

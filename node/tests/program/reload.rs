@@ -208,6 +208,27 @@ fn a_file_with_errors_changes_nothing() {
 }
 
 #[test]
+fn a_reload_that_fails_in_one_part_changes_no_other() {
+    let servers = Servers::start(2);
+    let taken = servers.0[0].admin.to_string();
+    let text = |count: usize, pool: &str, origin: &str| {
+        let origin =
+            format!("[[origin]]\nname = 'web-{count}'\nurl = 'http://127.0.0.1:1/'\nlisten = '{origin}'\n");
+        format!("[content]\nlisten = '127.0.0.1:0'\n{origin}{}", servers.pool("web", pool, count, ""))
+    };
+    let any = "127.0.0.1:0";
+    let proxy = Proxy::start("reload-undone", &text(1, any, any));
+    for (pool, origin) in [(any, taken.as_str()), (taken.as_str(), any)] {
+        assert_has(&proxy.reload(&text(2, pool, origin), 1), &[&taken, "the configuration that it had"]);
+        let status = proxy.node.http("/api/status").1;
+        assert!(
+            status.contains("web-1") && !status.contains("web-2") && !status.contains("\"mc1\""),
+            "{status}"
+        );
+    }
+}
+
+#[test]
 fn sighup_reloads() {
     let servers = Servers::start(2);
     let proxy = Proxy::start("reload-hangup", &servers.pool("web", "127.0.0.1:0", 1, ""));
