@@ -342,4 +342,6 @@ fn a_registry_that_drops_packets_costs_one_timeout() {
         String::from_utf8_lossy(&reply.body).contains(&format!("connections to {address} time out"))
     };
     assert_eq!([1, 2, 3].map(fails_early), [false, true, true]);
+    let status = nodes[0].status().to_string();
+    assert!(status.contains("open the firewall"), "{status}");
 }

@@ -239,12 +239,13 @@ impl Sites {
         self.own().values().filter(is_refused).map(fault).collect()
     }
 
-    /// Names the recent requests that need another origin.
+    /// Names the recent requests that need another origin, or a route to theirs.
     pub(crate) fn notes(&self) -> Vec<String> {
         self.own()
             .values()
             .filter_map(|site| site.server.as_ref()?.wrong_region.last())
             .chain(self.unlisted.last())
+            .chain(self.connector.silent_host.last())
             .collect()
     }
 

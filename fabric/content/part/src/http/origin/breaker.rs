@@ -13,6 +13,8 @@ use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
+use super::recent::Recent;
+
 /// An attempt that fails after at least this long has timed out. A refusal comes sooner, and needs no breaker.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a timeout counts.
@@ -30,11 +32,13 @@ const MAX_HOSTS: usize = 16;
 pub(super) struct Breaker {
     hosts: Cache<String, Arc<Host>>,
     probes: Arc<Semaphore>,
+    /// Tells the status of a silent host.
+    problem: Arc<Recent>,
 }
 
 impl Breaker {
-    pub(super) fn new() -> Self {
-        Self { hosts: Cache::new(MAX_HOSTS), probes: Arc::new(Semaphore::new(MAX_PROBES)) }
+    pub(super) fn new(problem: Arc<Recent>) -> Self {
+        Self { hosts: Cache::new(MAX_HOSTS), probes: Arc::new(Semaphore::new(MAX_PROBES)), problem }
     }
 
     /// Runs an attempt to connect to `name`. If that host is silent, fails early, and lets the attempt go on in the background.
@@ -46,8 +50,10 @@ impl Breaker {
         let host = self.hosts.get_or_insert_with(name, || io::Result::Ok(Arc::default()))?;
         let Some(wait) = host.short_wait() else { return host.observe(attempt).await };
         let silent = || {
-            let text =
-                format!("connections to {name} time out; the node may need a proxy, or a firewall rule");
+            let text = format!(
+                "connections to {name} time out; open the firewall for this node, or give it a `proxy`"
+            );
+            self.problem.note(text.clone());
             io::Error::new(io::ErrorKind::TimedOut, text)
         };
         let permit = Arc::clone(&self.probes).try_acquire_owned().map_err(|_| silent())?;
@@ -131,7 +137,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_host_costs_one_timeout_and_delays_no_other() {
-        let breaker = Breaker::new();
+        let breaker = Breaker::new(Arc::default());
         for expected in [TIMEOUT, MIN_WAIT, MIN_WAIT] {
             assert_eq!(dropped(&breaker, "a").await, expected);
         }
@@ -142,7 +148,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_host_that_returns_fails_no_request() {
-        let breaker = Breaker::new();
+        let breaker = Breaker::new(Arc::default());
         assert!(connects(&breaker, 200).await);
         dropped(&breaker, "a").await;
         dropped(&breaker, "a").await;
@@ -154,7 +160,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_host_that_returns_fails_one_request() {
-        let breaker = Breaker::new();
+        let breaker = Breaker::new(Arc::default());
         dropped(&breaker, "a").await;
         assert!(!connects(&breaker, 900).await);
         sleep(Duration::from_secs(1)).await;
@@ -163,7 +169,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_refusal_is_no_silence() {
-        let breaker = Breaker::new();
+        let breaker = Breaker::new(Arc::default());
         let refusal = ready(Err::<(), _>(io::ErrorKind::ConnectionRefused.into()));
         assert!(breaker.guard("a", refusal).await.is_err());
         assert!(connects(&breaker, 2000).await);
@@ -171,7 +177,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn probes_are_limited() {
-        let breaker = Breaker::new();
+        let breaker = Breaker::new(Arc::default());
         dropped(&breaker, "a").await;
         let waits = join_all((0..2 * MAX_PROBES).map(|_| dropped(&breaker, "a"))).await;
         assert_eq!(waits.iter().filter(|wait| !wait.is_zero()).count(), MAX_PROBES);

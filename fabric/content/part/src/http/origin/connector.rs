@@ -24,6 +24,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tower::util::{BoxCloneSyncService, ServiceExt as _, service_fn};
 
 use super::breaker::Breaker;
+use super::recent::Recent;
 use super::{dial, trust};
 
 /// How often the other end of a silent connection is asked whether it still lives.
@@ -39,17 +40,25 @@ pub(crate) struct Connector {
     tls: Arc<ClientConfig>,
     received: Arc<AtomicU64>,
     breaker: Option<Arc<Breaker>>,
+    /// The last host that any breaker has found silent.
+    pub(crate) silent_host: Arc<Recent>,
 }
 
 impl Connector {
     /// Reads the machine's CA certificates.
     pub(crate) fn new() -> Result<Self, rustls::Error> {
-        Ok(Self { tls: Arc::new(trust::client_config()?), received: Arc::default(), breaker: None })
+        Ok(Self {
+            tls: Arc::new(trust::client_config()?),
+            received: Arc::default(),
+            breaker: None,
+            silent_host: Arc::default(),
+        })
     }
 
     /// Returns the connector for one origin. A registry gets a [`Breaker`] of its own.
     pub(crate) fn for_origin(&self, is_registry: bool) -> Self {
-        Self { breaker: is_registry.then(|| Arc::new(Breaker::new())), ..self.clone() }
+        let breaker = is_registry.then(|| Arc::new(Breaker::new(Arc::clone(&self.silent_host))));
+        Self { breaker, ..self.clone() }
     }
 
     /// Returns the bytes that all origins have sent, headers included.
