@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fabric_chunk::pages::{self, Pages};
 use naming::{Name, NameRef};
 
-use super::buffer::{BLOCK, Buffer};
+use super::buffer::BLOCK;
 use super::checksums::Checksums;
 use super::row::Row;
 use super::{Change, Disk, file};
@@ -39,10 +39,12 @@ impl Disk {
         }
         let pages = Checksums::pages(&row, range);
         let start = row.offset as usize + pages.start;
-        let mut buffer = Buffer::new(start % BLOCK + pages.len());
+        let read = (start % BLOCK + pages.len()).next_multiple_of(BLOCK);
+        // The pages of a zeroed vector would fault again for each range.
+        let Ok(mut buffer) = Pages::take() else { return Ok(None) };
         let from = self.offset(row.region.slot, (start - start % BLOCK) as u64);
-        let result = self.storage()?.device.read_at(buffer.as_mut_slice(), from);
-        let bytes = &buffer.as_slice()[start % BLOCK..][..pages.len()];
+        let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
+        let bytes = &buffer.as_ref()[start % BLOCK..][..pages.len()];
         if result.is_err() || !checksums.verify(&row, pages.start, bytes) {
             return Ok(None);
         }
