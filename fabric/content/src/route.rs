@@ -107,7 +107,10 @@ impl Routes {
 
     /// Returns the route of an object. If it is a new one, it begins at the byte `position`. `None` if this node has no peers.
     pub fn open(self: &Arc<Self>, demand: Demand, position: u64) -> Option<Route> {
-        let key = demand.names.first().filter(|_| self.fabric.peers.exist())?.clone();
+        if !self.fabric.peers.exist() {
+            return None;
+        }
+        let key = demand.names.first()?.clone();
         let mut open = lock(&self.open);
         if let Some(shared) = open.get(&key).and_then(Weak::upgrade) {
             return Some(Route(shared));
@@ -129,7 +132,8 @@ impl Routes {
         let describe = |route: &Route| {
             let (length, stripes) =
                 route.versions().find_map(|route| route.0.follower().progress(Instant::now()))?;
-            let (name, label) = (route.0.demand.names.last()?.clone(), lock(&route.0.label).clone());
+            let name = route.0.demand.names.last()?.clone();
+            let label = lock(&route.0.label).clone();
             Some(ActiveRoute { name, label, length, stripes })
         };
         open.iter().filter_map(describe).collect()
@@ -243,7 +247,8 @@ impl Routes {
     }
 
     fn choose_arbiter(&self, key: &Name) -> (NodeId, u64) {
-        let (mut nodes, now) = (self.fabric.peers.epochs(), Instant::now());
+        let mut nodes = self.fabric.peers.epochs();
+        let now = Instant::now();
         let experience = lock(&self.experience);
         nodes.retain(|(node, epoch)| experience.may_arbitrate(now, *node, *epoch));
         let chosen = arbiter_of(key, nodes.iter().map(|(node, _)| *node).chain([self.fabric.this]));
@@ -422,7 +427,8 @@ impl Shared {
 
     /// Sends claims until the read is done.
     async fn send_claims(self: Arc<Self>) {
-        let (mut arbiter, mut pause) = (None, FIRST_PAUSE);
+        let mut arbiter = None;
+        let mut pause = FIRST_PAUSE;
         loop {
             let claim = self.claim();
             let answer = self.routes.send(&claim, &mut arbiter).await;
@@ -459,7 +465,8 @@ impl Shared {
     fn claim(&self) -> Claim {
         let (mut claim, measured) =
             self.update(|follower, now| (follower.claim(now, &self.demand), follower.take_measured()));
-        let (mut experience, now) = (lock(&self.routes.experience), Instant::now());
+        let mut experience = lock(&self.routes.experience);
+        let now = Instant::now();
         measured.into_iter().for_each(|(node, speed)| experience.measured(now, node, speed));
         claim.failed.extend(experience.backed_off(now));
         claim.failed.truncate(MAX_LISTED);

@@ -74,7 +74,9 @@ impl Store {
         let drives = Drives(try_join_all(opening).await?);
         let is_new = drives.disks().all(Disk::is_new);
         let memory = Memory::new(settings.memory);
-        let (prefetches, late, removals) = (Arc::default(), Late::default(), AtomicU64::new(0));
+        let prefetches = Arc::default();
+        let late = Late::default();
+        let removals = AtomicU64::new(0);
         let store = Arc::new(Inner {
             settings,
             memory,
@@ -152,7 +154,8 @@ impl Store {
 
     /// Whether the store certainly has a chunk. Does not read it. Counts as no hit, and as a use only during a prefetch.
     pub async fn has(&self, name: NameRef<'_>) -> bool {
-        let (key, has) = (Key::of(name), self.look_up(name).await == Some(true));
+        let key = Key::of(name);
+        let has = self.look_up(name).await == Some(true);
         if has && let Some(used) = self.0.note_prefetch(key) {
             self.0.memory.touch(key, used);
         }

@@ -160,7 +160,10 @@ impl Server {
                 _ = draining.wait_for(|draining| *draining) => break,
             };
             let Some(place) = self.admission.admit(&tcp, client.ip()) else { continue };
-            let (http, service, tls, watcher) = (http.clone(), service.clone(), tls(), connections.watcher());
+            let http = http.clone();
+            let service = service.clone();
+            let tls = tls();
+            let watcher = connections.watcher();
             let streams =
                 Streams { client: client.ip(), admission: Arc::clone(&self.admission), limits: self.limits };
             let mut draining = draining.clone();

@@ -87,8 +87,8 @@ impl Objects {
             extents.note_use();
             return Some(action(&mut extents.value));
         }
-        let (stored, mut extents) =
-            (self.store.list(object.name.as_name(), usize::MAX).await?, Extents::default());
+        let stored = self.store.list(object.name.as_name(), usize::MAX).await?;
+        let mut extents = Extents::default();
         for extent in stored.iter().filter_map(|stored| Extent::parse(object, stored.name.as_name())) {
             extents.insert(extent);
         }
@@ -111,7 +111,9 @@ impl Objects {
                 return Some(extent);
             }
             // A disk that does not answer has not lost the extent.
-            self.store.lacks(name.as_name()).await.then_some(())?;
+            if !self.store.lacks(name.as_name()).await {
+                return None;
+            }
             self.with_extents(object, |extents| extents.remove(&extent)).await;
         }
     }
@@ -239,7 +241,8 @@ impl Objects {
 
     /// Stores the entry of a fragment. Returns the same bytes, or their whole chunk if they have completed it.
     pub(super) async fn insert(&self, object: &Object, fragment: Fragment, keep: Keep) -> Option<Fragment> {
-        let (extent, around) = (Extent::new(object, fragment.range()), chunk_around(object, fragment.start));
+        let extent = Extent::new(object, fragment.range());
+        let around = chunk_around(object, fragment.start);
         let is_chunk = extent.is_chunk();
         if !is_chunk && self.with_extents(object, |extents| extents.has_capacity(around)).await != Some(true)
         {
@@ -275,7 +278,8 @@ impl Objects {
         if parts.iter().any(Extent::is_chunk) {
             return None;
         }
-        let (mut pieces, mut next) = (Vec::new(), around.start);
+        let mut pieces = Vec::new();
+        let mut next = around.start;
         for part in parts {
             let (entry, _) = self.store.get(part.name(object).ok()?.as_name()).await?;
             pieces.push((
@@ -284,7 +288,8 @@ impl Objects {
             ));
             next = part.range.end;
         }
-        let (entry, extent) = (Chunk::of(chunk::join(&pieces)?), Extent::new(object, around.clone()));
+        let entry = Chunk::of(chunk::join(&pieces)?);
+        let extent = Extent::new(object, around.clone());
         self.store.put(extent.name(object).ok()?, entry.clone(), keep);
         self.add(object, extent).await;
         Fragment::of(entry, new.from, &around)

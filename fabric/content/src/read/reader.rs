@@ -21,7 +21,7 @@ use crate::extents::chunk_around;
 use crate::sources::RETRY_TIMEOUT;
 use crate::{Content, Fault, FetchedFrom, Object, Stripe, lock};
 
-/// Transfers that a reader begins for one byte before it gives up.
+/// Maximum number of transfers that a reader starts for one byte.
 const ATTEMPTS: usize = 3;
 /// Chunks that the disk reads before the reader wants them. They wait in the store's memory, not with the reader.
 const DISK_AHEAD: u64 = 4;
@@ -129,7 +129,7 @@ impl Reader {
         Ok(fragment)
     }
 
-    /// Goes on at `position`.
+    /// Continues the read at `position`.
     pub fn consume(&mut self, position: u64) {
         self.rest.start = self.read.resolved.stripe.map_or(position, |stripe| stripe.next(position));
     }
@@ -142,7 +142,8 @@ impl Reader {
     pub async fn prefetch(&mut self) -> Result<u64, ReadError> {
         let start = self.rest.start;
         self.position.set(Some(start));
-        let (mut attempts, began) = (0, Instant::now());
+        let mut attempts = 0;
+        let began = Instant::now();
         let (end, is_new) = loop {
             if let Some(arrival) = self.position.wait().await {
                 break (arrival.range().end, true);
@@ -166,7 +167,8 @@ impl Reader {
                 stored => return stored.ok_or(ReadError::NotCached),
             }
         }
-        let (mut attempts, began) = (0, Instant::now());
+        let mut attempts = 0;
+        let began = Instant::now();
         loop {
             if let Some(run) = &mut self.relayed {
                 match Box::pin(relay(&self.read.content, run)).await {
@@ -207,10 +209,12 @@ impl Reader {
 
     /// Begins a transfer for the next byte, unless another reader just has. The reader has wanted that byte since `began`.
     async fn request(&mut self, attempts: &mut usize, began: Instant) -> Result<(), ReadError> {
-        let (read, rest) = (Arc::clone(&self.read), self.rest.clone());
+        let read = Arc::clone(&self.read);
+        let rest = self.rest.clone();
         // The failure of another reader's transfer may be due to its credentials. That of a read ahead may be over.
-        if let Some(error) =
-            self.failure.as_mut().and_then(|failure| failure.try_recv().ok()).filter(|_| *attempts > 0)
+        if let Some(failure) = &mut self.failure
+            && let Ok(error) = failure.try_recv()
+            && *attempts > 0
         {
             return Err(error);
         }
@@ -273,15 +277,19 @@ impl Reader {
     }
 
     async fn request_later_gaps(&mut self) {
-        if let Some(gaps) = self.gaps.as_mut().filter(|_| self.relayed.is_none()) {
+        if self.relayed.is_none()
+            && let Some(gaps) = self.gaps.as_mut()
+        {
             Box::pin(gaps.request_next(&self.read, &self.rest)).await;
         }
     }
 
     /// Returns a fragment from this node's memory or disk.
     async fn stored(&mut self, position: u64) -> Option<Fragment> {
-        let (read, index) = (Arc::clone(&self.read), position / CHUNK_LEN);
-        let (objects, own) = (read.content.objects(), read.object());
+        let read = Arc::clone(&self.read);
+        let index = position / CHUNK_LEN;
+        let objects = read.content.objects();
+        let own = read.object();
         let candidates = || read.resolved.verified.iter().chain([own]);
         let in_memory = |range: &Range<u64>| candidates().find_map(|object| objects.in_memory(object, range));
         if self.last.contains(&position)

@@ -66,7 +66,8 @@ pub(super) fn fill(read: &Arc<Read>, range: Range<u64>) -> Failure {
 
 /// Runs the transfers of one range in a task. The first one begins with the run `first`.
 fn drive(mut transfers: Vec<Transfer>, mut first: Option<Run>) -> Failure {
-    let (read, memory) = (Arc::clone(&transfers[0].read), transfers[0].memory.clone());
+    let read = Arc::clone(&transfers[0].read);
+    let memory = transfers[0].memory.clone();
     let (failed, failure) = oneshot::channel();
     let task = async move {
         if let Some(verifier) = &read.resolved.verifier {
@@ -149,7 +150,8 @@ impl Transfer {
                 lacks_memory,
             };
             let progress = read.download.add_transfer(range.clone(), stripe, pace.reach());
-            let (read, memory) = (Arc::clone(read), memory.clone());
+            let read = Arc::clone(read);
+            let memory = memory.clone();
             Self { read, progress, range, stripe, pace, memory, ahead: None, meter: Meter::default() }
         };
         stripes.iter().map(transfer).collect()
@@ -221,7 +223,8 @@ impl Transfer {
                 return Ok(());
             }
             let next = position..chunk_around(self.read.object(), position).end.min(self.range.end);
-            let (mut partial, began) = (None, Instant::now());
+            let mut partial = None;
+            let began = Instant::now();
             let received = tokio::select! {
                 biased;
                 received = self.receive(&mut run, &next, &mut partial, &mut hedge) => received?,
@@ -238,7 +241,10 @@ impl Transfer {
             if position >= self.range.end {
                 return Ok(());
             }
-            if let Some(finding) = finding.filter(|_| run.from == FetchedFrom::Origin && run.can_seek) {
+            if run.from == FetchedFrom::Origin
+                && run.can_seek
+                && let Some(finding) = finding
+            {
                 Box::pin(self.adapt(finding, position)).await;
             }
         }
@@ -307,7 +313,8 @@ impl Transfer {
         received: Received,
         from: FetchedFrom,
     ) -> Result<(Fragment, Memory), ReadError> {
-        let (objects, object) = (self.read.content.objects(), self.read.object());
+        let objects = self.read.content.objects();
+        let object = self.read.object();
         let keep = self.read.keep_from(from);
         if keep == Keep::Disk && self.read.retention() == Retention::Owned {
             // A disk that is behind drops chunks, and this is the only copy in the zone.

@@ -133,15 +133,17 @@ pub fn is_empty(headers: &HeaderMap) -> bool {
 
 /// Returns `Last-Modified` if it is old enough to tell versions apart.
 pub(crate) fn settled_time(headers: &HeaderMap) -> Option<&HeaderValue> {
-    let (modified, date) = (headers.typed_get::<LastModified>()?, headers.typed_get::<Date>()?);
+    let modified = headers.typed_get::<LastModified>()?;
+    let date = headers.typed_get::<Date>()?;
     let age = SystemTime::from(date).duration_since(modified.into()).ok()?;
-    headers.get(header::LAST_MODIFIED).filter(|_| age >= SETTLED)
+    if age >= SETTLED { headers.get(header::LAST_MODIFIED) } else { None }
 }
 
 /// Returns the length of the body and the range in `Content-Range`, if that range is not empty and lies inside the body.
 fn content_range(headers: &HeaderMap) -> Option<(u64, Range<u64>)> {
     let stated = headers.typed_get::<ContentRange>()?;
-    let (length, (first, last)) = (stated.bytes_len()?, stated.bytes_range()?);
+    let length = stated.bytes_len()?;
+    let (first, last) = stated.bytes_range()?;
     (first <= last && last < length).then(|| (length, first..last + 1))
 }
 

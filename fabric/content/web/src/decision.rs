@@ -274,8 +274,8 @@ pub fn judge(
     response: &HeaderMap,
 ) -> Verdict {
     let record = &*cached.selection.record;
-    let (has_condition, has_range) =
-        (probe.condition(request, record).is_some(), probe.changes_range(request, record));
+    let has_condition = probe.condition(request, record).is_some();
+    let has_range = probe.changes_range(request, record);
     let is_changed = has_condition || has_range || probe == Probe::Head;
     // The origin may refuse only what the node has changed, for example because the client's signature covers it.
     let is_refused = matches!(status.as_u16(), 400 | 403 | 405 | 406 | 412 | 500 | 501);
@@ -298,7 +298,8 @@ pub fn judge(
         if has_wanted_bytes && cached.coverage != Coverage::Complete {
             return Verdict::Forward;
         }
-        let (is_touched, is_weak) = (record.is_touched(response), record.body.validator == Validator::Weak);
+        let is_touched = record.is_touched(response);
+        let is_weak = record.body.validator == Validator::Weak;
         if is_touched && is_weak && !record.headers.contains_key(header::ETAG) {
             // `If-Modified-Since` also matches an older file that has replaced this one.
             return Verdict::Refetch;

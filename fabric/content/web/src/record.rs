@@ -98,7 +98,8 @@ impl Record {
         response: &HeaderMap,
     ) -> Result<Self, Reason> {
         let audience = sharing::audience(request, &body.validator, response)?;
-        let (is_public, is_whole) = (request.is_anonymous(), status != StatusCode::PARTIAL_CONTENT);
+        let is_public = request.is_anonymous();
+        let is_whole = status != StatusCode::PARTIAL_CONTENT;
         let mut headers = only(response, |name, _| match name.as_str() {
             // The next page of a list and the target of a redirect are the content of an index.
             "link" | "location" if body.validator == Validator::Weak => {
@@ -136,8 +137,11 @@ impl Record {
 
     /// Returns a record for another URL that is said to have the same digest. It has none of this URL's headers.
     pub fn borrowed_by(&self, request: &Request) -> Option<Self> {
+        if self.body.encoding.is_some() {
+            return None;
+        }
         let mut headers = HeaderMap::new();
-        self.body.digest().filter(|_| self.body.encoding.is_none())?.set(&mut headers);
+        self.body.digest()?.set(&mut headers);
         let record = Self::new(request, self.body.clone(), StatusCode::PARTIAL_CONTENT, &headers).ok()?;
         Some(Self { is_public: false, ..record })
     }
@@ -292,9 +296,10 @@ impl Record {
 
     /// Whether the client has this version already.
     pub fn is_known_to(&self, request: &HeaderMap) -> bool {
-        let since =
-            request.get(header::IF_MODIFIED_SINCE).filter(|_| !request.contains_key(header::IF_NONE_MATCH));
-        let has_same_time = since.is_some() && since == settled_time(&self.headers);
+        let since = request.get(header::IF_MODIFIED_SINCE);
+        let has_same_time = since.is_some()
+            && !request.contains_key(header::IF_NONE_MATCH)
+            && since == settled_time(&self.headers);
         self.status == StatusCode::OK && (has_same_time || self.is_listed(request, header::IF_NONE_MATCH))
     }
 
@@ -440,8 +445,9 @@ pub(crate) mod tests {
 
     #[test]
     fn a_response_has_the_newest_headers_and_none_of_another_client_or_range() {
-        let (kind, sum, ranges) =
-            (("content-type", "a/b"), ("x-amz-checksum-crc32", "a"), ("accept-ranges", "bytes"));
+        let kind = ("content-type", "a/b");
+        let sum = ("x-amz-checksum-crc32", "a");
+        let ranges = ("accept-ranges", "bytes");
         let record = record(&request("", "/a", &[]), &[kind, sum, ("x-commit", "1"), ("age", "5")]);
         let fresh = headers(&[
             ("x-commit", "2"),
@@ -467,7 +473,8 @@ pub(crate) mod tests {
     #[test]
     fn users_share_neither_their_own_bodies_nor_their_own_headers() {
         let [alice, bob] = ["alice", "bob"].map(|user| request("", "/a", &[("authorization", user)]));
-        let (secret, public) = (("x-auth-token", "a"), ("cache-control", "public"));
+        let secret = ("x-auth-token", "a");
+        let public = ("cache-control", "public");
         for (fields, is_shared) in [
             ([secret, public], true),
             ([secret, ("age", "1")], false),
@@ -484,7 +491,8 @@ pub(crate) mod tests {
     fn a_body_that_the_operator_shared_is_private_again_without_that_setting() {
         let mut alice = request("", "/a", &[("authorization", "alice")]);
         Arc::make_mut(&mut alice.rules).shared = true;
-        let (hers, anonymous) = (record(&alice, &[]), request("", "/a", &[]));
+        let hers = record(&alice, &[]);
+        let anonymous = request("", "/a", &[]);
         assert!(!hers.is_variant_for(&anonymous));
         assert_ne!(hers.object, record(&anonymous, &[]).object);
     }

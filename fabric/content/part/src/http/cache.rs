@@ -117,10 +117,8 @@ impl Cache {
         selection: &Selection,
         lookahead: u64,
     ) -> Coverage {
-        let (object, first) = (
-            &selection.record.object,
-            Selection { range: request.first_slice(selection), ..selection.clone() },
-        );
+        let object = &selection.record.object;
+        let first = Selection { range: request.first_slice(selection), ..selection.clone() };
         match self.coverage(request, object, &first, lookahead).await {
             Coverage::Complete => Coverage::Complete,
             // A reader of this node may be requesting the same slice now. The read engine lets them share it.
@@ -153,17 +151,15 @@ impl Cache {
             if position == end {
                 return Coverage::Complete;
             }
-            match self
-                .content
-                .downloads()
-                .brings(object, range.start, position)
-                .filter(|_| request.role != Role::Holder)
+            if let Some(coming) = self.content.downloads().brings(object, range.start, position)
+                && request.role != Role::Holder
             {
-                Some(coming) => position = coming.min(end),
-                // A transfer may have stored these bytes just before it ended.
-                None if self.content.objects().cached_until(object, position..position + 1).await
-                    > position => {}
-                None => break,
+                position = coming.min(end);
+                continue;
+            }
+            // A transfer may have stored these bytes just before it ended.
+            if self.content.objects().cached_until(object, position..position + 1).await <= position {
+                break;
             }
         }
         if position > range.start {

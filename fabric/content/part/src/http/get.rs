@@ -126,7 +126,8 @@ impl Get<'_> {
             Some(found) => self.handle_cached(&found).await,
             None => Continue(self.first_miss()),
         };
-        let (mut attempts, has_origin) = (0, self.request.site.server.is_some());
+        let mut attempts = 0;
+        let has_origin = self.request.site.server.is_some();
         loop {
             step = match step {
                 Break(answer) => return answer,
@@ -149,7 +150,7 @@ impl Get<'_> {
         Miss { outdated: None, by_name, may_be_personal: false }
     }
 
-    /// Answers with the help of a record.
+    /// Answers a request for which the cache has a record.
     async fn handle_cached(self, found: &Found) -> Step {
         match self.authorize(found).await {
             Authorization::Allowed(allowed) => Break(self.serve_allowed(found, allowed).await),
@@ -171,7 +172,7 @@ impl Get<'_> {
         }
     }
 
-    /// Goes on without the body of a record.
+    /// Continues a request whose cached body was not confirmed.
     async fn handle_unconfirmed(self, found: &Found, authorization: Authorization) -> Step {
         let outdated = Some(found.cached.selection.record.object.clone());
         match authorization {
@@ -195,7 +196,7 @@ impl Get<'_> {
         }
     }
 
-    /// Waits for an equal request that is under way, or else fetches for all that follow.
+    /// Coalesces requests: waits for an equal request in flight, or takes the cache lock and fetches.
     async fn handle_miss(self, miss: Miss) -> Step {
         let Self { cache, request, .. } = self;
         let http = &request.http;
@@ -234,7 +235,7 @@ impl Get<'_> {
         Break(Box::pin(self.fetch_alone(miss.reason())).await)
     }
 
-    /// Fetches from the source that the route names. Equal requests wait at the `gate`.
+    /// Fetches from the source that the route names. Equal requests wait for `gate`, the cache lock.
     async fn fetch_shared(self, miss: Miss, gate: Option<Gate>) -> Step {
         let mut by_name = if self.takes_by_name() { miss.by_name } else { ByName::Never };
         let fetched = loop {
@@ -297,7 +298,8 @@ impl Get<'_> {
         let is_login = self.login_during_outage().is_some();
         let Self { cache, request, .. } = self;
         let fetch = || {
-            let (cache, request) = (Arc::clone(cache), Arc::clone(request));
+            let cache = Arc::clone(cache);
+            let request = Arc::clone(request);
             async move { cache.upstream.fetch(&request, by_name).await }
         };
         let is_head = request.http.method == Method::HEAD;

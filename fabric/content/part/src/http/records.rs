@@ -236,7 +236,10 @@ impl Records {
         if self.expected(request).is_some_and(|expected| expected != digest) {
             return true;
         }
-        let Some(key) = request.key_by_digest(digest).filter(|_| record.is_public) else { return false };
+        if !record.is_public {
+            return false;
+        }
+        let Some(key) = request.key_by_digest(digest) else { return false };
         self.all(&key).await.next().is_some_and(|by_digest| !by_digest.is_public)
     }
 
@@ -314,7 +317,8 @@ impl Records {
             None => (loaded.to_vec(), Keep::Disk),
         };
         // A record on disk stays there, because this node may have bytes for it.
-        let keep = keep.filter(|_| variants.is_empty() || former == Keep::Memory).unwrap_or(former);
+        let may_move = variants.is_empty() || former == Keep::Memory;
+        let keep = if may_move { keep.unwrap_or(former) } else { former };
         // The new record may be a known one. It is written again only if it has left the store's memory, and so perhaps the disk.
         let is_kept = |(name, known): &(Name, Arc<Record>)| {
             new.is_some_and(|new| Arc::ptr_eq(new, known))
@@ -326,7 +330,8 @@ impl Records {
             variants.extract_if(.., |entry| !is_kept(entry) && outdated(&entry.1)).collect();
         *version = (*version + 1)
             .max(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64);
-        if let Some(record) = new.filter(|_| !is_stored)
+        if !is_stored
+            && let Some(record) = new
             && let Ok(name) = record::prefix(key)
                 .and_then(|prefix| prefix.as_name().numbered(ComponentType::VERSION, *version))
         {

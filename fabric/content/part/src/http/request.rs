@@ -151,7 +151,8 @@ impl ClientRequest {
     pub(super) fn anonymous(&self, path: &str, query: Option<&str>) -> Option<Self> {
         let (key, former_key) = self.keys_of(path, query.unwrap_or_default())?;
         let headers = fields::only(&self.http.headers, |name, _| fields::is_harmless(name));
-        let (path, query) = (path.to_owned(), query.map(str::to_owned));
+        let path = path.to_owned();
+        let query = query.map(str::to_owned);
         Some(Self {
             http: fabric_web::Request { path, query, headers, key, ..self.http.clone() },
             spelling: self.spelling.clone(),
@@ -302,7 +303,7 @@ impl ClientRequest {
     pub(super) fn stripe_of(&self, selection: &Selection) -> Option<Stripe> {
         let Selection { record, range, .. } = selection;
         let has_both = range.end > (range.start / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
-        self.stripe.filter(|_| has_both && record.body.validator != Validator::Weak)
+        if has_both && record.body.validator != Validator::Weak { self.stripe } else { None }
     }
 
     /// Returns the label of the request's route. A path that any client has read with credentials stays hidden, as it does in `ls`.
@@ -346,7 +347,8 @@ impl ClientRequest {
 
     /// Passes a response on as it came.
     pub(super) fn pass(self: &Arc<Self>, response: Response, from: FetchedFrom) -> Response {
-        let (request, (head, mut body)) = (Arc::clone(self), response.into_parts());
+        let request = Arc::clone(self);
+        let (head, mut body) = response.into_parts();
         if (from != FetchedFrom::Origin || self.site.server.is_none()) && !body.is_end_stream() {
             let state = Arc::clone(&self.site.state);
             body = Body::new(body.inspect_frame(move |frame| {
@@ -381,7 +383,8 @@ fn keys(site: &Site, host: &str, path: &str, query: &str) -> Option<(Name, Optio
         .as_ref()
         .map(|server| &server.place)
         .filter(|place| site.rules.host_of_client && place.host() != host);
-    let (virtual_host, bucket) = (place.map(|_| host), place.and_then(|place| place.bucket(host)));
+    let virtual_host = place.map(|_| host);
+    let bucket = place.and_then(|place| place.bucket(host));
     let plain_query =
         if site.rules.is_hub { hub::without_referrer(path, query) } else { name::without_operation(query) };
     let has_former = bucket.is_some() || plain_query.is_some() || site.former_identity != site.identity;

@@ -146,7 +146,9 @@ impl Forwarder {
             let copy = Arc::clone(&bulk_delete);
             body = Body::new(body.inspect_frame(move |frame| {
                 let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
-                if let Some(data) = frame.data_ref().filter(|_| copy.len() < write::MAX_DELETE_BYTES) {
+                if copy.len() < write::MAX_DELETE_BYTES
+                    && let Some(data) = frame.data_ref()
+                {
                     copy.extend_from_slice(data);
                 }
             }));
@@ -203,7 +205,7 @@ impl Forwarder {
         }
     }
 
-    /// Returns the name of the body's digest, if that is known, and the URL's.
+    /// Returns the lookup keys: the digest key if known, then the URL key.
     fn names(&self, request: &ClientRequest) -> Vec<Name> {
         let digest = request.site.digest_name(self.records.expected(&request.http));
         digest.into_iter().chain([request.http.key.clone()]).collect()
@@ -340,7 +342,8 @@ impl Forwarder {
 
     async fn through_peer(&self, tunneled: Tunneled<'_>, mut body: Body) -> Result<Fetched, UpstreamError> {
         let is_repeatable = tunneled.method.is_safe() && body.is_end_stream();
-        let (site, mut failure) = (&tunneled.request.site, UpstreamError::NoNode);
+        let site = &tunneled.request.site;
+        let mut failure = UpstreamError::NoNode;
         let gateways = self.neighbours.living(self.sites.nodes(site));
         let mut nodes = VecDeque::from_iter(gateways.into_iter().map(|holder| holder.node));
         while let Some(node) = nodes.pop_front() {

@@ -183,7 +183,8 @@ async fn answer_file(frontend: &Frontend, request: &Parts) -> Response {
 }
 
 async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure> {
-    let (files, uri) = (&frontend.files, &request.uri);
+    let files = &frontend.files;
+    let uri = &request.uri;
     let name = name(uri.path()).map_err(Failure::gone)?;
     if name.as_name().len() < 2 {
         return Ok(listing::listing(request, folder_of(files.origins()).into()));

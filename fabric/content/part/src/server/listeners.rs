@@ -81,7 +81,7 @@ impl Listeners {
         }
         let mut bound = BTreeMap::new();
         for (address, origin, tls, listen_key, tls_section) in wanted {
-            let key = (address, origin.clone().filter(|_| address.port() == 0));
+            let key = (address, if address.port() == 0 { origin.clone() } else { None });
             let tls = tls.as_ref().map(|tls| Acceptor::open(tls, tls_section).map(Arc::new)).transpose()?;
             let socket = (!self.open.contains_key(&key)).then(|| listen::open(address)).transpose();
             let socket =
@@ -105,7 +105,8 @@ impl Listeners {
                 self.open.entry(key).and_modify(|open| _ = open.settings.send_replace(settings));
                 continue;
             };
-            let (settings, open) = (watch::Sender::new(settings), watch::Sender::new(false));
+            let settings = watch::Sender::new(settings);
+            let open = watch::Sender::new(false);
             let address = socket.local_addr().unwrap_or(key.0);
             let spare = socket.as_fd().try_clone_to_owned().ok();
             self.tasks.spawn(serve(

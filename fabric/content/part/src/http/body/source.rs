@@ -178,7 +178,7 @@ impl RangeFetcher {
     /// Returns the client's headers, with `range` in place of its own if the request `narrows`.
     fn headers(&self, range: &Range<u64>, narrows: bool) -> HeaderMap {
         let mut headers = self.request.http.headers.clone();
-        if let Some(range) = headers::Range::bytes(range.clone()).ok().filter(|_| narrows) {
+        if narrows && let Ok(range) = headers::Range::bytes(range.clone()) {
             headers.typed_insert(range);
         }
         headers

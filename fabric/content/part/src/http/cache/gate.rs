@@ -1,4 +1,5 @@
-//! First readers of a URL wait until one of them has a reply. Then they know the body's name, and share its transfer.
+//! The cache lock, called a gate here. Concurrent misses for a URL wait until the first of them has a response.
+//! Then they know the body's name, and share its transfer.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -22,21 +23,21 @@ type Key = (Name, Option<HeaderValue>);
 #[derive(Default)]
 pub(crate) struct Gates(Mutex<HashMap<Key, watch::Sender<bool>>>);
 
-/// Held by the reader that asks. The others go on when it is dropped.
+/// The cache lock, held by the reader that sends the request. Dropping it wakes the other readers.
 pub(crate) struct Gate {
     gates: Arc<Gates>,
     key: Key,
 }
 
-/// The part that a reader has at a gate.
+/// The outcome of an attempt to take the cache lock.
 pub(crate) enum Turn {
-    /// It is the first one.
+    /// This reader is the first, and holds the lock.
     First(Gate),
-    /// It has waited for the first one.
+    /// This reader has waited for the holder of the lock.
     Waited,
-    /// The first one still has no response.
+    /// The wait timed out: the holder of the lock still has no response.
     TimedOut,
-    /// It has waited, and goes straight to the origin if nothing was cached for it.
+    /// This reader has waited, and goes straight to the origin if nothing was cached for it.
     Released,
 }
 

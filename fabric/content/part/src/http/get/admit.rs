@@ -21,7 +21,8 @@ impl Get<'_> {
     /// Passes a response on, and caches it if it may be cached.
     pub(super) async fn admit(self, fetched: Fetched, miss: Reason) -> Answer {
         let Self { cache, request, stamp } = self;
-        let (http, is_head) = (&request.http, request.http.method == Method::HEAD);
+        let http = &request.http;
+        let is_head = request.http.method == Method::HEAD;
         let known = cache.records.lookup(http).await;
         let Fetched { ref response, from, .. } = fetched;
         let admission = decision::admit(http, known.as_ref(), response.status(), response.headers());
@@ -98,10 +99,12 @@ impl Get<'_> {
         let Some(memory) = reserve_transfer(cache.content.budget(), &selection.range) else {
             return self.pass(fetched, Reason::NoMemory).await;
         };
-        if let Some(digest) =
-            record.body.digest().filter(|_| from == FetchedFrom::Origin && request.placement.is_none())
+        if from == FetchedFrom::Origin
+            && request.placement.is_none()
+            && let Some(digest) = record.body.digest()
         {
-            let (cache, request) = (Arc::clone(cache), Arc::clone(request));
+            let cache = Arc::clone(cache);
+            let request = Arc::clone(request);
             tokio::spawn(async move { cache.upstream.claim_both(&request, digest).await });
         }
         let status = fetched.response.status();

@@ -39,7 +39,8 @@ impl Get<'_> {
     /// Caches the record of a response that comes by name, and begins to receive its body. Returns `None` if this node cannot use them.
     pub(super) async fn adopt(self, fetched: Fetched, asked: ByName) -> Option<(Found, Withheld)> {
         let Self { cache, request, .. } = self;
-        let (http, known) = (&request.http, cache.records.lookup(&request.http).await);
+        let http = &request.http;
+        let known = cache.records.lookup(&request.http).await;
         let Fetched { ref response, ref facts, from, .. } = fetched;
         let mut record = Record::clone(facts.record.as_ref()?).adopted_by(http)?;
         record.freshness = facts.freshness.map(|left| left.received(request.arrival()));
@@ -52,8 +53,8 @@ impl Get<'_> {
             Some(_) if asked == ByName::Any => return None,
             _ => Arc::new(record),
         };
-        let (selection, part) =
-            (decision::select(http, &record)?, Part::of(response.status(), response.headers()).ok()?);
+        let selection = decision::select(http, &record)?;
+        let part = Part::of(response.status(), response.headers()).ok()?;
         if (&part.body, &part.range) != (&record.body, &selection.range) {
             return None;
         }

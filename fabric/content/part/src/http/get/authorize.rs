@@ -56,8 +56,8 @@ impl Get<'_> {
         let record = match known {
             Some(record) => record.rebased(&request.http),
             None => {
-                let digest =
-                    cache.records.expected(&request.http).filter(|_| request.http.method == Method::GET);
+                let is_get = request.http.method == Method::GET;
+                let digest = if is_get { cache.records.expected(&request.http) } else { None };
                 let verified = cache.verified(request, digest).await?;
                 let mut record = verified.borrowed_by(&request.http)?;
                 // Images share layers, and a client pulls each of them from only one repository.
@@ -66,8 +66,10 @@ impl Get<'_> {
                 Arc::new(record)
             }
         };
-        let selection =
-            decision::select(&request.http, &record).filter(|_| !request.by_name.excludes(&record))?;
+        let selection = decision::select(&request.http, &record)?;
+        if request.by_name.excludes(&record) {
+            return None;
+        }
         let (coverage, verified) = cache.locate(request, &selection, lookahead(&selection)).await;
         let mut found = Found { verified, is_borrowed, ..self.found(selection, coverage) };
         // A token for one repository must not open a blob that came from another.
@@ -98,7 +100,9 @@ impl Get<'_> {
 
     /// Decides whether the request gets the body of a record.
     pub(super) async fn authorize(self, found: &Found) -> Authorization {
-        let (cached, request, record) = (&found.cached, self.request, &found.cached.selection.record);
+        let cached = &found.cached;
+        let request = self.request;
+        let record = &found.cached.selection.record;
         let probe = match decision::plan(&request.http, cached) {
             Plan::Miss => return Authorization::Missing,
             _ if self.serves_by_name(found).await => {
@@ -193,14 +197,16 @@ impl Get<'_> {
 
     /// Whether a selection whose start is cached can be served alone. A later gap would cut the response if the origin refuses it.
     async fn needs_no_origin(self, selection: &Selection) -> bool {
-        let (Self { cache, request, .. }, Selection { record, range, .. }) = (self, selection);
+        let Self { cache, request, .. } = self;
+        let Selection { record, range, .. } = selection;
         !cache.records.is_superseded(&request.http, record).await
             && (range.end - range.start <= lookahead(selection)
                 || cache.locate(request, selection, u64::MAX).await.0 == Coverage::Complete)
     }
 
     async fn serves_by_name(self, found: &Found) -> bool {
-        let (Self { cache, request, .. }, record) = (self, &found.cached.selection.record);
+        let Self { cache, request, .. } = self;
+        let record = &found.cached.selection.record;
         if request.by_name == ByName::Never || found.is_borrowed {
             return false;
         }

@@ -89,7 +89,8 @@ impl Get<'_> {
             && let Ok(record) = Record::new(&request.http, selection.record.body.clone(), status, fresh)
         {
             let object = selection.record.object.clone();
-            let mut record = record.succeeding(Some(&selection.record).filter(|_| !found.is_borrowed));
+            let previous = if found.is_borrowed { None } else { Some(&selection.record) };
+            let mut record = record.succeeding(previous);
             if record.object != object {
                 Arc::make_mut(&mut record).object = object;
             }

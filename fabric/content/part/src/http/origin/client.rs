@@ -117,7 +117,8 @@ impl Client {
     /// Sends a request as it is, and returns the response before its body has come. Follows no redirects.
     pub(crate) async fn send(&self, outgoing: &Outgoing, body: Body) -> Result<Response, UpstreamError> {
         let Outgoing { method, uri, headers, spelling, is_metadata } = outgoing;
-        let (has_tls, expects) = (uri.scheme() == Some(&Scheme::HTTPS), headers.contains_key(header::EXPECT));
+        let has_tls = uri.scheme() == Some(&Scheme::HTTPS);
+        let expects = headers.contains_key(header::EXPECT);
         // With HTTP/2, hyper sends the host of the URL in place of the client's, and reports no `100 Continue`.
         let may_multiplex = has_tls && !expects && !headers.contains_key(header::HOST);
         let is_short = *is_metadata || method == Method::HEAD || seek::is_short_range(headers);

@@ -223,7 +223,9 @@ impl Server {
         } else if is_linked && name::is_signed(request.query()) {
             // Stores refuse two kinds of credentials.
             headers.remove(header::AUTHORIZATION);
-        } else if let Some(password) = place.authorization().filter(|_| !request.may_yield_token()) {
+        } else if let Some(password) = place.authorization()
+            && !request.may_yield_token()
+        {
             headers.entry(header::AUTHORIZATION).or_insert(password.clone());
         }
         if let Some(resource) = Resource::of(request) {
@@ -295,8 +297,8 @@ impl Server {
     fn tell_redirect(&self, response: &HeaderMap) {
         if let Some(place) =
             response.get(header::LOCATION).and_then(|place| Uri::try_from(place.as_bytes()).ok())
-            && let Some(host) =
-                place.host().filter(|_| place.authority().is_some_and(|host| host != self.place.host()))
+            && let Some(host) = place.host()
+            && place.authority().is_some_and(|authority| authority != self.place.host())
             && !self.has_told_redirect.swap(true, Ordering::Relaxed)
         {
             let origin = self.place.host();
