@@ -247,8 +247,10 @@ impl Caches {
 
     /// Copies the node's value of a key into this thread's table. That moves other values, so no [`Items`] may wait.
     pub(crate) fn adopt(&mut self, servers: &Servers, Lookup { home, key, hash, .. }: Lookup<'_>) -> bool {
-        let (now, part) = (servers.now, &servers.pools[home.index()]);
-        let (Some(cache), Ok(key)) = (&mut self.by_pool[home.index()], key.try_into()) else { return false };
+        let now = servers.now;
+        let part = &servers.pools[home.index()];
+        let Some(cache) = &mut self.by_pool[home.index()] else { return false };
+        let Ok(key) = key.try_into() else { return false };
         let (_, wanted) = cache.locate(part, key, hash);
         cache.adopt(part, &wanted, now, now)
     }
@@ -260,7 +262,8 @@ impl Caches {
         servers: &mut Servers,
         Lookup { home, verb, key, hash }: Lookup<'_>,
     ) -> Option<ItemPlace> {
-        let (now, part) = (servers.now, &mut servers.pools[home.index()]);
+        let now = servers.now;
+        let part = &mut servers.pools[home.index()];
         let cache = self.by_pool[home.index()].as_mut().filter(|cache| cache.recent.may_contain(hash))?;
         let coherence = part.shared.coherence();
         let (hit, place) = cache.table.find_item(hash, key)?;
@@ -295,9 +298,11 @@ impl Caches {
     }
 
     fn fill(&mut self, servers: &mut Servers, home: Home, key: KeyBytes, hash: u64) {
-        let (now, part) = (servers.now, &servers.pools[home.index()]);
+        let now = servers.now;
+        let part = &servers.pools[home.index()];
         let Some(cache) = &mut self.by_pool[home.index()] else { return };
-        let (lease, (server, wanted)) = (cache.limits.lease, cache.locate(part, key, hash));
+        let lease = cache.limits.lease;
+        let (server, wanted) = cache.locate(part, key, hash);
         if cache.adopt(part, &wanted, now + refresh_window(lease), now) {
             return;
         }

@@ -109,7 +109,8 @@ impl SharedPool {
     /// # Errors
     /// If no ring can be built over the pool's servers.
     pub fn new(pool: Pool, threads: usize, seed: u64) -> Result<Arc<Self>, RingError> {
-        let (tracking, health) = (Self::own_tracking(&pool, seed), Health::new(&pool));
+        let tracking = Self::own_tracking(&pool, seed);
+        let health = Health::new(&pool);
         Self::with(pool, threads, tracking, health, Arc::default())
     }
 
@@ -130,9 +131,11 @@ impl SharedPool {
     /// # Errors
     /// If no ring can be built over the pool's servers.
     pub fn successor(&self, pool: Pool, seed: u64, now: Nanos, apart: Nanos) -> Result<Arc<Self>, RingError> {
-        let (threads, health) = (self.threads.len(), self.health.of_successor(&self.pool, &pool));
+        let threads = self.threads.len();
+        let health = self.health.of_successor(&self.pool, &pool);
         let lease = |pool: &Pool| pool.cache.map(|cache| cache.lease);
-        let (was_shared, keeps_lease) = (self.coherence().is_shared(), lease(&pool) == lease(&self.pool));
+        let was_shared = self.coherence().is_shared();
+        let keeps_lease = lease(&pool) == lease(&self.pool);
         let keeps_tracking =
             lease(&pool).is_some() && pool.shared == was_shared && (was_shared || keeps_lease);
         let tracking = if keeps_tracking { self.tracking.clone() } else { Self::own_tracking(&pool, seed) };

@@ -149,7 +149,8 @@ impl Tracking {
         let stamp = self.coherence.may_fill(&self.coherence.snapshot(now), wanted.hash)?;
         // A server that is slow is not asked again before the value could have been used.
         self.cache.defer_fill(&wanted, now + lease / 8);
-        let (until, Wanted { key, hash, source }) = (self.coherence.leased_until(wanted.hash), wanted);
+        let until = self.coherence.leased_until(wanted.hash);
+        let Wanted { key, hash, source } = wanted;
         Some(Fill { key, hash, source, stamp, sent: now, until })
     }
 }
@@ -175,7 +176,9 @@ impl Fill {
                         Filled::Overtaken
                     }
                     expires => {
-                        let (key, stamp, installed) = (&self.key[..], self.stamp, self.sent);
+                        let key = &self.key[..];
+                        let stamp = self.stamp;
+                        let installed = self.sent;
                         let item = Item { key, flags, cas, value, installed, expires, stamp };
                         cache.insert(&wanted, item, now);
                         match table.insert(self.hash, item) {

@@ -42,7 +42,8 @@ async fn serve(shell: Rc<Shell>, id: BackendId, pool: u16, server: Server) {
     match reach(&shell, pool, &server).await {
         Ok(mut stream) => {
             if let Err(refusal) = log_in(&shell, id, pool, &mut stream).await {
-                let (mut proxy, mut sockets) = (shell.proxy.borrow_mut(), shell.sockets.borrow_mut());
+                let mut proxy = shell.proxy.borrow_mut();
+                let mut sockets = shell.sockets.borrow_mut();
                 proxy.backend_refused(id, &refusal, shell.now(), &mut *sockets);
                 return shell.schedule_flush();
             }
@@ -52,7 +53,8 @@ async fn serve(shell: Rc<Shell>, id: BackendId, pool: u16, server: Server) {
             shell.proxy.borrow_mut().backend_closed(id, shell.now(), &mut *shell.sockets.borrow_mut());
         }
         Err(why) => {
-            let (mut proxy, mut sockets) = (shell.proxy.borrow_mut(), shell.sockets.borrow_mut());
+            let mut proxy = shell.proxy.borrow_mut();
+            let mut sockets = shell.sockets.borrow_mut();
             proxy.backend_unreachable(id, &why, shell.now(), &mut *sockets);
         }
     }
@@ -64,7 +66,8 @@ async fn reach(shell: &Shell, pool: u16, server: &Server) -> Result<Stream, Stri
     if server.is_awaited() {
         return Err("the list of servers has not come yet".to_owned());
     }
-    let (pool, address) = (shell.pool(pool), server.address.as_deref().unwrap_or_default());
+    let pool = shell.pool(pool);
+    let address = server.address.as_deref().unwrap_or_default();
     let tcp = match unix_path(address) {
         Ok(Some(path)) => connect_unix(path).await.map_err(|error| plain(&error))?,
         _ => connect_tcp(pool, address).await?,

@@ -118,10 +118,11 @@ impl Seat {
         Some(Self { frontend: Arc::clone(frontend), client, share })
     }
 
-    /// A client that is connected keeps its place when its frontend changes, whatever the limits are now. `None` if it would
-    /// not have come in so.
+    /// Moves a connected client to a reloaded frontend, even if that exceeds the new limits. Returns `None` if TLS or the
+    /// password file has changed, or if the frontend does not admit the client's address.
     pub(super) fn keep(self, frontend: &Arc<OpenFrontend>, now: Nanos) -> Option<Self> {
-        let (old, new) = (&self.frontend.config, &frontend.config);
+        let old = &self.frontend.config;
+        let new = &frontend.config;
         let is_kept =
             old.tls == new.tls && old.password_file == new.password_file && frontend.admits(self.client);
         is_kept.then(|| {

@@ -139,7 +139,9 @@ async fn serve(
             }
         };
         let successor = {
-            let (clock, spans, returned) = (shell.clock, shell.spans.clone(), shell.returned.clone());
+            let clock = shell.clock;
+            let spans = shell.spans.clone();
+            let returned = shell.returned.clone();
             Shell::start(index, next.serving, listeners, clock, spans, returned)
         };
         shell.retire(Succession { shell: Rc::clone(&successor), frontends: next.successors });
@@ -359,7 +361,8 @@ impl Shell {
         });
         let Some((frontend, seat)) = successor else { return self.close(connection) };
         {
-            let (mut proxy, mut sockets) = (next.proxy.borrow_mut(), next.sockets.borrow_mut());
+            let mut proxy = next.proxy.borrow_mut();
+            let mut sockets = next.sockets.borrow_mut();
             let new = proxy.take_over(frontend, handover, next.now(), &mut *sockets);
             proxy.limit_client(new, seat.bucket());
             connection.seat = Some(seat);
@@ -431,12 +434,16 @@ impl Shell {
         }
     }
 
-    /// Sends what the client is to get, as far as it goes.
+    /// Writes the client's pending output until it is empty or the socket would block.
     pub(super) fn send_to_client(&self, id: ClientId) {
         loop {
-            let (mut proxy, mut sockets) = (self.proxy.borrow_mut(), self.sockets.borrow_mut());
+            let mut proxy = self.proxy.borrow_mut();
+            let mut sockets = self.sockets.borrow_mut();
             let bytes = proxy.client_output(id);
-            let Some(socket) = sockets.client(id).filter(|_| !bytes.is_empty()) else { return };
+            if bytes.is_empty() {
+                return;
+            }
+            let Some(socket) = sockets.client(id) else { return };
             if socket.has_shortcut() && proxy.may_be_bypassed(id) {
                 socket.will_send(bytes.len());
             }
@@ -452,12 +459,16 @@ impl Shell {
         }
     }
 
-    /// Sends what the server is to get, as far as it goes.
+    /// Writes the server's pending output until it is empty or the socket would block.
     pub(super) fn send_to_backend(&self, id: BackendId) {
         loop {
-            let (mut proxy, mut sockets) = (self.proxy.borrow_mut(), self.sockets.borrow_mut());
+            let mut proxy = self.proxy.borrow_mut();
+            let mut sockets = self.sockets.borrow_mut();
             let bytes = proxy.backend_output(id);
-            let Some(socket) = sockets.backend(id).filter(|_| !bytes.is_empty()) else { return };
+            if bytes.is_empty() {
+                return;
+            }
+            let Some(socket) = sockets.backend(id) else { return };
             match socket.send(bytes) {
                 Sent::Some(0) => return,
                 Sent::Some(len) => proxy.backend_sent(id, len, self.now(), &mut *sockets),
@@ -482,7 +493,8 @@ impl Shell {
         if matches!(stream, Stream::Plain(_)) && !self.is_draining() {
             return self.ended.notify_one();
         }
-        let (shell, seat) = (Rc::clone(self), connection.seat.take());
+        let shell = Rc::clone(self);
+        let seat = connection.seat.take();
         self.closing.update(|closing| closing + 1);
         spawn_local(async move {
             stream.close().await;

@@ -501,7 +501,8 @@ impl Client {
             commons.resumable.push_back(id);
         }
         if room && !self.holding_up.is_empty() {
-            let (front, waiting) = (self.front, self.queue.len());
+            let front = self.front;
+            let waiting = self.queue.len();
             self.holding_up.retain(|(backend, place)| {
                 let early = (1..waiting).contains(&place.behind(front));
                 if !early {

@@ -254,7 +254,8 @@ impl Clients {
             Owner::Part(part) => {
                 let reply = failure.reply(entry.tag);
                 let Some(gather) = self.gathers.get(part.gather) else { return };
-                let (client, place) = (gather.client, gather.place);
+                let client = gather.client;
+                let place = gather.place;
                 if !gather.needs_acks() {
                     self.commons.tracer.failed(client, place, Outcome::Unavailable);
                 }

@@ -257,11 +257,13 @@ impl Proxy {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         front.begun = true;
         front.hidden = front.quiet != Quiet::No && front.quiet.hides(bytes);
-        let (begun, hidden) = (front.begun, front.hidden);
+        let begun = front.begun;
+        let hidden = front.hidden;
         if let Some(entry) = backend.in_flight.front_mut() {
             (entry.begun, entry.hidden) = (begun, hidden);
         }
-        let (server, pool) = (backend.server, usize::from(backend.server.pool));
+        let server = backend.server;
+        let pool = usize::from(backend.server.pool);
         if let Some(writes) = front.writes {
             self.servers.end_writes(pool, writes);
         }

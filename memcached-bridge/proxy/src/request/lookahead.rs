@@ -33,7 +33,8 @@ impl Proxy {
 
     /// Reserves the keys of a write that has to wait. The next request begins `len` bytes later.
     pub(super) fn reserve_waiting(&mut self, asked: &Asked<'_>, len: usize) {
-        let (now, client) = (self.servers.now, &mut self.clients[asked.client]);
+        let now = self.servers.now;
+        let client = &mut self.clients[asked.client];
         let mut ahead = client.lookahead.take().unwrap_or_default();
         ahead.last_wait = now;
         ahead.searched = ahead.searched.max(ahead.executed + len as u64);
@@ -103,7 +104,8 @@ impl Proxy {
 
     /// Reserves the keys of the write that the search has just passed.
     fn reserve_later(&self, client: &Client, ahead: &mut Lookahead, request: &Request<'_>) {
-        let (now, end) = (self.servers.now, ahead.searched);
+        let now = self.servers.now;
+        let end = ahead.searched;
         for key in request.keys() {
             // A reserved key is not fetched from the older pool, so reads would miss it.
             let is_warmed = self.routes.is_warmed(&self.servers, client, &key);
@@ -111,7 +113,8 @@ impl Proxy {
                 if ahead.later.len() >= MAX_RESERVED {
                     return;
                 }
-                let (coherence, hash) = (&shared.tracking().coherence, shared.hash(&key));
+                let coherence = &shared.tracking().coherence;
+                let hash = shared.hash(&key);
                 if (!is_warmed || coherence.is_leased_out(hash, now))
                     && let Some(reservation) = coherence.reserve(Some(hash), now)
                 {

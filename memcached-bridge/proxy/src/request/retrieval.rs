@@ -56,7 +56,8 @@ impl Proxy {
         let request = &asked.request;
         let client = &mut self.clients[asked.client];
         let place = client.ask();
-        let (route, pool) = (client.route, usize::from(client.pool));
+        let route = client.route;
+        let pool = usize::from(client.pool);
         let home = Home { pool: client.pool, lane: client.lane };
         let mut to = std::mem::take(&mut self.lines);
         to.home = route.is_none().then_some(home);
@@ -64,7 +65,8 @@ impl Proxy {
         let numbered =
             request.class() == Class::Write && (route.is_some() || self.servers.pools[pool].cache.is_some());
         to.stride = if numbered { request.keys().count() as u64 } else { 0 };
-        let (mut keys, mut asked_for) = (request.keys(), Keys::None);
+        let mut keys = request.keys();
+        let mut asked_for = Keys::None;
         loop {
             let rest = keys;
             let Some(key) = keys.next() else { break };
@@ -120,7 +122,10 @@ impl Proxy {
         let part = &self.servers.pools[home.index()];
         let hash = part.cache.is_some().then(|| part.shared.hash(key));
         let is_barred = several.is_some_and(|id| self.routes.is_barred(&self.servers, id, key, home.pool));
-        if let Some(hash) = hash.filter(|_| !writes && !is_barred) {
+        if !writes
+            && !is_barred
+            && let Some(hash) = hash
+        {
             if self.retrieve_hit(asked, place, Lookup { home, verb: request.verb, key, hash }, to, sink) {
                 return;
             }
@@ -135,7 +140,10 @@ impl Proxy {
             return;
         }
         let line = to.line_for(&mut self.servers, home, key, request).and_then(|line| {
-            let Some(hash) = hash.filter(|_| writes) else { return Ok(line) };
+            if !writes {
+                return Ok(line);
+            }
+            let Some(hash) = hash else { return Ok(line) };
             let number = self.servers.writes + line as u64 * to.stride + u64::from(to.lines[line].keys);
             self.servers.begin_numbered_write(home.index(), number, hash).map(|()| line)
         });
@@ -170,8 +178,9 @@ impl Proxy {
         to: &mut Lines,
         sink: &mut dyn Transmit,
     ) -> bool {
-        let (id, cas) = (asked.client, asked.request.with_cas());
-        // A client with too much to take waits for servers, which wait for it in turn.
+        let id = asked.client;
+        let cas = asked.request.with_cas();
+        // A client with too much unsent output gets no hits. Its keys go to the servers, whose replies have backpressure.
         if self.clients[id].is_full() || to.ordered.kept() >= MAX_UNSENT {
             return false;
         }
@@ -344,7 +353,9 @@ impl Lines {
 
 impl Line {
     fn end(&mut self, servers: &mut Servers) {
-        if let Some(backend) = servers.backends.get_mut(self.backend).filter(|_| self.end.is_none()) {
+        if self.end.is_none()
+            && let Some(backend) = servers.backends.get_mut(self.backend)
+        {
             backend.outgoing.tail().extend_from_slice(b"\r\n");
             self.end = Some(backend.outgoing.end());
         }

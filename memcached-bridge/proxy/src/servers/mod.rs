@@ -156,7 +156,8 @@ impl Servers {
         let Some(backend) = self.backends.get_mut(id) else { return };
         backend.phase = Phase::Up;
         backend.progress = self.now;
-        let (server, is_probe) = (backend.server, backend.role == Role::Probe);
+        let server = backend.server;
+        let is_probe = backend.role == Role::Probe;
         self.server_mut(server).tries_other_protocol &= !is_probe;
         if std::mem::take(&mut self.server_mut(server).lost) {
             // Whoever is told now that a key is gone must not get it from a cache later.
@@ -240,9 +241,12 @@ impl Servers {
         self.in_flight -= usize::from(backend.in_flight.pop_front().is_some());
         backend.outgoing.answered(front.end);
         let len = std::mem::take(&mut backend.reply_len);
-        let (pool, server) = (usize::from(backend.server.pool), usize::from(backend.server.server));
+        let pool = usize::from(backend.server.pool);
+        let server = usize::from(backend.server.server);
         let idle = backend.in_flight.is_empty();
-        let (role, uploading, is_apart) = (backend.role, backend.uploader.is_some(), backend.is_apart);
+        let role = backend.role;
+        let uploading = backend.uploader.is_some();
+        let is_apart = backend.is_apart;
         let asked = backend.server;
         let part = &mut self.pools[pool];
         if role != Role::Spent {

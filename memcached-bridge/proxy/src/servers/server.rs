@@ -118,7 +118,8 @@ impl PoolPart {
 
     /// Whether no connection to a server is to be tried yet, because the last one failed or the server hangs.
     pub(crate) fn is_paused(&self, server: usize, now: Nanos) -> bool {
-        let (seen, health) = (&self.servers[server], self.shared.health());
+        let seen = &self.servers[server];
+        let health = self.shared.health();
         health.hangs(server) || now < seen.retry_at && health.answered_at(server) <= seen.paused_at
     }
 
