@@ -81,7 +81,7 @@ impl<P: PacketBuf> Burst<P> {
 
     /// The packet in slot `index` if it is there and still undecided.
     pub fn undecided(&mut self, index: usize) -> Option<&mut P> {
-        self.packets[index].as_mut().filter(|_| self.verdicts[index] == Verdict::Pass)
+        if self.verdicts[index] == Verdict::Pass { self.packets[index].as_mut() } else { None }
     }
 
     /// The packet in slot `index` if it is there, decided or not.

@@ -62,7 +62,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 self.late(frame, body);
             }
             Some(Purpose::Part { gather, part, write, .. }) => {
-                let (gather, part, write) = (*gather, *part, *write);
+                let gather = *gather;
+                let part = *part;
+                let write = *write;
                 self.part_arrived(id, gather, part, write, frame, packet, &udp, context);
             }
             Some(Purpose::Fill(_)) => {
@@ -92,7 +94,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 self.probe_answered(server, context.now());
             }
             Some(Purpose::Flush { server, write }) => {
-                let (server, write) = (*server, *write);
+                let server = *server;
+                let write = *write;
                 self.upstream.close(id);
                 if let Some(write) = write {
                     self.end_write(write);

@@ -80,7 +80,8 @@ impl<P: PacketBuf> Datagrams<P> {
         now: Nanos,
         whole: &mut Vec<Stretch<P>>,
     ) -> Filed<P> {
-        let (sequence, total) = (usize::from(frame.sequence), usize::from(frame.total));
+        let sequence = usize::from(frame.sequence);
+        let total = usize::from(frame.total);
         if total > MAX_DATAGRAMS || sequence >= total {
             return Filed::Refused(stretch.packet);
         }

@@ -36,7 +36,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         burst: &mut Burst<P>,
         context: &mut dyn Context<P>,
     ) {
-        let (Some(cache), counts) = (&self.cache, self.state.tracking().cache.counts()) else { return };
+        let Some(cache) = &self.cache else { return };
+        let counts = self.state.tracking().cache.counts();
         let is_hot = counts.add(candidate.hash, weight, context.now()) >= cache.hot_threshold;
         if !is_hot && !counts.is_cached(candidate.hash) {
             return;
@@ -70,8 +71,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     fn fill(&mut self, key: KeyBytes, hash: u64, server: MemberIndex, context: &mut dyn Context<P>) {
-        let (now, wanted) = (context.now(), Wanted { key, hash, source: self.source(server) });
-        let (Some(cache), tracking) = (&mut self.cache, self.state.tracking()) else { return };
+        let now = context.now();
+        let wanted = Wanted { key, hash, source: self.source(server) };
+        let tracking = self.state.tracking();
+        let Some(cache) = &mut self.cache else { return };
         if tracking.adopt(&wanted, now + refresh_window(cache.lease), &mut cache.table, now) {
             self.share(&wanted.key, hash, now);
         } else if cache.holds_values

@@ -144,7 +144,7 @@ impl<P: PacketBuf> Gathers<P> {
 
     pub(super) fn get_mut(&mut self, id: GatherId) -> Option<&mut Gather<P>> {
         let slot = &mut self.slots[usize::from(id.slot)];
-        slot.gather.as_mut().filter(|_| slot.generation == id.generation)
+        if slot.generation == id.generation { slot.gather.as_mut() } else { None }
     }
 
     /// Files datagram `sequence` of `total` of a part; its memcached bytes are `start..end` of `packet`.

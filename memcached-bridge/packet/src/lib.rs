@@ -230,7 +230,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             };
             if udp.dst == at.vip && udp.dst_port == at.service_port && udp.vlan == at.vlan {
                 let genuine = !self.state.poses_as_node(udp.src, udp.src_port);
-                let Some(mut candidate) = Candidate::read(slot, frame, &udp).filter(|_| genuine) else {
+                let candidate = if genuine { Candidate::read(slot, frame, &udp) } else { None };
+                let Some(mut candidate) = candidate else {
                     self.others.push((slot, Owner::Request(udp)));
                     continue;
                 };

@@ -104,7 +104,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         // A key that came in a text command fits.
         let key = KeyBytes::try_from(key).ok();
         // Without a cache nobody waits for the end of a write.
-        let write = write.filter(|_| self.cache.is_some());
+        let write = if self.cache.is_some() { write } else { None };
         self.upstream.assign(id, Purpose::Part { gather, part, write, key });
         Some(Arrived::Waiting)
     }

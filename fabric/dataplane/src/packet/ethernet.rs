@@ -130,7 +130,8 @@ pub fn set_source(frame: &mut [u8], mac: MacAddr) {
 #[inline]
 pub fn is_on_vlan(frame: &[u8], vlan: Option<u16>) -> bool {
     let Some(&[a, b, c, d, ..]) = frame.get(ADDRESSES_LEN..) else { return false };
-    let (ethertype, id) = (EtherType(u16::from_be_bytes([a, b])), u16::from_be_bytes([c, d]) & 0x0fff);
+    let ethertype = EtherType(u16::from_be_bytes([a, b]));
+    let id = u16::from_be_bytes([c, d]) & 0x0fff;
     if ethertype.is_tag() { ethertype == EtherType::VLAN && id == vlan.unwrap_or(0) } else { vlan.is_none() }
 }
 

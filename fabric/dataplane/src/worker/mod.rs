@@ -204,7 +204,8 @@ impl<I: PacketIo> Worker<I> {
     /// Learns from the received packets, and drops those that must not come in. Returns their classes if all keep their slots.
     fn admit(&mut self, port: PortId) -> Option<Classes> {
         self.received.iter().for_each(PacketBuf::prefetch);
-        let (mut classes, mut refused) = (Classes::default(), 0_u64);
+        let mut classes = Classes::default();
+        let mut refused = 0_u64;
         for (slot, packet) in self.received.iter().enumerate() {
             self.classifier.add(&mut classes, slot, packet.bytes());
             if !self.switch.admit(port, packet) {
