@@ -13,6 +13,7 @@ use std::collections::HashMap;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use data_encoding::HEXLOWER;
 use md5::{Digest as _, Md5};
 use subtle::ConstantTimeEq as _;
 
@@ -146,9 +147,11 @@ impl Exchange<'_> {
         } else {
             ":00000000000000000000000000000000"
         };
-        let place = hex(&hash(&[format!("{side}:{SERVICE}{rest}").as_bytes()]));
-        let (secret, nonce, client_nonce) = (hex(&self.secret()), self.nonce, self.client_nonce);
-        hex(&hash(&[format!("{secret}:{nonce}:{COUNT}:{client_nonce}:{protection}:{place}").as_bytes()]))
+        let place = HEXLOWER.encode(&hash(&[format!("{side}:{SERVICE}{rest}").as_bytes()]));
+        let (secret, nonce, client_nonce) = (HEXLOWER.encode(&self.secret()), self.nonce, self.client_nonce);
+        HEXLOWER.encode(&hash(&[
+            format!("{secret}:{nonce}:{COUNT}:{client_nonce}:{protection}:{place}").as_bytes()
+        ]))
     }
 
     fn login(&self) -> Login {
@@ -258,10 +261,6 @@ pub(crate) fn hash(parts: &[&[u8]]) -> [u8; 16] {
     let mut hash = Md5::new();
     parts.iter().for_each(|part| hash.update(part));
     hash.finalize().into()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER;
 use naming::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::token::ID_LEN;
-use crate::{Id, Token, hex, sha256};
+use crate::{Id, Token, sha256};
 
 /// The most tokens. A new one takes the place of the oldest that has expired or was revoked; without such a token it is refused.
 pub const MAX_TOKENS: usize = 1000;
@@ -175,12 +176,12 @@ impl Ledger {
         if self.nodes.contains_key(&Id(derived)) {
             return derived;
         }
-        let key = hex(&sha256(public_key));
+        let key = HEXLOWER.encode(&sha256(public_key));
         self.nodes.iter().find(|(_, record)| record.key == key).map_or(derived, |(id, _)| id.0)
     }
 
     fn grant(&mut self, node: NodeId, public_key: &[u8], term: Term) -> Result<&mut NodeRecord, Refusal> {
-        let key = hex(&sha256(public_key));
+        let key = HEXLOWER.encode(&sha256(public_key));
         // A revocation never ends: a ledger from a backup does not know how long the node's newest certificate lasts.
         let is_current = |record: &NodeRecord| record.revoked || record.expires >= term.now;
         let is_admitted = |record: &&NodeRecord| !record.revoked && is_current(record);

@@ -11,10 +11,11 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use data_encoding::HEXLOWER;
 use naming::{Host, HostPort};
 use serde::{Deserialize, Serialize};
 
-use crate::{Sha256, hex, sha256};
+use crate::{Sha256, sha256};
 
 const PREFIX: &str = "ssw1.";
 const NAME_PREFIX: &str = "ssw2.";
@@ -54,9 +55,9 @@ impl Token {
     /// Returns what the issuer stores in place of the token. Nobody can join with it.
     pub(crate) fn digest(&self) -> String {
         match self.prefix() {
-            PREFIX => hex(&sha256(&self.payload())),
+            PREFIX => HEXLOWER.encode(&sha256(&self.payload())),
             // A name of 4 or 16 bytes must not pass for an IP address.
-            prefix => hex(&sha256(&[prefix.as_bytes(), &self.payload()].concat())),
+            prefix => HEXLOWER.encode(&sha256(&[prefix.as_bytes(), &self.payload()].concat())),
         }
     }
 

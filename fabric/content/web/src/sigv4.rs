@@ -2,6 +2,7 @@
 
 use std::time::SystemTime;
 
+use data_encoding::HEXLOWER;
 use ring::{digest, hmac};
 use time::OffsetDateTime;
 
@@ -45,7 +46,7 @@ impl Signer {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
         };
         let signature = scope.into_iter().chain([&*text]).fold(format!("AWS4{}", self.secret).into(), chain);
-        let (key_id, scope, signature) = (&self.key_id, scope.join("/"), hex(&signature));
+        let (key_id, scope, signature) = (&self.key_id, scope.join("/"), HEXLOWER.encode(&signature));
         let value = format!(
             "AWS4-HMAC-SHA256 Credential={key_id}/{scope}, SignedHeaders={names}, Signature={signature}"
         );
@@ -55,11 +56,7 @@ impl Signer {
 }
 
 fn sha256(text: &str) -> String {
-    hex(digest::digest(&digest::SHA256, text.as_bytes()).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest::digest(&digest::SHA256, text.as_bytes()).as_ref())
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use data_encoding::HEXLOWER;
 use naming::NodeId;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
@@ -64,7 +65,7 @@ impl Authority {
     pub fn create(dir: &Path, name: &str, validity: Validity) -> Result<Self, PkiError> {
         files::directory(dir)?;
         let (certificate_file, key_file) = (dir.join("ca.crt"), dir.join("ca.key"));
-        let number: String = random::<4>()?.iter().map(|byte| format!("{byte:02x}")).collect();
+        let number = HEXLOWER.encode(&random::<4>()?);
         let mut params = params(&format!("{name} {number}"), vec![], validity)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

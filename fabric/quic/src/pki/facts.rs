@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use data_encoding::HEXLOWER;
 use naming::NodeId;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -78,13 +79,13 @@ fn of(der: &CertificateDer<'_>) -> Result<Facts, String> {
     Ok(Facts {
         subject: certificate.subject().to_string(),
         issuer: certificate.issuer().to_string(),
-        serial: hex(certificate.raw_serial()),
+        serial: HEXLOWER.encode(certificate.raw_serial()),
         node: node_name::of_certificate(der).ok(),
         is_ca: certificate.is_ca(),
         not_before: time(certificate.validity().not_before.timestamp()),
         not_after: time(certificate.validity().not_after.timestamp()),
         names: names(&certificate),
-        fingerprint: hex(ring::digest::digest(&ring::digest::SHA256, der).as_ref()),
+        fingerprint: HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, der).as_ref()),
         public_key: certificate.public_key().raw.to_vec(),
     })
 }
@@ -110,8 +111,4 @@ fn name(name: &GeneralName<'_>) -> Option<String> {
 fn address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,5 +1,6 @@
 //! Describes the node's shards, for clients and operators.
 
+use data_encoding::HEXLOWER;
 use naming::NodeId;
 use naming_directory::ShardId;
 use naming_directory::group::Role;
@@ -52,7 +53,7 @@ fn describe(shard: ShardId, replica: &Replica) -> wire::Shard {
         log_bytes: status.log_bytes as u64,
         progress: progress.collect(),
         tables: state.tables().map(fill).collect(),
-        checksum: state.checksum().to_bytes().iter().map(|byte| format!("{byte:02x}")).collect(),
+        checksum: HEXLOWER.encode(&state.checksum().to_bytes()),
         leads: status.role == Role::Leader,
         failure: String::new(),
         names: state.names() as u64,
