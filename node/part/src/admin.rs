@@ -119,7 +119,7 @@ impl Admin {
     ) -> Result<Response, Box<dyn Error>> {
         let url = format!("{}{path}", self.url);
         let silent = |error: &dyn Error| {
-            let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+            let cause = crate::cause::root_cause(error);
             let url = crate::secret_url::redact(&url);
             format!(
                 "no node answers at {url}: {cause}; is it running, is --admin its `listen` in [admin], and is this machine in its `allow`?"

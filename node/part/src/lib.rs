@@ -9,6 +9,7 @@
 //! | [`kind`] | how the program makes a part, and what it shows of it |
 //! | [`admin`] | the client of the admin server, for commands |
 //! | [`terminal`] | the output of commands, with control characters escaped |
+//! | [`cause`] | the innermost cause of an error |
 //! | [`config`] | the configuration file: sections, keys, problems with their line and a remedy |
 //! | [`secret_url`] | URLs that are printed without their login and query |
 //! | [`node`] | the node's name, id, rack and data folder |
@@ -29,6 +30,7 @@
 
 pub mod admin;
 pub mod barrier;
+pub mod cause;
 pub mod config;
 pub mod footprint;
 pub mod http;

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use node_part::cause::root_cause;
 use node_part::secret_url::SecretUrl;
 use reqwest::Client;
 use serde::Deserialize;
@@ -195,7 +196,5 @@ fn qualified(context: Option<&str>, subject: &str) -> String {
 
 /// Returns the innermost cause, such as "connection refused". It does not have the URL, which may have a password.
 fn cause(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-    causes.last().map_or_else(String::new, ToString::to_string)
+    root_cause(&error.without_url()).to_string()
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use axum::http::{Method, header};
 use node_part::BoxError;
+use node_part::cause::root_cause;
 use reqwest::blocking::{ClientBuilder, Response};
 use reqwest::redirect::Policy;
 use reqwest::{NoProxy, Proxy, Url};
@@ -101,8 +102,8 @@ impl Client {
         let request = self.timeout.into_iter().fold(request, |request, timeout| request.timeout(timeout));
         request.send().map_err(|error| {
             // Only the outer error has the URL, whose query may be a signature.
-            let error: &dyn Error = &error.without_url();
-            let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+            let error = error.without_url();
+            let cause = root_cause(&error);
             format!("no answer from {}: {cause}; is this machine in `clients` of [content]?", self.node)
                 .into()
         })
