@@ -148,7 +148,7 @@ pub struct RunOptions {
 #[derive(Debug, Args)]
 pub struct TopOptions {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
     pub admin: String,
     /// Seconds between two looks.
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = seconds)]

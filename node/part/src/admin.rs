@@ -10,6 +10,8 @@ use serde::de::DeserializeOwned;
 
 pub use crate::terminal::say;
 
+/// The default of the option `--admin` of all commands.
+pub const DEFAULT_URL: &str = "http://127.0.0.1:9311";
 /// Header that every request has that changes something. Pages of other sites cannot send it.
 pub const CHANGE_HEADER: &str = "x-smartswitch";
 /// The environment variable with the token that allows changes.

@@ -52,7 +52,7 @@ pub(super) struct TokenOptions {
         long = "admin",
         global = true,
         value_name = "URL",
-        default_value = "http://127.0.0.1:9311"
+        default_value = node_part::admin::DEFAULT_URL
     )]
     admin: String,
 }

@@ -25,7 +25,7 @@ A file with errors changes nothing: the command ends with 1 and says what is wro
 #[command(after_help = EXAMPLES)]
 pub struct ReloadOptions {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
     pub admin: String,
     /// Ask at this Unix socket of the service if it exists, and not at the admin server.
     #[arg(long, value_name = "PATH", conflicts_with = "dry_run")]

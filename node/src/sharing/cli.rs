@@ -62,7 +62,7 @@ pub(crate) struct ApplyOptions {
 #[derive(Debug, Args)]
 pub(crate) struct Target {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
     admin: String,
     /// Print JSON.
     #[arg(long)]

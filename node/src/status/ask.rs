@@ -18,7 +18,7 @@ use super::{NodeStatus, PartStatus};
 )]
 pub struct StatusOptions {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
     admin: String,
     /// Print JSON: {"node": {...}, "parts": [{"name", "runs", "serves", "troubles", "faults"}]}. With --all:
     /// {"node", "nodes", "zones", "traffic", "transfers", "notes"}.

@@ -37,7 +37,7 @@ pub(crate) const UNKNOWN_ROUTE: &str = "this node has no part in";
 #[command(after_help = EXAMPLES)]
 pub struct UpgradeOptions {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
     pub admin: String,
     /// Ask at this Unix socket of the service if it exists, and not at the admin server.
     #[arg(long, value_name = "PATH")]

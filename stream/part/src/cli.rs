@@ -22,7 +22,7 @@ pub struct StreamOptions {
         id = "url",
         global = true,
         value_name = "URL",
-        default_value = "http://127.0.0.1:9311"
+        default_value = node_part::admin::DEFAULT_URL
     )]
     admin: String,
     /// Print JSON.

@@ -95,7 +95,7 @@ pub struct PathOptions {
 #[derive(Debug, Args)]
 struct NodeOptions {
     /// The node's admin server.
-    #[arg(long = "admin", id = "url", value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    #[arg(long = "admin", id = "url", value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
     admin: String,
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, clap::Args)]
 pub struct FunctionsOptions {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
     admin: String,
     /// Print JSON: [{"name", "served_by", "runs_on", "if_gone", "rules", "packets"}].
     #[arg(long)]

@@ -65,7 +65,7 @@ pub struct DirectoryOptions {
         long = "admin",
         global = true,
         value_name = "URL",
-        default_value = "http://127.0.0.1:9311"
+        default_value = node_part::admin::DEFAULT_URL
     )]
     pub admin: String,
     /// Print JSON.

@@ -19,7 +19,7 @@ For a node that is dead already, run `smartswitch directory remove-node ID` on a
 #[command(after_help = DETAILS)]
 pub(crate) struct LeaveOptions {
     /// The admin server of the node that leaves.
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:9311")]
+    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
     admin: String,
     /// Print JSON.
     #[arg(long)]
