@@ -2,9 +2,11 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// The time that a byte takes at 1 Gbit/s.
 const BYTE_TIME: Duration = Duration::from_nanos(8);
@@ -63,7 +65,7 @@ fn pace(mut server: &TcpStream, mut client: &TcpStream, busy_until: &Mutex<Insta
     let mut buffer = vec![0; 256 << 10];
     while let len @ 1.. = server.read(&mut buffer)? {
         let arrival = {
-            let mut busy_until = busy_until.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut busy_until = busy_until.lock();
             *busy_until = (*busy_until).max(Instant::now() - BURST) + BYTE_TIME * len as u32;
             *busy_until
         };

@@ -4,11 +4,12 @@
 //! worker and thread adopts it when it sees the generation grow. Building a ring allocates and takes milliseconds, so
 //! no worker of the packet path does it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::coherence::Coherence;
 use crate::hashing::{Member, Placement, Ring, RingError};
@@ -151,7 +152,7 @@ impl Members {
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock()
     }
 }
 

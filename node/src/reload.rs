@@ -9,8 +9,8 @@ mod shared;
 pub(crate) mod socket;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use naming_directory_part::Directory;
 use node_part::barrier::Barrier;
@@ -18,6 +18,7 @@ use node_part::config::difference::{self, Change, TakesEffect, first_key};
 use node_part::config::{Document, File, Problem, Severity, Unreadable};
 use node_part::{BoxError, tls};
 use node_sharing::{Merged, State};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -136,7 +137,7 @@ impl Reloader {
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     /// Opens the parts for the first time.

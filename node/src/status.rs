@@ -3,7 +3,7 @@
 pub mod ask;
 pub mod fleet;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use axum::Router;
@@ -12,6 +12,7 @@ use node_part::Part;
 use node_part::metrics::Metrics;
 use node_part::report::{Report, Setting};
 use node_part::status::Status;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::certificates::Certificate;
@@ -89,12 +90,12 @@ impl Registry {
     }
 
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     /// Returns the certificates that are in use.
     pub(crate) fn certificates(&self) -> MutexGuard<'_, Vec<Certificate>> {
-        self.certificates.lock().unwrap_or_else(PoisonError::into_inner)
+        self.certificates.lock()
     }
 
     fn change<T>(&self, name: &'static str, change: impl FnOnce(&mut Entry) -> T) -> T {

@@ -5,8 +5,9 @@ use super::{Interval, Verdict, search};
 use crate::memcached::{Command, Outcome};
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 /// Steps of the model that the check of one key may take.
 const BUDGET: u64 = 20_000_000;
@@ -55,7 +56,7 @@ impl Recorder {
     }
 
     fn begin(&self, client: usize, key: &str, action: Action) -> CallId {
-        let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut records = self.records.lock();
         let called = self.now();
         let operation = Step { action, outcome: None, called, returned: u64::MAX };
         let interval = Interval { operation, called, returned: None };
@@ -66,7 +67,7 @@ impl Recorder {
     /// To be called after the reply was received, however late. Only the first return of a call counts.
     pub fn returned(&self, call: CallId, outcome: Outcome) {
         let now = self.now();
-        let mut records = self.records.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut records = self.records.lock();
         let interval = &mut records[call.0].interval;
         if interval.returned.is_none() {
             interval.returned = Some(now);
@@ -77,7 +78,7 @@ impl Recorder {
 
     /// What was recorded.
     pub fn finish(self) -> History {
-        History { records: self.records.into_inner().unwrap_or_else(PoisonError::into_inner) }
+        History { records: self.records.into_inner() }
     }
 
     fn now(&self) -> u64 {

@@ -34,8 +34,9 @@ use crate::admin::AdminClient;
 use nix::sys::signal::Signal;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::process::ExitStatus;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The pool's virtual address.
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
@@ -174,7 +175,7 @@ impl Rack {
     }
 
     fn process(&self) -> MutexGuard<'_, Option<Process>> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
+        self.process.lock()
     }
 }
 

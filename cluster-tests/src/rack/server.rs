@@ -6,7 +6,8 @@ use super::{MEMCACHED_PORT, VIP};
 use crate::memcached::{TcpClient, values};
 use crate::{RackError, wait};
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Keys asked for in one command.
 const KEYS_AT_ONCE: usize = 50;
@@ -103,6 +104,6 @@ impl Server {
     }
 
     fn process(&self) -> MutexGuard<'_, Option<Process>> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
+        self.process.lock()
     }
 }

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,6 +9,7 @@ use cluster_tests::loopback::Service;
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, TcpClient};
 use cluster_tests::proxied::Proxied;
 use cluster_tests::wait;
+use parking_lot::Mutex;
 
 const KEYS: usize = 60;
 const CLIENTS: usize = 8;
@@ -194,7 +194,7 @@ impl Load {
                 }
             }
             if clean {
-                lock(&self.clean)[client] = Some(began);
+                self.clean.lock()[client] = Some(began);
             }
         }
     }
@@ -207,7 +207,7 @@ impl Load {
             Ok(other) => format!("{other:?}"),
             Err(error) => error.to_string(),
         };
-        lock(&self.failures).push(Failure { key, called, returned: Instant::now(), why });
+        self.failures.lock().push(Failure { key, called, returned: Instant::now(), why });
         false
     }
 
@@ -216,7 +216,7 @@ impl Load {
     fn wait_clean(&self, what: &str) -> Instant {
         let now = Instant::now();
         let rounds = wait::until(what, IN_TIME, || {
-            let begun: Option<Vec<Instant>> = lock(&self.clean).iter().copied().collect();
+            let begun: Option<Vec<Instant>> = self.clean.lock().iter().copied().collect();
             begun.filter(|begun| begun.iter().all(|begun| *begun > now))
         });
         match rounds {
@@ -229,15 +229,11 @@ impl Load {
     }
 
     fn wait_failure_of_each(&self, keys: &[usize]) {
-        let failed = || keys.iter().all(|key| lock(&self.failures).iter().any(|failure| failure.key == *key));
+        let failed = || keys.iter().all(|key| self.failures.lock().iter().any(|failure| failure.key == *key));
         wait::until_true("each key of the broken server to fail", IN_TIME, failed).unwrap();
     }
 
     fn failures(&self) -> Vec<Failure> {
-        lock(&self.failures).clone()
+        self.failures.lock().clone()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

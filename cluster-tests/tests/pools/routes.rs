@@ -249,7 +249,7 @@ fn a_shadow_gets_its_share_and_slows_nobody() {
 struct Load {
     stop: AtomicBool,
     rounds: [AtomicU64; CLIENTS],
-    failures: std::sync::Mutex<Vec<String>>,
+    failures: parking_lot::Mutex<Vec<String>>,
 }
 
 /// Does something while clients ask, round after round; no request may fail.
@@ -279,7 +279,7 @@ impl Load {
                     // That an item is absent is no failure: the server may be a new one.
                     match stream.execute(Encoding::Text, name.as_bytes(), command) {
                         Ok(Outcome::Done | Outcome::Value { .. } | Outcome::Absent) => {}
-                        other => self.failures.lock().unwrap().push(format!("{name} {command:?}: {other:?}")),
+                        other => self.failures.lock().push(format!("{name} {command:?}: {other:?}")),
                     }
                 }
             }
@@ -290,7 +290,7 @@ impl Load {
             };
             match stream.ask(get.as_bytes(), end) {
                 Ok(reply) if reply.ends_with(b"END\r\n") => {}
-                other => self.failures.lock().unwrap().push(format!("{other:?}")),
+                other => self.failures.lock().push(format!("{other:?}")),
             }
             self.rounds[index].fetch_add(1, Ordering::Relaxed);
         }
@@ -307,7 +307,7 @@ impl Load {
 
     /// That no request failed.
     fn check(&self) {
-        let failures = self.failures.lock().unwrap();
+        let failures = self.failures.lock();
         assert!(
             failures.is_empty(),
             "{} requests failed, the first: {:#?}",

@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Range, RangeInclusive};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, Once, PoisonError, RwLock};
+use std::sync::{Arc, Once};
 use std::thread;
 
 use bytes::Bytes;
 use memmap2::{Advice, MmapMut};
 use node_budget::limit;
+use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 
 use crate::MAX_CHUNK;
 
@@ -63,7 +64,7 @@ impl Pages {
     /// Returns `range` as the bytes of a chunk.
     pub fn freeze(self, range: Range<usize>) -> Bytes {
         let lender = Lender(Arc::default());
-        FROZEN.write().unwrap_or_else(PoisonError::into_inner).insert(self.address(), lender.clone());
+        FROZEN.write().insert(self.address(), lender.clone());
         Bytes::from_owner(Frozen { pages: self, lender }).slice(range)
     }
 
@@ -107,7 +108,7 @@ impl AsRef<[u8]> for Frozen {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        FROZEN.write().unwrap_or_else(PoisonError::into_inner).remove(&self.pages.address());
+        FROZEN.write().remove(&self.pages.address());
         // Each borrower has dropped its `Bytes`, which orders its store before this load.
         if self.lender.0.is_lent.load(Ordering::Relaxed) {
             self.pages.0 = None;
@@ -129,7 +130,7 @@ impl Lender {
     /// Returns the lender of the chunk that `bytes` are a part of. `None` if they lie in other memory.
     pub fn of(bytes: &[u8]) -> Option<Self> {
         let address = bytes.as_ptr().addr();
-        let frozen = FROZEN.read().unwrap_or_else(PoisonError::into_inner);
+        let frozen = FROZEN.read();
         let (start, lender) = frozen.range(..=address).next_back()?;
         (address < start + MAPPING).then(|| lender.clone())
     }
@@ -151,7 +152,7 @@ impl Lender {
 }
 
 fn spare() -> MutexGuard<'static, Vec<MmapMut>> {
-    SPARE.lock().unwrap_or_else(PoisonError::into_inner)
+    SPARE.lock()
 }
 
 /// Makes a mapping, with the pages that each full chunk needs.
@@ -170,9 +171,9 @@ fn prepare() {
         match mapping {
             Ok(mapping) => {
                 spare.push(mapping);
-                drop(RUNS_LOW.wait_while(spare, |spare| spare.len() >= MIN_SPARE));
+                RUNS_LOW.wait_while(&mut spare, |spare| spare.len() >= MIN_SPARE);
             }
-            Err(_) => drop(RUNS_LOW.wait(spare)),
+            Err(_) => RUNS_LOW.wait(&mut spare),
         }
     }
 }

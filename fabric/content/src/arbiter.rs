@@ -2,11 +2,10 @@
 //!
 //! Each object has its own arbiter, by rendezvous hashing over the nodes that live. Only the arbiter looks the object up in the directory.
 
-use std::sync::{Mutex, PoisonError};
-
 use fabric_chunk::placement::{hash, mix};
 use naming::{Name, NodeId};
 use node_budget::limit;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 use tokio::time::Instant;
@@ -84,7 +83,7 @@ impl Arbiter {
     }
 
     fn with_trees<T>(&self, key: &Name, action: impl FnOnce(&mut Versions) -> T) -> T {
-        let mut trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trees = self.trees.lock();
         if let Some(mut versions) = trees.get_mut(key) {
             return action(&mut versions);
         }
@@ -96,7 +95,7 @@ impl Arbiter {
 
     /// Drops the trees without a claim `since` then, if the directory knows as much as they do.
     pub(crate) fn drop_idle(&self, since: Instant) {
-        self.trees.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, versions| {
+        self.trees.lock().retain(|_, versions| {
             versions.iter().any(|tree| {
                 tree.is_used(since)
                     || tree.is_scattered()
@@ -107,12 +106,12 @@ impl Arbiter {
 
     /// Returns the approximate memory of all trees.
     pub(crate) fn bytes(&self) -> u64 {
-        self.trees.lock().unwrap_or_else(PoisonError::into_inner).weight() * MEMBER_BYTES
+        self.trees.lock().weight() * MEMBER_BYTES
     }
 
     /// Returns the number of members in all trees.
     pub(crate) fn members(&self) -> u64 {
-        let trees = self.trees.lock().unwrap_or_else(PoisonError::into_inner);
+        let trees = self.trees.lock();
         trees.weight().saturating_sub(trees.len() as u64 * TREE_WEIGHT)
     }
 }
@@ -140,7 +139,7 @@ mod tests {
             let key: Name = format!("/{index}").parse().unwrap();
             arbiter.with_trees(&key, |trees| trees.newest.claim(at, holder, &done, &|_| None));
             arbiter.drop_idle(since);
-            assert_eq!(arbiter.trees.lock().unwrap().contains_key(&key), stays, "{key}");
+            assert_eq!(arbiter.trees.lock().contains_key(&key), stays, "{key}");
         }
     }
 

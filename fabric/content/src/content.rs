@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use fabric_chunk::Keep;
 use naming::{Name, NameRef};
 use node_budget::{Budget, Lane, limit};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -18,7 +19,7 @@ use crate::extents::chunk_around;
 use crate::outside::{Fabric, Origin, Store, Tickets};
 use crate::read::{Downloads, Objects};
 use crate::route::Routes;
-use crate::{Object, lock, publish};
+use crate::{Object, publish};
 
 /// The number of [queues](Lane) in which readers wait for memory. A hash of the origin picks one, so a hanging origin delays few others.
 const LANES: usize = 8;
@@ -141,12 +142,12 @@ impl Content {
 
     /// Lets this node own slices of the objects whose names begin with the component `space`.
     pub fn accept_tickets(&self, space: &'static str, tickets: Weak<dyn Tickets>) {
-        lock(&self.0.tickets).insert(space.as_bytes(), tickets);
+        self.0.tickets.lock().insert(space.as_bytes(), tickets);
     }
 
     pub(crate) fn redeem(&self, object: &Object, ticket: &[u8]) -> Option<Arc<dyn Origin>> {
         let tickets =
-            lock(&self.0.tickets).get(object.name.as_name().components().next()?.value())?.upgrade()?;
+            self.0.tickets.lock().get(object.name.as_name().components().next()?.value())?.upgrade()?;
         tickets.redeem(object, ticket).filter(|origin| origin.object() == object)
     }
 

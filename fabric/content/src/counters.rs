@@ -1,14 +1,14 @@
 //! Counts where bytes come from.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use naming::NodeId;
+use parking_lot::Mutex;
 use serde::Serialize;
 
+use crate::Object;
 use crate::read::Fragment;
-use crate::{Object, lock};
 
 /// Where a chunk came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -105,13 +105,13 @@ impl Counts {
     pub(crate) fn framed(&self, object: &Object, fragment: &Fragment, bytes: usize) {
         self.count(fragment.from, bytes);
         let Some(space) = object.name.as_name().components().next() else { return };
-        let mut spaces = lock(&self.by_space);
+        let mut spaces = self.by_space.lock();
         let FetchedBytes { nodes, origin } = spaces.entry(space.value().to_vec()).or_default();
         *(if fragment.from == FetchedFrom::Origin { origin } else { nodes }) += fragment.data.len() as u64;
     }
 
     pub(crate) fn in_space(&self, space: &str) -> FetchedBytes {
-        lock(&self.by_space).get(space.as_bytes()).copied().unwrap_or_default()
+        self.by_space.lock().get(space.as_bytes()).copied().unwrap_or_default()
     }
 
     pub(crate) fn snapshot(&self, silent_nodes: u64) -> Counters {

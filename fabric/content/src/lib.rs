@@ -49,8 +49,6 @@ pub mod topology;
 pub mod tracked;
 pub mod tree;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use chunk::Object;
 pub use content::Content;
 pub use counters::{Counters, FetchedBytes, FetchedFrom};
@@ -58,7 +56,3 @@ pub use follower::Fault;
 pub use outside::{Directory, Fabric, Origin, OriginAt, OriginError, Peers, Store};
 pub use route::Route;
 pub use stripe::Stripe;
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

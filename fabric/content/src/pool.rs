@@ -14,7 +14,6 @@ use fabric_chunk::placement::{SLICE_CHUNKS, SliceKey};
 use naming::{Name, NodeId};
 
 use crate::chunk::CHUNK_LEN;
-use crate::lock;
 use crate::route::Routes;
 use crate::span::{MIN_SPAN, Query};
 
@@ -41,12 +40,12 @@ pub struct Placement {
 impl Routes {
     /// Replaces the pools. Reads under way keep their members.
     pub fn set_pools(&self, pools: Pools) {
-        *lock(&self.pools) = pools;
+        *self.pools.lock() = pools;
     }
 
     /// Returns the placement of an object for a client. `None` if its origin is not pooled.
     pub fn placement(self: &Arc<Self>, key: &Name) -> Option<Placement> {
-        let members = Arc::clone(lock(&self.pools).get(key.as_name().prefix(2).as_bytes())?);
+        let members = Arc::clone(self.pools.lock().get(key.as_name().prefix(2).as_bytes())?);
         Some(Placement {
             routes: Arc::clone(self),
             key: key.clone(),

@@ -7,13 +7,15 @@ mod spans;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use naming::{Digest, Name, NameRef, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
+use crate::Stripe;
 use crate::arbiter::{Arbiter, arbiter_of};
 use crate::claim::{Assignment, Claim, Demand, MAX_LISTED, Progress, Source};
 use crate::experience::Experience;
@@ -23,7 +25,6 @@ use crate::pool::Pools;
 use crate::pool::crowds::Crowds;
 use crate::tree::PERIOD;
 use crate::tree::versions::MAX_VERSIONS;
-use crate::{Stripe, lock};
 
 /// The pause after the first claim. It doubles up to [`PERIOD`]. Leaves move soon after a crowd has formed.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -111,7 +112,7 @@ impl Routes {
             return None;
         }
         let key = demand.names.first()?.clone();
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if let Some(shared) = open.get(&key).and_then(Weak::upgrade) {
             return Some(Route(shared));
         }
@@ -122,18 +123,18 @@ impl Routes {
 
     /// Returns the route of an object that this node is reading.
     pub(crate) fn find(&self, object: NameRef<'_>) -> Option<Route> {
-        lock(&self.open).get(object.as_bytes()).and_then(Weak::upgrade).map(Route)
+        self.open.lock().get(object.as_bytes()).and_then(Weak::upgrade).map(Route)
     }
 
     /// Returns the routes on which bytes are arriving.
     pub fn active(&self) -> Vec<ActiveRoute> {
         // A route locks the table when it is dropped. So the lock must end first.
-        let open: Vec<Route> = lock(&self.open).values().filter_map(Weak::upgrade).map(Route).collect();
+        let open: Vec<Route> = self.open.lock().values().filter_map(Weak::upgrade).map(Route).collect();
         let describe = |route: &Route| {
             let (length, stripes) =
                 route.versions().find_map(|route| route.0.follower().progress(Instant::now()))?;
             let name = route.0.demand.names.last()?.clone();
-            let label = lock(&route.0.label).clone();
+            let label = route.0.label.lock().clone();
             Some(ActiveRoute { name, label, length, stripes })
         };
         open.iter().filter_map(describe).collect()
@@ -146,8 +147,8 @@ impl Routes {
 
     /// Returns the number of entries in all tables: routes, known peers, and the members of the trees that this node arbitrates.
     pub fn entries(&self) -> u64 {
-        let routes = lock(&self.open).len();
-        (routes + lock(&self.experience).peers()) as u64 + self.arbiter.members()
+        let routes = self.open.lock().len();
+        (routes + self.experience.lock().peers()) as u64 + self.arbiter.members()
     }
 
     /// Returns the approximate memory of the trees that this node arbitrates.
@@ -168,36 +169,36 @@ impl Routes {
     /// Notes that a peer did not answer. Other reads avoid it for a while.
     pub(crate) fn note_silent(&self, node: NodeId) {
         self.silent_peers.fetch_add(1, Ordering::Relaxed);
-        lock(&self.experience).failed(Instant::now(), node);
+        self.experience.lock().failed(Instant::now(), node);
     }
 
     /// Returns the peers that reads avoid now.
     pub(crate) fn backed_off(&self) -> Vec<NodeId> {
-        lock(&self.experience).backed_off(Instant::now()).collect()
+        self.experience.lock().backed_off(Instant::now()).collect()
     }
 
     fn timeout(&self, node: NodeId, least: Duration) -> Duration {
         least
             + ROUND_TRIPS
-                * (self.fabric.peers.round_trip(node) + lock(&self.experience).delay(Instant::now()))
+                * (self.fabric.peers.round_trip(node) + self.experience.lock().delay(Instant::now()))
     }
 
     /// Notes the answer to a request that was sent at `began`.
     fn note_answer(&self, node: NodeId, began: Instant) {
         let delay = began.elapsed().saturating_sub(self.fabric.peers.round_trip(node));
-        lock(&self.experience).delayed(Instant::now(), delay);
+        self.experience.lock().delayed(Instant::now(), delay);
     }
 
     /// Pings a peer, unless it has answered the ping of another read `since` then.
     pub(crate) async fn answers_ping(&self, node: NodeId, since: Instant) -> bool {
-        if lock(&self.experience).has_pong_since(node, since) {
+        if self.experience.lock().has_pong_since(node, since) {
             return true;
         }
         let began = Instant::now();
         let is_answered = self.fabric.peers.ping(node, self.timeout(node, PING_TIMEOUT)).await;
         if is_answered {
             self.note_answer(node, began);
-            lock(&self.experience).note_pong(began, node);
+            self.experience.lock().note_pong(began, node);
         }
         is_answered
     }
@@ -217,10 +218,10 @@ impl Routes {
             *arbiter = answer.is_ok().then_some((node, epoch));
             match answer {
                 Ok(sources) => {
-                    lock(&self.experience).answered(node);
+                    self.experience.lock().answered(node);
                     return Some(sources);
                 }
-                Err(PeerError::Unsupported) => lock(&self.experience).is_no_arbiter(node, epoch),
+                Err(PeerError::Unsupported) => self.experience.lock().is_no_arbiter(node, epoch),
                 // One lost message must not part this node from the others. The next claim chooses anew, and so asks the same node.
                 Err(_) if is_known && claim.stripes.iter().all(|stripe| stripe.source.is_some()) => {
                     return None;
@@ -249,7 +250,7 @@ impl Routes {
     fn choose_arbiter(&self, key: &Name) -> (NodeId, u64) {
         let mut nodes = self.fabric.peers.epochs();
         let now = Instant::now();
-        let experience = lock(&self.experience);
+        let experience = self.experience.lock();
         nodes.retain(|(node, epoch)| experience.may_arbitrate(now, *node, *epoch));
         let chosen = arbiter_of(key, nodes.iter().map(|(node, _)| *node).chain([self.fabric.this]));
         nodes.into_iter().find(|(node, _)| Some(*node) == chosen).unwrap_or((self.fabric.this, 0))
@@ -332,7 +333,7 @@ impl Route {
 
     /// Names the object for people. `choose` gets the present label, and returns the new one.
     pub fn set_label(&self, choose: impl FnOnce(Option<String>) -> String) {
-        let mut label = lock(&self.0.label);
+        let mut label = self.0.label.lock();
         *label = Some(choose(label.take()));
     }
 
@@ -369,11 +370,11 @@ impl Route {
     }
 
     pub(crate) fn origin(&self) -> Option<Arc<dyn Origin>> {
-        lock(&self.0.origin).clone()
+        self.0.origin.lock().clone()
     }
 
     pub(crate) fn set_origin(&self, origin: &Arc<dyn Origin>) {
-        *lock(&self.0.origin) = Some(Arc::clone(origin));
+        *self.0.origin.lock() = Some(Arc::clone(origin));
     }
 
     async fn until<T>(&self, condition: impl Fn(&Follower) -> Option<T>) -> T {
@@ -409,7 +410,7 @@ impl Shared {
 
     /// Keeps new readers from finding this route.
     fn close(&self) {
-        let mut open = lock(&self.routes.open);
+        let mut open = self.routes.open.lock();
         if let Some(key) = self.demand.names.first()
             && open.get(key).is_some_and(|shared| std::ptr::eq(shared.as_ptr(), self))
         {
@@ -418,7 +419,7 @@ impl Shared {
     }
 
     fn follower(&self) -> MutexGuard<'_, Follower> {
-        lock(&self.follower)
+        self.follower.lock()
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut Follower, Instant) -> T) -> T {
@@ -465,7 +466,7 @@ impl Shared {
     fn claim(&self) -> Claim {
         let (mut claim, measured) =
             self.update(|follower, now| (follower.claim(now, &self.demand), follower.take_measured()));
-        let mut experience = lock(&self.routes.experience);
+        let mut experience = self.routes.experience.lock();
         let now = Instant::now();
         measured.into_iter().for_each(|(node, speed)| experience.measured(now, node, speed));
         claim.failed.extend(experience.backed_off(now));

@@ -16,16 +16,17 @@ mod search;
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use naming::{Digest, NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::claim::Source;
 use crate::pool::Placement;
 use crate::route::Routes;
-use crate::{Fault, Route, Stripe, lock};
+use crate::{Fault, Route, Stripe};
 pub(crate) use attempt::Loss;
 pub use attempt::{Attempt, PeerRole};
 pub(crate) use hedge::Hedge;
@@ -257,6 +258,6 @@ impl Sources {
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
-        lock(&self.history)
+        self.history.lock()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use crate::identity::{Identity, IdentityError};
 use crate::lane::Rejected;
 use crate::peer::MAX_ADDRESSES;
 use crate::services::Services;
-use crate::shared::{MAX_PEERS, Shared, guard};
+use crate::shared::{MAX_PEERS, Shared};
 use crate::socket::Socket;
 use crate::tcp::reply::TcpReply;
 use crate::transport;
@@ -135,7 +135,7 @@ impl Endpoint {
     pub fn set_addresses(&self, node: NodeId, addresses: &[SocketAddr]) -> Result<(), BookFull> {
         let peer = self.shared().peer_or_new(node).ok_or(BookFull)?;
         let addresses = &addresses[..addresses.len().min(MAX_ADDRESSES)];
-        let before = std::mem::replace(&mut *guard(&peer.addresses), addresses.to_vec());
+        let before = std::mem::replace(&mut *peer.addresses.lock(), addresses.to_vec());
         if before != addresses {
             peer.change(|link| link.wake());
         }
@@ -275,7 +275,7 @@ impl Endpoint {
 
     /// Returns the reason why the [`TcpServer`](crate::TcpServer) cannot open its port, if it cannot.
     pub fn tcp_error(&self) -> Option<String> {
-        guard(&self.shared().tcp_error).clone()
+        self.shared().tcp_error.lock().clone()
     }
 
     /// Takes on a new certificate, or new authorities. New connections use it at once; those with a peer that would not
@@ -288,7 +288,7 @@ impl Endpoint {
         identity.must_be(shared.node)?;
         let server = transport::server(&identity, &shared.transport, shared.config.max_handshakes);
         shared.quinn.set_server_config(Some(server));
-        *shared.identity.write().unwrap_or_else(PoisonError::into_inner) = identity.clone();
+        *shared.identity.write() = identity.clone();
         for connection in shared.connections() {
             if let Err(why) = identity.verify(&connection.chain) {
                 one(&shared.counters.connections_expired);

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::connection::{self, Connection, Control};
 use crate::error::{Farewell, Refusal};
-use crate::shared::{Shared, guard};
+use crate::shared::Shared;
 use crate::socket::Socket;
 use crate::transport;
 
@@ -39,7 +39,7 @@ pub(crate) async fn release(shared: &Shared, socket: &Socket, address: SocketAdd
     _ = shared.successor.set((ip, address.port()).into());
     shared.closing.send_replace(true);
     for peer in shared.peers() {
-        *guard(&peer.upgraded_at) = Some(Instant::now());
+        *peer.upgraded_at.lock() = Some(Instant::now());
     }
     shared.connections().iter().for_each(|connection| connection.close(Farewell::Upgrade));
     shared.peers().iter().for_each(|peer| peer.stop());
@@ -55,7 +55,7 @@ pub(crate) fn is_upgrading(shared: &Shared, node: NodeId) -> bool {
     shared.connections().iter().any(|connection| connection.peer == node && connection.has_ended_by_upgrade())
         || shared
             .peer(node)
-            .is_some_and(|peer| guard(&peer.upgraded_at).is_some_and(|at| at.elapsed() < MAX_ABSENCE))
+            .is_some_and(|peer| peer.upgraded_at.lock().is_some_and(|at| at.elapsed() < MAX_ABSENCE))
 }
 
 /// Asks the new process to relay this connection to `node`.

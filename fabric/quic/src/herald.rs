@@ -3,13 +3,14 @@
 //! A task that another thread wakes costs a system call, whether its runtime sleeps or not. A server that answers a hundred
 //! peers at once pays for one: it wakes one task, which wakes their lanes.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 use crate::lane::Lane;
-use crate::shared::{Shared, guard};
+use crate::shared::Shared;
 
 /// Lanes that messages wait in, and nobody has told.
 #[derive(Debug, Default)]
@@ -24,7 +25,7 @@ impl Herald {
         if Handle::try_current().is_ok_and(|here| here.id() == runtime.id()) {
             return lane.wake();
         }
-        let mut filled = guard(&self.filled);
+        let mut filled = self.filled.lock();
         filled.push(lane);
         let first = filled.len() == 1;
         drop(filled);
@@ -44,6 +45,6 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     let herald = &shared.herald;
     while !shared.is_closed() {
         herald.any.notified().await;
-        std::mem::take(&mut *guard(&herald.filled)).iter().for_each(|lane| lane.wake());
+        std::mem::take(&mut *herald.filled.lock()).iter().for_each(|lane| lane.wake());
     }
 }

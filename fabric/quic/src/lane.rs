@@ -4,10 +4,11 @@
 //! the connection in use; a lane whose stream stands still fills up, and drops, without holding up any other.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quinn::{SendStream, WriteError};
 use tokio::sync::Notify;
 
@@ -17,7 +18,7 @@ use crate::counters::add;
 use crate::error::{Refusal, Unreachable};
 use crate::frame::Encoder;
 use crate::peer::Peer;
-use crate::shared::{Shared, guard};
+use crate::shared::Shared;
 
 /// Messages taken from the queue at once have together this many bytes at most, or there is one of them.
 const BATCH_BYTES: usize = 256 << 10;
@@ -55,7 +56,7 @@ impl Lane {
 
     /// Appends a message. Whether it is the only one, and the lane has to be [woken](Self::wake).
     pub(crate) fn push(&self, message: Bytes, now: Instant) -> Result<bool, Rejected> {
-        let mut queue = guard(&self.queue);
+        let mut queue = self.queue.lock();
         if queue.refused.is_some_and(|until| now < until) {
             return Err(Rejected::Refused);
         }
@@ -76,7 +77,7 @@ impl Lane {
 
     /// Removes a batch from the front.
     fn take(&self) -> Vec<Bytes> {
-        let mut queue = guard(&self.queue);
+        let mut queue = self.queue.lock();
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(message) = queue.messages.front() {
@@ -92,13 +93,13 @@ impl Lane {
 
     /// Removes all, and says how many they were.
     fn clear(&self) -> usize {
-        let mut queue = guard(&self.queue);
+        let mut queue = self.queue.lock();
         queue.bytes = 0;
         queue.messages.drain(..).count()
     }
 
     async fn filled(&self) {
-        while guard(&self.queue).messages.is_empty() {
+        while self.queue.lock().messages.is_empty() {
             self.filled.notified().await;
         }
     }
@@ -135,7 +136,7 @@ pub(crate) async fn write(shared: Arc<Shared>, peer: Arc<Peer>, lane: Arc<Lane>)
                 open = None;
                 add(&counters.messages_dropped_lost, count);
                 if let WriteError::Stopped(code) = error {
-                    guard(&lane.queue).refused = Some(Instant::now() + REFUSED);
+                    lane.queue.lock().refused = Some(Instant::now() + REFUSED);
                     add(&counters.messages_dropped_lost, lane.clear() as u64);
                     let reason = Refusal::of(code);
                     tracing::warn!(node = %peer.node, channel = lane.channel.name, "messages are refused: {reason}");
@@ -184,12 +185,12 @@ mod tests {
         assert_eq!(lane.push(message(500), now), Ok(false));
         assert_eq!(lane.push(message(0), now), Ok(false));
         assert_eq!(lane.push(message(0), now), Err(Rejected::Full));
-        assert_eq!(guard(&lane.queue).bytes, 1500);
+        assert_eq!(lane.queue.lock().bytes, 1500);
         assert_eq!(lane.take().len(), 3);
-        assert_eq!(guard(&lane.queue).bytes, 0);
+        assert_eq!(lane.queue.lock().bytes, 0);
         assert_eq!(lane.push(message(1000), now), Ok(true));
         assert_eq!(lane.clear(), 1);
-        assert_eq!(guard(&lane.queue).bytes, 0);
+        assert_eq!(lane.queue.lock().bytes, 0);
     }
 
     #[test]
@@ -207,7 +208,7 @@ mod tests {
     fn a_refused_channel_rests() {
         let now = Instant::now();
         let lane = Lane::new(CHANNEL);
-        guard(&lane.queue).refused = Some(now + REFUSED);
+        lane.queue.lock().refused = Some(now + REFUSED);
         assert_eq!(lane.push(Bytes::new(), now), Err(Rejected::Refused));
         assert_eq!(lane.push(Bytes::new(), now + REFUSED), Ok(true));
     }

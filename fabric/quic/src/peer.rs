@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Instant;
 
 use naming::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -13,7 +14,7 @@ use crate::channel::Messages;
 use crate::connection::Connection;
 use crate::lane::{self, Lane};
 use crate::link::{Backoff, Link};
-use crate::shared::{Shared, guard};
+use crate::shared::Shared;
 
 /// Addresses of a peer that are tried at most, the first ones.
 pub(crate) const MAX_ADDRESSES: usize = 8;
@@ -50,16 +51,16 @@ impl Peer {
     }
 
     pub(crate) fn link(&self) -> MutexGuard<'_, Link<Arc<Connection>>> {
-        guard(&self.link)
+        self.link.lock()
     }
 
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        guard(&self.addresses).clone()
+        self.addresses.lock().clone()
     }
 
     /// The lane of a channel, with a task that writes it.
     pub(crate) fn lane(self: &Arc<Self>, shared: &Arc<Shared>, channel: &Messages) -> Arc<Lane> {
-        let mut lanes = guard(&self.lanes);
+        let mut lanes = self.lanes.lock();
         let (lane, _) = lanes.entry(channel.number).or_insert_with(|| {
             let lane = Arc::new(Lane::new(*channel));
             let writer = lane::write(Arc::clone(shared), Arc::clone(self), Arc::clone(&lane));
@@ -70,7 +71,7 @@ impl Peer {
 
     /// Ends the tasks of all lanes.
     pub(crate) fn stop(&self) {
-        for (_, (_, writer)) in std::mem::take(&mut *guard(&self.lanes)) {
+        for (_, (_, writer)) in std::mem::take(&mut *self.lanes.lock()) {
             writer.abort();
         }
     }

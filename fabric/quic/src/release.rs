@@ -12,14 +12,15 @@
 //! The HTTP cache relies on the refusal: release 0.2.0 may answer one user's request with another user's body.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use naming::NodeId;
+use parking_lot::Mutex;
 use quinn::crypto::rustls::HandshakeData;
 
 use crate::error::{Farewell, Refusal, StreamError};
-use crate::shared::{Shared, guard};
+use crate::shared::Shared;
 
 /// The reason for refusing a peer, with the remedy. It follows the peer's name in messages.
 pub const TOO_OLD: &str =
@@ -57,22 +58,22 @@ pub(crate) struct OutdatedPeers(Mutex<BTreeMap<NodeId, Instant>>);
 
 impl OutdatedPeers {
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
-        guard(&self.0).keys().copied().collect()
+        self.0.lock().keys().copied().collect()
     }
 
     /// Records that a peer was refused as too old. Returns `true` if it is new in the list, so that the caller logs it once.
     fn insert(&self, node: NodeId, now: Instant) -> bool {
-        guard(&self.0).insert(node, now).is_none()
+        self.0.lock().insert(node, now).is_none()
     }
 
     /// Returns `true` if the peer was listed.
     fn remove(&self, node: NodeId) -> bool {
-        guard(&self.0).remove(&node).is_some()
+        self.0.lock().remove(&node).is_some()
     }
 
     /// Removes the expired refusals, and returns the peers that should be dialed again.
     fn poll(&self, now: Instant) -> Vec<NodeId> {
-        let mut refusals = guard(&self.0);
+        let mut refusals = self.0.lock();
         refusals.retain(|_, refused_at| now < *refused_at + REFUSAL_TTL);
         let due = refusals.iter().filter(|(_, refused_at)| now >= **refused_at + RECHECK_INTERVAL);
         due.map(|(node, _)| *node).collect()

@@ -3,13 +3,12 @@
 //! Only QUIC connections need the check, because each TCP connection belongs to one and ends with it.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError, RwLock};
 
 use naming::NodeId;
+use parking_lot::{Mutex, RwLock};
 use quinn::ConnectionError;
 
 use crate::error::Farewell;
-use crate::shared::guard;
 
 #[derive(Default)]
 pub(crate) struct Revoked {
@@ -21,26 +20,26 @@ pub(crate) struct Revoked {
 
 impl Revoked {
     pub(crate) fn extend(&self, nodes: &BTreeSet<NodeId>) {
-        self.nodes.write().unwrap_or_else(PoisonError::into_inner).extend(nodes);
+        self.nodes.write().extend(nodes);
     }
 
     pub(crate) fn contains(&self, peer: NodeId) -> bool {
-        self.nodes.read().unwrap_or_else(PoisonError::into_inner).contains(&peer)
+        self.nodes.read().contains(&peer)
     }
 
     pub(crate) fn refused_by(&self) -> Option<NodeId> {
-        *guard(&self.refused_by)
+        *self.refused_by.lock()
     }
 
     /// Notes the reason why a connection with `peer` has ended.
     pub(crate) fn closed_by(&self, peer: NodeId, error: &ConnectionError) {
         if Farewell::Revoked.has_caused(error) {
-            *guard(&self.refused_by) = Some(peer);
+            *self.refused_by.lock() = Some(peer);
         }
     }
 
     /// Notes that `peer` accepts this node.
     pub(crate) fn accepted_by(&self, peer: NodeId) {
-        guard(&self.refused_by).take_if(|refuser| *refuser == peer);
+        self.refused_by.lock().take_if(|refuser| *refuser == peer);
     }
 }

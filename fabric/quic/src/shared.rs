@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use naming::NodeId;
+use parking_lot::{Mutex, RwLock};
 use quinn::TransportConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
@@ -112,11 +113,11 @@ impl Shared {
     }
 
     pub(crate) fn identity(&self) -> Identity {
-        self.identity.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.identity.read().clone()
     }
 
     pub(crate) fn served(&self) -> Arc<Served> {
-        Arc::clone(&guard(&self.served))
+        Arc::clone(&self.served.lock())
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -125,12 +126,12 @@ impl Shared {
 
     /// A peer that was mentioned or that connected before.
     pub(crate) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.peers.read().get(&node).cloned()
     }
 
     /// The same, made if it is new; none if there are too many.
     pub(crate) fn peer_or_new(&self, node: NodeId) -> Option<Arc<Peer>> {
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.write();
         if let Some(peer) = peers.get(&node) {
             return Some(Arc::clone(peer));
         }
@@ -144,12 +145,12 @@ impl Shared {
     }
 
     pub(crate) fn peers(&self) -> Vec<Arc<Peer>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.peers.read().values().cloned().collect()
     }
 
     /// All connections that live.
     pub(crate) fn connections(&self) -> Vec<Arc<Connection>> {
-        guard(&self.connections).values().cloned().collect()
+        self.connections.lock().values().cloned().collect()
     }
 
     /// A connection to `peer`, dialed if there is none. Who drops the future leaves the dial to go on.
@@ -194,7 +195,7 @@ impl Shared {
             Origin::Accepted => &self.counters.connections_accepted,
         });
         tracing::debug!(node = %peer.node, address = %connection.quic.remote_address(), ?origin, "connected");
-        guard(&self.connections).insert(id, Arc::clone(&connection));
+        self.connections.lock().insert(id, Arc::clone(&connection));
         // Whoever closed the endpoint meanwhile did not see this connection.
         if self.is_closed() {
             connection.close(Farewell::Shutdown);
@@ -224,9 +225,9 @@ impl Shared {
     fn lost(&self, peer: &Peer, connection: &Connection, why: &quinn::ConnectionError) {
         let is_upgrade = connection.has_ended_by_upgrade();
         if is_upgrade {
-            *guard(&peer.upgraded_at) = Some(Instant::now());
+            *peer.upgraded_at.lock() = Some(Instant::now());
         }
-        guard(&self.connections).remove(&connection.id);
+        self.connections.lock().remove(&connection.id);
         if is_upgrade || matches!(why, quinn::ConnectionError::LocallyClosed) {
             return peer.change(|link| link.retired(connection.id));
         }
@@ -258,7 +259,7 @@ impl Shared {
             return;
         }
         self.closing.send_replace(true);
-        *guard(&self.served) = Arc::default();
+        *self.served.lock() = Arc::default();
         for peer in self.peers() {
             peer.stop();
             peer.changed.send_replace(());
@@ -269,9 +270,4 @@ impl Shared {
         self.herald.close();
         self.quinn.close(0u32.into(), b"the node shuts down");
     }
-}
-
-/// A lock on what is whole whenever it is not locked.
-pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

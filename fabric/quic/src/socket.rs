@@ -11,9 +11,10 @@ use std::future::Future;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
+use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
@@ -21,7 +22,6 @@ use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 
 use crate::burst::Burst;
-use crate::shared::guard;
 
 /// A UDP socket of a tokio runtime.
 #[derive(Debug)]
@@ -53,18 +53,18 @@ impl Socket {
 
     /// Frees the port, although closed connections still refer to this socket. Their datagrams are dropped.
     pub(crate) fn release(&self) {
-        guard(&self.io).take();
+        self.io.lock().take();
     }
 
     fn io(&self) -> Option<Arc<UdpSocket>> {
-        guard(&self.io).clone()
+        self.io.lock().clone()
     }
 
     /// Sends a burst that has not become full, after the connections have had their turns.
     async fn finish_burst(self: Arc<Self>) {
         tokio::task::yield_now().await;
         let Some(io) = self.io() else { return };
-        let flush = || guard(&self.burst).flush(|burst| self.state.send((&*io).into(), burst));
+        let flush = || self.burst.lock().flush(|burst| self.state.send((&*io).into(), burst));
         // This fails only if the runtime ends: quinn takes errors of the network for lost datagrams.
         let _ = io.async_io(Interest::WRITABLE, flush).await;
     }
@@ -77,7 +77,7 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let Some(io) = self.io() else { return Ok(()) };
-        let push = || guard(&self.burst).push(transmit, |burst| self.state.send((&*io).into(), burst));
+        let push = || self.burst.lock().push(transmit, |burst| self.state.send((&*io).into(), burst));
         let begins_burst = io.try_io(Interest::WRITABLE, push)?;
         if begins_burst && let Some(this) = self.this.upgrade() {
             self.runtime.spawn(this.finish_burst());

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use naming::{Name, NameRef};
 use node_budget::limit;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::status::{Counting, DiskStatus};
 use crate::{DiskSettings, OpenError, Stored};
@@ -274,7 +275,7 @@ impl Disk {
     }
 
     fn index_condition(&self) -> MutexGuard<'_, index::Condition> {
-        self.index_condition.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index_condition.lock()
     }
 
     /// Bypasses the disk after an error.

@@ -4,7 +4,7 @@
 //! drive hides nothing. While any drive works, one that is bypassed counts as empty.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{future, io};
 
@@ -198,8 +198,7 @@ impl Drives {
     /// Ends the pins on all drives that one of them could not hold.
     pub(crate) fn end_lost_pins(&self) {
         for disk in self.disks() {
-            let lost =
-                Arc::new(std::mem::take(&mut *disk.lost_pins.lock().unwrap_or_else(PoisonError::into_inner)));
+            let lost = Arc::new(std::mem::take(&mut *disk.lost_pins.lock()));
             for drive in self.healthy().filter(|drive| !lost.is_empty() && !std::ptr::eq(&*drive.disk, disk))
             {
                 let lost = Arc::clone(&lost);

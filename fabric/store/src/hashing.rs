@@ -3,8 +3,10 @@
 //! They are not tokio's blocking threads: a file system that hangs may occupy all of those.
 
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::thread::{self, available_parallelism};
+
+use parking_lot::Mutex;
 
 /// Fewer bytes are hashed in less time than another thread needs to wake.
 const MIN_BYTES: usize = 64 << 10;
@@ -19,7 +21,7 @@ static JOBS: LazyLock<SyncSender<Job>> = LazyLock::new(|| {
     let jobs = Arc::new(Mutex::new(jobs));
     for _ in 0..threads {
         let jobs = Arc::clone(&jobs);
-        let next = move || jobs.lock().unwrap_or_else(PoisonError::into_inner).recv().ok();
+        let next = move || jobs.lock().recv().ok();
         // If no thread starts, the channel is closed and callers hash.
         _ = thread::Builder::new()
             .name("store-hash".to_owned())

@@ -1,10 +1,10 @@
 //! Chunks that are in memory only, until the disk has caught up. They came while it was behind, or were used after it had evicted them.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use naming::{Name, NameRef};
 use node_budget::limit;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The memory for names. Other chunks reach the disk when they are fetched again.
 pub(crate) const MAX_BYTES: u64 = 4 << 20;
@@ -24,7 +24,7 @@ pub(crate) struct Names {
 impl Late {
     /// The names. Whoever removes a chunk, or lets the disk write it, holds this lock, so that a removed chunk does not come back.
     pub(crate) fn names(&self) -> MutexGuard<'_, Names> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

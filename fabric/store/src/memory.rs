@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use naming::{Name, NameRef};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use crate::Chunk;
 use crate::ordered::{SharedName, from, to_name};
@@ -39,14 +40,14 @@ impl Memory {
 
     /// Returns a chunk. That is no use of it: see [`touch`](Self::touch).
     pub(crate) fn get(&self, key: Key, name: NameRef<'_>) -> Option<Chunk> {
-        let shard = read(self.shard(key));
+        let shard = self.shard(key).read();
         shard.get(&key).filter(|(found, _)| **found == *name.as_bytes()).map(|(_, chunk)| chunk.clone())
     }
 
     /// Notes a read, unless another thread holds the ranking. The next read of a hot chunk makes up for that.
     pub(crate) fn touch(&self, key: Key, used: Use) {
         if used.is_repeated
-            && let Ok(mut ranking) = self.ranking.try_lock()
+            && let Some(mut ranking) = self.ranking.try_lock()
         {
             ranking.read(key, used);
         }
@@ -106,7 +107,7 @@ impl Memory {
     }
 
     pub(crate) fn chunks(&self) -> u64 {
-        self.shards.iter().map(|shard| read(shard).len() as u64).sum()
+        self.shards.iter().map(|shard| shard.read().len() as u64).sum()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -118,11 +119,11 @@ impl Memory {
     }
 
     fn ranking(&self) -> MutexGuard<'_, Ranking> {
-        self.ranking.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ranking.lock()
     }
 
     fn names(&self) -> MutexGuard<'_, BTreeSet<SharedName>> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        self.names.lock()
     }
 
     fn shard(&self, key: Key) -> &RwLock<Shard> {
@@ -130,10 +131,6 @@ impl Memory {
     }
 
     fn write(&self, key: Key) -> RwLockWriteGuard<'_, Shard> {
-        self.shard(key).write().unwrap_or_else(PoisonError::into_inner)
+        self.shard(key).write()
     }
-}
-
-fn read(shard: &RwLock<Shard>) -> RwLockReadGuard<'_, Shard> {
-    shard.read().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -311,7 +311,7 @@ impl Store {
     /// Replaces the limits of origins. One that is beyond its share of a full drive evicts only its own chunks.
     pub fn set_shares(&self, shares: &Shares) {
         for disk in self.0.drives.disks() {
-            disk.shares.lock().unwrap_or_else(PoisonError::into_inner).clone_from(shares);
+            disk.shares.lock().clone_from(shares);
         }
     }
 

@@ -13,11 +13,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use naming::Name;
+use parking_lot::{Condvar, Mutex};
 use tempfile::TempDir;
 
 use crate::disk::{Device, Tuning, Wrap};
@@ -57,15 +58,17 @@ struct Faults {
 
 impl Faults {
     fn set(&self, fault: Fault) {
-        *self.now.lock().unwrap() = fault;
+        *self.now.lock() = fault;
         self.changed.notify_all();
     }
 
     fn pass(&self, is_read: bool) -> io::Result<Fault> {
-        let now = self.now.lock().unwrap();
+        let mut fault = self.now.lock();
         self.hanging.fetch_add(1, Ordering::SeqCst);
         let hangs = |now: &mut Fault| *now == Fault::Hangs || (is_read && *now == Fault::ReadsHang);
-        let now = *self.changed.wait_while(now, hangs).unwrap();
+        self.changed.wait_while(&mut fault, hangs);
+        let now = *fault;
+        drop(fault);
         self.hanging.fetch_sub(1, Ordering::SeqCst);
         match now {
             Fault::Fails => Err(io::Error::other("the disk is broken")),

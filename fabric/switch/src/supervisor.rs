@@ -1,9 +1,9 @@
 //! The thread that watches the ports. It opens a port again that needs a reset, or whose interface was created anew. It names
 //! the reason while a port does not work. The other ports go on meanwhile.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use fabric_dataplane::io::PortId;
 use fabric_dataplane::stations::Stations;
 use fabric_dpdk::{PortProblem, PortSpec, Ports};
 use node_part::BoxError;
+use parking_lot::Mutex;
 
 use crate::host::Host;
 use crate::kernel::Kernel;
@@ -67,7 +68,7 @@ impl Supervisor {
                     stripping = watched.check_vlan_tags();
                 }
                 found.faults.extend_from_slice(&stripping);
-                published.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
+                published.lock().clone_from(&found);
                 if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
@@ -77,7 +78,7 @@ impl Supervisor {
     }
 
     pub(crate) fn problems(&self) -> Problems {
-        self.problems.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.problems.lock().clone()
     }
 }
 

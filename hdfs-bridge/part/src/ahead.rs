@@ -5,13 +5,14 @@
 //! Tasks of a job mostly read one block each, and only the first bytes of the next one, so nothing is fetched for them.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use fabric_content::{Object, OriginError};
 use naming::{Digest, Name};
 use node_budget::limit;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -93,7 +94,7 @@ impl ReadAhead {
     /// Waits until `bytes` more are within the limit.
     async fn pace(&self, bytes: u64) {
         let until = {
-            let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut free = self.free.lock();
             *free =
                 (*free).max(Instant::now()) + Duration::from_secs_f64(bytes as f64 / self.per_second as f64);
             *free

@@ -7,7 +7,7 @@
 //! A client whose block is unknown here, such as after a restart of the node, asks the NameNode again and comes back.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
@@ -18,6 +18,7 @@ use hdfs_bridge::proto::{Block, EncryptionKey, Token};
 use hdfs_bridge::token;
 use naming::Digest;
 use node_budget::limit;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use subtle::ConstantTimeEq as _;
 
@@ -71,7 +72,7 @@ impl Blocks {
         for known in located.known() {
             let Served { block, token, replicas, .. } = known.served();
             if let Some(data_node) = replicas.first() {
-                *self.data_node.lock().unwrap_or_else(PoisonError::into_inner) = Some(data_node.address);
+                *self.data_node.lock() = Some(data_node.address);
             }
             // Without tokens, readers of a snapshot share the entry with those of the longer file.
             let key = key(block, &token.identifier);
@@ -85,7 +86,7 @@ impl Blocks {
 
     /// Returns any DataNode of the cluster.
     pub(crate) fn data_node(&self) -> Option<SocketAddr> {
-        *self.data_node.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.data_node.lock()
     }
 
     /// Returns the block, if `token` is valid for it.

@@ -7,8 +7,8 @@
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -19,6 +19,7 @@ use hdfs_bridge::placement::{self, Placement};
 use hdfs_bridge::rpc::{self, Call, Method};
 use node_part::listen::Linger;
 use node_part::{Draining, GRACE};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{
     AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, Interest, copy_bidirectional,
 };
@@ -270,7 +271,7 @@ impl Connection {
     }
 
     fn calls(&self) -> MutexGuard<'_, HashMap<u32, Call>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.calls.lock()
     }
 }
 

@@ -57,7 +57,7 @@ mod web;
 mod wire;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -76,6 +76,7 @@ use node_part::metrics::Metrics;
 use node_part::report::Report;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -186,7 +187,7 @@ impl HdfsPart {
     }
 
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
-        let begins = self.begins.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let begins = self.begins.lock().take();
         let Some(Listeners { calls, reads, web }) = begins else { return Ok(()) };
         let (mut listeners, mut probes) = (JoinSet::new(), JoinSet::new());
         let mut entries = Vec::new();

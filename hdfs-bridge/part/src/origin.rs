@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use hdfs_bridge::login::{ANY_PROTECTION, Protection, offered};
 use hdfs_bridge::proto::{ClientHeader, ReadBlock, Status, TransferReply};
 use hdfs_bridge::transfer::{MAX_REQUEST, Operation, request};
 use naming::Rack;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -252,7 +253,7 @@ impl DataNodes {
         };
         match timeout(CONNECT, asked).await.map_err(io::Error::from).flatten() {
             Ok(offered) => {
-                *self.offered.lock().unwrap_or_else(PoisonError::into_inner) = Some(offered.clone());
+                *self.offered.lock() = Some(offered.clone());
                 offered
             }
             Err(error) => {
@@ -263,7 +264,7 @@ impl DataNodes {
     }
 
     fn offered_before(&self) -> Option<String> {
-        self.offered.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.offered.lock().clone()
     }
 
     /// Whether DataNodes give blocks only to clients who log in.
@@ -356,10 +357,10 @@ impl DataNodes {
     }
 
     fn silent(&self) -> MutexGuard<'_, HashMap<SocketAddr, Instant>> {
-        self.silent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.silent.lock()
     }
 
     fn idle(&self) -> MutexGuard<'_, HashMap<Place, Vec<(Instant, Stream)>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 }

@@ -7,8 +7,8 @@ mod file;
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::Json;
@@ -27,6 +27,7 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use node_part::http::{Limits, Peer};
 use node_part::{BoxError, Draining};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, timeout};
@@ -237,7 +238,7 @@ impl Proxy {
 
     /// Asks a NameNode whether it is the active one.
     async fn turn(&self, index: usize) -> Turn {
-        let confirmed = || self.confirmed.lock().unwrap_or_else(PoisonError::into_inner);
+        let confirmed = || self.confirmed.lock();
         if confirmed().is_some_and(|(known, at)| known == index && at.elapsed() < ROLE_TTL) {
             return Turn::Now;
         }

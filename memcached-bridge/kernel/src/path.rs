@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::mpsc::{self, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError};
+use std::sync::{Arc, Once, OnceLock};
 use std::thread::{self, JoinHandle};
 
 use memcached_bridge::offers::Offers;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use socket2::Socket;
 
@@ -228,7 +229,7 @@ impl KernelPath {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

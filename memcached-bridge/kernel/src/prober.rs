@@ -5,11 +5,12 @@
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use socket2::Socket;
 
 use crate::journal::{Journal, Record};
@@ -51,7 +52,7 @@ impl Prober {
     }
 
     pub(crate) fn journal(&self) -> MutexGuard<'_, Journal> {
-        lock(&self.journal)
+        self.journal.lock()
     }
 
     /// Tells a client that its connection is gone, and then removes the record from the journal.
@@ -101,7 +102,7 @@ impl Probes {
     }
 
     fn add(&mut self, mut record: Record) {
-        let mut journal = lock(&self.journal);
+        let mut journal = self.journal.lock();
         if record.reset_at == 0 {
             record.reset_at = unix_time();
             journal.update(&record);
@@ -119,7 +120,7 @@ impl Probes {
         let now = Instant::now();
         for (record, socket, deadline) in std::mem::take(&mut self.open) {
             if is_confirmed(&socket) {
-                lock(&self.journal).remove(&record);
+                self.journal.lock().remove(&record);
             } else if now < deadline {
                 self.open.push((record, socket, deadline));
             } else {
@@ -150,7 +151,7 @@ impl Probes {
         if age < MAX_AGE {
             self.waiting.push_back((record, now + (age / 8).min(MAX_PAUSE)));
         } else {
-            lock(&self.journal).remove(&record);
+            self.journal.lock().remove(&record);
         }
     }
 }
@@ -163,8 +164,4 @@ fn is_confirmed(probe: &Socket) -> bool {
 
 fn unix_time() -> u32 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as u32
-}
-
-fn lock(journal: &Mutex<Journal>) -> MutexGuard<'_, Journal> {
-    journal.lock().unwrap_or_else(PoisonError::into_inner)
 }

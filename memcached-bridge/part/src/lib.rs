@@ -30,7 +30,7 @@ pub mod proxy;
 pub mod status;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -51,6 +51,7 @@ use node_part::metrics::Metrics;
 use node_part::report::{Report, Setting};
 use node_part::status::Status;
 use node_part::{BoxError, Draining, GRACE, Part};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -254,7 +255,7 @@ impl Part for Memcached {
 
     /// Pools and routes over TCP change with a reload, and so do the servers of pools on the packet path.
     fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
-        let config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let config = self.config.lock();
         let new = Config::read(new, fabric_switch::Config::read(new).as_ref());
         config.reloads(path, &new)
     }
@@ -268,7 +269,7 @@ impl Part for Memcached {
         if let Some((embedded, new)) = self.embedded.as_ref().zip(new.embedded.as_ref()) {
             embedded.reload(new)?;
         }
-        let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut config = self.config.lock();
         let merged = config.reloaded(new);
         if let Some(proxies) = self.proxies.get() {
             proxies.reload(&merged)?;
@@ -296,7 +297,7 @@ impl Part for Memcached {
             let mut tasks = JoinSet::new();
             // Not earlier: a start that fails leaves the items on disk to the next one.
             self.embedded.iter().try_for_each(|embedded| embedded.begin())?;
-            if let Some(opened) = self.opened.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            if let Some(opened) = self.opened.lock().take() {
                 tasks.spawn(opened.serve(draining.clone(), GRACE));
             }
             tasks.spawn(Discovery::run(Arc::clone(&self), draining.clone()));

@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::reply::MetaGetReply;
 use memcached_bridge::protocol::{Head, Protocol, Verb, ascii, render};
+use parking_lot::Mutex;
 
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::backend::BackendId;
@@ -47,7 +47,7 @@ impl Tokens {
     }
 
     fn change<R>(&self, change: impl FnOnce(&mut BTreeMap<Vec<u8>, Token>) -> R) -> R {
-        let mut by_key = self.by_key.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_key = self.by_key.lock();
         let result = change(&mut by_key);
         self.has_any.store(!by_key.is_empty(), Ordering::Relaxed);
         result

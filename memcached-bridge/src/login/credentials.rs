@@ -2,8 +2,8 @@
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use subtle::{Choice, ConstantTimeEq};
 
 /// The longest user name or password in bytes (RFC 4616 wants 255 to be taken).
@@ -85,12 +85,12 @@ impl Credentials {
 
     /// Takes on the users of `new`. The counters go on, and clients that have logged in stay.
     pub fn replace(&self, new: Self) {
-        let users = new.users.into_inner().unwrap_or_else(PoisonError::into_inner);
-        *self.users.write().unwrap_or_else(PoisonError::into_inner) = users;
+        let users = new.users.into_inner();
+        *self.users.write() = users;
     }
 
     fn users(&self) -> RwLockReadGuard<'_, Vec<User>> {
-        self.users.read().unwrap_or_else(PoisonError::into_inner)
+        self.users.read()
     }
 
     /// Whether `password` is that of `name`. Looks at every user in any case.

@@ -11,11 +11,12 @@ mod unix;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
@@ -220,7 +221,7 @@ async fn accept_by<T, F: Future<Output = io::Result<T>>>(accept: impl Fn() -> F)
 
 /// Logs the first failure to accept a connection, and that accepting works again.
 fn log(error: Option<&io::Error>) {
-    let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut failures = FAILURES.lock();
     match error {
         None => {
             if let Some(failed) = failures.end(Instant::now()) {

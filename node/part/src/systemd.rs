@@ -14,10 +14,10 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::linux::fs::MetadataExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use listenfd::ListenFd;
 use nix::sys::socket::{self, AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, UnixAddr};
+use parking_lot::Mutex;
 use socket2::Socket;
 
 use crate::listen::handover;
@@ -66,7 +66,7 @@ pub fn inherit() {
 
 /// Reports that the node serves, and gives systemd copies of its listeners.
 pub fn ready() {
-    let mut kept = lock(&KEPT);
+    let mut kept = KEPT.lock();
     kept.retain(|kept| kept.is_open() && kept.store());
     IS_READY.store(true, Ordering::Relaxed);
     notify("READY=1");
@@ -74,7 +74,7 @@ pub fn ready() {
 
 /// Has systemd close all its copies, because the node has failed, and may fail again.
 pub fn release_all() {
-    lock(&KEPT).drain(..).for_each(|kept| _ = release(kept.inode));
+    KEPT.lock().drain(..).for_each(|kept| _ = release(kept.inode));
 }
 
 /// Reports the state of the service, such as `READY=1`.
@@ -103,7 +103,7 @@ pub fn appoint(pid: u32) {
 /// Asks systemd to keep `listener` open while the node restarts.
 pub(crate) fn keep(listener: &Socket) {
     let Some(new) = Descriptor::of(listener) else { return };
-    let mut kept = lock(&KEPT);
+    let mut kept = KEPT.lock();
     if !IS_READY.load(Ordering::Relaxed) || new.store() {
         kept.push(new);
     }
@@ -112,7 +112,7 @@ pub(crate) fn keep(listener: &Socket) {
 /// Has systemd close its copies of listeners that the node has closed. Returns whether there were any. Must be called often: until
 /// then, clients can connect to these addresses, and nobody answers.
 pub fn release_closed() -> bool {
-    let mut kept = lock(&KEPT);
+    let mut kept = KEPT.lock();
     let before = kept.len();
     kept.retain(|kept| kept.is_open() || !release(kept.inode));
     kept.len() < before
@@ -139,8 +139,4 @@ fn send(message: &str, descriptors: &[RawFd]) -> io::Result<bool> {
     let text = [IoSlice::new(message.as_bytes())];
     socket::sendmsg(from.as_raw_fd(), &text, copies, MsgFlags::empty(), Some(&address))?;
     Ok(true)
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

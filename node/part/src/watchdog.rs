@@ -1,9 +1,11 @@
 //! Feeds the watchdog of systemd while all watched threads make progress. systemd restarts a node that is frozen or stuck.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{env, io, process, thread};
+
+use parking_lot::Mutex;
 
 use crate::systemd;
 
@@ -25,7 +27,7 @@ impl Heartbeat {
     /// Begins to watch a thread. The log has its `name` if it is stuck.
     pub fn new(name: &'static str) -> Arc<Self> {
         let heartbeat = Arc::new(Self { name, has_beaten: true.into() });
-        let mut watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = WATCHED.lock();
         watched.retain(|other| other.strong_count() > 0);
         watched.push(Arc::downgrade(&heartbeat));
         heartbeat
@@ -81,7 +83,7 @@ fn feed(timeout: Duration) {
 
 /// Begins a new round if all heartbeats have beaten in this one. Otherwise returns the name of one that has not.
 fn end_round() -> Result<(), &'static str> {
-    let watched = WATCHED.lock().unwrap_or_else(PoisonError::into_inner);
+    let watched = WATCHED.lock();
     let all = || watched.iter().filter_map(Weak::upgrade);
     if let Some(stuck) = all().find(|heartbeat| !heartbeat.has_beaten.load(Relaxed)) {
         return Err(stuck.name);

@@ -5,11 +5,11 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{PoisonError, RwLock};
 
 use axum::http::{HeaderMap, header};
 use node_part::http::Peer;
 use node_part::listen::local_user;
+use parking_lot::RwLock;
 use subtle::ConstantTimeEq as _;
 
 use super::socket_user::socket_user;
@@ -54,7 +54,7 @@ impl Rights {
             |path| Token::read(path).inspect_err(|error| tracing::warn!(error, "no token is accepted")).ok();
         let token = path.and_then(read);
         self.has_token_file.store(path.is_some(), Relaxed);
-        *self.token.write().unwrap_or_else(PoisonError::into_inner) = token;
+        *self.token.write() = token;
     }
 
     pub(super) async fn may_change(&self, peer: Peer, headers: &HeaderMap, is_reload: bool) -> bool {
@@ -65,7 +65,7 @@ impl Rights {
 
     fn has_token(&self, headers: &HeaderMap) -> bool {
         let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
-        let token = self.token.read().unwrap_or_else(PoisonError::into_inner);
+        let token = self.token.read();
         shown.zip(token.as_ref()).is_some_and(|((scheme, shown), Token(token))| {
             scheme.eq_ignore_ascii_case("bearer") && bool::from(shown.as_bytes().ct_eq(token.as_bytes()))
         })

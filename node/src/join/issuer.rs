@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use fabric_quic::pki::files::{self, Readers};
@@ -11,13 +11,13 @@ use naming::{HostPort, NodeId};
 use node_join::ledger::{Ledger, Refusal, Term};
 use node_join::{Id, Sha256, Token, sha256};
 use node_part::BoxError;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::RootCertStore;
 use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
 
-use super::part::lock;
 use super::tls::{self, Credentials};
 use super::unix;
 
@@ -105,7 +105,7 @@ impl Issuer {
     }
 
     pub(super) fn ca(&self) -> Arc<Ca> {
-        Arc::clone(&lock(&self.ca))
+        Arc::clone(&self.ca.lock())
     }
 
     /// Returns a message with its remedy if the clock is before the CA's beginning.
@@ -123,7 +123,7 @@ impl Issuer {
 
     /// Returns the CA for a new signature. Fails during the [`CLOCK_GRACE`].
     fn signer(&self) -> Result<Arc<Ca>, BoxError> {
-        let mut since = lock(&self.behind_since);
+        let mut since = self.behind_since.lock();
         let Some(problem) = self.clock_problem() else {
             *since = None;
             return Ok(self.ca());
@@ -136,7 +136,7 @@ impl Issuer {
 
     /// Reads the CA's files again. After an error, the old CA stays in use.
     pub(super) fn reload(&self) -> Result<(), BoxError> {
-        *lock(&self.ca) = Ca::open(&self.folder)?;
+        *self.ca.lock() = Ca::open(&self.folder)?;
         Ok(())
     }
 
@@ -153,7 +153,7 @@ impl Issuer {
     }
 
     pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ledger.lock()
     }
 
     /// Changes the ledger, and returns once that is on disk. An error changes nothing.

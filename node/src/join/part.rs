@@ -2,8 +2,8 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -22,6 +22,7 @@ use node_part::listen::{self, ListenError};
 use node_part::metrics::Metrics;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::spawn_blocking;
 use tokio_rustls::rustls::pki_types::CertificateDer;
@@ -68,10 +69,6 @@ impl Settings {
     fn new(config: &Config, document: &Document<'_>) -> Self {
         Self { life: config.life, origins: sections::origins(&document.values()).cloned().collect() }
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Join {
@@ -161,7 +158,7 @@ impl Server {
         shown: &CertificateDer<'_>,
         client: SocketAddr,
     ) -> Result<Reply, BoxError> {
-        let Settings { life, origins } = lock(&self.settings).clone();
+        let Settings { life, origins } = self.settings.lock().clone();
         self.check_not_revoked(shown)?;
         let Request::Join { token, name } = request else {
             let (node, certificate) = self.issuer.renew(shown, life)?;
@@ -256,14 +253,14 @@ impl Part for Join {
         let config = self.reloadable(new).unwrap_or_else(|| self.renewal.config());
         if let Some(server) = &self.server {
             server.issuer.reload()?;
-            *lock(&server.settings) = Settings::new(&config, new);
+            *server.settings.lock() = Settings::new(&config, new);
         }
         self.renewal.configure(config);
         Ok(())
     }
 
     fn run(self: Arc<Self>, mut draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
-        let listener = lock(&self.listener).take();
+        let listener = self.listener.lock().take();
         async move {
             let mut tasks = tokio::task::JoinSet::new();
             tasks.spawn(Arc::clone(&self.renewal).keep());

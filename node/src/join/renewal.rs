@@ -1,6 +1,6 @@
 //! Keeps this node's certificate valid. It is renewed after a third of its lifetime, so the issuer may be down for the other two thirds.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use fabric_quic::pki::{Facts, SKEW, date, facts};
@@ -9,13 +9,13 @@ use naming::HostPort;
 use naming_directory_part::Directory;
 use node_join::message::{Reply, Request};
 use node_part::BoxError;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 
 use super::certificate::{self, ClockMismatch, install};
 use super::issuer::Issuer;
 use super::kind::{Config, Role};
-use super::part::lock;
 use super::published;
 use super::tls::{self, Credentials};
 
@@ -80,7 +80,7 @@ impl Renewal {
     }
 
     pub(super) fn failure(&self) -> Option<Failure> {
-        lock(&self.failure).clone()
+        self.failure.lock().clone()
     }
 
     pub(super) fn describe(&self) -> String {
@@ -103,7 +103,7 @@ impl Renewal {
             return None;
         }
         // After an ordinary renewal, the replaced certificate is valid until the next renewal and beyond.
-        let replaced = lock(&self.replaced).clone()?;
+        let replaced = self.replaced.lock().clone()?;
         if replaced.is_valid_at(SystemTime::now()) {
             return None;
         }
@@ -118,7 +118,7 @@ impl Renewal {
         let mut configured = self.config.subscribe();
         loop {
             let pause = self.step().await;
-            *lock(&self.replaced) = block_in_place(|| certificate::last_replaced(&self.files));
+            *self.replaced.lock() = block_in_place(|| certificate::last_replaced(&self.files));
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 _ = configured.changed() => {}
@@ -165,7 +165,7 @@ impl Renewal {
 
     /// Stores the outcome of a step. Logs a failure if it is new, or its urgency has changed.
     fn report(&self, failure: Option<Failure>) {
-        let before = std::mem::replace(&mut *lock(&self.failure), failure.clone());
+        let before = std::mem::replace(&mut *self.failure.lock(), failure.clone());
         if let Some(failure) =
             failure.filter(|failure| before.is_none_or(|before| before.is_urgent != failure.is_urgent))
         {

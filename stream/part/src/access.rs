@@ -2,19 +2,18 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiVersionsRequest;
 use node_part::tls::{Connector, Stream};
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use stream::login::Login;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::cluster::lock;
 use crate::connection::{Connection, MAX_ANSWER, question};
 use crate::{BoxError, Config};
 
@@ -77,7 +76,7 @@ impl Access {
         message: &[u8],
         lost: &Notify,
     ) -> Result<(Bytes, Connection), BoxError> {
-        let idle = lock(&self.idle).get_mut(broker).and_then(Vec::pop);
+        let idle = self.idle.lock().get_mut(broker).and_then(Vec::pop);
         if let Some((mut connection, _)) = idle {
             match connection.exchange(message, MAX_ANSWER).await {
                 Ok(answer) => return Ok((answer, connection)),
@@ -110,12 +109,12 @@ impl Access {
 
     /// Keeps a connection for the next request.
     pub(crate) fn keep(&self, broker: &str, connection: Connection) {
-        lock(&self.idle).entry(broker.to_owned()).or_default().push((connection, Instant::now()));
+        self.idle.lock().entry(broker.to_owned()).or_default().push((connection, Instant::now()));
     }
 
     /// Closes the connections that have not been used for a while.
     pub(crate) fn close_idle(&self) {
-        lock(&self.idle).retain(|_, connections| {
+        self.idle.lock().retain(|_, connections| {
             connections.retain(|(_, used)| used.elapsed() < IDLE);
             !connections.is_empty()
         });

@@ -1,7 +1,7 @@
 //! The brokers and their topics, and requests of the node itself.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -10,6 +10,7 @@ use kafka_protocol::messages::metadata_response::{
 };
 use kafka_protocol::messages::{FetchRequest, FetchResponse, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Request, StrBytes};
+use parking_lot::{Mutex, MutexGuard};
 use stream::ranges::Log;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -102,12 +103,12 @@ impl Cluster {
     }
 
     pub(crate) fn access(&self) -> Arc<Access> {
-        Arc::clone(&lock(&self.access))
+        Arc::clone(&self.access.lock())
     }
 
     /// Takes on other credentials. Further requests use new connections.
     pub(crate) fn set_access(&self, access: Access) {
-        *lock(&self.access) = Arc::new(access);
+        *self.access.lock() = Arc::new(access);
     }
 
     /// Looks at the cluster again if a client was told newer facts: a topic that was made again, more partitions, or a new leader.
@@ -132,7 +133,7 @@ impl Cluster {
         let mut is_new = false;
         for topic in topics {
             if !self.known().topics.contains_key(topic) {
-                lock(&self.followed).insert(topic.to_owned());
+                self.followed.lock().insert(topic.to_owned());
                 is_new = true;
             }
         }
@@ -151,7 +152,7 @@ impl Cluster {
             return Ok(());
         }
         let begun = Instant::now();
-        let names: Vec<String> = lock(&self.followed).iter().cloned().collect();
+        let names: Vec<String> = self.followed.lock().iter().cloned().collect();
         let topic = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let topics = names.iter().map(topic).collect();
         let request =
@@ -181,7 +182,7 @@ impl Cluster {
                 _ => {}
             }
         }
-        let mut followed = lock(&self.followed);
+        let mut followed = self.followed.lock();
         for gone in
             names.iter().filter(|name| !known.topics.contains_key(*name) && !known.refused.contains(*name))
         {
@@ -223,7 +224,7 @@ impl Cluster {
     pub(crate) fn any(&self) -> Vec<String> {
         let others = self.expected().into_iter().filter(|address| !self.bootstrap.contains(address));
         let mut all: Vec<String> = self.bootstrap.iter().cloned().chain(others).collect();
-        let health = lock(&self.health);
+        let health = self.health.lock();
         all.sort_by_key(|address| health.get(address).is_some_and(Option::is_some));
         all
     }
@@ -352,7 +353,7 @@ impl Cluster {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        lock(&self.known)
+        self.known.lock()
     }
 }
 
@@ -367,9 +368,4 @@ pub(crate) fn topic_id(id: u128) -> MetadataRequestTopic {
     MetadataRequestTopic::default()
         .with_name(None)
         .with_topic_id(format!("{id:032x}").parse().unwrap_or_default())
-}
-
-/// Locks a table. A panic of another thread leaves it whole.
-pub(crate) fn lock<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,14 +1,13 @@
 //! Counters of the part, and of each topic and view.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use stream::ranges::{Amount, Failures};
-
-use crate::cluster::lock;
 
 /// How long the slowest reader of a partition counts for its lag after it has read.
 const RECENT: Duration = Duration::from_secs(10);
@@ -90,7 +89,7 @@ pub(crate) struct TopicStatus {
 impl Counts {
     /// Returns the counters of a topic or view.
     pub(crate) fn topic(&self, topic: &str) -> Arc<Flow> {
-        let mut topics = lock(&self.topics);
+        let mut topics = self.topics.lock();
         match topics.get(topic) {
             Some(flow) => Arc::clone(flow),
             None => Arc::clone(topics.entry(topic.to_owned()).or_default()),
@@ -100,7 +99,7 @@ impl Counts {
     /// Notes why consumers of a topic or view get no records, or that they do. Views of other nodes have no name.
     pub(crate) fn note_failure(&self, topic: &str, failure: Option<String>) {
         if !topic.is_empty()
-            && std::mem::replace(&mut *lock(&self.topic(topic).failure), failure.clone()) != failure
+            && std::mem::replace(&mut *self.topic(topic).failure.lock(), failure.clone()) != failure
             && let Some(error) = failure
         {
             tracing::error!(topic, error, "consumers get no records");
@@ -112,7 +111,7 @@ impl Counts {
         if view.is_empty() {
             return;
         }
-        let old = lock(&self.topic(view).stops).insert(partition, (error.clone(), Instant::now()));
+        let old = self.topic(view).stops.lock().insert(partition, (error.clone(), Instant::now()));
         if old.is_none_or(|(old, _)| old != error) {
             tracing::error!(view, error, "consumers get no further records");
         }
@@ -121,11 +120,11 @@ impl Counts {
     /// Returns the reads that got records, and their bytes, over all topics and views.
     pub(crate) fn served(&self) -> (u64, u64) {
         let add = |(reads, bytes), flow: &Arc<Flow>| (reads + flow.reads.get(), bytes + flow.bytes_out.get());
-        lock(&self.topics).values().fold((0, 0), add)
+        self.topics.lock().values().fold((0, 0), add)
     }
 
     pub(crate) fn topics(&self) -> Vec<TopicStatus> {
-        let topics = lock(&self.topics);
+        let topics = self.topics.lock();
         topics.iter().map(|(topic, flow)| flow.status(topic)).collect()
     }
 }
@@ -134,7 +133,7 @@ impl Flow {
     /// Counts an answer: what the consumer would have read, and what it got. Records end a failure.
     pub(crate) fn add(&self, read: Amount, sent: Amount) {
         if sent.bytes > 0 {
-            *lock(&self.failure) = None;
+            *self.failure.lock() = None;
             self.reads.add(1);
         }
         self.records_in.add(read.records);
@@ -147,7 +146,7 @@ impl Flow {
     pub(crate) fn add_failures(&self, view: &str, failures: &Failures) {
         let Some(reason) = &failures.reason else { return };
         self.records_failed.add(failures.records);
-        let mut last = lock(&self.reason);
+        let mut last = self.reason.lock();
         let logged = last.as_ref().map(|(_, logged)| *logged).filter(|logged| logged.elapsed() < REMINDER);
         if logged.is_none() {
             let records = self.records_failed.get();
@@ -163,7 +162,7 @@ impl Flow {
 
     /// Notes how far a reader is from the end of a partition.
     pub(crate) fn note_lag(&self, partition: i32, lag: i64) {
-        let (mut lags, now) = (lock(&self.lags), Instant::now());
+        let (mut lags, now) = (self.lags.lock(), Instant::now());
         let known = lags.entry(partition).or_insert((lag, now));
         if lag >= known.0 || now.duration_since(known.1) > RECENT {
             *known = (lag, now);
@@ -172,7 +171,7 @@ impl Flow {
 
     fn status(&self, topic: &str) -> TopicStatus {
         let stop =
-            lock(&self.stops).values().find(|(_, met)| met.elapsed() < RECENT).map(|(stop, _)| stop.clone());
+            self.stops.lock().values().find(|(_, met)| met.elapsed() < RECENT).map(|(stop, _)| stop.clone());
         TopicStatus {
             topic: topic.to_owned(),
             source: None,
@@ -180,10 +179,10 @@ impl Flow {
             bytes_in: self.bytes_in.get(),
             records_out: self.records_out.get(),
             bytes_out: self.bytes_out.get(),
-            lag: lock(&self.lags).values().map(|(lag, _)| lag.max(&0)).sum(),
-            failure: lock(&self.failure).clone().or(stop),
+            lag: self.lags.lock().values().map(|(lag, _)| lag.max(&0)).sum(),
+            failure: self.failure.lock().clone().or(stop),
             records_failed: self.records_failed.get(),
-            undecodable: lock(&self.reason).as_ref().map(|(reason, _)| reason.to_string()),
+            undecodable: self.reason.lock().as_ref().map(|(reason, _)| reason.to_string()),
         }
     }
 }

@@ -18,13 +18,14 @@ mod requests;
 mod routing;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex};
 use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared, ready};
+use parking_lot::Mutex;
 use stream::batch::batches;
 use stream::polls::{Ask, Demand, Position, Read};
 use stream::predicate::OnError;
@@ -37,7 +38,7 @@ use self::brokers::Advice;
 pub(crate) use self::ends::Ends;
 use self::ledger::Ledger;
 use self::routing::Route;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::Cluster;
 use crate::codes::{NOT_LEADER, OUT_OF_RANGE};
 use crate::counts::Counts;
 use crate::neighbours::Neighbours;
@@ -152,7 +153,7 @@ impl Fetches {
 
     /// Returns whether an answer without records could mislead: the last read has failed, or the partition may have grown unseen.
     pub(crate) fn is_in_doubt(&self, wanted: &Wanted, demand: &Demand) -> bool {
-        let ledger = lock(&self.ledger);
+        let ledger = self.ledger.lock();
         let serving = || {
             let (route, read) = self.route(wanted)?;
             let (route, read) = self.substitute(&ledger, &route, &read, demand).unwrap_or((route, read));
@@ -170,17 +171,17 @@ impl Fetches {
     /// Returns a higher offset at which a view has the same records as at `offset`, if one is known.
     pub(crate) fn skip(&self, view: &View, partition: i32, offset: i64) -> Option<i64> {
         let log = self.cluster.leader(&view.source, partition)?.log(partition, false, view.id);
-        lock(&self.tails).skip(log, offset)
+        self.tails.lock().skip(log, offset)
     }
 
     /// Returns where a partition begins and ends, as far as answers have told.
     pub(crate) fn ends(&self, log: &Log) -> Option<Ends> {
-        lock(&self.ends).get(&(log.topic, log.partition)).copied()
+        self.ends.lock().get(&(log.topic, log.partition)).copied()
     }
 
     /// Returns the bytes of memory that are in use.
     pub(crate) fn memory(&self) -> u64 {
-        lock(&self.ranges).bytes()
+        self.ranges.lock().bytes()
     }
 
     /// Returns records that are in memory.
@@ -188,7 +189,7 @@ impl Fetches {
         // Only the leader can say what a client has to do before the beginning of the log.
         let ends = self.ends(&wanted.log).filter(|ends| ends.log_start <= wanted.offset)?;
         let last_stable = if ends.epoch == wanted.log.epoch { ends.last_stable } else { -1 };
-        lock(&self.ranges).lookup(wanted.log, wanted.offset, last_stable)
+        self.ranges.lock().lookup(wanted.log, wanted.offset, last_stable)
     }
 
     /// Begins to read ranges for a consumer, or joins reads that are under way. Ranges of one server are read together.
@@ -196,7 +197,7 @@ impl Fetches {
         let mut begun =
             Begun { fetches: vec![ready(Err(NOT_LEADER)).boxed().shared(); wanted.len()], is_held: false };
         let (mut routes, mut filtered) = (HashMap::<Route, Routed>::new(), Vec::new());
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         for (index, wanted) in wanted.iter().enumerate() {
             let Some((route, read)) = self.route(wanted) else { continue };
             if wanted.view.is_some() && read.view.is_none() {
@@ -272,10 +273,10 @@ impl Fetches {
             // A view that stops at errors has not looked at the records before the offset.
             let stops = wanted.view.as_ref().is_some_and(|view| view.options.on_error == OnError::Stop);
             let from = if stops { wanted.offset } else { first.base_offset().min(wanted.offset) };
-            lock(&self.ranges).insert(wanted.log, from, chunk.clone(), Instant::now());
+            self.ranges.lock().insert(wanted.log, from, chunk.clone(), Instant::now());
             if wanted.view.is_some() {
-                lock(&self.tails).note(wanted.log, from, &chunk);
-                lock(&self.shares).note(wanted.log, &chunk);
+                self.tails.lock().note(wanted.log, from, &chunk);
+                self.shares.lock().note(wanted.log, &chunk);
             }
         }
         chunk

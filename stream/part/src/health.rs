@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kafka_protocol::messages::ApiVersionsRequest;
 
-use crate::cluster::{Cluster, lock};
+use crate::cluster::Cluster;
 
 /// The brokers by their addresses, each with the reason if it does not answer.
 pub(crate) type Health = BTreeMap<String, Option<String>>;
@@ -15,10 +15,10 @@ impl Cluster {
     /// Asks all brokers for a sign of life.
     pub(crate) async fn probe(&self) {
         let expected = self.expected();
-        lock(&self.health).retain(|broker, _| expected.contains(broker));
+        self.health.lock().retain(|broker, _| expected.contains(broker));
         let probe = |broker: String| async move {
             let answer = self.ask(&broker, 0, &ApiVersionsRequest::default(), Duration::ZERO).await;
-            let before = lock(&self.health).insert(broker, answer.as_ref().err().map(ToString::to_string));
+            let before = self.health.lock().insert(broker, answer.as_ref().err().map(ToString::to_string));
             if answer.is_err() && before == Some(None) {
                 self.restarted.notify_one();
             }

@@ -58,7 +58,7 @@ mod trial;
 mod versions;
 mod view;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -76,6 +76,7 @@ use node_part::report::Report;
 use node_part::status::Status;
 use node_part::tls::Acceptor;
 use node_part::{BoxError, Draining, GRACE, Part};
+use parking_lot::Mutex;
 use stream::datagram::Mailbox;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -86,7 +87,7 @@ pub use config::Config;
 pub use neighbours::Channels;
 
 use access::Access;
-use cluster::{Cluster, lock};
+use cluster::Cluster;
 use config::ViewConfig;
 use fetches::Fetches;
 use neighbours::Neighbours;
@@ -187,7 +188,7 @@ impl KafkaPart {
     }
 
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
-        let Some(channels) = lock(&self.channels).take() else { return Ok(()) };
+        let Some(channels) = self.channels.lock().take() else { return Ok(()) };
         let mut background = JoinSet::new();
         background.spawn(channels.serve(Arc::clone(&self.relay.reads)));
         background.spawn(Arc::clone(&self).watch_brokers());
@@ -218,8 +219,8 @@ impl KafkaPart {
                 tracing::warn!(%error, "no Kafka broker answers; trying again");
             }
             // Clients have waited until the views exist. Some of them ask for an unknown topic only once in five minutes.
-            lock(&self.ports).open_for(self.relay.cluster.brokers());
-            for (listener, broker) in lock(&self.ports).waiting.drain(..) {
+            self.ports.lock().open_for(self.relay.cluster.brokers());
+            for (listener, broker) in self.ports.lock().waiting.drain(..) {
                 listeners.spawn(Arc::clone(self).accept(listener, broker, draining.clone()));
             }
             self.relay.reads.fetches.expire().await;
@@ -292,7 +293,7 @@ impl Part for KafkaPart {
     }
 
     fn troubles(&self) -> Vec<String> {
-        let health = lock(&self.relay.cluster.health);
+        let health = self.relay.cluster.health.lock();
         // Clients can work while any broker answers.
         let away: Option<Vec<_>> =
             health.iter().map(|(broker, why)| Some(format!("{broker}: {}", why.as_ref()?))).collect();
@@ -317,7 +318,7 @@ impl Part for KafkaPart {
         let views = config.views.iter().map(ViewConfig::open).collect::<Result<Vec<_>, _>>()?;
         if config.is_secured_like(&self.config) {
             let (tls, access) = (acceptor(&config)?, Access::open(&config)?);
-            *lock(&self.tls) = tls;
+            *self.tls.lock() = tls;
             cluster.set_access(access);
         }
         // A new view must not hide a topic, not even for a moment.

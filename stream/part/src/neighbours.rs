@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +12,7 @@ use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse};
 use kafka_protocol::protocol::{Decodable as _, Encodable as _};
 use naming::{NodeId, Rack};
 use naming_directory_part::Directory;
+use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use stream::predicate::OnError;
@@ -21,7 +22,6 @@ use stream::session::SessionCache;
 use tokio::sync::mpsc;
 
 use crate::BoxError;
-use crate::cluster::lock;
 use crate::codes::OUT_OF_RANGE;
 use crate::fetches::PATIENCE;
 use crate::reads::Reads;
@@ -150,11 +150,11 @@ async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Bytes, BoxError> {
         schema_context: question.schema_context,
     };
     let sessions = &reads.fetches.neighbours.sessions;
-    let session = lock(sessions).expand(&mut request, Instant::now());
+    let session = sessions.lock().expand(&mut request, Instant::now());
     let Found { answer, amounts } = match session {
         Ok(id) => {
             let (answer, amounts) = reads.find(request, predicate, options).await?;
-            Found { answer, amounts }.in_session(id, &mut lock(sessions))
+            Found { answer, amounts }.in_session(id, &mut sessions.lock())
         }
         Err(code) => Found { answer: FetchResponse::default().with_error_code(code), amounts: Vec::new() },
     };
@@ -204,7 +204,7 @@ impl Neighbours {
     pub(crate) fn node_in(&self, rack: &str, log: Log) -> Option<NodeId> {
         let directory = self.directory.as_ref().filter(|_| rack != self.rack.as_str())?;
         directory.endpoint()?;
-        let (nodes, mut silent) = (directory.nodes(), lock(&self.silent));
+        let (nodes, mut silent) = (directory.nodes(), self.silent.lock());
         silent.retain(|_, since| since.elapsed() < PAUSE);
         let nodes = nodes.borrow();
         let there = nodes.iter().filter(|(node, neighbour)| {
@@ -227,7 +227,7 @@ impl Neighbours {
         found
             .inspect_err(|error| {
                 tracing::info!(%node, %error, "a node does not filter for this one, which reads from the broker for now");
-                lock(&self.silent).insert((node, view.id), Instant::now());
+                self.silent.lock().insert((node, view.id), Instant::now());
             })
             .ok()
     }

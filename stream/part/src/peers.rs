@@ -3,7 +3,6 @@
 //! Some clients forget `bootstrap.servers` after their first answer, and stand still if that node dies. The node names its peers to
 //! them as brokers without partitions. Peers are configured, or meet as the members of a group in Kafka.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,11 +13,12 @@ use kafka_protocol::messages::{
     BrokerId, FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::StrBytes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::address::Address;
-use crate::cluster::{Cluster, lock};
+use crate::cluster::Cluster;
 use crate::{BoxError, codes};
 
 /// The versions of the group's requests.
@@ -94,7 +94,7 @@ impl Peers {
 
     /// Returns the other nodes.
     pub(crate) fn addresses(&self) -> Vec<Address> {
-        lock(&self.known).iter().filter(|peer| Some(*peer) != self.own.as_ref()).cloned().collect()
+        self.known.lock().iter().filter(|peer| Some(*peer) != self.own.as_ref()).cloned().collect()
     }
 
     /// Returns the other nodes as brokers.
@@ -120,7 +120,7 @@ impl Peers {
         loop {
             if member.group != group() {
                 member = Member { group: group(), id: StrBytes::new() };
-                lock(&self.known).clear();
+                self.known.lock().clear();
             }
             match self.take_part(cluster, own, &mut member, &group).await {
                 Ok(codes::UNKNOWN_MEMBER) => member.id = StrBytes::new(),
@@ -172,7 +172,7 @@ impl Peers {
         if synced.error_code != 0 {
             return Ok(synced.error_code);
         }
-        *lock(&self.known) =
+        *self.known.lock() =
             String::from_utf8_lossy(&synced.assignment).split(' ').flat_map(str::parse).collect();
         let beat = HeartbeatRequest::default()
             .with_group_id(sync.group_id)

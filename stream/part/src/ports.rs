@@ -13,7 +13,6 @@ use tokio::task::JoinSet;
 
 use crate::KafkaPart;
 use crate::address::Address;
-use crate::cluster::lock;
 use crate::relay::Route;
 
 /// The ports of a node.
@@ -101,7 +100,7 @@ impl KafkaPart {
     ) -> Result<(), BoxError> {
         tcp.set_nodelay(true)?;
         let address = tcp.local_addr()?.ip().to_canonical().to_string();
-        let (from, tls) = (tcp.peer_addr()?.ip(), lock(&self.tls).clone());
+        let (from, tls) = (tcp.peer_addr()?.ip(), self.tls.lock().clone());
         let client = match tls {
             Some(tls) => tls.accept(tcp).await?,
             None => Stream::Plain(tcp),

@@ -9,20 +9,20 @@ mod part;
 mod unsent;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
 use node_budget::{Budget, Priority};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 pub(crate) use self::gaps::Gaps;
 use self::gather::Limits;
 use self::part::{Part, nothing};
 use self::unsent::Unsent;
-use crate::cluster::lock;
 use crate::counts::Flow;
 use crate::fetches::{Fetches, LookedAt, PATIENCE, Wanted};
 use crate::view::{MODULE, Options, Rule, View, Views};
@@ -97,7 +97,7 @@ impl Reads {
         options: Options,
     ) -> Result<(FetchResponse, Vec<LookedAt>), BoxError> {
         let key = (predicate.to_owned(), options.clone());
-        let known = lock(&self.foreign).get(&key).cloned();
+        let known = self.foreign.lock().get(&key).cloned();
         let view = match known {
             Some(view) => view,
             None if predicate.starts_with(MODULE) => {
@@ -109,7 +109,7 @@ impl Reads {
                 let rule = Rule::predicate(predicate)?;
                 let view =
                     Arc::new(View::new(String::new(), String::new(), predicate.to_owned(), rule, options));
-                let mut foreign = lock(&self.foreign);
+                let mut foreign = self.foreign.lock();
                 if foreign.len() >= MAX_PREDICATES {
                     foreign.clear();
                 }

@@ -1,18 +1,18 @@
 //! Reads schemas from a registry with Confluent's HTTP interface, once for each topic and id.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node_part::cause::root_cause;
 use node_part::secret_url::SecretUrl;
+use parking_lot::Mutex;
 use reqwest::Client;
 use serde::Deserialize;
 use stream::schema::{Id, Reference, Schema, Schemas};
 use tokio::time::sleep;
 
 use crate::BoxError;
-use crate::cluster::lock;
 
 /// How long the registry may take for an answer.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ impl Registry {
 
     /// Returns the schemas that are loaded.
     pub(crate) fn schemas(&self, scope: &Scope) -> Arc<Schemas> {
-        lock(&self.schemas).get(scope).cloned().unwrap_or_default()
+        self.schemas.lock().get(scope).cloned().unwrap_or_default()
     }
 
     /// Loads the schemas that are not loaded yet, and returns all. Asks twice for an unknown id, because views leave out its records.
@@ -100,7 +100,7 @@ impl Registry {
                     .await
                     .map_err(|error| format!("cannot load schema {id} from `schema_registry`: {error}"))?;
                 if schema.is_some() || is_last_try {
-                    let mut scopes = lock(&self.schemas);
+                    let mut scopes = self.schemas.lock();
                     if scopes.len() >= MAX_SCOPES {
                         scopes.retain(|other, _| other == scope);
                     }
@@ -114,7 +114,7 @@ impl Registry {
     /// Forgets the ids that the registry did not know. They may be imported later.
     pub(crate) fn forget_unknown(&self) {
         if let Ok(_loading) = self.loading.try_lock() {
-            for schemas in lock(&self.schemas).values_mut() {
+            for schemas in self.schemas.lock().values_mut() {
                 Arc::make_mut(schemas).retain(|_, schema| schema.is_some());
             }
         }

@@ -1,12 +1,13 @@
 //! Keeps the brokers' access rules for hosts.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
+use parking_lot::Mutex;
 use stream::hosts::HostRules;
 
-use crate::cluster::{Cluster, lock};
+use crate::cluster::Cluster;
 use crate::{BoxError, codes};
 
 /// The version in which the node asks for rules.
@@ -32,12 +33,12 @@ impl Rules {
     /// # Errors
     /// Before the first answer of a broker.
     pub(crate) fn current(&self) -> Result<Arc<HostRules>, BoxError> {
-        Ok(lock(&self.0).rules.clone().ok_or("no broker has accepted this node yet")?)
+        Ok(self.0.lock().rules.clone().ok_or("no broker has accepted this node yet")?)
     }
 
     /// Returns whether the brokers refuse to tell their rules.
     pub(crate) fn are_hidden(&self) -> bool {
-        lock(&self.0).are_hidden
+        self.0.lock().are_hidden
     }
 
     /// Asks for the rules of all topics. The known ones stay if that fails.
@@ -54,7 +55,7 @@ impl Rules {
     }
 
     fn learn(&self, answer: DescribeAclsResponse) -> Result<(), BoxError> {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         match answer.error_code {
             0 | codes::SECURITY_DISABLED => {
                 *known = Known { rules: Some(Arc::new(HostRules::new(answer.resources))), are_hidden: false };

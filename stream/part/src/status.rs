@@ -11,7 +11,6 @@ use node_part::metrics::Metrics;
 use node_part::report::Traffic;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::lock;
 use crate::counts::TopicStatus;
 use crate::{KafkaPart, rights, trial};
 
@@ -99,7 +98,7 @@ impl KafkaPart {
                  raise its `max.incremental.fetch.session.cache.slots`"
             )
         });
-        let health = lock(&self.relay.cluster.health);
+        let health = self.relay.cluster.health.lock();
         let away = health.iter().filter_map(|(broker, reason)| {
             Some(format!("broker {broker} does not answer: {}", reason.as_ref()?))
         });
@@ -109,7 +108,7 @@ impl KafkaPart {
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
         let status = self.describe();
-        for (broker, failure) in lock(&self.relay.cluster.health).iter() {
+        for (broker, failure) in self.relay.cluster.health.lock().iter() {
             let (help, labels) = ("1 if the broker answers the node.", [("broker", broker.as_str())]);
             metrics.gauge("smartswitch_kafka_broker_alive", help, &labels, failure.is_none().into());
         }

@@ -4,13 +4,12 @@
 //! of Kafka 4.4, beyond those that it offers.
 
 use std::collections::HashSet;
-use std::sync::Mutex;
 
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
+use parking_lot::Mutex;
 use stream::request::{LAST_COMMIT, LAST_FETCH, LAST_TXN_COMMIT, layout};
 
-use crate::cluster::lock;
 use crate::{BoxError, produce};
 
 /// Keys of the requests of share groups. They would read past the node.
@@ -52,7 +51,7 @@ impl Unknown {
             Ok(known) if SHARE_GROUPS.contains(&key) => known,
             _ => return Ok(()),
         };
-        let mut logged = lock(&self.0);
+        let mut logged = self.0.lock();
         if logged.len() < MAX_LOGGED && logged.insert((key, version)) {
             tracing::warn!(
                 ?request,

@@ -2,9 +2,10 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use stream::Predicate;
 use stream::batch::{Filtered, filter, transform};
 use stream::predicate::{NoPredicate, Notes, OnError};
@@ -12,7 +13,6 @@ use stream::schema::Schemas;
 use stream_operator::Operator;
 
 use crate::BoxError;
-use crate::cluster::lock;
 use crate::offsets::Partition;
 
 /// Begins the text of a view that has a module.
@@ -151,24 +151,24 @@ struct Table {
 impl Views {
     /// Returns all views, also those that are off.
     pub(crate) fn configured(&self) -> Vec<Arc<View>> {
-        lock(&self.0).configured.clone()
+        self.0.lock().configured.clone()
     }
 
     /// Returns the views that consumers get.
     pub(crate) fn served(&self) -> Arc<ByTopic> {
-        Arc::clone(&lock(&self.0).served)
+        Arc::clone(&self.0.lock().served)
     }
 
     /// Takes on other views. Consumers of views that stay notice nothing.
     pub(crate) fn configure(&self, views: Vec<Arc<View>>) {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         table.configured = views;
         table.choose();
     }
 
     /// Notes whether the topic with the name of a view has records.
     pub(crate) fn note_occupied(&self, topic: &str, is_occupied: bool) {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         if is_occupied && table.occupied.insert(topic.to_owned()) {
             tracing::error!(view = topic, "{OCCUPIED}");
             table.choose();
@@ -179,7 +179,7 @@ impl Views {
 
     /// Notes the policy of a source. A failure does not replace an earlier result.
     pub(crate) fn note_policy(&self, source: &str, policy: Policy) {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         let policy = match (table.policies.get(source), policy) {
             (Some(Policy::Failed(_, earlier @ ..POLICY_TRIES)), Policy::Failed(reason, tries)) => {
                 Policy::Failed(reason, earlier + tries)
@@ -196,24 +196,24 @@ impl Views {
 
     /// Returns the policy of a view's source. `None` if the topic is no view.
     pub(crate) fn policy(&self, topic: &str) -> Option<Policy> {
-        let table = lock(&self.0);
+        let table = self.0.lock();
         table.policies.get(&table.served.get(topic)?.source).cloned()
     }
 
     /// Returns a sentence for each view that needs the policy of its source, and lacks it.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let table = lock(&self.0);
+        let table = self.0.lock();
         table.configured.iter().filter_map(|view| table.warning(view)).collect()
     }
 
     /// Notes where the topics with the names of views end.
     pub(crate) fn note_ends(&self, ends: HashMap<Partition, i64>) {
-        lock(&self.0).ends.extend(ends);
+        self.0.lock().ends.extend(ends);
     }
 
     /// Returns the end of a partition of a view, as brokers see it. `None` if the topic is no view.
     pub(crate) fn end_at_brokers(&self, topic: &str, partition: i32) -> Option<i64> {
-        let table = lock(&self.0);
+        let table = self.0.lock();
         let end = || table.ends.get(&(topic.to_owned(), partition)).copied().unwrap_or(0);
         table.served.contains_key(topic).then(end)
     }
@@ -222,7 +222,7 @@ impl Views {
     pub(crate) fn failure(&self, view: &View) -> Option<String> {
         match &*view.rule {
             Rule::Broken(mistake) => Some(mistake.clone()),
-            _ => lock(&self.0).occupied.contains(&view.topic).then(|| OCCUPIED.to_owned()),
+            _ => self.0.lock().occupied.contains(&view.topic).then(|| OCCUPIED.to_owned()),
         }
     }
 }

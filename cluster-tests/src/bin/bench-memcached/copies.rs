@@ -8,13 +8,14 @@ use std::error::Error;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddrV4, TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::load::{Closed, Keys, Measured, Order, Target, Transport, prefill};
 use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::scratch::Scratch;
+use parking_lot::Mutex;
 
 use crate::Plan;
 
@@ -128,7 +129,7 @@ fn forward(
             while !rest.is_empty() {
                 let (replies, bytes) = first_replies(rest, (SLICE.as_nanos() / each.as_nanos()) as usize);
                 let done = {
-                    let mut free_at = free_at.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut free_at = free_at.lock();
                     let idle = Instant::now().saturating_duration_since(*free_at);
                     *free_at += idle.saturating_sub(CREDIT) + each * replies;
                     *free_at

@@ -50,8 +50,8 @@ mod status;
 mod tables;
 mod trace;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
@@ -69,6 +69,7 @@ use node_part::metrics::Metrics;
 use node_part::report::{Report, Setting};
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
+use parking_lot::{Mutex, MutexGuard};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 pub use channels::Channels;
@@ -212,7 +213,7 @@ impl ContentPart {
         }));
         self.web.sites.set_registries(config.registries.iter());
         self.files.set_own(own);
-        *self.origin_digests.lock().unwrap_or_else(PoisonError::into_inner) = report::origin_digests(config);
+        *self.origin_digests.lock() = report::origin_digests(config);
         self.pools.configure(config);
         self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
@@ -225,11 +226,11 @@ impl ContentPart {
     }
 
     fn intercepted(&self) -> MutexGuard<'_, Intercepted> {
-        self.intercepted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.intercepted.lock()
     }
 
     fn listeners(&self) -> MutexGuard<'_, Listeners> {
-        self.listeners.lock().unwrap_or_else(PoisonError::into_inner)
+        self.listeners.lock()
     }
 
     /// Returns the access to content, for parts that fetch objects of their own.
@@ -248,7 +249,7 @@ impl ContentPart {
     }
 
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
-        let Some(channels) = self.channels.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+        let Some(channels) = self.channels.lock().take() else {
             return Ok(());
         };
         channels.serve(&self);
@@ -354,9 +355,7 @@ impl Part for ContentPart {
     fn report(&self, report: &mut Report) {
         report.traffic.insert("files".to_owned(), self.traffic());
         report.transfers.extend(self.transfers());
-        report
-            .settings
-            .extend_from_slice(&self.origin_digests.lock().unwrap_or_else(PoisonError::into_inner));
+        report.settings.extend_from_slice(&self.origin_digests.lock());
     }
 
     fn faults(&self) -> Vec<String> {

@@ -4,7 +4,7 @@
 //! nothing. Only one node has the section of a folder, so that node publishes the policy for the others.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_content::outside::DirectoryError;
@@ -15,6 +15,7 @@ use fabric_content::{Content, Directory as _, Peers as _};
 use fabric_store::Store;
 use naming::{Component, Digest, Name, NodeId};
 use naming_directory_client::client::Copy;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -88,7 +89,7 @@ impl Pools {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn origins(&self) -> BTreeMap<Name, OriginPolicy> {

@@ -4,16 +4,17 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use naming::NodeId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::Instant;
 
 use super::fragment::Fragment;
 use super::plan::{Arrival, Coming, Memory, Plan};
 use super::{Upstream, Verifier};
-use crate::{FetchedFrom, Object, OriginError, Stripe, lock};
+use crate::{FetchedFrom, Object, OriginError, Stripe};
 
 /// The objects that are being read.
 #[derive(Default)]
@@ -22,18 +23,18 @@ pub struct Downloads(Mutex<HashMap<Object, Weak<Download>>>);
 impl Downloads {
     /// Returns the end of the bytes from `position` on that a transfer of an object brings soon, for a reader that began at `start`.
     pub fn brings(&self, object: &Object, start: u64, position: u64) -> Option<u64> {
-        let download = lock(&self.0).get(object).and_then(Weak::upgrade);
+        let download = self.0.lock().get(object).and_then(Weak::upgrade);
         download?.plan().brings(start, position)
     }
 
     /// Whether an object has a reader or a transfer.
     pub fn has(&self, object: &Object) -> bool {
-        lock(&self.0).contains_key(object)
+        self.0.lock().contains_key(object)
     }
 
     /// Returns the download of an object. It lives as long as a reader or a transfer has it.
     pub(super) fn of(self: &Arc<Self>, object: &Object) -> Arc<Download> {
-        let mut downloads = lock(&self.0);
+        let mut downloads = self.0.lock();
         downloads.get(object).and_then(Weak::upgrade).unwrap_or_else(|| {
             let download = Arc::new(Download {
                 all: Arc::clone(self),
@@ -54,7 +55,7 @@ impl Downloads {
 
     /// Lets later readers of an object begin a new download.
     pub fn abandon(&self, object: &Object) {
-        lock(&self.0).remove(object);
+        self.0.lock().remove(object);
     }
 }
 
@@ -80,7 +81,7 @@ pub(super) struct Download {
 
 impl Download {
     pub(super) fn plan(&self) -> MutexGuard<'_, Plan> {
-        lock(&self.plan)
+        self.plan.lock()
     }
 
     /// Notes the sender of a new run, which may be the first peer.
@@ -103,7 +104,7 @@ impl Download {
 
     /// Returns the lock that a reader holds while it requests the gap at `position`. So readers of the same gap send one request.
     pub(super) fn request_lock(&self, position: u64) -> Arc<AsyncMutex<()>> {
-        let mut requests = lock(&self.requests);
+        let mut requests = self.requests.lock();
         requests.retain(|_, lock| lock.strong_count() > 0);
         requests.get(&position).and_then(Weak::upgrade).unwrap_or_else(|| {
             let new = Arc::default();
@@ -133,7 +134,7 @@ impl Download {
 
 impl Drop for Download {
     fn drop(&mut self) {
-        let mut downloads = lock(&self.all.0);
+        let mut downloads = self.all.0.lock();
         if downloads.get(&self.object).is_some_and(|download| download.strong_count() == 0) {
             downloads.remove(&self.object);
         }
@@ -165,7 +166,7 @@ impl Progress {
     /// Returns the credentials of at most `count` readers that are waiting for the transfer, the newest first.
     pub(super) fn newest_waiters(&self, count: usize) -> Vec<Arc<dyn Upstream>> {
         let readers = self.download.plan().waiters(self.number);
-        let upstreams = lock(&self.download.upstreams);
+        let upstreams = self.download.upstreams.lock();
         readers.iter().rev().filter_map(|reader| upstreams.get(reader).cloned()).take(count).collect()
     }
 
@@ -245,7 +246,7 @@ impl Position {
     /// Joins the transfers of plain bytes: they stay open for this reader, and may use its credentials if they stall.
     pub(super) fn join_transfers(&self, upstream: Arc<dyn Upstream>) {
         self.download.plan().rely_on_transfers(&self.range);
-        lock(&self.download.upstreams).insert(self.key.1, upstream);
+        self.download.upstreams.lock().insert(self.key.1, upstream);
     }
 
     /// Moves the reader to a byte. `None`: the reader leaves.
@@ -277,7 +278,7 @@ impl Position {
 impl Drop for Position {
     fn drop(&mut self) {
         self.set(None);
-        lock(&self.download.upstreams).remove(&self.key.1);
+        self.download.upstreams.lock().remove(&self.key.1);
     }
 }
 
@@ -431,6 +432,6 @@ mod tests {
         let all = Arc::clone(&first.all);
         assert!(Arc::ptr_eq(&first, &all.of(&first.object)));
         drop(first);
-        assert!(lock(&all.0).is_empty());
+        assert!(all.0.lock().is_empty());
     }
 }

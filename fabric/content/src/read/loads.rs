@@ -2,19 +2,20 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_chunk::{Chunk, Excerpt, Store, Tier};
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use naming::Name;
 use node_budget::{Budget, Lane, Permit, Priority};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::task::JoinHandle;
 
+use crate::FetchedFrom;
 use crate::chunk::{self, CHUNK_LEN, HEADER};
 use crate::content::lane_slots;
-use crate::{FetchedFrom, lock};
 
 /// Nothing is read ahead while so many loads run. The drive is busy then, and such chunks would be evicted before their use.
 const BACKLOG: usize = 32;
@@ -75,7 +76,7 @@ impl Loads {
 
     /// Begins to bring an entry into memory. The task tells whether it was on disk. `None` if it is in memory, or the budget is short.
     pub(super) fn prefetch(self: &Arc<Self>, name: Name) -> Option<JoinHandle<bool>> {
-        if self.store.is_in_memory(name.as_name()) || lock(&self.running).len() >= BACKLOG {
+        if self.store.is_in_memory(name.as_name()) || self.running.lock().len() >= BACKLOG {
             return None;
         }
         let permit = self.lane.try_reserve(CHUNK_LEN, Priority::Speed)?;
@@ -83,11 +84,11 @@ impl Loads {
     }
 
     fn begin(self: &Arc<Self>, name: Name, permit: Arc<Permit>) -> Load {
-        let (loads, mut running) = (Arc::clone(self), lock(&self.running));
+        let (loads, mut running) = (Arc::clone(self), self.running.lock());
         let load = running.entry(name.clone()).or_insert_with(|| {
             let task = tokio::spawn(async move {
                 let found = loads.store.get(name.as_name()).await;
-                lock(&loads.running).remove(&name);
+                loads.running.lock().remove(&name);
                 drop(permit);
                 found.map(|(entry, tier)| {
                     (entry, if tier == Tier::Disk { FetchedFrom::Disk } else { FetchedFrom::Memory })

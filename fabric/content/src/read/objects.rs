@@ -1,11 +1,12 @@
 //! Sparse objects in the store: reads and writes any byte range, and finds the gaps.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use fabric_chunk::{Chunk, Keep, Store};
 use node_budget::{Budget, limit};
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 
@@ -16,7 +17,7 @@ use crate::chunk::{self, CHUNK_LEN};
 use crate::counters::Counts;
 use crate::extents::{Extent, Extents, chunk_around};
 use crate::tracked::Tracked;
-use crate::{FetchedFrom, Object, lock};
+use crate::{FetchedFrom, Object};
 
 /// Extents of all objects that are listed in memory. The lists of other objects are read from the disk again.
 const MAX_EXTENTS: u64 = 1 << 19;
@@ -59,22 +60,22 @@ impl Objects {
 
     /// Returns the approximate memory of the lists of extents.
     pub fn table_bytes(&self) -> u64 {
-        lock(&self.extents).weight() * BYTES_PER_EXTENT
+        self.extents.lock().weight() * BYTES_PER_EXTENT
     }
 
     /// Drops the lists that nobody has used since the last call. Only a disk can bring them back.
     pub fn sweep(&self) {
-        lock(&self.extents).retain(|_, extents| extents.take_use());
+        self.extents.lock().retain(|_, extents| extents.take_use());
     }
 
     /// Drops all lists, so that they are read from the disk again.
     pub fn forget_lists(&self) {
-        lock(&self.extents).retain(|_, _| false);
+        self.extents.lock().retain(|_, _| false);
     }
 
     /// Notes that the disk has nothing of an object, which saves its listing.
     pub fn note_empty(&self, object: &Object) {
-        let mut lists = lock(&self.extents);
+        let mut lists = self.extents.lock();
         if !lists.contains_key(object) {
             lists.insert(object.clone(), Tracked::new(Extents::default()));
         }
@@ -82,7 +83,7 @@ impl Objects {
 
     /// Runs `action` on the extents of an object. `None` if the disk does not list them.
     async fn with_extents<T>(&self, object: &Object, action: impl FnOnce(&mut Extents) -> T) -> Option<T> {
-        let lists = || lock(&self.extents);
+        let lists = || self.extents.lock();
         if let Some(mut extents) = lists().get_mut(object) {
             extents.note_use();
             return Some(action(&mut extents.value));

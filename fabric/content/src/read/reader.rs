@@ -19,7 +19,7 @@ use crate::chunk::CHUNK_LEN;
 use crate::counters::add;
 use crate::extents::chunk_around;
 use crate::sources::RETRY_TIMEOUT;
-use crate::{Content, Fault, FetchedFrom, Object, Stripe, lock};
+use crate::{Content, Fault, FetchedFrom, Object, Stripe};
 
 /// Maximum number of transfers that a reader starts for one byte.
 const ATTEMPTS: usize = 3;
@@ -218,7 +218,7 @@ impl Reader {
         {
             return Err(error);
         }
-        if let Some((_, error)) = lock(&read.download.vanished).clone().filter(|(at, _)| *at > began) {
+        if let Some((_, error)) = read.download.vanished.lock().clone().filter(|(at, _)| *at > began) {
             return Err(error.into());
         }
         if read.is_framed() && began.elapsed() >= FRAME_TIMEOUT {

@@ -31,7 +31,7 @@ use crate::extents::chunk_around;
 use crate::parallel::Meter;
 use crate::route::Waiting;
 use crate::sources::{Hedge, RETRY_TIMEOUT};
-use crate::{FetchedFrom, OriginError, Stripe, lock};
+use crate::{FetchedFrom, OriginError, Stripe};
 use ahead::{Ahead, Purpose};
 pub(super) use gaps::Gaps;
 
@@ -79,7 +79,7 @@ fn drive(mut transfers: Vec<Transfer>, mut first: Option<Run>) -> Failure {
                 Err(Stop::Failed(error)) => {
                     tracing::debug!(name = %read.object().name, %error, "a transfer ends early");
                     if let ReadError::Origin(error @ (OriginError::Changed | OriginError::Gone)) = &error {
-                        *lock(&read.download.vanished) = Some((Instant::now(), error.clone()));
+                        *read.download.vanished.lock() = Some((Instant::now(), error.clone()));
                     }
                     _ = failed.send(error);
                     return;

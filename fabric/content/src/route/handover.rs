@@ -2,18 +2,19 @@
 //!
 //! An object gets another arbiter when a node joins, leaves or restarts. Its holders then repeat their last claim there.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use naming::{Name, NodeId};
 use node_budget::limit;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
-use super::{Routes, lock};
+use super::Routes;
 use crate::arbiter::arbiter_of;
 use crate::claim::{Claim, Demand};
 use crate::outside::PeerError;
@@ -51,7 +52,7 @@ impl Routes {
         if let Some((holdings, key)) = self.holdings.get().zip(claim.demand.names.first())
             && claim.has_bytes
         {
-            lock(holdings).insert(key.clone(), Holding { demand: Arc::new(claim.demand.clone()), arbiter });
+            holdings.lock().insert(key.clone(), Holding { demand: Arc::new(claim.demand.clone()), arbiter });
         }
     }
 
@@ -65,7 +66,7 @@ impl Routes {
             let mut nodes = self.fabric.peers.epochs();
             nodes.push((self.fabric.this, 0));
             if nodes != informed {
-                let all: Vec<Holding> = lock(holdings).iter().map(|(_, holding)| holding.clone()).collect();
+                let all: Vec<Holding> = holdings.lock().iter().map(|(_, holding)| holding.clone()).collect();
                 let claims = stream::iter(all)
                     .map(|holding| self.inform(holding, &nodes))
                     .buffer_unordered(MAX_CLAIMS);

@@ -7,7 +7,6 @@ use tokio::time::Instant;
 
 use super::{CLAIM_TIMEOUT, Route, Routes};
 use crate::claim::Source;
-use crate::lock;
 use crate::span::{Location, MIN_SPAN, Query};
 use crate::topology::closeness;
 
@@ -15,7 +14,7 @@ impl Routes {
     /// Answers the query of another node.
     pub async fn locate(&self, from: NodeId, query: &Query) -> Location {
         if let Some(key) = query.names.first().filter(|_| query.is_pooled) {
-            let parent = lock(&self.crowds).join(Instant::now(), key, &query.range, from);
+            let parent = self.crowds.lock().join(Instant::now(), key, &query.range, from);
             return Location { peer: parent.map(Source::Parent), ..Location::default() };
         }
         self.arbiter.locate(&self.fabric, from, query).await
@@ -30,7 +29,7 @@ impl Routes {
             .locate(arbiter, query, self.timeout(arbiter, CLAIM_TIMEOUT))
             .await
             .ok()
-            .inspect(|_| lock(&self.experience).answered(arbiter))
+            .inspect(|_| self.experience.lock().answered(arbiter))
     }
 }
 
@@ -57,7 +56,7 @@ impl Route {
             return false;
         };
         node != fabric.this
-            && lock(experience).backed_off(Instant::now()).all(|silent| silent != node)
+            && experience.lock().backed_off(Instant::now()).all(|silent| silent != node)
             && self
                 .0
                 .demand

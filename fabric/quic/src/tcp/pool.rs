@@ -1,8 +1,9 @@
 //! The TCP connections to one peer, and the fallback to QUIC.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -10,7 +11,7 @@ use super::dial::{address, dial};
 use super::socket::Tls;
 use crate::connection::Connection;
 use crate::counters::one;
-use crate::shared::{Shared, guard};
+use crate::shared::Shared;
 
 /// Connections to one peer. Further concurrent requests use QUIC.
 const MAX_CONNECTIONS: usize = 64;
@@ -63,7 +64,8 @@ impl Pool {
 
     /// Returns the reason why TCP does not reach the peer, if it does not.
     pub(crate) fn fallback(&self) -> Option<String> {
-        guard(&self.state)
+        self.state
+            .lock()
             .fallback
             .as_ref()
             .filter(|fallback| !fallback.is_partial)
@@ -72,23 +74,23 @@ impl Pool {
 
     /// Closes the connections that have been idle for long.
     pub(crate) fn expire(&self, now: Instant) {
-        guard(&self.state).idle.retain(|(_, since)| now < *since + IDLE);
+        self.state.lock().idle.retain(|(_, since)| now < *since + IDLE);
     }
 
     pub(super) fn put(&self, pooled: Pooled) {
-        let mut state = guard(&self.state);
+        let mut state = self.state.lock();
         state.idle.push((pooled, Instant::now()));
         state.fallback.iter_mut().for_each(|fallback| fallback.is_partial = true);
     }
 
     /// Closes the idle connections. If one has failed, the others probably would too.
     pub(crate) fn clear(&self) {
-        guard(&self.state).idle.clear();
+        self.state.lock().idle.clear();
     }
 
     /// Pauses dials for as long as they have been failing. So the pause doubles, however many dials fail at once.
     fn fall_back(&self, reason: String) {
-        let (mut state, now) = (guard(&self.state), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         let since = state.fallback.as_ref().map_or(now, |fallback| fallback.since);
         let dial_at = now + (now - since).clamp(MIN_BACKOFF, MAX_BACKOFF);
         state.fallback = Some(Fallback { reason, since, dial_at, is_partial: false });
@@ -99,7 +101,7 @@ impl Pool {
 pub(super) async fn take(shared: &Arc<Shared>, connection: &Arc<Connection>) -> Option<Pooled> {
     let pool = &connection.tcp;
     let waits = {
-        let mut state = guard(&pool.state);
+        let mut state = pool.state.lock();
         if let Some((pooled, _)) = state.idle.pop() {
             return Some(pooled);
         }
@@ -135,7 +137,7 @@ async fn add(
     match dial(&shared, &connection).await {
         Ok(tls) => {
             one(&shared.counters.tcp_connections_dialed);
-            let mut state = guard(&pool.state);
+            let mut state = pool.state.lock();
             state.fallback = None;
             if std::mem::take(&mut state.is_logged) {
                 tracing::info!(node = %connection.peer, "bulk transfers use TCP again");
@@ -159,7 +161,7 @@ async fn log_fallback(shared: &Shared, connection: &Connection) {
     sleep(Duration::from_millis(2 * shared.config.keep_alive_ms)).await;
     let is_alive = received() > before && connection.quic.close_reason().is_none();
     if let Some(reason) = connection.tcp.fallback().filter(|_| is_alive)
-        && !std::mem::replace(&mut guard(&connection.tcp.state).is_logged, true)
+        && !std::mem::replace(&mut connection.tcp.state.lock().is_logged, true)
     {
         tracing::warn!(node = %connection.peer, "bulk transfers use QUIC, which is slower: {reason}; upgrade that node, or open its TCP port");
     }

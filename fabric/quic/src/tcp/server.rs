@@ -19,7 +19,7 @@ use crate::chunks::{ChunkReceiver, ChunkSender};
 use crate::connection::Connection;
 use crate::counters::one;
 use crate::serve::{BothWays, Served, Service};
-use crate::shared::{Shared, guard};
+use crate::shared::Shared;
 
 /// The timeout of a handshake, and of a request that has begun.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,12 +52,12 @@ async fn listen(shared: &Shared, address: SocketAddr) -> TcpListener {
     loop {
         match socket::listen(address) {
             Ok(listener) => {
-                *guard(&shared.tcp_error) = None;
+                *shared.tcp_error.lock() = None;
                 return listener;
             }
             Err(error) => {
                 let text = format!("cannot listen on {address} (tcp): {error}");
-                if guard(&shared.tcp_error).replace(text.clone()).is_none() {
+                if shared.tcp_error.lock().replace(text.clone()).is_none() {
                     tracing::warn!("bulk transfers to other nodes use QUIC, which is slower: {text}");
                 }
             }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -207,7 +206,7 @@ fn unpin(disk: &Disk, sequence: u64) -> io::Result<()> {
         let prefixes: HashSet<_> =
             names.flat_map(|name| (0..=name.len()).map(move |len| name.prefix(len))).collect();
         let lost = disk.unpin(prefixes.into_iter())?;
-        disk.lost_pins.lock().unwrap_or_else(PoisonError::into_inner).extend(lost);
+        disk.lost_pins.lock().extend(lost);
         Ok(())
     })
 }

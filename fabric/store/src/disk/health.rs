@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Maximum time by which an operation may exceed its limit while other reads complete. It then waits in the drive's queue.
 const MAX_QUEUEING: Duration = Duration::from_secs(10);
@@ -68,7 +69,7 @@ impl Health {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Notes that an operation starts, for example "reading a chunk".
@@ -125,9 +126,9 @@ impl Health {
 
     /// Waits until the disk is well. Returns `false` if the store was closed before.
     pub(crate) fn wait(&self) -> bool {
-        let state = self.state();
+        let mut state = self.state();
         let ill = |state: &mut State| !state.stopped && state.bypassed.is_some();
-        let state = self.changed.wait_while(state, ill).unwrap_or_else(PoisonError::into_inner);
+        self.changed.wait_while(&mut state, ill);
         state.bypassed.is_none()
     }
 
@@ -138,7 +139,7 @@ impl Health {
         while !state.stopped
             && let Some(left) = deadline.checked_duration_since(Instant::now())
         {
-            state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut state, left);
         }
         !state.stopped
     }

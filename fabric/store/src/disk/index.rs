@@ -6,11 +6,12 @@
 use std::fs;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use naming::{Name, NameRef};
 use node_budget::limit;
+use parking_lot::{Mutex, MutexGuard};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompressionType, IterateBounds as _,
     LruCacheOptions, Options, PrefixRange, ReadOptions, WriteBatch, properties,
@@ -116,7 +117,7 @@ impl Index {
 
     /// Opens the index, or opens it again: after some errors RocksDB writes no more, even if the disk is well.
     pub(super) fn reopen(&self) -> io::Result<()> {
-        let mut db = self.db.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut db = self.db.lock();
         drop(db.take());
         *db = Some(Arc::new(self.open()?));
         Ok(())
@@ -124,7 +125,7 @@ impl Index {
 
     /// Throws away all rows, and notes the id of the store.
     pub(super) fn clear(&self, id: u64) -> io::Result<()> {
-        let mut db = self.db.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut db = self.db.lock();
         drop(db.take());
         space::remove(&self.path)?;
         let new = self.open()?;
@@ -161,7 +162,7 @@ impl Index {
         // Open files stay readable when the next owner deletes them.
         options.set_max_open_files(-1);
         let view = DB::open_for_read_only(&options, &self.path, false).map(Arc::new);
-        *self.db.lock().unwrap_or_else(PoisonError::into_inner) = view.clone().ok();
+        *self.db.lock() = view.clone().ok();
         while Arc::strong_count(&writable) > 1 {
             std::thread::sleep(super::threads::CLOSE_STEP);
         }
@@ -170,17 +171,17 @@ impl Index {
 
     /// Closes RocksDB, as soon as nobody uses it.
     pub(super) fn close(&self) {
-        let db = self.db.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let db = self.db.lock().take();
         drop(db);
     }
 
     fn db(&self) -> io::Result<Arc<DB>> {
-        let db = self.db.lock().unwrap_or_else(PoisonError::into_inner);
+        let db = self.db.lock();
         db.clone().ok_or_else(|| io::Error::other("the store is closed"))
     }
 
     fn change(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.changing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.changing.lock()
     }
 
     /// Returns the id of the store that the index belongs to.

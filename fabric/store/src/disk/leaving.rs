@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use naming::Name;
 use node_budget::limit;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The memory for names that wait to be taken. Beyond it, the oldest batch is lost: a node that is asked for its names says that it
@@ -90,7 +91,7 @@ impl Departures {
             return;
         }
         let (held, dropped) = mpsc::channel();
-        *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = Some(held.clone());
+        *self.waiting.lock() = Some(held.clone());
         self.push(Leaving { names, held: Some(Held(held)) });
         if self.has_listener.load(Ordering::SeqCst) && !self.is_stopped.load(Ordering::SeqCst) {
             _ = dropped.recv_timeout(limit);
@@ -98,7 +99,7 @@ impl Departures {
     }
 
     fn push(&self, leaving: Leaving) {
-        self.batches.lock().unwrap_or_else(PoisonError::into_inner).push(leaving);
+        self.batches.lock().push(leaving);
         self.arrived.notify_one();
     }
 
@@ -107,7 +108,7 @@ impl Departures {
         self.has_listener.store(true, Ordering::SeqCst);
         loop {
             let arrived = self.arrived.notified();
-            if let Some(batch) = self.batches.lock().unwrap_or_else(PoisonError::into_inner).pop() {
+            if let Some(batch) = self.batches.lock().pop() {
                 return batch;
             }
             arrived.await;
@@ -117,7 +118,7 @@ impl Departures {
     /// Ends the present wait, and lets nobody wait any more.
     pub(crate) fn stop(&self) {
         self.is_stopped.store(true, Ordering::SeqCst);
-        if let Some(waiting) = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(waiting) = self.waiting.lock().take() {
             _ = waiting.send(());
         }
     }

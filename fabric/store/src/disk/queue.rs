@@ -4,11 +4,11 @@
 //! A write costs about the same for one small chunk as for a hundred. So the writer waits a moment for more, unless somebody waits for it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use naming::{Name, NameRef};
 use node_budget::limit;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::Chunk;
 use crate::ordered::from;
@@ -121,7 +121,7 @@ impl Queue {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Adds a chunk. Returns `false` if the queue is full.
@@ -244,7 +244,7 @@ impl Queue {
         let mut state = self.state();
         loop {
             if let Some(left) = state.due.and_then(|due| due.checked_duration_since(Instant::now())) {
-                state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+                self.changed.wait_for(&mut state, left);
                 continue;
             }
             state.due = None;
@@ -268,7 +268,7 @@ impl Queue {
             if state.order.is_empty() {
                 state.order.shrink_to(IDLE_CHANGES);
             }
-            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut state);
         }
     }
 

@@ -4,7 +4,8 @@
 //! then they are closed to readers, then they are free again.
 
 use std::collections::BTreeSet;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::row::RegionId;
 
@@ -99,7 +100,7 @@ impl Regions {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Adds a region that was filled before the start. Returns the region that must be forgotten instead, if its slot does
@@ -297,7 +298,9 @@ impl Regions {
     }
 
     fn wait_while(&self, condition: impl FnMut(&mut Table) -> bool) -> MutexGuard<'_, Table> {
-        self.changed.wait_while(self.table(), condition).unwrap_or_else(PoisonError::into_inner)
+        let mut table = self.table();
+        self.changed.wait_while(&mut table, condition);
+        table
     }
 }
 

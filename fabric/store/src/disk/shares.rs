@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
-use std::sync::PoisonError;
 
 use naming::{Name, NameRef};
 
@@ -29,7 +28,7 @@ pub(super) struct Usage {
 impl Usage {
     /// Returns the full regions that may leave for origins beyond their shares, the oldest first.
     pub(super) fn excess(&mut self, disk: &Disk) -> io::Result<Vec<RegionId>> {
-        let shares = disk.shares.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let shares = disk.shares.lock().clone();
         if shares != self.shares {
             *self = Self { shares, ..Self::default() };
         }

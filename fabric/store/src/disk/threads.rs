@@ -8,11 +8,12 @@
 //! | eviction | empties regions, and has their hot chunks written again |
 //! | care | opens the disk, probes it while it is bypassed, and reads all chunks slowly to find damage |
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use std::{io, thread};
 
+use parking_lot::RwLock;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
@@ -165,7 +166,7 @@ impl Running {
 
     /// Runs a job on another thread, and does not wait for it.
     pub(crate) fn submit(&self, kind: Job, job: impl FnOnce(&Disk) + Send + 'static) {
-        if let Some([reads, lookups]) = &*self.pools.read().unwrap_or_else(PoisonError::into_inner)
+        if let Some([reads, lookups]) = &*self.pools.read()
             && let Pool(Some(pool)) = if kind == Job::Read { reads } else { lookups }
         {
             pool.spawn_blocking(self.tracked(job));
@@ -186,7 +187,7 @@ impl Running {
 
     fn stop(&self) {
         self.stop_writing();
-        drop(self.pools.write().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.pools.write().take());
         self.disk.news.notify_waiters();
     }
 

@@ -1,11 +1,12 @@
 //! The last use of chunks, also of evicted ones, in a table that grows with their number up to a limit.
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use naming::NameRef;
 use node_budget::limit;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Tier;
 
@@ -170,7 +171,7 @@ impl History {
 
     #[cfg(test)]
     pub(super) fn memory(&self) -> usize {
-        self.shards.iter().map(|shard| size_of_val(&*shard.lock().unwrap().buckets)).sum()
+        self.shards.iter().map(|shard| size_of_val(&*shard.lock().buckets)).sum()
     }
 
     /// Notes that a chunk was fetched.
@@ -271,7 +272,7 @@ impl History {
 
     fn shard(&self, Key(key): Key) -> (MutexGuard<'_, Shard>, u32) {
         let shard = &self.shards[(key % SHARDS) as usize];
-        (shard.lock().unwrap_or_else(PoisonError::into_inner), (key / SHARDS) as u32)
+        (shard.lock(), (key / SHARDS) as u32)
     }
 }
 

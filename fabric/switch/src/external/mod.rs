@@ -12,7 +12,7 @@ mod relay;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use fabric_dataplane::visit::{Chain, Function, Policy};
 use fabric_quic::Services;
@@ -24,6 +24,7 @@ use node_part::metrics::Metrics;
 use node_part::node::Node;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Packet;
 use cli::FunctionStatus;
@@ -90,7 +91,7 @@ impl ExternalFunctions {
     }
 
     fn others(&self) -> MutexGuard<'_, Others> {
-        self.others.lock().unwrap_or_else(PoisonError::into_inner)
+        self.others.lock()
     }
 
     fn describe(&self) -> Vec<FunctionStatus> {

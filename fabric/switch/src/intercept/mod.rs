@@ -33,7 +33,7 @@ mod sockets;
 mod status;
 mod steering;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fabric_dataplane::intercept::Health;
@@ -41,6 +41,7 @@ use fabric_dataplane::intercept::nftables::Bridge;
 use ipnet::{IpNet, Ipv4Net};
 use node_part::Draining;
 use node_part::listen::Backlog;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use server::Server;
@@ -100,7 +101,7 @@ impl Interceptor {
     /// This cannot fail: the status tells why a server is not intercepted. A second call for the same server replaces the settings
     /// and returns the same backlog, so a reload resets no connection.
     pub fn listen(&self, service: Service) -> Arc<Backlog> {
-        let mut servers = lock(&self.0.servers);
+        let mut servers = self.0.servers.lock();
         self.0.changed.notify_one();
         if let Some(backlog) = servers.iter().find_map(|server| server.update(&service)) {
             return backlog;
@@ -110,8 +111,4 @@ impl Interceptor {
         tokio::spawn(server.run(self.clone()));
         backlog
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

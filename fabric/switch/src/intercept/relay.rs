@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::{Interceptor, lock, sockets};
+use super::{Interceptor, sockets};
 
 /// Time between two probes of a client's return path.
 const PROBE: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ impl Interceptor {
                 && sockets::probe(server).await.is_ok()
                 && is_unanswered(&this.connect_from(client, server).await)
             {
-                lock(&this.0.health).fail(
+                this.0.health.lock().fail(
                     Path { client: *client.ip(), server },
                     Cause::NoReturn,
                     Instant::now(),
@@ -72,7 +72,7 @@ impl Interceptor {
     async fn probe_return_path(&self, path: Path) {
         let connect = || self.connect_from(SocketAddrV4::new(path.client, 0), path.server);
         if connect().await.is_ok() && try_join_all((1..CONNECTIONS).map(|_| connect())).await.is_ok() {
-            lock(&self.0.health).recover(path, Cause::NoReturn);
+            self.0.health.lock().recover(path, Cause::NoReturn);
             self.0.changed.notify_one();
         }
     }
@@ -87,7 +87,10 @@ impl Interceptor {
         if let Some(workers) = self.0.workers.get() {
             workers.relays.claim(source);
         }
-        let bridge = lock(&self.0.bridges)
+        let bridge = self
+            .0
+            .bridges
+            .lock()
             .iter()
             .find(|bridge| bridge.address.contains(source.ip()))
             .map(|bridge| bridge.name.clone());

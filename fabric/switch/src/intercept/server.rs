@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use fabric_dataplane::intercept::Path;
 use node_part::GRACE;
 use node_part::listen::{self, Accepted, Backlog, InUse};
+use parking_lot::Mutex;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::{Semaphore, mpsc};
@@ -17,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::status::Why;
-use super::{Interceptor, Service, closing, lock, queries, sockets};
+use super::{Interceptor, Service, closing, queries, sockets};
 
 /// Time between two lookups of a server's name.
 const RESOLVE: Duration = Duration::from_secs(10);
@@ -68,11 +69,11 @@ impl Server {
     }
 
     pub(super) fn service(&self) -> Arc<Service> {
-        Arc::clone(&lock(&self.service))
+        Arc::clone(&self.service.lock())
     }
 
     pub(super) fn states(&self) -> BTreeMap<Option<SocketAddrV4>, Result<(), Why>> {
-        lock(&self.states).clone()
+        self.states.lock().clone()
     }
 
     /// Whether DNAT on this machine takes all connections before the node sees them.
@@ -88,7 +89,7 @@ impl Server {
 
     /// Applies new settings and returns the backlog, if they are for this server and it is still open.
     pub(super) fn update(&self, new: &Service) -> Option<Arc<Backlog>> {
-        let mut service = lock(&self.service);
+        let mut service = self.service.lock();
         let backlog = self.backlog.upgrade().filter(|_| service.server == new.server)?;
         *service = Arc::new(new.clone());
         Some(backlog)
@@ -107,7 +108,7 @@ impl Server {
             false = is_node_draining => {}
             _ = has_ended.wait_for(|has_ended| *has_ended) => {}
         }
-        lock(&interceptor.0.servers).retain(|other| !Arc::ptr_eq(other, &self));
+        interceptor.0.servers.lock().retain(|other| !Arc::ptr_eq(other, &self));
         interceptor.0.changed.notify_one();
     }
 
@@ -119,7 +120,7 @@ impl Server {
             match resolve(&self.service().server).await {
                 Ok(addresses) => {
                     tasks.retain(|address, _| addresses.contains(address));
-                    let mut states = lock(&self.states);
+                    let mut states = self.states.lock();
                     states.retain(|address, _| address.is_some_and(|address| addresses.contains(&address)));
                     for address in addresses {
                         states.entry(Some(address)).or_insert(Err(Why::Starting));
@@ -176,7 +177,7 @@ impl Server {
     }
 
     fn note(&self, address: Option<SocketAddrV4>, state: Result<(), Why>, interceptor: &Interceptor) {
-        if let Some(known) = lock(&self.states).get_mut(&address).filter(|known| **known != state) {
+        if let Some(known) = self.states.lock().get_mut(&address).filter(|known| **known != state) {
             *known = state;
             interceptor.0.changed.notify_one();
         }
@@ -195,7 +196,7 @@ impl Server {
             let Ok(in_use) = closing::guard(&stream, path, interceptor.0.diverted.subscribe()) else {
                 continue;
             };
-            if lock(&interceptor.0.health).accept(path) {
+            if interceptor.0.health.lock().accept(path) {
                 interceptor.0.changed.notify_one();
             }
             let Ok(permit) = Arc::clone(&self.pending).try_acquire_owned() else {

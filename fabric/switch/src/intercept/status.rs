@@ -12,8 +12,8 @@ use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use serde_json::{Value, json};
 
+use super::Interceptor;
 use super::server::Server;
-use super::{Interceptor, lock};
 
 /// Why clients reach a server directly.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -100,11 +100,11 @@ impl Row {
 
 impl Interceptor {
     fn open_servers(&self) -> Vec<Arc<Server>> {
-        lock(&self.0.servers).iter().filter(|server| server.is_open()).cloned().collect()
+        self.0.servers.lock().iter().filter(|server| server.is_open()).cloned().collect()
     }
 
     fn rows(&self) -> Vec<Row> {
-        let (outcomes, mut rows) = (lock(&self.0.outcomes).clone(), Vec::new());
+        let (outcomes, mut rows) = (self.0.outcomes.lock().clone(), Vec::new());
         let bypass = self.0.diverted.borrow().bypass.clients();
         for server in self.open_servers() {
             let service = server.service();

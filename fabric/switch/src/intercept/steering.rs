@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::linux::{self, Netfilter};
 use super::status::Why;
-use super::{Interceptor, lock, queries};
+use super::{Interceptor, queries};
 use crate::{Config, Functions, Packet};
 
 /// Time between two renewals of the kernel's rules. Each finds the bridges and their ports anew.
@@ -95,7 +95,7 @@ impl Interceptor {
             }
         });
         loop {
-            let is_used = !lock(&self.0.servers).is_empty() || netfilter.is_some();
+            let is_used = !self.0.servers.lock().is_empty() || netfilter.is_some();
             tokio::select! {
                 () = self.0.changed.notified() => {}
                 () = sleep(RENEW), if is_used => {}
@@ -105,7 +105,7 @@ impl Interceptor {
             netfilter = spawn_blocking(move || this.apply(netfilter)).await?;
         }
         let (servers, deadline) =
-            (Vec::from_iter(lock(&self.0.outcomes).keys().copied()), Instant::now() + GRACE);
+            (Vec::from_iter(self.0.outcomes.lock().keys().copied()), Instant::now() + GRACE);
         while netfilter.is_some() && Instant::now() < deadline && listen::has_unacknowledged(&servers) {
             sleep(FLUSH).await;
         }
@@ -124,11 +124,11 @@ impl Interceptor {
     /// Applies the rules that hold now. After an error nothing is diverted, and the next call begins anew.
     fn apply(&self, netfilter: Option<Netfilter>) -> Option<Netfilter> {
         let (bridges, is_router) = (linux::bridges(), linux::forwards());
-        lock(&self.0.bridges).clone_from(&bridges);
+        self.0.bridges.lock().clone_from(&bridges);
         let switch = self.0.workers.get().map(|workers| workers.address);
         let networks: Vec<Ipv4Net> = bridges.iter().map(|bridge| bridge.address).chain(switch).collect();
         let (mut rules, mut outcomes) = (Rules::default(), Outcomes::new());
-        for server in lock(&self.0.servers).iter() {
+        for server in self.0.servers.lock().iter() {
             let clients = server.service().networks();
             let passes =
                 is_router || networks.iter().any(|network| !intersect(&clients, *network).is_empty());
@@ -151,7 +151,7 @@ impl Interceptor {
                 std::mem::take(&mut rules.0).into_keys().map(|at| (at, Err(Why::Kernel(error.to_string())))),
             );
         }
-        let mut known = lock(&self.0.outcomes);
+        let mut known = self.0.outcomes.lock();
         for server in rules.0.keys().filter(|server| known.get(server) != Some(&Ok(()))) {
             tracing::info!(%server, "connections to a server are intercepted");
         }
@@ -169,7 +169,7 @@ impl Interceptor {
         sightings.extend(
             self.0.workers.get().into_iter().flat_map(|workers| &workers.inboxes).flat_map(Inbox::sightings),
         );
-        lock(&self.0.health).review(&sightings, rules, Instant::now().into_std())
+        self.0.health.lock().review(&sightings, rules, Instant::now().into_std())
     }
 
     /// Gives the rules to the workers, and resets the connections that they no longer divert.

@@ -1,7 +1,7 @@
 //! Takes changed lists of servers to the pools, as a reload of the configuration does.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node_part::Draining;
@@ -22,7 +22,7 @@ const RETRY: Duration = Duration::from_secs(10);
 impl Discovery {
     /// Takes the lists that are found to the pools of `memcached`, until the node is told to stop.
     pub(crate) async fn run(memcached: Arc<Memcached>, mut draining: Draining) {
-        let arrivals = memcached.discovery.arrivals.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let arrivals = memcached.discovery.arrivals.lock().take();
         let Some(mut arrivals) = arrivals else { return };
         let mut waiting: Vec<Found> = Vec::new();
         loop {
@@ -43,9 +43,9 @@ impl Discovery {
 
     /// Notes whether the list of a pool can be used.
     fn note_adoption(&self, pool: &str, problem: Option<String>) {
-        let followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let followed = self.followed.lock();
         if let Some(followed) = followed.get(pool) {
-            followed.problems.lock().unwrap_or_else(PoisonError::into_inner).adoption = problem;
+            followed.problems.lock().adoption = problem;
         }
     }
 }
@@ -80,7 +80,7 @@ impl Memcached {
 
     fn adopt(&self, lists: &[Found]) -> Result<(), StartError> {
         let Some(proxies) = self.proxies.get() else { return Ok(()) };
-        let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut config = self.config.lock();
         let (mut next, mut changed) = (config.clone(), Vec::new());
         for found in lists {
             let is_meant =

@@ -16,10 +16,11 @@ mod endpoint;
 mod membership;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node_part::tls::ServerTls;
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -98,7 +99,7 @@ impl Discovery {
 
     /// Follows the lists of the pools in `config`, and no others. Has to be called inside a tokio runtime.
     pub(crate) fn follow(&self, config: &Config) {
-        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.followed.lock();
         let questions: HashMap<&str, Question> =
             config.pools.iter().filter_map(|pool| Some((pool.name.as_str(), Question::of(pool)?))).collect();
         followed.retain(|pool, followed| questions.get(pool.as_str()) == Some(&followed.question));
@@ -118,18 +119,18 @@ impl Discovery {
 
     /// Returns whether a pool's list has changed so recently that other nodes may not have it yet.
     pub(crate) fn is_spreading(&self, pool: &str) -> bool {
-        let followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let followed = self.followed.lock();
         let Some(followed) = followed.get(pool) else { return false };
-        let problems = followed.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        let problems = followed.problems.lock();
         problems.spreads_until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Adds to `pool` where its list is, and what is wrong with it.
     pub(crate) fn describe(&self, pool: &mut PoolStatus) {
-        let followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let followed = self.followed.lock();
         let Some(followed) = followed.get(&pool.name) else { return };
         let source = followed.question.source.place.to_string();
-        let problems = followed.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        let problems = followed.problems.lock();
         let problem = problems.lookup.clone().or_else(|| problems.adoption.clone());
         if let Some(awaited) = pool.servers.iter_mut().find(|server| server.address == source) {
             let why = problem.clone().unwrap_or_else(|| "the list of servers has not come yet".to_owned());
@@ -179,7 +180,7 @@ async fn follow(
                 let changed = membership.update(servers);
                 if changed.is_some() || !membership.is_settled() {
                     let until = Instant::now() + longest_ttl + SPREAD;
-                    problems.lock().unwrap_or_else(PoisonError::into_inner).spreads_until = Some(until);
+                    problems.lock().spreads_until = Some(until);
                 }
                 if let Some(servers) = changed {
                     let found =
@@ -205,7 +206,7 @@ async fn follow(
 /// Notes whether the list can be had. The log has each change.
 fn note(pool: &str, source: &Source, problems: &Mutex<Problems>, problem: Option<&String>) {
     let source = &source.place;
-    let mut problems = problems.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut problems = problems.lock();
     match problem {
         Some(problem) if problems.lookup.as_ref() != Some(problem) => {
             tracing::warn!(pool, %source, problem, "no new list of servers: the pool keeps those that it has");

@@ -18,8 +18,8 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufReader, BufWriter, IoSliceMut};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -28,6 +28,7 @@ use memcached_server::session::Server;
 use memcached_server::store::Store;
 use memcached_server::store::disk::{Job, Reading, Stretch, Wanted};
 use node_part::config::ByteSize;
+use parking_lot::Mutex;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 use tokio::sync::Semaphore;
 
@@ -147,7 +148,7 @@ impl Disk {
         };
         let threads = [spawn("keys-write", Self::write), spawn("keys-read", Self::read)];
         let threads = threads.into_iter().collect::<io::Result<Vec<_>>>().map_err(failed)?;
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner).extend(threads);
+        self.threads.lock().extend(threads);
         Ok(())
     }
 
@@ -286,7 +287,7 @@ impl Disk {
     /// Writes all items to disk, as many as it takes until `deadline`, so that the next start has them.
     pub(super) fn close(&self, store: &Store, clock: StoreClock, deadline: Instant) {
         store.close(clock.now(), deadline);
-        for thread in self.threads.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for thread in self.threads.lock().drain(..) {
             // It has said what went wrong.
             _ = thread.join();
         }

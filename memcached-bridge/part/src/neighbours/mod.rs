@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::hash::{BuildHasher as _, RandomState};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use memcached_bridge::hot::KeyHasher;
 use naming::NodeId;
 use naming_directory_part::Directory;
 use node_part::GRACE;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -150,7 +151,7 @@ impl Neighbours {
     }
 
     fn pools(&self) -> MutexGuard<'_, BTreeMap<String, Pool>> {
-        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pools.lock()
     }
 
     fn served(&self) -> Served {
@@ -288,7 +289,7 @@ impl Neighbours {
     }
 
     fn log_foreign(&self, node: NodeId, pool: &str) {
-        if self.foreign.lock().unwrap_or_else(PoisonError::into_inner).insert((node, pool.to_owned())) {
+        if self.foreign.lock().insert((node, pool.to_owned())) {
             tracing::warn!(%node, pool, "the versions of two nodes do not fit together: neither caches the pool until both have the same version");
         }
     }

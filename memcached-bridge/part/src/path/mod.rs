@@ -5,7 +5,7 @@ pub(crate) mod status;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fabric_dataplane::counters::CounterSet;
@@ -24,6 +24,7 @@ use memcached_packet::pool::{NodeAddress, Pool, Server};
 use memcached_packet::{HELD_PACKETS, MemcachedSwitch, PoolState, Pools};
 use memcached_server::session;
 use nix::time::{ClockId, clock_gettime};
+use parking_lot::Mutex;
 
 use crate::config::{self, Config};
 
@@ -158,7 +159,7 @@ impl Functions for PathPools {
     }
 
     fn kernel_program(&self) -> Option<KernelProgram> {
-        self.program.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.program.lock().take()
     }
 
     fn held_packets(&self) -> usize {

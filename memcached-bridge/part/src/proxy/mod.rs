@@ -28,7 +28,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use fabric_switch::Clock;
@@ -43,6 +43,7 @@ use node_part::barrier::Barrier;
 use node_part::limits::{Clients, is_allowed};
 use node_part::listen::{Address, ListenError};
 use node_part::tls::{Acceptor, Connector, TlsError};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
@@ -156,11 +157,11 @@ impl Serving {
 
 impl Served {
     fn now(&self) -> Arc<Serving> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.read())
     }
 
     fn replace(&self, serving: Arc<Serving>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = serving;
+        *self.0.write() = serving;
     }
 }
 
@@ -278,7 +279,7 @@ impl Proxies {
 
     /// Waits until all threads have ended.
     pub fn join(&self) {
-        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let threads = std::mem::take(&mut *self.threads.lock());
         for thread in threads {
             if thread.join().is_err() {
                 tracing::error!("a thread for pools ended in a panic");

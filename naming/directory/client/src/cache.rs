@@ -19,10 +19,11 @@
 //! | `lost` | the names that found no room |
 //! | `part` | the names of one shard |
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use naming::{Name, NameRef};
 use naming_directory::catalog::Event;
+use parking_lot::RwLock;
 
 use crate::client::Copies;
 use crate::watch::Seen;
@@ -78,7 +79,7 @@ impl Cache {
     /// # Errors
     /// If the cache has no answer. [`Client::resolve`] has one.
     pub fn resolve(&self, name: NameRef<'_>) -> Result<Option<Copies>, Unknown> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).resolve(name)
+        self.0.read().resolve(name)
     }
 
     /// Lists the names under `prefix`, as events.
@@ -86,13 +87,13 @@ impl Cache {
     /// # Errors
     /// If the cache does not know all of them. [`Client::list`] does.
     pub fn list(&self, prefix: NameRef<'_>) -> Result<Vec<Event>, Unknown> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).list(prefix)
+        self.0.read().list(prefix)
     }
 }
 
 /// Processes a message from a watch. A large listing does not block readers and other watches.
 fn take(table: &RwLock<Table>, seen: Seen) {
-    let table = || table.write().unwrap_or_else(PoisonError::into_inner);
+    let table = || table.write();
     match seen {
         Seen::Changes { from, events } => table().change(from, events),
         Seen::Listing { from, until, events } => {

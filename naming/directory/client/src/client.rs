@@ -1,7 +1,7 @@
 //! The client: requests to the directory.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use naming::{NameRef, NodeId};
@@ -13,6 +13,7 @@ use naming_directory::{Bytes, proto};
 use naming_directory_transport::identity::Fence;
 use naming_directory_transport::wire::{Malformed, Response, Unwatch, request, response};
 use naming_directory_transport::{Channel, Receive, Transport};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
@@ -224,11 +225,11 @@ impl Client {
     }
 
     fn pacing(&self) -> MutexGuard<'_, Pacing> {
-        self.0.pacing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.pacing.lock()
     }
 
     pub(crate) fn shards(&self) -> MutexGuard<'_, ShardMap> {
-        let mut shards = self.0.shards.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shards = self.0.shards.lock();
         if shards.directory() != self.followed() {
             shards.reset(self.followed(), self.0.fence.introducer());
         }

@@ -1,7 +1,9 @@
 //! The node's way to other nodes. It opens as soon as the certificate and the address allow it.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+
+use parking_lot::MutexGuard;
 
 use crate::{Directory, Fabric, OpenError};
 
@@ -49,7 +51,7 @@ impl Directory {
     }
 
     pub(super) fn unconnected(&self) -> MutexGuard<'_, Unconnected> {
-        self.unconnected.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unconnected.lock()
     }
 }
 

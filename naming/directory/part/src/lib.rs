@@ -60,7 +60,7 @@ pub mod view;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -80,6 +80,7 @@ use node_part::metrics::Metrics;
 use node_part::node::Node;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, GRACE, Part};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use naming::NodeId;
@@ -13,6 +13,7 @@ use naming_directory_transport::identity::Fence;
 use naming_directory_transport::wire::{self, Failure, FailureKind, Request, response};
 use naming_directory_transport::{Channel, Receive, Stream, Transport};
 use node_budget::limit;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, spawn_blocking};
@@ -186,7 +187,7 @@ impl Server {
     pub fn stop(&self) {
         self.shared.queue.stop();
         // The channel never has a message, it only closes.
-        let _ = self.ended.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let _ = self.ended.lock().recv();
     }
 
     fn request(&self, from: NodeId, message: Bytes) {

@@ -21,7 +21,6 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use naming::NodeId;
@@ -29,6 +28,7 @@ use naming_directory::group::Retired;
 use naming_directory::log::Record;
 use naming_directory::{DirectoryId, ShardId, frame};
 use naming_directory_transport::identity::Membership;
+use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, DB, FlushOptions, WriteBatch, WriteOptions, properties};
 
 use crate::settings::TRIM;
@@ -121,7 +121,7 @@ impl Store {
 
     /// The identity of the store.
     pub(crate) fn identity(&self) -> Identity {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.identity.lock().clone()
     }
 
     /// Writes the founders of a directory. Other founders rely on them, so they never change before the
@@ -146,7 +146,7 @@ impl Store {
     /// Whether the store ever had a shard. If it had one and is empty now, the node was removed and must not
     /// found a directory.
     pub fn has_begun(&self) -> bool {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner).begun
+        self.identity.lock().begun
     }
 
     /// Notes that the store has a shard.
@@ -168,7 +168,7 @@ impl Store {
     }
 
     fn identify(&self, change: impl FnOnce(&mut Identity)) -> Result<(), StoreError> {
-        let mut known = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.identity.lock();
         let mut identity = known.clone();
         change(&mut identity);
         if identity != *known {
@@ -190,7 +190,7 @@ impl Store {
     ) -> Result<Written, StoreError> {
         let mut batch = WriteBatch::default();
         let mut written = Written { synced: sync, ..Written::default() };
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         for (shard, records) in records {
             for record in records {
                 let last = last.entry(shard).or_default();
@@ -214,7 +214,7 @@ impl Store {
         let size = |family| self.db.property_int_value_cf(family, properties::SIZE_ALL_MEM_TABLES).ok()?;
         let bytes = families.into_iter().filter_map(size).sum();
         self.write_buffers.store(bytes, Ordering::Relaxed);
-        let mut next_flush = self.next_flush.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next_flush = self.next_flush.lock();
         if bytes < options::MIN_FLUSH_BYTES || now < *next_flush {
             return;
         }
@@ -243,7 +243,7 @@ impl Store {
             frame::write(&mut value, keys::RETIRED, &payload);
             batch.put_cf(self.meta(), Key::meta(shard, Meta::Retired), value);
         }
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+        self.last.lock().remove(&shard);
         self.write_synced(batch)
     }
 

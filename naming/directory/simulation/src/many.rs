@@ -1,9 +1,9 @@
 //! Runs many seeds on all cores.
 
 use std::ops::Range;
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
 
 use crate::{Broken, Failure, Report, run};
 
@@ -24,7 +24,7 @@ pub fn many(seeds: Range<u64>, broken: Broken) -> Result<Report, Failure> {
                         return;
                     }
                     let result = run(seed, broken);
-                    let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut total = total.lock();
                     match result {
                         Ok(report) => total.0 += report,
                         Err(failure) => {
@@ -38,6 +38,6 @@ pub fn many(seeds: Range<u64>, broken: Broken) -> Result<Report, Failure> {
             });
         }
     });
-    let (report, failure) = total.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let (report, failure) = total.into_inner();
     failure.map_or(Ok(report), Err)
 }

@@ -5,7 +5,7 @@
 //! at once. Later the member is starved of CPU time for longer than a lease. Some racks are distant, and messages get lost.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use naming::{Location, NodeId, Rack};
@@ -17,6 +17,7 @@ use naming_directory::{Bytes, Position, ShardId};
 use naming_directory_client::{Client, Settings};
 use naming_directory_transport::wire::{self, Request, Response, request, response};
 use naming_directory_transport::{Channel, Receive, Transport};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use serde::Serialize;
 use test_kit::random::Random;
@@ -143,7 +144,7 @@ impl World {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, World> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Plays the member.

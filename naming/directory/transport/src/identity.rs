@@ -5,11 +5,12 @@
 //! | `stamp` | [`Stamp`]: the sender's directory in a message |
 //! | `affiliation` | decides which directory a node follows: no I/O, no clock |
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use naming::NodeId;
 use naming_directory::Bytes;
 pub use naming_directory::DirectoryId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -131,7 +132,7 @@ impl Fence {
     }
 
     fn affiliation(&self) -> MutexGuard<'_, Affiliation> {
-        self.affiliation.lock().unwrap_or_else(PoisonError::into_inner)
+        self.affiliation.lock()
     }
 }
 

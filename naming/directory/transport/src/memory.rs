@@ -1,9 +1,10 @@
 //! A network within one process, for tests.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 use naming::NodeId;
+use parking_lot::{RwLock, RwLockReadGuard};
 use prost::bytes::Bytes;
 
 use super::{Broken, Channel, Opening, Receive, Stream, Transport};
@@ -51,11 +52,11 @@ impl Network {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     fn write(&self, change: impl FnOnce(&mut State)) {
-        change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.0.write());
     }
 }
 

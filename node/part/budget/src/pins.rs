@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Budget, Priority, Reservation, guarded};
 
@@ -17,7 +17,7 @@ pub(crate) struct Pins(Mutex<HashMap<usize, (usize, Reservation)>>);
 
 impl Pins {
     fn lock(&self) -> MutexGuard<'_, HashMap<usize, (usize, Reservation)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -23,7 +23,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper::{Method, Request};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
@@ -173,7 +174,7 @@ impl<R: AsyncRead + Unpin> Pipeline<R> {
             return Some(Queued { head_bytes, target, early: None });
         }
         let is_head = request.method() == Method::HEAD;
-        let response = lock(service).call(request);
+        let response = service.lock().call(request);
         let early = Early::start(response, is_head, max_wait, self.give_up.clone(), place);
         Some(Queued { head_bytes, target, early: Some(early) })
     }
@@ -188,11 +189,6 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<'_, R> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        lock(self.0).input.poll_deliver(context, buffer)
+        self.0.lock().input.poll_deliver(context, buffer)
     }
-}
-
-/// Locks state of a connection. Only the connection's own task does so, and therefore it never waits.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

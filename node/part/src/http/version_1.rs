@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 
 use axum::body::HttpBody as _;
 use axum::http::{Version, header};
@@ -16,11 +16,12 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, join, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::pipeline::{Early, Pipeline, Pipelining, Reader, lock};
+use super::pipeline::{Early, Pipeline, Pipelining, Reader};
 use super::streams::Streams;
 use super::unsent::Limited;
 use super::{FIRST_REQUEST, after_draining};
@@ -59,9 +60,9 @@ where
             let shared = Arc::clone(&shared);
             let remaining = remaining.clone();
             let version = request.version();
-            let early = lock(&pipeline).advance(&request);
+            let early = pipeline.lock().advance(&request);
             let response = match early {
-                None => Either::Left(lock(&service).call(request)),
+                None => Either::Left(service.lock().call(request)),
                 Some(early) => {
                     Either::Right(Box::pin(finish_or_repeat(early, Arc::clone(&service), request)))
                 }
@@ -77,7 +78,7 @@ where
         let serving = poll_fn(|context| {
             let poll = connection.as_mut().poll(context);
             if poll.is_pending() {
-                lock(&pipeline).look_ahead(context, &http, &*service);
+                pipeline.lock().look_ahead(context, &http, &*service);
             }
             poll
         });
@@ -85,7 +86,7 @@ where
             biased;
             result = serving => result,
             () = closing => {
-                lock(&pipeline).stop();
+                pipeline.lock().stop();
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -113,7 +114,7 @@ where
     if let Some(response) = early.finish().await {
         return Ok(response);
     }
-    let response = lock(&service).call(request);
+    let response = service.lock().call(request);
     response.await
 }
 

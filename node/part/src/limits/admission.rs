@@ -1,11 +1,12 @@
 //! Which connections a server accepts.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -68,8 +69,7 @@ impl Admission {
     pub fn admit(&self, tcp: &TcpStream, client: IpAddr) -> Option<Place> {
         if !is_allowed(&self.allow, client) {
             self.refused_clients.fetch_add(1, Ordering::Relaxed);
-            *self.last_refused.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some((Instant::now(), client.to_canonical()));
+            *self.last_refused.lock() = Some((Instant::now(), client.to_canonical()));
             super::log_refused(tcp, client);
             return None;
         }
@@ -122,7 +122,7 @@ impl Admission {
 
     /// Returns the time and the address of the last connection from off the allowlist.
     pub fn last_refused(&self) -> Option<(Instant, IpAddr)> {
-        *self.last_refused.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_refused.lock()
     }
 
     /// Returns the number of open connections.

@@ -1,9 +1,9 @@
 //! The log of clients that are refused. It has a limit, because anybody can cause a line.
 
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
 /// A client is named once in this time.
@@ -20,7 +20,7 @@ pub fn log_refused(tcp: &TcpStream, client: IpAddr) {
 
 pub(super) fn log(tcp: &TcpStream, client: IpAddr, reason: &str) {
     let client = client.to_canonical();
-    let is_new = NAMED.lock().unwrap_or_else(PoisonError::into_inner).add(client, Instant::now());
+    let is_new = NAMED.lock().add(client, Instant::now());
     if is_new {
         let listener = tcp.local_addr().ok().map(tracing::field::display);
         tracing::warn!(%client, listener, "a client is refused: {reason}");

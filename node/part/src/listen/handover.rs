@@ -10,14 +10,14 @@ use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use parking_lot::Mutex;
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use socket2::Socket;
 
-use crate::systemd::{self, Descriptor, lock};
+use crate::systemd::{self, Descriptor};
 
 /// The listeners of this process in the order of their opening, each with [`Passed::is_any_port`].
 static OPEN: Mutex<Vec<(Descriptor, bool)>> = Mutex::new(Vec::new());
@@ -49,7 +49,7 @@ impl Listeners {
         // The parts own their listeners. A socket pair duplicates a descriptor by its number without `unsafe`.
         let (sender, receiver) = UnixStream::pair()?;
         let mut all = Vec::new();
-        for (descriptor, is_any_port) in lock(&OPEN).iter().filter(|(descriptor, _)| descriptor.is_open()) {
+        for (descriptor, is_any_port) in OPEN.lock().iter().filter(|(descriptor, _)| descriptor.is_open()) {
             send_one(&sender, &[descriptor.number], *is_any_port)?;
             all.extend(receive_one(&receiver)?.filter(|_| descriptor.is_open()));
         }
@@ -74,7 +74,7 @@ impl Listeners {
 /// If that process has ended, or has given up the upgrade.
 pub fn receive(channel: &UnixStream) -> io::Result<()> {
     while let Some(passed) = receive_one(channel)? {
-        lock(&INHERITED).push(passed);
+        INHERITED.lock().push(passed);
     }
     Ok(())
 }
@@ -96,7 +96,7 @@ pub(super) fn is_shared() -> bool {
 
 /// Closes the inherited listeners that no part has taken.
 pub fn close_unused() {
-    lock(&INHERITED).clear();
+    INHERITED.lock().clear();
 }
 
 /// Closes the inherited listeners of threads that this process does not have. The kernel would give them a share of a pool's clients.
@@ -110,7 +110,7 @@ pub(super) fn close_port(port: u16) -> bool {
 }
 
 fn close_if(is_unwanted: impl Fn(&Passed) -> bool) -> bool {
-    let unwanted = Vec::from_iter(lock(&INHERITED).extract_if(.., |passed| is_unwanted(passed)));
+    let unwanted = Vec::from_iter(INHERITED.lock().extract_if(.., |passed| is_unwanted(passed)));
     // This stops the listening also for the duplicates that other processes have.
     unwanted.iter().for_each(|passed| _ = passed.socket.shutdown(Shutdown::Read));
     !unwanted.is_empty()
@@ -118,12 +118,12 @@ fn close_if(is_unwanted: impl Fn(&Passed) -> bool) -> bool {
 
 /// Adds a listener that systemd has kept.
 pub(crate) fn inherit(socket: Socket) {
-    lock(&INHERITED).push(Passed { socket, is_any_port: false });
+    INHERITED.lock().push(Passed { socket, is_any_port: false });
 }
 
 /// Notes a listener of this process, for as long as its descriptor stays open.
 pub(super) fn register(listener: &Socket, is_any_port: bool) {
-    let mut open = lock(&OPEN);
+    let mut open = OPEN.lock();
     open.retain(|(descriptor, _)| descriptor.is_open());
     open.extend(Descriptor::of(listener).map(|descriptor| (descriptor, is_any_port)));
 }
@@ -142,7 +142,7 @@ pub(super) fn take_unix(path: &Path) -> Option<Socket> {
 }
 
 fn take(is_wanted: impl Fn(&Passed) -> bool) -> Option<Socket> {
-    let mut inherited = lock(&INHERITED);
+    let mut inherited = INHERITED.lock();
     let index = inherited.iter().position(is_wanted)?;
     Some(inherited.remove(index).socket)
 }

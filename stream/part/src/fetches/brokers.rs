@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::requests::{Reply, listing, record_bytes};
 use super::routing::Server;
 use super::{Fetches, Wanted};
-use crate::cluster::{Leader, lock, topic_id};
+use crate::cluster::{Leader, topic_id};
 
 /// How long the node reads from a replica before it asks the leader again. Java's clients take the same time.
 const LEASE: Duration = Duration::from_secs(300);
@@ -70,7 +70,7 @@ fn partition(log: Log) -> Log {
 impl Fetches {
     /// Chooses the broker for a partition.
     pub(super) fn source(&self, wanted: &Wanted, leader: &Leader) -> Source {
-        let advice = lock(&self.advice).replicas.get(&partition(wanted.log)).map(|(replica, _)| *replica);
+        let advice = self.advice.lock().replicas.get(&partition(wanted.log)).map(|(replica, _)| *replica);
         let replica =
             advice.flatten().and_then(|id| self.cluster.replica(&wanted.topic, wanted.log.partition, id));
         let role = if advice.is_some() { Role::Fallback } else { Role::Leader };
@@ -82,24 +82,24 @@ impl Fetches {
 
     /// Returns how long the broker of a partition still refuses reads because of a quota.
     pub(crate) fn throttle(&self, wanted: &Wanted) -> Duration {
-        if lock(&self.advice).throttles.is_empty() {
+        if self.advice.lock().throttles.is_empty() {
             return Duration::ZERO;
         }
         let leader = self.cluster.leader(&wanted.topic, wanted.log.partition);
         let source = leader.map(|leader| self.source(wanted, &leader));
-        source.map_or(Duration::ZERO, |source| lock(&self.advice).pause(&source))
+        source.map_or(Duration::ZERO, |source| self.advice.lock().pause(&source))
     }
 
     /// Returns a reply for each read. `None` if the broker sends nothing because of a quota.
     pub(super) async fn ask_broker(&self, source: &Source, poll: &mut Poll<Wanted>) -> Option<Vec<Reply>> {
-        let pause = lock(&self.advice).pause(source);
+        let pause = self.advice.lock().pause(source);
         if !pause.is_zero() {
             sleep(pause).await;
         }
         let (answer, listing) = self.exchange(source, poll).await;
         if let Ok(ms @ 1..) = u64::try_from(answer.throttle_time_ms) {
             let until = Instant::now() + Duration::from_millis(ms);
-            lock(&self.advice).throttles.insert(Arc::clone(&source.address), until);
+            self.advice.lock().throttles.insert(Arc::clone(&source.address), until);
             self.counts.throttled_reads.add(1);
             // Over a quota, brokers answer without partitions.
             if answer.responses.is_empty() {
@@ -147,7 +147,7 @@ impl Fetches {
 
     /// Frees the slots of idle fetch sessions at the brokers. Other nodes expire their sessions by themselves.
     pub(super) fn close_idle_sessions(&self) {
-        lock(&self.ledger).polls.retain(|route, polls| {
+        self.ledger.lock().polls.retain(|route, polls| {
             let idle = polls.expire(Instant::now().into_std());
             if let Server::Broker(source) = &route.server {
                 for request in idle.into_iter().filter_map(Session::close) {
@@ -162,7 +162,7 @@ impl Fetches {
 
     /// Returns the addresses of the brokers that keep refusing fetch sessions.
     pub(crate) fn brokers_without_sessions(&self) -> BTreeSet<Arc<str>> {
-        let ledger = lock(&self.ledger);
+        let ledger = self.ledger.lock();
         let refusing = ledger.polls.iter().filter_map(|(route, polls)| match &route.server {
             Server::Broker(source) if polls.refusals() >= LASTING_REFUSALS => {
                 Some(Arc::clone(&source.address))
@@ -180,7 +180,7 @@ impl Fetches {
             None if role == Role::Replica => (None, AVOID),
             _ => return true,
         };
-        lock(&self.advice).replicas.insert(partition(log), (replica, Instant::now() + time));
+        self.advice.lock().replicas.insert(partition(log), (replica, Instant::now() + time));
         replica.is_some()
     }
 }

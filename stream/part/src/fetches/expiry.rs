@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 use super::{Ends, Fetches, PATIENCE};
-use crate::cluster::lock;
 use crate::offsets::End;
 use crate::registry::Registry;
 
@@ -18,12 +17,12 @@ const PEERS_NOTICE: Duration = Duration::from_secs(10);
 impl Fetches {
     /// Asks where the logs begin, and forgets what is before. Also forgets topics that are gone, and old records.
     pub(crate) async fn expire(&self) {
-        lock(&self.advice).expire();
+        self.advice.lock().expire();
         self.close_idle_sessions();
         self.registry.iter().for_each(Registry::forget_unknown);
-        lock(&self.ends).retain(|(topic, _), _| self.cluster.topic_name(*topic).is_some());
-        lock(&self.shares).retain(|topic| self.cluster.topic_name(topic).is_some());
-        lock(&self.tails).retain(|log| {
+        self.ends.lock().retain(|(topic, _), _| self.cluster.topic_name(*topic).is_some());
+        self.shares.lock().retain(|topic| self.cluster.topic_name(topic).is_some());
+        self.tails.lock().retain(|log| {
             let leader = self
                 .cluster
                 .topic_name(log.topic)
@@ -31,8 +30,8 @@ impl Fetches {
             leader.is_some_and(|leader| leader.epoch == log.epoch)
         });
         self.learn_starts().await;
-        let (now, ends) = (Instant::now(), lock(&self.ends).clone());
-        lock(&self.ranges).retain(|log, next, since| {
+        let (now, ends) = (Instant::now(), self.ends.lock().clone());
+        self.ranges.lock().retain(|log, next, since| {
             let start = ends.get(&(log.topic, log.partition)).map(|ends| ends.log_start);
             start.is_some_and(|start| start < next) && now.duration_since(since) < MAX_AGE
         });
@@ -52,23 +51,23 @@ impl Fetches {
     }
 
     fn forget_all(&self) {
-        lock(&self.ranges).retain(|_, _, _| false);
-        lock(&self.tails).retain(|_| false);
-        lock(&self.ends).values_mut().for_each(|ends| ends.may_fall = true);
+        self.ranges.lock().retain(|_, _, _| false);
+        self.tails.lock().retain(|_| false);
+        self.ends.lock().values_mut().for_each(|ends| ends.may_fall = true);
     }
 
     /// Updates the starts of logs. Without an answer, a known one stays.
     async fn learn_starts(&self) {
         // Fetch responses already report the starts of the partitions that are read all the time.
-        let awaited = lock(&self.ledger).awaited_from_brokers();
+        let awaited = self.ledger.lock().awaited_from_brokers();
         let is_unread = |(key, ends): &(&(u128, i32), &Ends)| {
             !awaited.contains(*key) || ends.told.elapsed() > 2 * PATIENCE
         };
         let named = |(key, _): (&(u128, i32), &Ends)| Some((*key, (self.cluster.topic_name(key.0)?, key.1)));
         let (keys, partitions): (Vec<_>, Vec<_>) =
-            lock(&self.ends).iter().filter(is_unread).filter_map(named).unzip();
+            self.ends.lock().iter().filter(is_unread).filter_map(named).unzip();
         let starts = self.cluster.offsets(&partitions, End::Earliest).await;
-        let mut ends = lock(&self.ends);
+        let mut ends = self.ends.lock();
         for (key, partition) in keys.iter().zip(&partitions) {
             if let (Some(ends), Some(start)) = (ends.get_mut(key), starts.get(partition)) {
                 ends.log_start = *start;

@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use super::ledger::Ledger;
 use super::{Fetch, Fetches, Outcome, PATIENCE, Wanted};
-use crate::cluster::lock;
 use crate::offsets::End;
 use crate::registry::Scope;
 use crate::view::View;
@@ -25,7 +24,7 @@ impl Fetches {
             let (this, wanted) = (Arc::clone(self), wanted.clone());
             tokio::spawn(async move {
                 let outcome = this.filtered(&wanted, source).await;
-                lock(&this.ledger).finish(wanted.position(), outcome);
+                this.ledger.lock().finish(wanted.position(), outcome);
             });
         }
         ledger.wait(wanted.position())

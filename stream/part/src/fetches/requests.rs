@@ -17,7 +17,7 @@ use stream::session::Listing;
 
 use super::routing::{Route, Server};
 use super::{Ends, Fetches, LookedAt, Outcome, Wanted};
-use crate::cluster::{lock, topic_name};
+use crate::cluster::topic_name;
 use crate::codes::{NOT_LEADER, OUT_OF_RANGE, TOPIC_REFUSED};
 use crate::neighbours::Found;
 
@@ -91,7 +91,7 @@ impl Fetches {
         if !moved.is_empty() {
             // The next request goes to the new leader.
             _ = self.cluster.refresh().await;
-            let mut ledger = lock(&self.ledger);
+            let mut ledger = self.ledger.lock();
             moved.into_iter().for_each(|position| ledger.finish(position, Err(NOT_LEADER)));
         }
     }
@@ -126,7 +126,7 @@ impl Fetches {
     /// Ends a request. Returns the reads whose partitions may have another leader; their consumers are still waiting.
     fn settle(&self, route: Route, poll: Poll<Wanted>, replies: Vec<Reply>) -> Vec<Position> {
         // A consumer that saw the records before the session has advanced would fetch the next ones a second time.
-        let mut ledger = lock(&self.ledger);
+        let mut ledger = self.ledger.lock();
         let (mut advances, mut outcomes, mut moved) = (Vec::new(), Vec::new(), Vec::new());
         for (read, reply) in poll.reads.iter().zip(replies) {
             let is_answered = !matches!(reply, Reply::Retry);
@@ -154,12 +154,12 @@ impl Fetches {
         match reply {
             Reply::Records(chunk, ends) => {
                 if let Some(ends) = ends {
-                    lock(&self.ends).entry(partition).or_insert(ends).advance(ends);
+                    self.ends.lock().entry(partition).or_insert(ends).advance(ends);
                 }
                 Ok(self.store(read, chunk))
             }
             Reply::Unchanged => {
-                lock(&self.ends).entry(partition).and_modify(|ends| ends.told = Instant::now());
+                self.ends.lock().entry(partition).and_modify(|ends| ends.told = Instant::now());
                 Ok(read.no_records())
             }
             Reply::Retry => Ok(read.no_records()),

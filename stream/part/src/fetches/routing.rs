@@ -9,7 +9,6 @@ use stream::ranges::Log;
 use super::brokers::{Role, Source};
 use super::ledger::Ledger;
 use super::{Fetches, Wanted};
-use crate::cluster::lock;
 
 /// The receiver of fetch requests.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -33,7 +32,7 @@ impl Fetches {
         let leader = self.cluster.leader(&wanted.topic, wanted.log.partition)?;
         let (source, Log { committed, view, .. }) = (self.source(wanted, &leader), wanted.log);
         let saves_bytes =
-            wanted.view.is_some() && source.role != Role::Replica && !lock(&self.shares).is_dense(wanted.log);
+            wanted.view.is_some() && source.role != Role::Replica && !self.shares.lock().is_dense(wanted.log);
         let rack = leader.broker.rack.filter(|_| saves_bytes);
         Some(match rack.and_then(|rack| self.neighbours.node_in(&rack, wanted.log)) {
             Some(node) => (Route { server: Server::Node(node), committed, view }, wanted.clone()),

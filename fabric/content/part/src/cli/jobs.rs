@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::HumanBytes;
 use node_part::admin::Admin;
+use parking_lot::Mutex;
 
 use super::collections::{self, Collection, File};
 use super::progress::Progress;
@@ -77,7 +77,7 @@ pub(super) fn prefetch(options: &GetOptions, nodes: &str) -> Result<(), Box<dyn 
     let progress = Mutex::new(Progress::new(&collection.files)?);
     let job = Job { options, nodes, collection: &collection, progress };
     let files = Mutex::new(collection.files.iter());
-    let files = || files.lock().unwrap_or_else(PoisonError::into_inner);
+    let files = || files.lock();
     let work = || {
         let result = std::iter::from_fn(|| files().next()).try_for_each(|file| job.fetch(file));
         // After an error, the other threads find no more files.
@@ -96,7 +96,7 @@ pub(super) fn prefetch(options: &GetOptions, nodes: &str) -> Result<(), Box<dyn 
         count => format!(" in {count} files"),
     };
     let pinned = if options.pin.is_some() { ", pinned" } else { "" };
-    let progress = job.progress.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let progress = job.progress.into_inner();
     let what = if progress.is_pooled { "a share of it" } else { "it" };
     progress.conclude(|bytes, is_one| {
         format!("{} {what}, {}{files}{pinned}", if is_one { "has" } else { "have" }, HumanBytes(bytes))
@@ -121,7 +121,7 @@ impl Job<'_> {
         if !late.is_empty() {
             self.order(file, &Vec::from_iter(late).join(","), |_| false)?;
         }
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner).count_file(file);
+        self.progress.lock().count_file(file);
         Ok(())
     }
 
@@ -129,7 +129,7 @@ impl Job<'_> {
     fn fetch_list(&self, list: &File) -> Result<(), Box<dyn Error>> {
         self.send(list, self.nodes, |report| {
             if report.error.as_ref().is_some_and(|error| !error.starts_with(UNCACHEABLE)) {
-                self.progress.lock().unwrap_or_else(PoisonError::into_inner).finish(list, report);
+                self.progress.lock().finish(list, report);
             }
         })
     }
@@ -156,7 +156,7 @@ impl Job<'_> {
         mut retries: impl FnMut(&Report) -> bool,
     ) -> Result<(), Box<dyn Error>> {
         self.send(file, nodes, |mut report| {
-            let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut progress = self.progress.lock();
             if !report.is_last {
                 progress.advance(file, &report);
             } else if report.error.is_none() || !retries(&report) {

@@ -3,11 +3,11 @@
 //! A number is the time of the file's change in microseconds since 1970, so it outlasts a restart, and fits the 53 bits that JavaScript
 //! reads. Its last digits come from a hash of the version, because files can have the same time.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use naming::{Name, NameRef};
 use node_budget::limit;
+use parking_lot::Mutex;
 use quick_cache::unsync::Cache;
 
 /// Bits of a number.
@@ -27,7 +27,7 @@ impl Default for Numbering {
 impl Numbering {
     /// Returns the number of a file's current version. `changed` is its time since 1970, or zero if that is unknown.
     pub(crate) fn assign(&self, file: NameRef<'_>, hash: u64, changed: Duration) -> u64 {
-        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.0.lock();
         let last = match files.get(file.as_bytes()).copied() {
             Some((last_hash, number)) if last_hash == hash => return number,
             last => last.map_or(0, |(_, number)| number),

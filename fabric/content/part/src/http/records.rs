@@ -1,7 +1,7 @@
 //! The records of URLs and digests: in the store, and the most used ones decoded in memory.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use axum::http::HeaderMap;
@@ -13,6 +13,7 @@ use fabric_web::{Access, Record, Request, Sha256};
 use naming::Name;
 use naming::component::ComponentType;
 use node_budget::limit;
+use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
@@ -137,7 +138,7 @@ impl Records {
     /// The store itself keeps a record as long as the bytes below its key. A redirect has no bytes, and those of a digest may be below
     /// another key, so these records are made hot.
     fn refresh(&self, key: &Name) {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };
         for (name, record) in &*known.value.variants {
             let Object { name: object, length } = &record.object;
@@ -311,7 +312,7 @@ impl Records {
         outdated: impl Fn(&Record) -> bool,
     ) {
         let loaded = self.variants(key).await;
-        let mut version = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut version = self.writing.lock();
         let (mut variants, former) = match self.known.get(key) {
             Some(known) => (known.value.variants.to_vec(), known.value.keep),
             None => (loaded.to_vec(), Keep::Disk),

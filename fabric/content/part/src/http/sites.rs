@@ -6,8 +6,8 @@ mod registries;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use axum::http::Uri;
@@ -16,6 +16,7 @@ use naming::{Component, Digest, Name, NodeId, Rack};
 use node_budget::Budget;
 use node_part::metrics::Metrics;
 use node_part::report::Traffic;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use percent_encoding::percent_decode_str;
 use tokio::sync::OnceCell;
 
@@ -138,7 +139,7 @@ impl Sites {
                 (name.clone(), self.configured(name, origin, self.state(name), permits))
             })
             .collect();
-        *self.own.write().unwrap_or_else(PoisonError::into_inner) = sites;
+        *self.own.write() = sites;
     }
 
     fn configured(
@@ -189,15 +190,13 @@ impl Sites {
     }
 
     fn state(&self, name: &str) -> Arc<State> {
-        Arc::clone(
-            self.states.lock().unwrap_or_else(PoisonError::into_inner).entry(name.to_owned()).or_default(),
-        )
+        Arc::clone(self.states.lock().entry(name.to_owned()).or_default())
     }
 
     /// Whether the node has or has served more than one HTTP origin.
     pub(super) fn are_several(&self) -> bool {
-        let has_patterns = !self.patterns.read().unwrap_or_else(PoisonError::into_inner).is_empty();
-        has_patterns || self.states.lock().unwrap_or_else(PoisonError::into_inner).len() > 1
+        let has_patterns = !self.patterns.read().is_empty();
+        has_patterns || self.states.lock().len() > 1
     }
 
     /// Returns the bytes that all origins have sent, headers included.
@@ -208,7 +207,7 @@ impl Sites {
     /// Adds the traffic of all origins.
     pub(crate) fn add_to(&self, traffic: &mut Traffic) {
         traffic.origin_bytes += self.received();
-        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
+        let states = self.states.lock();
         states.values().for_each(|state| state.metrics.add_to(traffic));
     }
 
@@ -221,7 +220,7 @@ impl Sites {
             &[],
             self.unlisted_requests.load(Ordering::Relaxed),
         );
-        for (name, state) in &*self.states.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (name, state) in &*self.states.lock() {
             state.metrics.collect(name, metrics);
         }
     }
@@ -250,7 +249,7 @@ impl Sites {
     }
 
     fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Site>>> {
-        self.own.read().unwrap_or_else(PoisonError::into_inner)
+        self.own.read()
     }
 
     /// Returns the origin with a name, of this node or else of another node.

@@ -4,8 +4,8 @@ pub(super) mod pipe;
 pub(super) mod tunnel;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
@@ -19,6 +19,7 @@ use fabric_web::{Sha256, decision, fields, outcome, range, write};
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
 use node_budget::{Lane, limit};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::message::error::UpstreamError;
@@ -145,7 +146,7 @@ impl Forwarder {
         if write::is_bulk_delete(&request.http) {
             let copy = Arc::clone(&bulk_delete);
             body = Body::new(body.inspect_frame(move |frame| {
-                let mut copy = copy.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut copy = copy.lock();
                 if copy.len() < write::MAX_DELETE_BYTES
                     && let Some(data) = frame.data_ref()
                 {
@@ -158,11 +159,7 @@ impl Forwarder {
         let fetched = relayed?;
         let status = fetched.response.status();
         if status.is_success() || status.is_redirection() {
-            let changed = write::changed(
-                &request.http,
-                &bulk_delete.lock().unwrap_or_else(PoisonError::into_inner),
-                fetched.response.headers(),
-            );
+            let changed = write::changed(&request.http, &bulk_delete.lock(), fetched.response.headers());
             for (path, query) in changed {
                 let Some((key, former)) = request.keys_of(&path, &query) else { continue };
                 for key in former.into_iter().chain([key]) {

@@ -7,7 +7,7 @@ mod run;
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -36,6 +36,7 @@ use naming_directory_transport::wire::Freshness;
 use node_budget::Budget;
 use node_part::BoxError;
 use opentelemetry::trace::{FutureExt as _, WithContext};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::timeout;
 
@@ -274,7 +275,7 @@ impl Neighbours {
 
     /// Returns the MAC address at which a node answers Interests, if it does so for the clients of this one.
     pub(crate) async fn station(&self, node: NodeId, own: &Station) -> Option<MacAddr> {
-        let stations = || self.stations.lock().unwrap_or_else(PoisonError::into_inner);
+        let stations = || self.stations.lock();
         let known = stations().get(&node).copied();
         if let Some((_, station)) = known.filter(|(at, _)| at.elapsed() < STATION_LIFETIME) {
             return station;

@@ -1,9 +1,10 @@
 //! The health of a pool's servers, which all threads share.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use fabric_dataplane::time::Nanos;
+use parking_lot::Mutex;
 
 use crate::pool::{Pool, Server};
 
@@ -78,7 +79,7 @@ impl Health {
 
     /// Why server `index` is down, such as "connection refused". `None` if it is up.
     pub fn why_down(&self, index: usize) -> Option<Arc<str>> {
-        self.servers[index].down.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.servers[index].down.lock().clone()
     }
 
     /// Whether server `index` gets no requests of clients until it was emptied.
@@ -154,7 +155,7 @@ impl Health {
 
     fn set(&self, index: usize, down: Option<Arc<str>>) -> Option<Arc<str>> {
         let server = &self.servers[index];
-        let mut before = server.down.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut before = server.down.lock();
         server.is_down.store(down.is_some(), Ordering::Relaxed);
         if down.is_none() {
             server.hangs.store(false, Ordering::Relaxed);

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use naming::NodeId;
 use naming_directory::DirectoryId;
 use naming_directory_transport::wire::response::Body;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -65,7 +65,7 @@ impl Calls {
     }
 
     fn sinks(&self) -> MutexGuard<'_, HashMap<u64, Sink>> {
-        self.sinks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sinks.lock()
     }
 }
 

@@ -2,10 +2,10 @@
 //! several.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use naming_directory::DirectoryId;
 use naming_directory::proto::Session;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::ShardId;
 
@@ -35,6 +35,6 @@ impl Sessions {
     }
 
     fn all(&self) -> MutexGuard<'_, HashMap<ShardId, Vec<Free>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -2,7 +2,7 @@
 //! `directory_response` includes this file.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use naming::{Digest, Location, Name, NodeId};
@@ -17,6 +17,7 @@ use naming_directory_transport::wire::{
     self, Freshness, Request, Response, event_of, event_to, request, response,
 };
 use naming_directory_transport::{Channel, Receive, Transport};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use prost::bytes::Bytes;
 use response::Body;
@@ -57,7 +58,7 @@ struct Servers {
 
 impl Servers {
     fn client(&self) -> MutexGuard<'_, Option<Client>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
+        self.client.lock()
     }
 }
 
@@ -65,9 +66,9 @@ impl Transport for Servers {
     fn send(&self, to: NodeId, channel: Channel, message: Bytes) -> bool {
         assert_eq!(channel, Channel::Request, "a client speaks to servers");
         let Ok(request) = Request::decode(message) else { panic!("a client's request is one") };
-        *self.asked.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *self.asked.lock() += 1;
         let said = {
-            let mut all = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.said.lock();
             let said = all.pop_front().unwrap_or(Said::Proper);
             all.push_back(said.clone());
             said
@@ -149,7 +150,7 @@ pub(crate) fn survive(runtime: &Runtime, said: Vec<Said>) {
         let Some(own) = NodeId::new(9) else { return };
         let client = Client::new(own, servers.clone(), settings);
         *servers.client() = Some(client.clone());
-        let asked = || *servers.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = || *servers.asked.lock();
         for what in 0..ASKED {
             let (before, began) = (asked(), Instant::now());
             let ended = timeout(FAR_TOO_LONG, ask(&client, own, what)).await;

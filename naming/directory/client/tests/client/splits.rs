@@ -1,6 +1,6 @@
 //! Requests that a server refuses because their shard was split.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use naming::NodeId;
@@ -9,6 +9,7 @@ use naming_directory_client::client::Settings;
 use naming_directory_client::{Client, Error};
 use naming_directory_transport::wire::{self, FailureKind, Freshness, Request, Response, request, response};
 use naming_directory_transport::{Channel, Receive as _, Transport};
+use parking_lot::Mutex;
 use prost::Message as _;
 use prost::bytes::Bytes;
 use tokio::time::sleep;
@@ -52,7 +53,7 @@ impl Transport for Server {
             Some(request::Body::Command(proto::Command {
                 action: Some(Action::RetireHolder(_)), ..
             })) => {
-                self.retired.lock().unwrap().push(request.shard);
+                self.retired.lock().push(request.shard);
                 latency *= 2;
                 proper(&request)
             }
@@ -88,7 +89,7 @@ async fn a_holder_is_retired_in_all_shards_while_another_request_is_refused() {
     };
     let (retired, _) = tokio::join!(client.retire_holder(NodeId::new(9).unwrap(), 1), refused);
     retired.unwrap();
-    assert_eq!(*server.retired.lock().unwrap(), [1, 2]);
+    assert_eq!(*server.retired.lock(), [1, 2]);
 }
 
 #[tokio::test(start_paused = true)]

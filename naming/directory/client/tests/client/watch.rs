@@ -1,7 +1,7 @@
 //! Watches of what never changes, and of what makes no sense.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use naming::{Name, NodeId};
@@ -13,6 +13,7 @@ use naming_directory_client::client::Settings;
 use naming_directory_transport::wire::PROGRESS;
 use naming_directory_transport::wire::{self, Request, Response, request, response::Body};
 use naming_directory_transport::{Channel, Receive, Transport};
+use parking_lot::Mutex;
 use prost::Message;
 use prost::bytes::Bytes;
 use tokio::time::sleep;
@@ -41,7 +42,7 @@ impl Same {
     }
 
     fn count(&self, is: fn(&request::Body) -> bool) -> usize {
-        self.requests.lock().unwrap().iter().filter(|request| is(request)).count()
+        self.requests.lock().iter().filter(|request| is(request)).count()
     }
 
     fn begun(&self) -> usize {
@@ -57,7 +58,7 @@ impl Transport for Same {
     fn send(&self, to: NodeId, _: Channel, message: Bytes) -> bool {
         let Request { id, body, .. } = Request::decode(message).unwrap();
         let asked = body.unwrap();
-        self.requests.lock().unwrap().push(asked.clone());
+        self.requests.lock().push(asked.clone());
         let body = match asked {
             request::Body::Describe(_) => {
                 let shard = wire::Shard { shard: 1, voters: vec![to.get()], ..Default::default() };
@@ -66,7 +67,7 @@ impl Transport for Same {
             request::Body::List(_) => Body::Listing(wire::Listing::default()),
             request::Body::Watch(_) => Body::Changed(self.tells.clone()),
             request::Body::Unwatch(unwatch) => {
-                self.unwatched.lock().unwrap().push(unwatch.watch);
+                self.unwatched.lock().push(unwatch.watch);
                 return true;
             }
             _ => return true,
@@ -76,7 +77,7 @@ impl Transport for Same {
         let unwatched = Arc::clone(&self.unwatched);
         tokio::spawn(async move {
             sleep(LATENCY).await;
-            while !unwatched.lock().unwrap().contains(&id) {
+            while !unwatched.lock().contains(&id) {
                 client.receive(to, Channel::Response, message.encode_to_vec().into());
                 if !again {
                     return;
@@ -141,5 +142,5 @@ async fn a_watch_of_an_earlier_run_is_ended_at_its_next_message() {
     let (server, client) = Same::watched(wire::Changed::default());
     let message = Response { id: 17, body: Some(Body::Changed(wire::Changed::default())) };
     client.receive(NodeId::new(1).unwrap(), Channel::Response, message.encode_to_vec().into());
-    assert_eq!(*server.unwatched.lock().unwrap(), [17]);
+    assert_eq!(*server.unwatched.lock(), [17]);
 }

@@ -1,7 +1,6 @@
 //! Loads the store at a start.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use naming_directory::catalog::Catalog;
 use naming_directory::catalog::snapshot::Restore;
@@ -147,7 +146,7 @@ impl Store {
                 format!("the log ends at entry {last}, but entries up to {committed} were committed"),
             ));
         }
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, log.last_index());
+        self.last.lock().insert(shard, log.last_index());
         Ok(log)
     }
 

@@ -1,7 +1,5 @@
 //! Snapshots on the disk, as chunks. A snapshot exists once it has an entry in `meta`.
 
-use std::sync::PoisonError;
-
 use naming_directory::{Position, ShardId, frame};
 use rocksdb::{Direction, FlushOptions, IteratorMode, ReadOptions, WriteBatch, WriteOptions};
 
@@ -85,7 +83,7 @@ impl Store {
     /// A new generation for a snapshot of a shard.
     pub(crate) fn next_generation(&self, shard: ShardId) -> Result<Generation, StoreError> {
         let newest = self.snapshots(shard)?.last().map_or(0, |kept| kept.generation);
-        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut generations = self.generations.lock();
         let last = generations.entry(shard).or_default();
         *last = newest.max(*last) + 1;
         Ok(*last)

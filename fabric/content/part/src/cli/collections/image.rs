@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::http::{Method, StatusCode};
@@ -11,6 +10,7 @@ use fabric_web::collection::{MANIFEST_TYPES, Manifest};
 use fabric_web::registry::{self, Challenge, MAX_TOKEN_BYTES, Token};
 use fabric_web::rules::may_visit;
 use node_part::BoxError;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{Collection, Credentials, File, Headers, OriginClient, TIMEOUT, encode, variable};
@@ -179,7 +179,7 @@ impl Credentials for Login {
     fn headers(&self, _: &str, _: &str) -> Result<Headers, BoxError> {
         let mut authorization = self.password.clone();
         if let Some(url) = &self.token_url {
-            let mut token = self.token.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut token = self.token.lock();
             if token.as_ref().is_none_or(|(issued, _)| issued.elapsed() >= TOKEN_TTL) {
                 *token = Some((Instant::now(), self.request_token(url)?));
             }

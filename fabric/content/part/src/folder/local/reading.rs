@@ -1,11 +1,12 @@
 //! Files that are being read. They stay open, so that readers get the old version to its end when a file is replaced.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use fabric_content::chunk::CHUNK_LEN;
 use naming::{Name, NameRef};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::version::Version;
 
@@ -53,7 +54,7 @@ impl Reading {
     }
 
     fn files(&self) -> MutexGuard<'_, HashMap<Key, Open>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

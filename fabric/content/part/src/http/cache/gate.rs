@@ -3,11 +3,12 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderValue;
 use naming::Name;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -50,8 +51,7 @@ impl Turn {
 impl Gate {
     /// Lets the waiters get [`Turn::Released`] when the gate is dropped.
     pub(crate) fn release_waiters(&self) {
-        if let Some(is_released) = self.gates.0.lock().unwrap_or_else(PoisonError::into_inner).get(&self.key)
-        {
+        if let Some(is_released) = self.gates.0.lock().get(&self.key) {
             is_released.send_replace(true);
         }
     }
@@ -66,7 +66,7 @@ impl Gates {
         within: Duration,
     ) -> Turn {
         let key = (url.clone(), range.cloned());
-        let mut first = match self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key.clone()) {
+        let mut first = match self.0.lock().entry(key.clone()) {
             Entry::Occupied(first) => first.get().subscribe(),
             Entry::Vacant(free) => {
                 free.insert(watch::Sender::default());
@@ -86,7 +86,7 @@ impl Gates {
 
 impl Drop for Gate {
     fn drop(&mut self) {
-        self.gates.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.gates.0.lock().remove(&self.key);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A peer's body over TCP is decrypted straight into the chunk. For all others who get the response it is an ordinary [`Body`].
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::body::{Body, BodyDataStream};
 use axum::response::Response;
@@ -11,6 +11,7 @@ use fabric_content::read::ByteStream;
 use fabric_quic::{StreamError, TcpReply};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
 
 /// The longest piece of a peer's body that is not read into a chunk.
 const PIECE: usize = 128 << 10;
@@ -38,7 +39,7 @@ pub(crate) fn attach(response: &mut Response, reply: TcpReply) {
 }
 
 fn take(unread: &Mutex<Option<TcpReply>>) -> Option<TcpReply> {
-    unread.lock().unwrap_or_else(PoisonError::into_inner).take()
+    unread.lock().take()
 }
 
 async fn next_piece(mut reply: TcpReply) -> Result<Option<(Bytes, TcpReply)>, StreamError> {

@@ -6,9 +6,10 @@
 //! After a timeout, connections are still attempted, but requests hardly wait for them. So a host that returns is used at once.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -80,7 +81,7 @@ struct History {
 
 impl Host {
     fn history(&self) -> MutexGuard<'_, History> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns how long a request waits for a connection, if the host is silent.

@@ -1,9 +1,9 @@
 //! A circuit breaker for an origin that hangs. It applies only to requests that the cache can answer without the origin.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::client::STALL;
@@ -53,7 +53,7 @@ impl Health {
     }
 
     fn may_probe(&self, now: Instant) -> bool {
-        let mut last = self.last_probe.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_probe.lock();
         let is_due = last.is_none_or(|last| now >= last + PROBE_INTERVAL);
         if is_due {
             *last = Some(now);

@@ -1,7 +1,8 @@
 //! A problem of clients' requests, which the status shows for a while.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// How long a problem is shown after it has last occurred.
 const SHOWN: Duration = Duration::from_secs(15 * 60);
@@ -15,12 +16,12 @@ impl Recent {
         if self.last().is_none() {
             tracing::warn!("{problem}");
         }
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), problem));
+        *self.0.lock() = Some((Instant::now(), problem));
     }
 
     /// Returns the last problem, unless it is old.
     pub(crate) fn last(&self) -> Option<String> {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last = self.0.lock().clone();
         last.filter(|(at, _)| at.elapsed() < SHOWN).map(|(_, problem)| problem)
     }
 }

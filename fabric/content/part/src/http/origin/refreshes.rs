@@ -1,10 +1,11 @@
 //! The queue of one origin's background revalidations.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use naming::Name;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
@@ -58,7 +59,7 @@ impl Refreshes {
     }
 
     fn objects(&self) -> MutexGuard<'_, HashSet<Name>> {
-        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
+        self.objects.lock()
     }
 }
 

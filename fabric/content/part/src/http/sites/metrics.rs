@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use fabric_content::FetchedFrom;
 use fabric_web::Outcome;
 use node_part::metrics::Metrics;
 use node_part::report::Traffic;
+use parking_lot::Mutex;
 
 /// The upper bounds of the latency histogram, in seconds.
 const BUCKETS: [f64; 9] = [0.001, 0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0];
@@ -33,7 +33,7 @@ impl OriginMetrics {
     /// Counts a request whose response headers are ready after `latency`.
     pub(crate) fn count_request(&self, outcome: Outcome, latency: Duration) {
         let seconds = latency.as_secs_f64();
-        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = self.requests.lock();
         let latencies = requests.entry(outcome).or_default();
         latencies.counts[BUCKETS.partition_point(|bound| *bound < seconds)] += 1;
         latencies.seconds += seconds;
@@ -59,7 +59,7 @@ impl OriginMetrics {
     pub(crate) fn add_to(&self, traffic: &mut Traffic) {
         traffic.served_bytes += self.bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<u64>();
         traffic.peer_bytes += self.relayed_bytes.load(Ordering::Relaxed);
-        for (outcome, latencies) in &*self.requests.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (outcome, latencies) in &*self.requests.lock() {
             let count: u64 = latencies.counts.iter().sum();
             traffic.requests += count;
             if let Outcome::Bypass(reason) = outcome {
@@ -80,7 +80,7 @@ impl OriginMetrics {
             );
         }
         let mut by_outcome = BTreeMap::<&str, Latencies>::new();
-        for (outcome, latencies) in self.requests.lock().unwrap_or_else(PoisonError::into_inner).clone() {
+        for (outcome, latencies) in self.requests.lock().clone() {
             let reason = outcome.reason().map_or("", |reason| reason.name());
             let labels = [("origin", origin), ("outcome", outcome.name()), ("reason", reason)];
             let help = "Requests for an HTTP origin, by what the cache did and why.";

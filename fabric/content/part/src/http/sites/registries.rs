@@ -1,8 +1,8 @@
 //! Finds the origin for the registry that containerd names. A registry that fits a pattern becomes an origin at its first request, with
 //! its host as its name.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use axum::http::Uri;
 use fabric_web::namespace;
@@ -32,12 +32,12 @@ impl Sites {
             permits: Arc::new(Permits::new(config.template.remember, &config.template.rules)),
             sites: Cache::new(MAX_REGISTRIES),
         });
-        *self.patterns.write().unwrap_or_else(PoisonError::into_inner) = patterns.collect();
+        *self.patterns.write() = patterns.collect();
     }
 
     /// Returns the origin for a registry that a pattern allows.
     pub(super) fn matching(&self, registry: &str) -> Option<Arc<Site>> {
-        self.patterns.read().unwrap_or_else(PoisonError::into_inner).iter().find_map(|patterns| {
+        self.patterns.read().iter().find_map(|patterns| {
             let create = || {
                 let origin = patterns.config.origin(registry).ok_or(())?;
                 // The registries share their counters and their bandwidth, but each fails alone.

@@ -2,9 +2,9 @@
 
 use std::collections::HashSet;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 
 use naming_directory_part::Nodes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// An index of the nodes' addresses. The first lookup after a change of the nodes builds it anew.
@@ -17,7 +17,7 @@ impl Addresses {
     }
 
     pub(super) fn contains(&self, address: IpAddr) -> bool {
-        let (nodes, index) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (nodes, index) = &mut *self.0.lock();
         if nodes.has_changed().unwrap_or(false) {
             let nodes = nodes.borrow_and_update();
             *index = nodes

@@ -1,6 +1,6 @@
 //! Reads a range of a file or a block from a peer.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fabric_content::Fault;
@@ -34,7 +34,7 @@ pub(super) enum PeerRun {
 impl PeerRun {
     async fn open(neighbours: &Neighbours, node: NodeId, read: &PeerRead, budget: &Budget) -> Option<Self> {
         let endpoint = neighbours.endpoint().ok()?;
-        let refused_at = || neighbours.run_refused_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused_at = || neighbours.run_refused_at.lock();
         if refused_at().get(&node).is_none_or(|at| at.elapsed() >= BACKOFF) {
             let context = trace::question(node);
             let request = encode_read(read, trace::place(&context));

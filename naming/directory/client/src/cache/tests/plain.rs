@@ -203,7 +203,7 @@ proptest! {
             match (step, step.seen()) {
                 (Step::Listing { late: true, .. }, Some(Seen::Listing { from, until, events })) => {
                     let coming = tables.each_mut().map(|table| {
-                        let table = table.get_mut().unwrap();
+                        let table = table.get_mut();
                         let mut coming = table.begin(from.clone(), until.clone(), events.clone());
                         coming.take(table.reserve(&coming));
                         coming
@@ -218,7 +218,7 @@ proptest! {
                 }
                 (_, None) => {}
             }
-            let [table, small] = tables.each_mut().map(|table| table.get_mut().unwrap());
+            let [table, small] = tables.each_mut().map(|table| table.get_mut());
             if let Some((seen, [for_table, for_small])) = before {
                 plain.take(&seen);
                 table.finish(for_table);
