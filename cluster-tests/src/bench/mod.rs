@@ -1,4 +1,4 @@
-//! What benchmarks have in common: rounds put together, a progress bar, tables, plots and where results go.
+//! What benchmarks have in common: rounds put together, a progress bar, tables and where results go.
 //!
 //! | module | what it is |
 //! |---|---|
@@ -6,10 +6,9 @@
 //! | [`comparison`] | arms that are measured in rounds, with their table and JSON |
 //! | [`cpu_time`] | processor time of a process |
 //! | [`machine`] | where it was measured |
-//! | [`plot`] | bar charts as SVG |
 //! | [`progress`] | what a person sees while it takes long |
 //! | [`report`] | what a benchmark found: printed, and kept |
-//! | [`results`] | the head of a report, and its files |
+//! | [`results`] | the head of a report, and its file |
 //! | [`rounds`] | samples and failures, by round |
 //! | [`selection`] | which points are measured, and for how long |
 //! | [`spread`] | the middle and the extremes of some rounds |
@@ -20,7 +19,6 @@ pub mod capacity;
 pub mod comparison;
 pub mod cpu_time;
 pub mod machine;
-pub mod plot;
 pub mod progress;
 pub mod report;
 pub mod results;

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use clap::Args;
 use serde::Serialize;
 
-use super::plot::BarChart;
 use super::results::Run;
 use super::table::Table;
 
@@ -22,11 +21,6 @@ pub trait Report: Serialize {
 
     /// What was measured.
     fn tables(&self) -> Vec<Table>;
-
-    /// Plots of it, each with a short name.
-    fn charts(&self) -> Vec<(&'static str, BarChart)> {
-        Vec::new()
-    }
 
     /// What could not be measured, and why.
     fn failures(&self) -> Vec<&str> {
@@ -63,7 +57,7 @@ pub struct Output {
     /// Write the results as JSON to this file.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Keep JSON, tables and plots in cluster-tests/results, not in its directory `local`, which git ignores.
+    /// Keep the tables in cluster-tests/results, not in its directory `local`, which git ignores.
     #[arg(long)]
     save: bool,
 }
@@ -74,13 +68,13 @@ impl Output {
     /// # Errors
     /// If files cannot be written; and, once they are, if not everything could be measured.
     pub fn publish(&self, report: &impl Report, name: &str) -> Result<(), PublishError> {
-        let (text, json) =
-            (report.to_markdown(), serde_json::to_string_pretty(report).map_err(io::Error::from)?);
+        let text = report.to_markdown();
         print!("{text}");
         if let Some(file) = &self.json {
-            std::fs::write(file, &json)?;
+            let json = serde_json::to_string_pretty(report).map_err(io::Error::from)?;
+            std::fs::write(file, json)?;
         }
-        let directory = report.run().save(self.save, name, &json, &text, &report.charts())?;
+        let directory = report.run().save(self.save, name, &text)?;
         eprintln!("saved in {}", directory.display());
         if report.failures().is_empty() { Ok(()) } else { Err(PublishError::Incomplete) }
     }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::machine::Machine;
-use super::plot::BarChart;
 
 /// One call of a benchmark.
 #[derive(Debug, Serialize)]
@@ -49,30 +48,15 @@ impl Run {
         )
     }
 
-    /// Writes JSON, Markdown and plots, each named after the day and `name`, and gives the directory: `results` in
-    /// this crate if they are to be `kept`, otherwise its directory `local`, which git ignores.
+    /// Writes the Markdown to a file named after the day and `name`, and gives the directory: `results` in
+    /// this crate if it is to be `kept`, otherwise its directory `local`, which git ignores.
     ///
     /// # Errors
     /// Those of the files.
-    pub fn save(
-        &self,
-        kept: bool,
-        name: &str,
-        json: &str,
-        markdown: &str,
-        charts: &[(&str, BarChart)],
-    ) -> io::Result<PathBuf> {
+    pub fn save(&self, kept: bool, name: &str, markdown: &str) -> io::Result<PathBuf> {
         let directory = directory(kept);
         fs::create_dir_all(&directory)?;
-        let base = format!("{}-{name}", self.date);
-        fs::write(directory.join(format!("{base}.json")), json)?;
-        let mut text = markdown.to_owned();
-        for (chart, plot) in charts {
-            let file = format!("{base}-{chart}.svg");
-            fs::write(directory.join(&file), plot.to_svg())?;
-            text += &format!("![{}]({file})\n", plot.title);
-        }
-        fs::write(directory.join(format!("{base}.md")), text)?;
+        fs::write(directory.join(format!("{}-{name}.md", self.date)), markdown)?;
         Ok(directory)
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use cluster_tests::bench::plot::{Bar, BarChart, Group};
 use cluster_tests::bench::report;
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::Spread;
@@ -410,18 +409,5 @@ impl report::Report for Report {
 
     fn failures(&self) -> Vec<&str> {
         self.crowd.iter().flat_map(|crowds| &crowds.failures).map(String::as_str).collect()
-    }
-
-    fn charts(&self) -> Vec<(&'static str, BarChart)> {
-        let bar =
-            |(way, share): (&str, f64)| Group { label: way.to_owned(), bars: vec![Some(Bar::plain(share))] };
-        let chart = BarChart {
-            title: "Bytes that pass between racks, of all bytes that are read".to_owned(),
-            unit: "%".to_owned(),
-            series: vec!["three racks of two nodes, Zipf workload".to_owned()],
-            groups: self.shares().into_iter().map(bar).collect(),
-            logarithmic: false,
-        };
-        if chart.groups.is_empty() { Vec::new() } else { vec![("spine", chart)] }
     }
 }

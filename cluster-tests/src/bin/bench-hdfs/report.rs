@@ -1,6 +1,5 @@
 //! What is printed and saved.
 
-use cluster_tests::bench::plot::{Bar, BarChart, Group};
 use cluster_tests::bench::report;
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::Spread;
@@ -211,20 +210,5 @@ impl report::Report for Report {
             jobs.row([(*from).to_owned(), run.to_string(), format!("{seconds:.1}"), share]);
         }
         if self.rows.is_empty() { vec![jobs] } else { vec![reads, jobs] }
-    }
-
-    fn charts(&self) -> Vec<(&'static str, BarChart)> {
-        let bar = |job: &Job| Group {
-            label: format!("{}, run {}", job.from, job.run),
-            bars: vec![Some(Bar::plain(job.spine_share * 100.0)), Some(Bar::plain(job.seconds))],
-        };
-        let chart = BarChart {
-            title: "A job in another rack: its input over the uplink, and its time".to_owned(),
-            unit: "% or s".to_owned(),
-            series: vec!["share of the input in %".to_owned(), "seconds".to_owned()],
-            groups: self.jobs.iter().map(bar).collect(),
-            logarithmic: false,
-        };
-        vec![("jobs", chart)]
     }
 }

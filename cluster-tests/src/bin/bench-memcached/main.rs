@@ -7,7 +7,6 @@
 //! all points, and at each point through all arms, so that what disturbs the machine disturbs all alike.
 
 mod arms;
-mod charts;
 mod copies;
 mod cores;
 mod disk;

@@ -48,11 +48,6 @@ impl Point {
         let reply_bytes = self.keys_per_get * self.value_bytes;
         (self.connections * self.depth).min(BYTES_UNDER_WAY / reply_bytes).max(1)
     }
-
-    fn label(self) -> String {
-        let Self { keys_per_get, connections, depth, .. } = self;
-        format!("{keys_per_get} x {}, {connections} x {depth}", bytes(self.value_bytes))
-    }
 }
 
 impl fmt::Display for Point {
@@ -72,64 +67,20 @@ pub(crate) fn key_sets() -> impl Iterator<Item = Keys> {
     VALUE_BYTES.into_iter().map(|value_bytes| Keys { count: KEYS, value_bytes })
 }
 
-/// Points that differ in one thing.
-#[derive(Debug)]
-pub(crate) struct Line {
-    /// A short name, for files.
-    pub(crate) name: &'static str,
-    /// What is the same.
-    pub(crate) title: &'static str,
-    /// The points, and what is special about each.
-    pub(crate) points: Vec<(String, Point)>,
-}
-
-/// From the simplest load into every direction, and some corners.
-pub(crate) fn lines() -> [Line; 5] {
-    let line = |name, title, points: Vec<(String, Point)>| Line { name, title, points };
-    let corners = [
+/// The ends and the middle of every dimension, and some corners.
+pub(crate) fn chosen() -> Vec<Point> {
+    let mut points = vec![
         Point::new(10, 1 << 10, 50, 16),
         Point::new(100, 1 << 10, 50, 1),
         Point::new(10, 16 << 10, 1000, 1),
         Point::new(100, 64 << 10, 1, 1),
         Point::new(100, 64 << 10, 1000, 16),
     ];
-    [
-        line(
-            "keys",
-            "by keys per get (32 B values, 50 connections, not pipelined)",
-            KEYS_PER_GET.map(|keys| (keys.to_string(), Point::new(keys, 32, 50, 1))).into(),
-        ),
-        line(
-            "values",
-            "by value size (1 key, 50 connections, not pipelined)",
-            VALUE_BYTES.map(|value_bytes| (bytes(value_bytes), Point::new(1, value_bytes, 50, 1))).into(),
-        ),
-        line(
-            "connections",
-            "by connections (1 key, 32 B values, not pipelined)",
-            CONNECTIONS
-                .map(|connections| (connections.to_string(), Point::new(1, 32, connections, 1)))
-                .into(),
-        ),
-        line(
-            "pipelined",
-            "by connections (1 key, 32 B values, pipelined, 16 deep)",
-            CONNECTIONS
-                .map(|connections| (connections.to_string(), Point::new(1, 32, connections, 16)))
-                .into(),
-        ),
-        line(
-            "corners",
-            "at corners (keys x value, connections x depth)",
-            corners.map(|point| (point.label(), point)).into(),
-        ),
-    ]
-}
-
-/// The ends and the middle of every dimension.
-pub(crate) fn chosen() -> Vec<Point> {
-    let mut points: Vec<Point> =
-        lines().into_iter().flat_map(|line| line.points).map(|(_, point)| point).collect();
+    points.extend(KEYS_PER_GET.map(|keys| Point::new(keys, 32, 50, 1)));
+    points.extend(VALUE_BYTES.map(|value_bytes| Point::new(1, value_bytes, 50, 1)));
+    for depth in DEPTHS {
+        points.extend(CONNECTIONS.map(|connections| Point::new(1, 32, connections, depth)));
+    }
     points.sort_unstable();
     points.dedup();
     points

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use cluster_tests::bench::comparison::Comparison;
-use cluster_tests::bench::plot::BarChart;
 use cluster_tests::bench::report::Report;
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::rounds::{Failures, Rounds};
@@ -12,9 +11,9 @@ use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
 use crate::arms::Arm;
+use crate::hot_tcp;
 use crate::measure::Sample;
 use crate::point::{Point, bytes};
-use crate::{charts, hot_tcp};
 
 /// All rounds of everything.
 #[derive(Debug, Default)]
@@ -161,10 +160,6 @@ impl Report for Results {
         );
         tables.extend(self.hot_tcp.as_ref().map(hot_tcp::table));
         tables
-    }
-
-    fn charts(&self) -> Vec<(&'static str, BarChart)> {
-        charts::of(self)
     }
 
     fn failures(&self) -> Vec<&str> {

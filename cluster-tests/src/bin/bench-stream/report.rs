@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use cluster_tests::bench::plot::BarChart;
 use cluster_tests::bench::report;
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::Spread;
@@ -165,9 +164,5 @@ impl report::Report for Report {
             filter.row([name.to_owned(), format!("{speed:.1}")]);
         }
         vec![speeds, compared, delays, filter]
-    }
-
-    fn charts(&self) -> Vec<(&'static str, BarChart)> {
-        Vec::new()
     }
 }

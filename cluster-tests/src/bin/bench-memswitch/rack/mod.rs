@@ -10,7 +10,7 @@ pub(crate) mod sizes;
 mod twemproxy;
 
 use arms::Arm;
-pub(crate) use results::{LatencyRow, RackResults};
+pub(crate) use results::RackResults;
 
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddrV4};

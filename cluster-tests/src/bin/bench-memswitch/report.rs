@@ -1,9 +1,6 @@
 //! What is printed and saved.
 
-mod charts;
-
 use cluster_tests::bench::comparison::Comparison;
-use cluster_tests::bench::plot::BarChart;
 use cluster_tests::bench::report;
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::table::Table;
@@ -57,10 +54,6 @@ impl report::Report for Report {
         tables.extend(self.rack.iter().flat_map(RackResults::tables));
         tables.extend(self.sizes.as_ref().map(Comparison::table));
         tables
-    }
-
-    fn charts(&self) -> Vec<(&'static str, BarChart)> {
-        charts::of(self)
     }
 
     fn failures(&self) -> Vec<&str> {
