@@ -33,7 +33,7 @@ PROGRAMS = $(BUILD_RELEASE) -p cluster-tests --features cluster-tests/bench --bi
 # Builds only that program, without optimization, for a node that is already built. It chooses the features of `BUILD`.
 BUILD_FAST_DRIVER = ops/cargo build --profile fast --workspace --features cluster-tests/bench --bin $@ --test example
 
-.PHONY: help env build run demo demo-switch top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-seeks bench-jobs bench-hdfs bench-stream fuzz
+.PHONY: help env build run demo demo-switch top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -178,10 +178,6 @@ endif
 ifneq ($(filter capacity,$(or $(ONLY),capacity)),)
 	python3 -B cluster-tests/capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json)
 endif
-
-bench-seeks: setup-test ## The origin's bytes for clients that leave a range early, beside direct access.
-	$(BUILD_RELEASE)
-	python3 -B cluster-tests/seeks.py $(RELEASE)/smartswitch
 
 bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3, JSON=FILE; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))

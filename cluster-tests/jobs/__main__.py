@@ -9,7 +9,7 @@ import shutil
 import sys
 from pathlib import Path
 
-# The shells and nodes are those of the test of presets. The delay comes from seeks.py, and the namespaces from the soak.
+# The shells and nodes are those of the test of presets. The namespaces come from the soak.
 sys.path.extend(str(Path(__file__).resolve().parent.parent / folder) for folder in ["web/presets", "."])
 
 import table

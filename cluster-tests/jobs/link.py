@@ -1,12 +1,17 @@
 """The delayed link to the origin's network namespace."""
 
+import collections
+import contextlib
+import fcntl
 import multiprocessing
+import os
+import select
 import socket
+import struct
 import time
 from pathlib import Path
 
 from sandbox import Sandbox, Shell, wait
-from seeks import delay, open_tap
 
 ROUND_TRIP_S = 0.1
 # The address of clients and caches.
@@ -19,6 +24,29 @@ FAR_HTTP1 = "10.0.0.3"
 SEGMENT_BYTES = 1448
 # Maximum size of a socket buffer. The kernel's default for sending would itself cap a connection.
 BUFFER_BYTES = 32 << 20
+
+
+def open_tap(name: str) -> int:
+    """Creates a TAP device that passes segments of up to 64 KiB."""
+    set_interface, tap_with_offload_header, set_offload, checksum_and_tso = 0x400454CA, 0x5002, 0x400454D0, 3
+    tap = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(tap, set_interface, struct.pack("16sH22x", name.encode(), tap_with_offload_header))
+    fcntl.ioctl(tap, set_offload, checksum_and_tso)
+    return tap
+
+
+def delay(near: int, far: int, delay_s: float) -> None:
+    """Passes frames between two TAP devices, each after a delay. Not every kernel has netem."""
+    queue: collections.deque[tuple[float, int, bytes]] = collections.deque()
+    while True:
+        timeout_s = max(0, queue[0][0] - time.monotonic()) if queue else None
+        for tap in select.select([near, far], [], [], timeout_s)[0]:
+            queue.append((time.monotonic() + delay_s, far if tap == near else near, os.read(tap, 1 << 17)))
+        while queue and queue[0][0] <= time.monotonic():
+            _, tap, frame = queue.popleft()
+            # A device that is not up yet refuses frames.
+            with contextlib.suppress(OSError):
+                os.write(tap, frame)
 
 
 class Link(Shell):
