@@ -3,6 +3,9 @@
 //! The shapes mirror the file, so a test changes what it is about and leaves the rest at the rack's values. Keys without
 //! a field have the node's default, unless `more` sets them.
 
+use std::fmt::Display;
+use std::path::Path;
+
 use serde::Serialize;
 
 /// The whole file.
@@ -120,4 +123,17 @@ pub struct PoolServer {
     pub mac: String,
     /// The switch port it is behind.
     pub port: String,
+}
+
+/// Returns `[fabric]` for a node whose certificate `smartswitch pki node` has written to `pki`. `id` is read as hexadecimal digits.
+pub fn fabric_section(id: impl Display, listen: impl Display, pki: &Path) -> String {
+    let ca = pki.join("ca.crt");
+    let certificate = pki.join(format!("{id:0>16}.crt"));
+    let key = pki.join(format!("{id:0>16}.key"));
+    format!("[fabric]\nlisten = \"{listen}\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n")
+}
+
+/// Returns one `[[fabric.peer]]`. `id` is read as hexadecimal digits.
+pub fn peer_section(id: impl Display, address: impl Display) -> String {
+    format!("[[fabric.peer]]\nid = \"{id}\"\naddress = \"{address}\"\n")
 }

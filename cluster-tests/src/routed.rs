@@ -18,6 +18,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::admin::AdminClient;
+use crate::config::{fabric_section, peer_section};
 use crate::fleet::{PATIENCE, Uplink, id};
 use crate::rack::{ADMIN, Driver, Ground, Host, LINK, Process, ip_batch, run, smartswitch_binary};
 
@@ -186,19 +187,11 @@ impl RoutedRacks {
 
     fn fabric_sections(&self, rack: u8) -> String {
         let listen = |rack: u8| SocketAddrV4::new(address(rack, NODE), 6364);
-        let own = self.path("pki").join(id(rack.into()));
         let other = if rack == 1 { 2 } else { 1 };
-        format!(
-            "[directory]\nreplicas = 1\nrebalance = false\n{}\
-             [fabric]\nlisten = \"{}\"\nca = {:?}\ncertificate = {:?}\nkey = {:?}\n\
-             [[fabric.peer]]\nid = \"{other}\"\naddress = \"{}\"\n",
-            if rack == 1 { "founders = [\"1\"]\n" } else { "" },
-            listen(rack),
-            self.path("pki/ca.crt"),
-            own.with_extension("crt"),
-            own.with_extension("key"),
-            listen(other),
-        )
+        let founders = if rack == 1 { "founders = [\"1\"]\n" } else { "" };
+        let fabric = fabric_section(id(rack.into()), listen(rack), &self.path("pki"));
+        let peer = peer_section(other, listen(other));
+        format!("[directory]\nreplicas = 1\nrebalance = false\n{founders}{fabric}{peer}")
     }
 }
 

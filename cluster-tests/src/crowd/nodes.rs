@@ -6,6 +6,7 @@ use std::process::Command;
 
 use super::{Crowd, ORIGIN, TIMEOUT};
 use crate::admin::AdminClient;
+use crate::config::{fabric_section, peer_section};
 use crate::rack::{run, smartswitch_binary};
 use crate::{RackError, wait};
 
@@ -58,25 +59,15 @@ impl Crowd {
     /// Returns the sections that make a node a member of the fleet.
     fn membership(&self, rack: usize) -> String {
         let (id, founder, host) = (id(rack), id(FOUNDER), &self.racks()[rack]);
-        let pki = |file: &str| self.path("pki").join(file);
+        let fabric = fabric_section(&id, format!("{}:6364", host.address), &self.path("pki"));
         let directory = if rack == FOUNDER {
             format!("[directory]\nfounders = [\"{id}\"]")
         } else {
             let address = self.racks()[FOUNDER].address;
-            format!(
-                "[[fabric.peer]]\nid = \"{founder}\"\naddress = \"{address}:6364\"\n[directory]\naccept_shards = false"
-            )
+            peer_section(founder, format!("{address}:6364")) + "[directory]\naccept_shards = false"
         };
-        format!(
-            "[node]\nid = \"{id}\"\nrack = {:?}\ndata = {:?}\n\
-             [fabric]\nlisten = \"{}:6364\"\nca = {:?}\ncertificate = {:?}\nkey = {:?}\n{directory}\n",
-            host.name,
-            self.path(&format!("data-{rack}")),
-            host.address,
-            pki("ca.crt"),
-            pki(&format!("{id}.crt")),
-            pki(&format!("{id}.key")),
-        )
+        let data = self.path(&format!("data-{rack}"));
+        format!("[node]\nid = \"{id}\"\nrack = {:?}\ndata = {data:?}\n{fabric}{directory}\n", host.name)
     }
 
     /// Returns the sections about files.

@@ -35,6 +35,7 @@ use nix::sys::signal::Signal;
 pub use racks::{RACKS, Uplink};
 
 use crate::admin::AdminClient;
+use crate::config::{fabric_section, peer_section};
 use crate::rack::{Process, command, ip, run, smartswitch_binary};
 use crate::scratch::Scratch;
 use crate::wait;
@@ -155,14 +156,10 @@ impl Fleet {
 
     /// Writes the configuration of a node that knows these, with these keys of `[directory]`.
     pub fn configure(&self, node: u64, peers: &[u64], directory: &str) {
-        let Files { ca, certificate, key } = self.files(node);
-        let mut text = self.alone(node);
-        text += &format!(
-            "{directory}\n[fabric]\nlisten = \"{}\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n",
-            fabric(node),
-        );
+        let mut text = format!("{}{directory}\n", self.alone(node));
+        text += &fabric_section(id(node), fabric(node), &self.directory.join("pki"));
         for peer in peers.iter().filter(|peer| **peer != node) {
-            text += &format!("[[fabric.peer]]\nid = \"{}\"\naddress = \"{}\"\n", id(*peer), fabric(*peer));
+            text += &peer_section(id(*peer), fabric(*peer));
         }
         std::fs::write(self.configuration(node), text).unwrap();
     }

@@ -8,6 +8,7 @@ use std::net::{Shutdown, SocketAddrV4, TcpStream};
 use std::thread;
 use std::time::Duration;
 
+use cluster_tests::config::{fabric_section, peer_section};
 use cluster_tests::linearizability::{Route, Workload, check};
 use cluster_tests::linked::{Linked, NETWORK};
 use cluster_tests::memcached::Encoding;
@@ -310,12 +311,10 @@ fn a_write_through_another_node_ends_the_kernels_answers() {
     let [node, _other] = [(1, POOL), (2, OTHER)].map(|(id, port)| {
         run(&["pki", "node", &pki, "--id", &id.to_string()]);
         let (peer, data) = (3 - id, hosts.path(&format!("data-{id}")));
-        let fabric = format!(
-            "[node]\nid = \"{id}\"\ndata = {data:?}\n[directory]\nfounders = [\"1\", \"2\"]\n\
-             [fabric]\nlisten = \"127.0.0.{id}:6364\"\nca = \"{pki}/ca.crt\"\n\
-             certificate = \"{pki}/{id:016}.crt\"\nkey = \"{pki}/{id:016}.key\"\n\
-             [[fabric.peer]]\nid = \"{peer}\"\naddress = \"127.0.0.{peer}:6364\"\n"
-        );
+        let mut fabric =
+            format!("[node]\nid = \"{id}\"\ndata = {data:?}\n[directory]\nfounders = [\"1\", \"2\"]\n");
+        fabric += &fabric_section(id, format!("127.0.0.{id}:6364"), &hosts.path("pki"));
+        fabric += &peer_section(peer, format!("127.0.0.{peer}:6364"));
         // On an emulated machine, the reads of one second do not pay for a lease.
         hosts.node(port, &pool(port, SERVER, "auto", &format!("lease_ms = 5000\n{fabric}"))).unwrap()
     });

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use cluster_tests::config::{fabric_section, peer_section};
 use cluster_tests::rack::{Host, NODE_ADDRESS, Process, run, smartswitch_binary};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -20,20 +21,15 @@ pub(crate) fn certificates(folder: &Path, nodes: u32) {
 
 /// Returns the sections of a node that knows the first one.
 pub(crate) fn sections(number: u32, rack: &str, address: &str, folder: &Path) -> String {
-    let (pki, id) = (folder.join("pki"), format!("{number:016x}"));
-    let file = |kind: &str| pki.join(format!("{id}.{kind}"));
-    let peer = format!("[[fabric.peer]]\nid = \"{:016x}\"\naddress = \"{NODE_ADDRESS}:6364\"\n", 1);
-    format!(
-        "[node]\nid = \"{id}\"\nrack = \"{rack}\"\ndata = {:?}\n\
-         [directory]\n{}\n\
-         [fabric]\nlisten = \"{address}:6364\"\nca = {:?}\ncertificate = {:?}\nkey = {:?}\n{}",
-        folder.join(&id),
-        if number == 1 { format!("founders = [\"{id}\"]") } else { String::new() },
-        pki.join("ca.crt"),
-        file("crt"),
-        file("key"),
-        if number == 1 { "" } else { &peer },
-    )
+    let id = format!("{number:016x}");
+    let data = folder.join(&id);
+    let node = format!("[node]\nid = \"{id}\"\nrack = \"{rack}\"\ndata = {data:?}\n");
+    let fabric = fabric_section(&id, format!("{address}:6364"), &folder.join("pki"));
+    if number == 1 {
+        return format!("{node}[directory]\nfounders = [\"{id}\"]\n{fabric}");
+    }
+    let peer = peer_section(1, format!("{NODE_ADDRESS}:6364"));
+    format!("{node}[directory]\n{fabric}{peer}")
 }
 
 /// Starts a node at a host, and waits until it serves.

@@ -5,6 +5,7 @@ use std::net::{SocketAddrV4, TcpListener};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cluster_tests::config::{fabric_section, peer_section};
 use cluster_tests::loopback::free_address;
 use nix::sys::signal::Signal;
 
@@ -25,13 +26,12 @@ impl Site {
 
     /// Writes the configuration of the machine with the address `listen`.
     fn configure(&self, id: u64, listen: SocketAddrV4, sections: &str) -> PathBuf {
-        let (home, founder) = (self.home.display(), self.founder);
-        let peer =
-            if id == 1 { String::new() } else { format!("peer = [{{ id = '1', address = '{founder}' }}]") };
+        let home = self.home.display();
+        let fabric = fabric_section(id, listen, &self.home.join("pki"));
+        let peer = if id == 1 { String::new() } else { peer_section(1, self.founder) };
         let text = format!(
             "[node]\nid = '{id}'\nrack = 'r{id}'\ndata = '{home}/{listen}'\n[admin]\nlisten = '127.0.0.1:0'\n\
-             [fabric]\nlisten = '{listen}'\nca = '{home}/pki/ca.crt'\ncertificate = '{home}/pki/{id:016x}.crt'\n\
-             key = '{home}/pki/{id:016x}.key'\n{peer}\n[directory]\nrebalance = false\n\
+             {fabric}{peer}[directory]\nrebalance = false\n\
              [content]\nlisten = '127.0.0.1:0'\n{sections}"
         );
         let file = self.home.join(format!("{listen}.toml"));

@@ -4,6 +4,7 @@ use std::fs;
 use std::net::SocketAddrV4;
 use std::path::PathBuf;
 
+use cluster_tests::config::{fabric_section, peer_section};
 use cluster_tests::loopback::free_address;
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -42,12 +43,11 @@ impl Site {
         let folder = self.home.join(format!("folder-{id}"));
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("a"), "content").unwrap();
-        let peer =
-            if id == 1 { String::new() } else { format!("[[fabric.peer]]\nid = '1'\naddress = '{first}'") };
+        let fabric = fabric_section(id, listen, &self.home.join("pki"));
+        let peer = if id == 1 { String::new() } else { peer_section(1, first) };
         let text = format!(
             "[node]\nid = '{id}'\nname = 'cache-{id}'\nrack = 'r{id}'\ndata = '{home}/data-{id}'\n[admin]\nlisten = '127.0.0.1:0'\n\
-             [fabric]\nlisten = '{listen}'\nca = '{home}/pki/ca.crt'\ncertificate = '{home}/pki/{id:016x}.crt'\n\
-             key = '{home}/pki/{id:016x}.key'\n{peer}\n[directory]\nrebalance = false\n{keys}\n\
+             {fabric}{peer}[directory]\nrebalance = false\n{keys}\n\
              [content]\nlisten = '127.0.0.1:0'\n{content}\n[[origin]]\nname = 'folder-{id}'\npath = {folder:?}\n"
         );
         let file = self.home.join(format!("{id}.toml"));
@@ -171,7 +171,7 @@ fn long_the_only_voter_hands_over_and_stays_out_until_it_may_rejoin() {
     assert_has(&refusal(&site.home.join("1.toml")), &["has left its fleet", "data-1/left"]);
 
     fs::remove_file(site.home.join("data-1/left")).unwrap();
-    let peer = format!("[[fabric.peer]]\nid = '2'\naddress = '{}'", site.addresses[1]);
+    let peer = peer_section(2, site.addresses[1]);
     let _first = site.start_with(1, &peer);
     wait_for_origin(&second, 1, true);
 }

@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use cluster_tests::config::{fabric_section, peer_section};
 use nix::sched::{CloneFlags, sched_getcpu, unshare};
 
 use crate::support::{Node, agent, fresh_directory, make_authority, said, wait, write_config};
@@ -126,19 +127,14 @@ fn scrape() -> String {
 }
 
 fn start(folder: &Path, id: u8, peer: u8, parts: &str) -> Node {
-    let pki = folder.join("pki");
-    let pki = pki.display();
+    let fabric = fabric_section(id, format!("127.0.0.{id}:6364"), &folder.join("pki"));
+    let peer = peer_section(peer, format!("127.0.0.{peer}:6364"));
     let config = format!(
         r#"node = {{ id = "{id}", address = "192.0.2.254/24" }}
         admin = {{ listen = "127.0.0.1:0" }}
         directory = {{ founders = ["1", "2"] }}
         {parts}
-        [fabric]
-        listen = "127.0.0.{id}:6364"
-        ca = "{pki}/ca.crt"
-        certificate = "{pki}/{id:016}.crt"
-        key = "{pki}/{id:016}.key"
-        peer = [{{ id = "{peer}", address = "127.0.0.{peer}:6364" }}]"#
+        {fabric}{peer}"#
     );
     Node::start_file(&write_config(&format!("metrics-page-{id}"), &config))
 }

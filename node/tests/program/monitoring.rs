@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use cluster_tests::config::fabric_section;
+
 use crate::support::{Node, fresh_directory, make_authority, write_config};
 
 /// Returns the names of metrics in a text, without the suffixes of histograms.
@@ -16,13 +18,11 @@ fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
     let disk = fresh_directory();
     let pki = disk.join("pki");
     make_authority(&pki);
-    let pki = pki.display();
+    let fabric = fabric_section(1, "127.0.0.1:0", &pki);
     let config = format!(
         "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\ndisk = {disk:?}\ncapacity = \"128MiB\"\n\
          [content]\nlisten = \"127.0.0.1:0\"\ndisk = {disk:?}\ncapacity = \"1GiB\"\n[directory]\n\
-         [fabric]\nlisten = \"127.0.0.1:0\"\nca = \"{pki}/ca.crt\"\n\
-         certificate = \"{pki}/0000000000000001.crt\"\nkey = \"{pki}/0000000000000001.key\"\n\
-         [join]\nserver = \"127.0.0.1:1\"\n\
+         {fabric}[join]\nserver = \"127.0.0.1:1\"\n\
          [kafka]\nlisten = \"127.0.0.1:0\"\nbrokers = [\"127.0.0.1:1\"]\n\
          [[kafka.view]]\ntopic = \"errors\"\nsource = \"clicks\"\nwhere = \"true\"\n\
          [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\n[[pool.server]]\nname = \"127.0.0.1:1\"\n"

@@ -3,6 +3,7 @@
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 
+use cluster_tests::config::{fabric_section, peer_section};
 use cluster_tests::loopback::free_address;
 
 use super::{Node, fresh_directory, make_authority, wait, write_config};
@@ -50,17 +51,11 @@ pub fn configurations(place: &Path) -> [String; 2] {
 }
 
 fn configuration(pki: &Path, addresses: &[SocketAddrV4; 2], index: usize) -> String {
-    let (id, peer) = (index + 1, 2 - index);
-    let file = |name: String| pki.join(name);
+    let id = index + 1;
+    let fabric = fabric_section(id, addresses[index], pki);
+    let peer = peer_section(2 - index, addresses[1 - index]);
     format!(
-        "[node]\nid = \"{id}\"\nrack = \"r{id}\"\n[admin]\nlisten = \"127.0.0.1:0\"\n\
-         [fabric]\nlisten = \"{}\"\nca = {:?}\ncertificate = {:?}\nkey = {:?}\n\
-         [[fabric.peer]]\nid = \"{peer}\"\naddress = \"{}\"\n\
-         [directory]\nfounders = [\"1\"]\n[content]\nlisten = \"127.0.0.1:0\"\n",
-        addresses[index],
-        file("ca.crt".to_owned()),
-        file(format!("{id:016x}.crt")),
-        file(format!("{id:016x}.key")),
-        addresses[1 - index],
+        "[node]\nid = \"{id}\"\nrack = \"r{id}\"\n[admin]\nlisten = \"127.0.0.1:0\"\n{fabric}{peer}\
+         [directory]\nfounders = [\"1\"]\n[content]\nlisten = \"127.0.0.1:0\"\n"
     )
 }

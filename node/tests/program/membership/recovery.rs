@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use cluster_tests::config::peer_section;
 use nix::sys::signal::Signal;
 
 use super::{Site, three_voters, wait_for_origin};
@@ -164,7 +165,7 @@ fn emptied_founders_join_a_directory_that_another_node_has_restored() {
     site.offline(1, &["restore", backup.to_str().unwrap()], 0);
     let first = site.start(1);
     let _founders = [(2, 3), (3, 2)].map(|(id, other)| {
-        let peer = format!("[[fabric.peer]]\nid = '{other}'\naddress = '{}'", site.addresses[other - 1]);
+        let peer = peer_section(other, site.addresses[other - 1]);
         site.start_with(id, &format!("founders = ['2', '3']\n{peer}"))
     });
     [2, 3].into_iter().for_each(|id| wait_for_origin(&first, id, true));

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use cluster_tests::config::{fabric_section, peer_section};
 use cluster_tests::loopback::free_address;
 use cluster_tests::nginx::Nginx;
 use serde_json::Value;
@@ -43,7 +44,9 @@ impl Racks {
         smartswitch(&["pki", "node", pki.to_str().unwrap(), "--id", "3"], 0);
         let here = folder.display();
         let nodes = [(1, "fra"), (2, "fra"), (3, "ams")].map(|(id, site): (usize, &str)| {
-            let peer = if id == 1 { 2 } else { 1 };
+            let other = if id == 1 { 2 } else { 1 };
+            let fabric = fabric_section(id, addresses[id - 1], &pki);
+            let peer = peer_section(other, addresses[other - 1]);
             let shared = if id == 1 { format!(", {{ name = 'shared', path = '{here}/shared' }}") } else { String::new() };
             let text = format!(
                 "node = {{ name = 'tor-{id}', id = '{id}', rack = '{site}/row1/r{id}' }}
@@ -52,14 +55,7 @@ impl Racks {
                 content.listen = '127.0.0.1:0'
                 directory.founders = ['1']
                 origin = [{{ name = 'models', url = 'http://{origin}' }}, {{ name = 'slow', url = 'http://{origin}', bandwidth = '2MiB' }}{shared}]
-                [fabric]
-                listen = '{}'
-                ca = '{here}/pki/ca.crt'
-                certificate = '{here}/pki/{id:016x}.crt'
-                key = '{here}/pki/{id:016x}.key'
-                peer = [{{ id = '{peer}', address = '{}' }}]",
-                addresses[id - 1],
-                addresses[peer - 1],
+                {fabric}{peer}"
             );
             let file = folder.join(format!("{id}.toml"));
             fs::write(&file, text).unwrap();
