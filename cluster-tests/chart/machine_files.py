@@ -80,6 +80,13 @@ class MachineFiles(unittest.TestCase):
         self.script("install")
         self.assertEqual(self.managed(), {PUBLIC})
 
+    def test_a_link_to_a_mirrored_folder_keeps_the_mirror(self) -> None:
+        self.prepare()
+        self.script("install")
+        (self.root / "hosts/index.docker.io").symlink_to("docker.io")
+        self.script("install")
+        self.assertTrue((self.root / "hosts" / PUBLIC).exists())
+
     def test_another_release_changes_nothing(self) -> None:
         self.prepare()
         self.script("install")
