@@ -156,7 +156,7 @@ fn what_cannot_be_asked_is_said() {
 
     let help = smartswitch(&["directory", "--help"], 0);
     assert_has(&help, &["add-node 2", "From one node to three", "pki node DIR --id 1", "backup"]);
-    assert!(["resolve", "watch", "split"].iter().all(|hidden| !help.contains(hidden)), "{help}");
+    assert!(help.find("\n  recover ").unwrap() < help.find("\n  resolve ").unwrap(), "{help}");
 }
 
 #[test]

@@ -19,6 +19,9 @@ pub use recovery::{SERVICE_CONFIG, default_config};
 use crate::split::Split;
 use crate::view::{Entry, Overview, Resolved, Told};
 
+/// The place in the help of the commands that operators do not need: after all others.
+const RARELY_NEEDED: usize = 100;
+
 const EXAMPLES: &str = "\
 Examples:
   smartswitch directory status                 the shards, who leads them, how far each member is
@@ -80,14 +83,14 @@ pub enum DirectoryCommand {
     Status,
     /// Show the nodes, also dead ones: where they are, and which shards they lead, vote in or catch up with.
     Members,
-    /// Show which nodes have copies of a name.
-    #[command(hide = true)]
+    /// For debugging: show which nodes have copies of a name.
+    #[command(display_order = RARELY_NEEDED)]
     Resolve(NameOptions),
-    /// List everything under a prefix.
-    #[command(hide = true)]
+    /// For debugging: list everything under a prefix.
+    #[command(display_order = RARELY_NEEDED)]
     Ls(NameOptions),
-    /// Show everything under a prefix, and then every change, until interrupted.
-    #[command(hide = true)]
+    /// For debugging: show everything under a prefix, and then every change, until interrupted.
+    #[command(display_order = RARELY_NEEDED)]
     Watch {
         /// The prefix, such as /node.
         prefix: Name,
@@ -108,10 +111,11 @@ pub enum DirectoryCommand {
         #[arg(value_name = "ID")]
         node: NodeId,
     },
-    /// Split the shard that has a prefix there: the names from it on become a shard of their own, with the same members. Shards
-    /// that grow are split without being told to; this is for before that, say, ahead of a load. In the order of names /mc is before /hdfs: shorter
-    /// components come first. There is no way back.
-    #[command(hide = true)]
+    /// For debugging: split a shard by hand. Shards that grow split by themselves.
+    ///
+    /// The names from the prefix on become a shard of their own, with the same members. Shorter components come first, so /mc is before
+    /// /hdfs. There is no way back.
+    #[command(display_order = RARELY_NEEDED)]
     Split {
         /// The first name of the new shard, such as /hdfs.
         #[arg(value_name = "PREFIX")]
