@@ -187,12 +187,7 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
 pub fn probe(request: &Request, Selection { record, is_range, .. }: &Selection) -> Probe {
     let lacks_checksums = !is_range && !record.has_checksums && vendor::wants_checksums(&request.headers);
     let has_no_body = request.method == Method::HEAD || record.body.length == 0;
-    // Peers cannot use a page that was stored with its links rewritten, so the origin's page replaces it.
-    if has_no_body
-        || lacks_checksums
-        || record.is_rewritten(request)
-        || vendor::has_shared_key(&request.headers)
-    {
+    if has_no_body || lacks_checksums || vendor::has_shared_key(&request.headers) {
         Probe::Original
     } else if request.manifest_of().is_some() && record.body.validator != Validator::Weak
         || request.rules.is_hub && record.body.digest().is_some()

@@ -430,6 +430,7 @@ fn begins_with(name: &HeaderName, prefixes: &[&str]) -> bool {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
+    use crate::decision::{self, Probe};
     use crate::fields::tests::headers;
     use crate::request::tests::request;
 
@@ -549,6 +550,10 @@ pub(crate) mod tests {
         assert!(former.is_variant_for(&page) && former.is_rewritten(&page));
         assert!(!former.is_variant_for(&Request { node: "http://other".into(), ..page.clone() }));
         assert!(index(&page, &[]).replaces(&former, &page));
+        let mut stored = former.clone();
+        stored.body.length = 100;
+        let selection = decision::select(&page, &Arc::new(stored)).unwrap();
+        assert_eq!(decision::probe(&page, &selection), Probe::Conditional, "it is not fetched again");
         let listing = request("huggingface", "/api/models/a/b/tree/main", &[]);
         assert!(former_page(&listing, Form::HiddenKeys).is_variant_for(&listing));
     }
