@@ -14,7 +14,7 @@ pub struct IpError {
     reason: String,
 }
 
-/// Runs `ip`. No argument has a space in it.
+/// Runs `ip`. The arguments are split at spaces, so none may contain one.
 pub(crate) fn ip(arguments: &str) -> Result<(), IpError> {
     let failed = |reason: &str| IpError { arguments: arguments.to_owned(), reason: reason.trim().to_owned() };
     let output =

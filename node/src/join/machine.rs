@@ -21,7 +21,7 @@ use toml::{Table, Value};
 use super::address::Address;
 use crate::{config, service};
 
-/// The data of the package's service.
+/// The data folder of the service that the Debian package installs.
 const SERVICE_DATA: &str = "/var/lib/smartswitch";
 /// The default size of the disk cache. The cache leaves some space free on a smaller disk.
 const CAPACITY: ByteSize = ByteSize(10 << 30);

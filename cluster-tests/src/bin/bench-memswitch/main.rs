@@ -6,7 +6,7 @@
 //! | `defaults` | nanoseconds above testpmd of a node with default settings: redirects, and other traffic beside pools | |
 //! | `flood` | gets each second that one core redirects and answers in the kernel | |
 //! | `guests` | packets to a virtual machine and through a function, beside Open vSwitch | |
-//! | `rack` | throughput, latency and processor time in a rack of namespaces | Figure 3, Table 1 |
+//! | `rack` | throughput, latency and CPU time in a rack of namespaces | Figure 3, Table 1 |
 //! | `sizes` | latency by value size at light load, in the same rack | Figure 4 |
 //!
 //! `capacity` runs the workers' code in this program, and needs an optimized build of it. The other sections run the node's binary, or

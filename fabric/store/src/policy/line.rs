@@ -81,7 +81,7 @@ impl Line {
         self.by_use.insert((used, region));
     }
 
-    /// Gives a spared region its own turn back.
+    /// Moves a spared region back to its original position in the eviction order.
     pub(super) fn unspare(&mut self, region: Sequence) {
         if let Some(Spared { behind, used }) = self.spared.remove(&region) {
             self.by_turn.remove(&(behind, region));

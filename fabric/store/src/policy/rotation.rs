@@ -126,7 +126,9 @@ impl Rotation {
         (items, is_most)
     }
 
-    /// Returns a recent one of the `count` oldest regions whose chunks are mostly passing. The `first` region in line and a sample stand for all stored chunks.
+    /// Returns a recent one of the `count` oldest regions whose chunks are mostly passing.
+    ///
+    /// It does not read all regions. The `first` region in line and a sample of others represent the stored chunks.
     fn passing<E>(
         &mut self,
         count: usize,

@@ -42,7 +42,7 @@ async fn small_chunks_share_a_write_until_somebody_waits_or_many_bytes_do() {
     let before = faults.writes.load(Ordering::SeqCst);
     for number in 0..20 {
         store.put(long_name(number), small_chunk(number, 4096), Keep::Disk);
-        // Each of these jobs would give the writer time for a write.
+        // This lookup waits for another thread. A writer without a delay would write the chunk meanwhile.
         assert!(store.list(long_name(number).as_name(), 1).await.is_empty());
     }
     assert!(!store.persist(&long_name(0)).await);

@@ -89,7 +89,7 @@ pub fn restore(path: &Path, node: NodeId, backup: &mut (impl Read + Seek)) -> Re
         return Err(BackupError::Half { path: path.to_owned(), error: Box::new(error) });
     }
     if is_new_folder {
-        // An empty folder does no harm.
+        // The error is ignored, because an empty folder does not hinder the next attempt.
         _ = std::fs::remove_dir(path);
     }
     Err(error)

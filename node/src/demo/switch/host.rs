@@ -54,7 +54,7 @@ impl Host {
         outcome.map_err(|error| io::Error::other(format!("on {}: {error}", self.name)))
     }
 
-    /// Runs `ip`. No argument has a space in it.
+    /// Runs `ip`. The arguments are split at spaces, so none may contain one.
     pub(super) fn ip(&self, arguments: &str) -> io::Result<()> {
         self.run(|| {
             let output = ip_command().args(arguments.split(' ')).output()?;

@@ -146,10 +146,10 @@ async fn probe(server: &Server, request: &ClientRequest, record: &Record) -> Fin
 
 /// The registry's answer to an anonymous request.
 enum Finding {
-    /// It offers the body, with these headers.
+    /// The registry serves the body without a login, with these headers.
     Public(HeaderMap),
     Refused,
-    /// It sends something else, such as a login page.
+    /// The registry sends something else, such as a login page.
     Unclear,
     Unavailable,
 }
