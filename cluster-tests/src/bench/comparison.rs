@@ -1,5 +1,7 @@
 //! Measures several arms in rounds, and reports the same figures for each: as a table, and as JSON.
 
+use std::array;
+
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -48,20 +50,29 @@ impl<const N: usize> Sheet<N> {
         }
         bar.finish_and_clear();
 
+        let rows = arms.iter().zip(&samples).map(|((name, _), samples)| {
+            let spreads = array::from_fn(|index| Spread::of(samples.iter().map(|sample| sample[index])));
+            (*name, spreads)
+        });
+        Ok(self.fill(rows))
+    }
+
+    /// Reports arms that the caller has measured. Each row has the name of an arm, and its figures in the order of the columns.
+    /// A missing figure is `null` in JSON, and a dash in the table.
+    pub fn fill<'a>(&self, rows: impl IntoIterator<Item = (&'a str, [Option<Spread>; N])>) -> Comparison {
         let heads = [&[self.arm.1], &self.figures.map(|(_, head, _)| head)[..]].concat();
         let mut comparison = Comparison { rows: Vec::new(), table: Table::new(self.title, &heads) };
-        for ((name, _), samples) in arms.iter().zip(samples) {
+        for (name, spreads) in rows {
             let mut row = Map::from_iter([(self.arm.0.to_owned(), json!(name))]);
-            let mut cells = vec![(*name).to_owned()];
-            for (index, (key, _, digits)) in self.figures.into_iter().enumerate() {
-                let spread = Spread::of(samples.iter().map(|sample| sample[index]));
+            let mut cells = vec![name.to_owned()];
+            for ((key, _, digits), spread) in self.figures.into_iter().zip(spreads) {
                 cells.push(show(spread.as_ref(), digits));
                 row.insert(key.to_owned(), json!(spread));
             }
             comparison.rows.push(row);
             comparison.table.row(cells);
         }
-        Ok(comparison)
+        comparison
     }
 }
 
@@ -88,5 +99,14 @@ mod tests {
         let large = &json!(comparison)[1];
         assert_eq!((&large["arm"], &large["turn"]["rounds"]), (&json!("large"), &json!([2.0, 4.0, 6.0])));
         assert!(comparison.table().to_string().contains("| small | 3 (1..5) | 0.5 (0.5..0.5) |"));
+    }
+
+    #[test]
+    fn a_missing_figure_keeps_its_key_and_its_column() {
+        let sheet = Sheet { title: "", arm: ("arm", "who"), figures: [("old", "o", 0), ("new", "n", 0)] };
+        let comparison = sheet.fill([("node", [None, Spread::of([2.0])])]);
+        let new = json!({ "median": 2.0, "min": 2.0, "max": 2.0, "rounds": [2.0] });
+        assert_eq!(json!(comparison), json!([{ "arm": "node", "old": null, "new": new }]));
+        assert!(comparison.table().to_string().contains("| node | - | 2 (2..2) |"));
     }
 }

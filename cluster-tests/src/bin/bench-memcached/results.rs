@@ -158,7 +158,7 @@ impl Report for Results {
         tables.extend(
             [&self.disk, &self.racks, &self.copies, &self.zipf].into_iter().flatten().map(Comparison::table),
         );
-        tables.extend(self.hot_tcp.as_ref().map(hot_tcp::table));
+        tables.extend(self.hot_tcp.as_ref().map(|hot_tcp| hot_tcp.rows.table()));
         tables
     }
 

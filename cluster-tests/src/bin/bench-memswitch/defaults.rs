@@ -12,10 +12,10 @@ use std::time::Duration;
 use std::{env, thread};
 
 use cluster_tests::bench::capacity::{CORE, WARM_UP, macswap_mpps, pcap};
+use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::cpu_time;
 use cluster_tests::bench::progress::Progress;
-use cluster_tests::bench::spread::{Spread, show};
-use cluster_tests::bench::table::Table;
+use cluster_tests::bench::spread::Spread;
 use cluster_tests::rack::{Process, Rack, SwitchProgram, smartswitch_binary};
 use cluster_tests::scratch::Scratch;
 use cluster_tests::wait;
@@ -45,25 +45,27 @@ const CASES: [Case; 4] = [
 /// The index of the case that other traffic is compared with.
 const ONE_POOL: usize = 2;
 
+/// Times are for one packet, and figures that combine two times take them from the same round.
+const SHEET: Sheet<6> = Sheet {
+    title: "A node with default settings: nanoseconds of one core for a packet (net_pcap, 4096 frames)",
+    arm: ("name", "traffic"),
+    figures: [
+        ("ns", "node", 0),
+        ("testpmd_ns", "testpmd", 0),
+        ("ns_above_testpmd", "above testpmd", 0),
+        // `ns` of other traffic, divided by that beside one pool.
+        ("of_one_pool", "of 1 pool", 2),
+        // The figure of the binary in `SMARTSWITCH_OLD_BIN`.
+        ("old_ns_above_testpmd", "old binary above testpmd", 0),
+        // `ns_above_testpmd`, divided by that of the old binary.
+        ("of_old", "of old binary", 2),
+    ],
+};
+
 /// The results of the section.
 #[derive(Debug, Serialize)]
 pub(crate) struct Defaults {
-    rows: Vec<Row>,
-}
-
-/// The results of one case. Times are for one packet, and figures that combine two times take them from the same round.
-#[derive(Debug, Serialize)]
-struct Row {
-    name: &'static str,
-    ns: Spread,
-    testpmd_ns: Spread,
-    ns_above_testpmd: Spread,
-    /// `ns` of other traffic, divided by that beside one pool.
-    of_one_pool: Option<Spread>,
-    /// The figure of the binary in `SMARTSWITCH_OLD_BIN`.
-    old_ns_above_testpmd: Option<Spread>,
-    /// `ns_above_testpmd`, divided by that of the old binary.
-    of_old: Option<Spread>,
+    pub(crate) rows: Comparison,
 }
 
 /// The nanoseconds of one case, by round.
@@ -105,6 +107,9 @@ impl Captures {
 
 /// Measures each case in each round.
 pub(crate) fn measure(plan: &Plan) -> Result<Defaults, Box<dyn Error>> {
+    if plan.rounds == 0 {
+        return Err("no rounds".into());
+    }
     let scratch = Scratch::new("bench-defaults")?;
     let captures = Captures::write(scratch.path())?;
     let binary = smartswitch_binary()?;
@@ -128,23 +133,24 @@ pub(crate) fn measure(plan: &Plan) -> Result<Defaults, Box<dyn Error>> {
         }
     }
     bar.finish_and_clear();
-    let rows = CASES.into_iter().zip(&samples).map(|(case, own)| row(case, own, &samples[ONE_POOL]));
-    Ok(Defaults { rows: rows.collect::<Option<_>>().ok_or("no rounds")? })
+    let one_pool = &samples[ONE_POOL];
+    let rows = CASES.into_iter().zip(&samples).map(|(case, own)| (case.name, figures(case, own, one_pool)));
+    Ok(Defaults { rows: SHEET.fill(rows) })
 }
 
-fn row(case: Case, samples: &Samples, one_pool: &Samples) -> Option<Row> {
+/// Returns the figures of one case, in the order of [`SHEET`].
+fn figures(case: Case, samples: &Samples, one_pool: &Samples) -> [Option<Spread>; 6] {
     let above =
         |times: &[f64]| Vec::from_iter(times.iter().zip(&samples.testpmd).map(|(ns, base)| ns - base));
     let of_one_pool = if case.is_redirect { None } else { Spread::of_ratios(&samples.node, &one_pool.node) };
-    Some(Row {
-        name: case.name,
-        ns: Spread::of(samples.node.clone())?,
-        testpmd_ns: Spread::of(samples.testpmd.clone())?,
-        ns_above_testpmd: Spread::of(above(&samples.node))?,
+    [
+        Spread::of(samples.node.clone()),
+        Spread::of(samples.testpmd.clone()),
+        Spread::of(above(&samples.node)),
         of_one_pool,
-        old_ns_above_testpmd: Spread::of(above(&samples.old_node)),
-        of_old: Spread::of_ratios(&above(&samples.node), &above(&samples.old_node)),
-    })
+        Spread::of(above(&samples.old_node)),
+        Spread::of_ratios(&above(&samples.node), &above(&samples.old_node)),
+    ]
 }
 
 /// Runs a node, and returns its worker's CPU time for each packet that leaves by port `out`.
@@ -198,34 +204,4 @@ fn configuration(case: Case, captures: &Captures) -> String {
         }
     }
     text
-}
-
-impl Defaults {
-    /// Returns the table that a person reads.
-    pub(crate) fn table(&self) -> Table {
-        let mut table = Table::new(
-            "A node with default settings: nanoseconds of one core for a packet (net_pcap, 4096 frames)",
-            &[
-                "traffic",
-                "node",
-                "testpmd",
-                "above testpmd",
-                "of 1 pool",
-                "old binary above testpmd",
-                "of old binary",
-            ],
-        );
-        for row in &self.rows {
-            table.row([
-                row.name.to_owned(),
-                row.ns.show(0),
-                row.testpmd_ns.show(0),
-                row.ns_above_testpmd.show(0),
-                show(row.of_one_pool.as_ref(), 2),
-                show(row.old_ns_above_testpmd.as_ref(), 0),
-                show(row.of_old.as_ref(), 2),
-            ]);
-        }
-        table
-    }
 }

@@ -46,7 +46,7 @@ impl report::Report for Report {
 
     fn tables(&self) -> Vec<Table> {
         let mut tables = Vec::new();
-        tables.extend(self.defaults.as_ref().map(Defaults::table));
+        tables.extend(self.defaults.as_ref().map(|defaults| defaults.rows.table()));
         tables.extend(self.capacity.as_ref().map(Capacity::table));
         let twemproxy = self.rack.as_ref().and_then(RackResults::twemproxy_capacity);
         tables.extend(self.flood.as_ref().map(|flood| flood.table(twemproxy)));

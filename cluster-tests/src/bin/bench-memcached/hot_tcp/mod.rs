@@ -11,10 +11,9 @@ use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::rounds::Rounds;
-use cluster_tests::bench::spread::{Spread, show};
-use cluster_tests::bench::table::Table;
 use cluster_tests::bench::{cpu_time, twemproxy};
 use cluster_tests::linked::{Linked, NETWORK};
 use cluster_tests::load::{Closed, Keys, Order, Target, Transport, prefill};
@@ -47,30 +46,30 @@ const COLD_TIMES: u32 = 3;
 /// The servers that are compared: memcached, twemproxy, and the node with each value of `kernel_path`.
 const ARMS: [&str; 5] = ["memcached", "twemproxy", "never", "auto", "xdp"];
 
+const SHEET: Sheet<8> = Sheet {
+    title: "Gets over a link, with each `kernel_path` of the node (median, least..greatest)",
+    arm: ("arm", "answered by"),
+    figures: [
+        ("hot_cpu_us", "hot, CPU us", 2),
+        ("of_twemproxy", "gets per CPU s, of twemproxy", 2),
+        ("sockets_cpu_us", "hot from sockets, CPU us", 2),
+        ("sockets_of_twemproxy", "the same, of twemproxy", 2),
+        ("light_p50_us", "one connection, p50 us", 2),
+        ("cold_cpu_us", "cold, CPU us", 2),
+        // CPU time for cold keys, relative to a node without the eBPF programs.
+        ("cold_of_never", "cold, of never", 2),
+        // The same ratio if some keys of each connection are hot (Zipf).
+        ("mixed_of_never", "mixed, of never", 2),
+    ],
+};
+
 #[derive(Debug, Serialize)]
 pub(crate) struct Results {
     /// Gets of hot keys for each processor second, relative to twemproxy: with `kernel_path = "xdp"`, and with `"auto"`. The clients
     /// have no TCP stack.
     of_twemproxy: Option<f64>,
     auto_of_twemproxy: Option<f64>,
-    rows: Vec<Row>,
-}
-
-#[derive(Debug, Serialize)]
-struct Row {
-    arm: &'static str,
-    hot_cpu_us: Option<Spread>,
-    of_twemproxy: Option<Spread>,
-    /// The same two figures with sockets as clients.
-    sockets_cpu_us: Option<Spread>,
-    sockets_of_twemproxy: Option<Spread>,
-    /// The median latency of one connection.
-    light_p50_us: Option<Spread>,
-    cold_cpu_us: Option<Spread>,
-    /// Processor time for cold keys, relative to a node without the programs.
-    cold_of_never: Option<Spread>,
-    /// The same if some keys of each connection are hot (Zipf).
-    mixed_of_never: Option<Spread>,
+    pub(crate) rows: Comparison,
 }
 
 #[derive(Default)]
@@ -93,19 +92,21 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Results, Box<dyn Err
     }
     bar.finish_and_clear();
     let of_twemproxy = |arm| samples["twemproxy"].relative(&samples[arm], |sample| sample.hot_cpu_us);
-    let row = |arm| Row {
-        arm,
-        hot_cpu_us: samples[arm].spread(|sample| sample.hot_cpu_us),
-        of_twemproxy: of_twemproxy(arm),
-        sockets_cpu_us: samples[arm].spread(|sample| sample.sockets_cpu_us),
-        sockets_of_twemproxy: samples["twemproxy"].relative(&samples[arm], |sample| sample.sockets_cpu_us),
-        light_p50_us: samples[arm].spread(|sample| sample.light_p50_us),
-        cold_cpu_us: samples[arm].spread(|sample| sample.cold_cpu_us),
-        mixed_of_never: samples[arm].relative(&samples["never"], |sample| sample.mixed_cpu_us),
-        cold_of_never: samples[arm].relative(&samples["never"], |sample| sample.cold_cpu_us),
+    let figures = |arm: &'static str| {
+        [
+            samples[arm].spread(|sample| sample.hot_cpu_us),
+            of_twemproxy(arm),
+            samples[arm].spread(|sample| sample.sockets_cpu_us),
+            samples["twemproxy"].relative(&samples[arm], |sample| sample.sockets_cpu_us),
+            samples[arm].spread(|sample| sample.light_p50_us),
+            samples[arm].spread(|sample| sample.cold_cpu_us),
+            samples[arm].relative(&samples["never"], |sample| sample.cold_cpu_us),
+            samples[arm].relative(&samples["never"], |sample| sample.mixed_cpu_us),
+        ]
     };
+    let rows = SHEET.fill(ARMS.map(|arm| (arm, figures(arm))));
     let median = |arm| of_twemproxy(arm).map(|spread| spread.median);
-    Ok(Results { of_twemproxy: median("xdp"), auto_of_twemproxy: median("auto"), rows: ARMS.map(row).into() })
+    Ok(Results { of_twemproxy: median("xdp"), auto_of_twemproxy: median("auto"), rows })
 }
 
 /// Returns a sample for each of the [`ARMS`].
@@ -282,35 +283,4 @@ fn receive_in_thread(host: &Host) -> Result<Vec<u32>, Box<dyn Error>> {
         sched_setaffinity(Pid::from_raw(*thread as i32), &sched_getaffinity(Pid::from_raw(0))?)?;
     }
     if threads.is_empty() { Err("the kernel's threads cannot be seen from here".into()) } else { Ok(threads) }
-}
-
-/// The table a person reads.
-pub(crate) fn table(results: &Results) -> Table {
-    let title = "Gets over a link, with each `kernel_path` of the node (median, least..greatest)";
-    let heads = [
-        "answered by",
-        "hot, CPU us",
-        "gets per CPU s, of twemproxy",
-        "hot from sockets, CPU us",
-        "the same, of twemproxy",
-        "one connection, p50 us",
-        "cold, CPU us",
-        "cold, of never",
-        "mixed, of never",
-    ];
-    let mut table = Table::new(title, &heads);
-    for row in &results.rows {
-        let figures = [
-            &row.hot_cpu_us,
-            &row.of_twemproxy,
-            &row.sockets_cpu_us,
-            &row.sockets_of_twemproxy,
-            &row.light_p50_us,
-            &row.cold_cpu_us,
-            &row.cold_of_never,
-            &row.mixed_of_never,
-        ];
-        table.row([row.arm.to_owned()].into_iter().chain(figures.map(|figure| show(figure.as_ref(), 2))));
-    }
-    table
 }
