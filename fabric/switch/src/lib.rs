@@ -10,7 +10,7 @@
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
 //! | [`intercept`] | hands connections to real servers to the node's own parts, also on a Linux bridge or router |
-//! | `programs` | runs `ip` and `nft` |
+//! | [`programs`] | runs `ip` and `nft` |
 //! | `rights` | the capabilities and drop-ins of the service, for `check` |
 //! | `links`, `pins` | follow the links of the ports, and the stations that are bound to a port (feature `dpdk`) |
 //! | `socket` | the sockets of virtual machines and external functions |
@@ -33,7 +33,7 @@ mod links;
 mod path;
 #[cfg(feature = "dpdk")]
 mod pins;
-mod programs;
+pub mod programs;
 mod rights;
 mod socket;
 pub mod status;

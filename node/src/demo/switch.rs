@@ -20,6 +20,7 @@ mod stream;
 use std::error::Error;
 use std::path::Path;
 
+use fabric_switch::programs;
 use nix::unistd::geteuid;
 use node_part::terminal::{say, say_lines};
 use reqwest::Client;
@@ -83,7 +84,7 @@ fn check_machine() -> Result<(), String> {
     if !geteuid().is_root() {
         missing.push("root, to create network namespaces: run it with sudo");
     }
-    if !host::has_ip() {
+    if programs::ip("-Version").is_err() {
         missing.push("the program `ip`: install iproute2");
     }
     if !Path::new(TUN_DEVICE).exists() {

@@ -1,14 +1,12 @@
 //! A host of the demo: a network namespace without a name. The kernel removes it and its links when the demo and its nodes have ended,
 //! however they end.
 
-use std::ffi::OsString;
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
-use std::{env, io, panic, process, thread};
+use std::{io, panic, process, thread};
 
+use fabric_switch::programs;
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::net::UdpSocket;
 
@@ -54,16 +52,9 @@ impl Host {
         outcome.map_err(|error| io::Error::other(format!("on {}: {error}", self.name)))
     }
 
-    /// Runs `ip`. The arguments are split at spaces, so none may contain one.
+    /// Runs [`programs::ip`] in the host.
     pub(super) fn ip(&self, arguments: &str) -> io::Result<()> {
-        self.run(|| {
-            let output = ip_command().args(arguments.split(' ')).output()?;
-            if output.status.success() {
-                return Ok(());
-            }
-            let reason = String::from_utf8_lossy(&output.stderr);
-            Err(io::Error::other(format!("`ip {arguments}` failed: {}", reason.trim())))
-        })
+        self.run(|| programs::ip(arguments).map_err(io::Error::other))
     }
 
     /// Writes a setting below `/proc/sys/net`.
@@ -87,20 +78,6 @@ impl Host {
         socket.connect(peer).await?;
         Ok(socket)
     }
-}
-
-/// Returns whether the program `ip` is installed.
-pub(super) fn has_ip() -> bool {
-    ip_command().arg("-Version").output().is_ok()
-}
-
-fn ip_command() -> Command {
-    let mut path = env::var_os("PATH").unwrap_or_else(|| OsString::from("/usr/bin"));
-    path.push(":/usr/sbin:/sbin");
-    let mut command = Command::new("ip");
-    // In a group of its own, it gets no signal from the terminal.
-    command.env("PATH", path).process_group(0);
-    command
 }
 
 /// Each thread has its own network namespace, so `work` may change it.
