@@ -123,6 +123,30 @@ fn a_port_that_cuts_off_packets_names_the_cause() {
 }
 
 #[test]
+fn a_port_on_which_linux_answers_arp_for_the_node_is_a_fault_until_a_remedy_is_applied() {
+    let rack = rack(Driver::AfPacket);
+    let host = rack.switch_host();
+    let set_arp_ignore = |interface: &str, value: &str| {
+        let setting = format!("/proc/sys/net/ipv4/conf/{interface}/arp_ignore");
+        host.run(|| std::fs::write(&setting, value)).unwrap();
+    };
+    let wait_fault = |is_there: bool| {
+        let remedy = "sysctl -w net/ipv4/conf/sw1/arp_ignore=1";
+        let is_shown = || rack.admin().status().unwrap().to_string().contains(remedy);
+        wait::until_true(remedy, IN_TIME, || is_shown() == is_there).unwrap();
+    };
+    set_arp_ignore("all", "0");
+    set_arp_ignore("sw1", "0");
+    wait_fault(true);
+    set_arp_ignore("sw1", "1");
+    wait_fault(false);
+    set_arp_ignore("sw1", "0");
+    wait_fault(true);
+    host.exec("ip", &["link", "set", "sw1", "arp", "off"]).unwrap();
+    wait_fault(false);
+}
+
+#[test]
 fn a_port_works_again_when_its_interface_is_created_anew() {
     for driver in [Driver::AfXdp, Driver::AfPacket] {
         let rack = rack(driver);

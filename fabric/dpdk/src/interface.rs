@@ -47,11 +47,17 @@ impl Interface {
     /// Lets Linux answer ARP on this interface only for the interface's own addresses. With `net_af_packet`, Linux gets each frame
     /// too. It would answer for the addresses of the host interface, with the wrong MAC address, and sooner than a worker.
     pub(crate) fn limit_arp(&self) {
-        let setting = format!("/proc/sys/net/ipv4/conf/{}/arp_ignore", self.name);
-        if std::fs::read_to_string(&setting).is_ok_and(|value| value.trim() == "0") {
-            // In a container, the setting may be read-only. The port works without it.
+        let setting = arp_ignore(&self.name);
+        if is_zero(&setting) {
+            // In a container, the setting may be read-only. `answers_all_arp` then stays true.
             _ = std::fs::write(&setting, "1");
         }
+    }
+
+    /// Returns whether Linux answers ARP on this interface for the addresses of other interfaces too.
+    pub(crate) fn answers_all_arp(&self) -> bool {
+        // Linux uses the higher of the two settings.
+        !self.has_flag(libc::IFF_NOARP) && is_zero(&arp_ignore(&self.name)) && is_zero(&arp_ignore("all"))
     }
 
     fn has_flag(&self, flag: i32) -> bool {
@@ -135,6 +141,15 @@ impl Interface {
         let driver = Path::new("/sys/class/net").join(&self.name).join("device/driver").read_link();
         driver.is_ok_and(|driver| CARDS.iter().any(|known| driver.ends_with(known)))
     }
+}
+
+/// Returns the path of an interface's setting `arp_ignore`.
+fn arp_ignore(interface: &str) -> String {
+    format!("/proc/sys/net/ipv4/conf/{interface}/arp_ignore")
+}
+
+fn is_zero(setting: &str) -> bool {
+    std::fs::read_to_string(setting).is_ok_and(|value| value.trim() == "0")
 }
 
 /// The argument of an `ioctl` about an interface.

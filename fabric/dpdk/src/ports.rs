@@ -191,6 +191,14 @@ impl Ports {
         interface.is_some_and(|interface| interface.strips_vlan_tags())
     }
 
+    /// Returns whether Linux answers ARP on a port of `net_af_packet` for all addresses of the host, because `arp_ignore` is 0.
+    pub fn answers_all_arp(&self, port: PortId) -> bool {
+        let spec = &self.0.config.specs[usize::from(port.0)];
+        let name = spec.interface().filter(|_| spec.vdev_driver() == Some("net_af_packet"));
+        let interface = name.and_then(|name| Interface::find(name).ok());
+        interface.is_some_and(|interface| interface.answers_all_arp())
+    }
+
     /// Returns whether a port needs a reset, or its kernel interface was deleted or replaced. The port then has to be
     /// [closed](Self::close): a second call may not say so again.
     pub fn is_lost(&self, port: PortId) -> bool {

@@ -31,7 +31,7 @@ const CUT_OFF_TROUBLE: Duration = Duration::from_secs(60);
 pub(crate) struct Problems {
     /// Ports that do not work.
     pub(crate) troubles: Vec<String>,
-    /// Lost links, which a redundant network survives, and ports that lose VLAN tags.
+    /// Lost links, which a redundant network survives, and wrong settings of the ports' interfaces.
     pub(crate) faults: Vec<String>,
 }
 
@@ -60,14 +60,15 @@ impl Supervisor {
         };
         let thread = thread::spawn(move || {
             let mut found = Problems::default();
-            let mut stripping = Vec::new();
+            let mut wrong_settings = Vec::new();
             for round in (1..=LINK_CHECKS).cycle() {
                 found.faults = watched.check_stations();
                 if round == LINK_CHECKS {
                     found.troubles = watched.check();
-                    stripping = watched.check_vlan_tags();
+                    wrong_settings = watched.check_vlan_tags();
+                    wrong_settings.extend(watched.check_arp());
                 }
-                found.faults.extend_from_slice(&stripping);
+                found.faults.extend_from_slice(&wrong_settings);
                 published.lock().clone_from(&found);
                 if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
@@ -141,6 +142,23 @@ impl Watched {
             )
         };
         stripping.map(fault).collect()
+    }
+
+    /// Returns a fault for each port on which Linux answers ARP for the addresses of the host interface. `arp_ignore` is set only when a
+    /// port opens, and may be read-only.
+    fn check_arp(&self) -> Vec<String> {
+        if self.host.is_none() {
+            return Vec::new();
+        }
+        let answering =
+            self.ports.ids().zip(&self.names).filter(|(port, _)| self.ports.answers_all_arp(*port));
+        let fault = |(_, (name, device)): (PortId, &(String, PortSpec))| {
+            let interface = device.interface().unwrap_or_default();
+            format!(
+                "Linux answers ARP on port `{name}` for the node's addresses, with the wrong MAC address; run `sysctl -w net/ipv4/conf/{interface}/arp_ignore=1`, or `ip link set {interface} arp off` if /proc/sys is read-only"
+            )
+        };
+        answering.map(fault).collect()
     }
 
     fn check_port(&mut self, port: PortId) -> Option<String> {
