@@ -1,6 +1,6 @@
 //! Points the links of an origin at the node: those in header fields, and those in pages such as the index of a package.
 
-use aho_corasick::{AhoCorasick, AhoCorasickKind, MatchKind};
+use aho_corasick::{AhoCorasick, AhoCorasickKind, Input, Match, MatchKind, packed};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
 use crate::rules::LINKED;
@@ -110,7 +110,9 @@ impl Base {
 
 /// Replaces texts in a page that comes in pieces.
 pub struct Rewriter {
-    finder: AhoCorasick,
+    finder: Finder,
+    /// The length of the longest text that is replaced.
+    max_text_len: usize,
     replacements: Vec<String>,
     /// The end of the last piece. A text may begin there.
     held: Vec<u8>,
@@ -120,19 +122,23 @@ impl Rewriter {
     /// Returns a rewriter that replaces the first text of each pair with the second, and hides the `keys` of JSON.
     pub fn new(mut pairs: Vec<[String; 2]>, keys: &[String]) -> Option<Self> {
         pairs.extend(keys.iter().map(|key| [format!("\"{key}\":"), format!("\"_{key}\":")]));
-        let mut builder = AhoCorasick::builder();
-        builder.match_kind(MatchKind::LeftmostLongest).kind(Some(AhoCorasickKind::ContiguousNFA));
-        let finder = builder.build(pairs.iter().map(|[from, _]| from)).ok()?;
-        Some(Self { finder, replacements: pairs.into_iter().map(|[_, to]| to).collect(), held: Vec::new() })
+        let texts: Vec<&str> = pairs.iter().map(|[from, _]| from.as_str()).collect();
+        let finder = Finder::new(&texts)?;
+        let max_text_len = texts.iter().map(|text| text.len()).max().unwrap_or(0);
+        let replacements = pairs.into_iter().map(|[_, to]| to).collect();
+        Some(Self { finder, max_text_len, replacements, held: Vec::new() })
     }
 
     /// Takes the next piece, or `None` at the end of the page. Returns the bytes that are ready.
     pub fn rewrite(&mut self, piece: Option<&[u8]>) -> Vec<u8> {
         self.held.extend_from_slice(piece.unwrap_or_default());
-        let undecided = piece.map_or(0, |_| self.finder.max_pattern_len());
+        let undecided = if piece.is_some() { self.max_text_len } else { 0 };
         let decided = self.held.len().saturating_sub(undecided);
-        let (mut ready, mut at) = (Vec::with_capacity(decided), 0);
-        for found in self.finder.find_iter(&self.held).take_while(|found| found.start() < decided) {
+        let mut ready = Vec::with_capacity(decided);
+        let mut at = 0;
+        while let Some(found) = self.finder.find(&self.held, at)
+            && found.start() < decided
+        {
             ready.extend_from_slice(&self.held[at..found.start()]);
             ready.extend_from_slice(self.replacements[found.pattern()].as_bytes());
             at = found.end();
@@ -141,6 +147,34 @@ impl Rewriter {
         ready.extend_from_slice(&self.held[at..end]);
         self.held.drain(..end);
         ready
+    }
+}
+
+/// Finds the leftmost of several texts, and the longest of those that begin there.
+enum Finder {
+    /// Skips ahead by the first four bytes of the texts. The automaton stops at each `"`, which in JSON is every few bytes.
+    Simd(packed::Searcher),
+    /// The fallback without texts, with too many of them, or on a CPU without SIMD.
+    Automaton(AhoCorasick),
+}
+
+impl Finder {
+    fn new(texts: &[&str]) -> Option<Self> {
+        let mut simd = packed::Config::new().match_kind(packed::MatchKind::LeftmostLongest).builder();
+        if let Some(searcher) = simd.extend(texts).build() {
+            return Some(Self::Simd(searcher));
+        }
+        let mut automaton = AhoCorasick::builder();
+        automaton.match_kind(MatchKind::LeftmostLongest).kind(Some(AhoCorasickKind::ContiguousNFA));
+        automaton.build(texts).ok().map(Self::Automaton)
+    }
+
+    /// Returns the first match in `page` that begins at `start` or later.
+    fn find(&self, page: &[u8], start: usize) -> Option<Match> {
+        match self {
+            Self::Simd(searcher) => searcher.find_in(page, (start..page.len()).into()),
+            Self::Automaton(automaton) => automaton.find(Input::new(page).range(start..)),
+        }
     }
 }
 
@@ -224,6 +258,18 @@ mod tests {
             let mut fields = headers(&[(name, from)]);
             with_links(|links| links.rewrite_fields(links.origin, &mut fields));
             assert_eq!(fields[name], to);
+        }
+    }
+
+    #[test]
+    fn any_number_of_texts_is_replaced() {
+        for count in [0, 1, 40, 200] {
+            let keys: Vec<String> = (0..count).map(|number| format!("key{number}")).collect();
+            let page = keys.iter().map(|key| format!(r#""{key}":1,"#)).collect::<Vec<_>>().concat() + "end";
+            let mut rewriter = Rewriter::new(Vec::new(), &keys).unwrap();
+            let pieces = page.as_bytes().chunks(100).map(Some).chain([None]);
+            let found: Vec<u8> = pieces.flat_map(|piece| rewriter.rewrite(piece)).collect();
+            assert_eq!(String::from_utf8(found).unwrap(), page.replace("key", "_key"), "{count} texts");
         }
     }
 
