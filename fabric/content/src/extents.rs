@@ -116,7 +116,10 @@ impl Extents {
     pub fn leading(&self, range: Range<u64>) -> impl Iterator<Item = &Extent> {
         let first = self.at(range.start);
         std::iter::successors(first, move |last| {
-            self.at(last.range.end).filter(|_| last.range.end < range.end)
+            if last.range.end >= range.end {
+                return None;
+            }
+            self.at(last.range.end)
         })
     }
 
