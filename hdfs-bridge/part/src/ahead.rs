@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use fabric_content::{Object, OriginError};
 use naming::{Digest, Name};
-use node_budget::limit;
+use node_budget::{ByteLimiter, limit};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -47,8 +47,7 @@ struct Waiting {
 pub(crate) struct ReadAhead {
     /// Bytes a second. 0: nothing is fetched ahead.
     per_second: u64,
-    /// When the bytes so far are within the limit.
-    free: Mutex<Instant>,
+    limiter: Mutex<ByteLimiter>,
     running: Semaphore,
     /// KiB for blocks that wait for their readers. More would be evicted before they are read, and fetched twice.
     room: Arc<Semaphore>,
@@ -67,7 +66,7 @@ impl ReadAhead {
     pub(crate) fn new(per_second: u64, room: u64) -> Self {
         Self {
             per_second,
-            free: Mutex::new(Instant::now()),
+            limiter: Mutex::new(ByteLimiter::new(Duration::ZERO)),
             running: Semaphore::new(MAX_BLOCKS),
             // The other half is for the blocks that are read meanwhile.
             room: Arc::new(Semaphore::new((room / 2 / 1024) as usize)),
@@ -93,12 +92,7 @@ impl ReadAhead {
 
     /// Waits until `bytes` more are within the limit.
     async fn pace(&self, bytes: u64) {
-        let until = {
-            let mut free = self.free.lock();
-            *free =
-                (*free).max(Instant::now()) + Duration::from_secs_f64(bytes as f64 / self.per_second as f64);
-            *free
-        };
+        let until = self.limiter.lock().charge(Instant::now(), bytes, self.per_second);
         sleep_until(until).await;
     }
 }

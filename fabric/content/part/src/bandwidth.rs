@@ -12,6 +12,7 @@ use fabric_quic::IncomingCall;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::{Frame, SizeHint};
+use node_budget::ByteLimiter;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -21,12 +22,17 @@ const BURST: Duration = Duration::from_millis(50);
 const SHORT_REPLY: usize = 256;
 
 /// A rate that transfers share. They take turns.
-#[derive(Default)]
 pub(crate) struct Limiter {
     /// Bytes a second. 0: no limit.
     rate: AtomicU64,
-    /// The time at which the bytes that have passed are paid for. The lock is fair, and a waiter that gives up has taken nothing.
-    paid_at: Mutex<Option<Instant>>,
+    /// The lock is fair, and a waiter that gives up has taken nothing.
+    bucket: Mutex<ByteLimiter>,
+}
+
+impl Default for Limiter {
+    fn default() -> Self {
+        Self { rate: AtomicU64::new(0), bucket: Mutex::new(ByteLimiter::new(BURST)) }
+    }
 }
 
 impl Limiter {
@@ -41,8 +47,8 @@ impl Limiter {
 
     /// Whether the next bytes would have to wait.
     pub(crate) fn is_saturated(&self) -> bool {
-        match self.paid_at.try_lock() {
-            Ok(paid_at) => *paid_at > Some(Instant::now()),
+        match self.bucket.try_lock() {
+            Ok(bucket) => !bucket.delay(Instant::now()).is_zero(),
             Err(_) => true,
         }
     }
@@ -50,13 +56,13 @@ impl Limiter {
     /// Waits until `bytes` may pass.
     pub(crate) async fn acquire(&self, bytes: usize) {
         let Some(rate) = self.rate().filter(|_| bytes > 0) else { return };
-        let mut paid_at = self.paid_at.lock().await;
+        let mut bucket = self.bucket.lock().await;
         let now = Instant::now();
-        let start = paid_at.unwrap_or(now).max(now.checked_sub(BURST).unwrap_or(now));
-        if start > now {
-            sleep_until(start).await;
+        let delay = bucket.delay(now);
+        if !delay.is_zero() {
+            sleep_until(now + delay).await;
         }
-        *paid_at = Some(start + Duration::from_secs_f64(bytes as f64 / rate as f64));
+        bucket.charge(now, bytes as u64, rate);
     }
 
     /// Replies to a peer when its turn has come, unless it gives up before.

@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | this one | the budget, its priorities and its reservations |
+//! | `bandwidth` | [`ByteLimiter`]: a limit of bytes per second, without I/O |
 //! | [`cgroup`] | finds the memory limit of a container or service |
 //! | `lane` | backpressure for work that cannot do without a large buffer |
 //! | [`limit`] | the memory limit of the process, and the capacities that follow it |
@@ -13,6 +14,7 @@
 //!
 //! Caches are not counted here: each has a `memory` of its own.
 
+mod bandwidth;
 pub mod cgroup;
 mod lane;
 pub mod limit;
@@ -23,6 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+pub use bandwidth::ByteLimiter;
 pub use lane::{Lane, Permit};
 pub use pins::PIECE_BYTES;
 

@@ -2,78 +2,42 @@
 
 use std::time::Duration;
 
+use node_budget::ByteLimiter;
 use tokio::sync::Mutex;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
+/// Maximum unused time that senders may make up for.
+const BURST: Duration = Duration::from_millis(50);
+
 /// Limits all snapshots together. Senders take turns, chunk by chunk: the lock is fair.
-pub(super) struct Pace(Mutex<Bucket>);
+pub(super) struct Pace {
+    bytes_per_second: u64,
+    limiter: Mutex<ByteLimiter>,
+}
 
 impl Pace {
     pub(super) fn new(bytes_per_second: u64) -> Self {
-        Self(Mutex::new(Bucket::new(bytes_per_second, Instant::now())))
+        let mut limiter = ByteLimiter::new(BURST);
+        // The time from now to the first snapshot counts as unused.
+        limiter.charge(Instant::now(), 0, bytes_per_second);
+        Self { bytes_per_second, limiter: Mutex::new(limiter) }
     }
 
     /// Waits until a chunk of this length may be sent.
     pub(super) async fn wait(&self, bytes: usize) {
         // Lets other tasks run even if there is nothing to wait for.
         yield_now().await;
-        let mut bucket = self.0.lock().await;
-        sleep(bucket.wait(Instant::now())).await;
-        bucket.sent(bytes);
-    }
-}
-
-/// A token bucket. Its credit may become negative, so that a chunk larger than the burst can pass.
-#[derive(Debug)]
-struct Bucket {
-    bytes_per_second: f64,
-    /// The number of bytes that may be sent now.
-    credit: f64,
-    at: Instant,
-}
-
-/// The amount of credit that a pause can save up.
-const BURST: Duration = Duration::from_millis(50);
-
-impl Bucket {
-    fn new(bytes_per_second: u64, now: Instant) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1) as f64, credit: 0.0, at: now }
-    }
-
-    /// The time until the next chunk may be sent.
-    fn wait(&mut self, now: Instant) -> Duration {
-        let passed = now.saturating_duration_since(self.at).as_secs_f64();
-        let most = self.bytes_per_second * BURST.as_secs_f64();
-        self.credit = (self.credit + passed * self.bytes_per_second).min(most);
-        self.at = now;
-        Duration::from_secs_f64((-self.credit / self.bytes_per_second).max(0.0))
-    }
-
-    /// Uses credit for a chunk.
-    fn sent(&mut self, bytes: usize) {
-        self.credit -= bytes as f64;
+        let mut limiter = self.limiter.lock().await;
+        let now = Instant::now();
+        sleep(limiter.delay(now)).await;
+        limiter.charge(now, bytes as u64, self.bytes_per_second);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pieces_of_any_size_go_at_the_rate() {
-        let start = Instant::now();
-        for piece in [10, 1_000, 250_000] {
-            let (mut pace, mut now, mut bytes) = (Bucket::new(1_000_000, start), start, 0);
-            while bytes < 5_000_000 {
-                now += pace.wait(now);
-                pace.sent(piece);
-                bytes += piece;
-            }
-            let took = now.duration_since(start).as_secs_f64();
-            assert!((4.7..5.05).contains(&took), "{piece}: {took}");
-        }
-    }
 
     #[tokio::test(start_paused = true)]
     async fn senders_take_turns() {
