@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -158,7 +157,7 @@ impl Content {
 
     /// Counts bytes that were sent to another node.
     pub fn count_sent(&self, bytes: usize) {
-        add(&self.0.counts.sent, bytes);
+        add(&self.0.counts.totals.sent_bytes, bytes);
     }
 
     /// Waits until the copies of earlier runs that are gone are withdrawn. What this node publishes before is withdrawn with
@@ -175,7 +174,7 @@ impl Content {
 
     /// Returns the plain bytes that came from other nodes.
     pub fn streamed_bytes(&self) -> u64 {
-        self.0.counts.streamed.load(Ordering::Relaxed)
+        self.0.counts.streamed.get()
     }
 
     /// Returns the counters.

@@ -1,9 +1,9 @@
 //! Counts where bytes come from.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use naming::NodeId;
+use node_budget::Counter;
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -23,31 +23,35 @@ pub enum FetchedFrom {
     Origin,
 }
 
-/// Counters of chunks and bytes since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Counters {
-    /// Bytes that readers got from memory.
-    pub memory_bytes: u64,
-    /// Bytes that readers got from disk.
-    pub disk_bytes: u64,
-    /// Bytes that were fetched from other nodes.
-    pub nodes_bytes: u64,
-    /// Bytes that were fetched from origins.
-    pub origin_bytes: u64,
-    /// Bytes that other nodes got from this one.
-    pub sent_bytes: u64,
-    /// Fetches that readers shared with an earlier reader.
-    pub shared_fetches: u64,
-    /// Nodes that were asked and had no copy.
-    pub missing_copies: u64,
-    /// Chunks from other nodes with a wrong digest.
-    pub damaged_copies: u64,
-    /// Times that a source or an arbiter did not answer.
-    pub silent_nodes: u64,
-    /// First chunks of objects that differ from what the directory knows. They are not kept.
-    pub differing_chunks: u64,
-    /// Chunks on this node's disk whose objects it has published.
-    pub published_copies: u64,
+node_budget::atomic_counters! {
+    pub(crate) struct Totals {
+        /// Bytes that readers got from memory.
+        memory_bytes,
+        /// Bytes that readers got from disk.
+        disk_bytes,
+        /// Bytes that were fetched from other nodes.
+        nodes_bytes,
+        /// Bytes that were fetched from origins.
+        origin_bytes,
+        /// Bytes that other nodes got from this one.
+        sent_bytes,
+        /// Fetches that readers shared with an earlier reader.
+        shared_fetches,
+        /// Nodes that were asked and had no copy.
+        missing_copies,
+        /// Chunks from other nodes with a wrong digest.
+        damaged_copies,
+        /// Times that a source or an arbiter did not answer.
+        silent_nodes,
+        /// First chunks of objects that differ from what the directory knows. They are not kept.
+        differing_chunks,
+        /// Chunks on this node's disk whose objects it has published.
+        published_copies,
+    }
+
+    /// Counters of chunks and bytes since the start.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+    pub struct Counters;
 }
 
 /// The bytes that were fetched for one kind of object.
@@ -63,27 +67,19 @@ pub struct FetchedBytes {
 pub(crate) struct Counts {
     /// By the first component of the chunks' names. The parts choose these, so there are few.
     by_space: Mutex<HashMap<Vec<u8>, FetchedBytes>>,
-    /// The share of `nodes` that came as plain bytes.
-    pub(crate) streamed: AtomicU64,
-    memory: AtomicU64,
-    disk: AtomicU64,
-    nodes: AtomicU64,
-    origin: AtomicU64,
-    pub(crate) sent: AtomicU64,
-    pub(crate) shared: AtomicU64,
-    pub(crate) missing: AtomicU64,
-    pub(crate) damaged: AtomicU64,
-    pub(crate) differing: AtomicU64,
-    pub(crate) published: AtomicU64,
+    /// The share of `nodes_bytes` that came as plain bytes.
+    pub(crate) streamed: Counter,
+    /// Its `silent_nodes` stays 0, because the routes count those.
+    pub(crate) totals: Totals,
 }
 
 impl Counts {
     fn count(&self, from: FetchedFrom, bytes: usize) {
         let counter = match from {
-            FetchedFrom::Memory => &self.memory,
-            FetchedFrom::Disk => &self.disk,
-            FetchedFrom::Node(_) => &self.nodes,
-            FetchedFrom::Origin => &self.origin,
+            FetchedFrom::Memory => &self.totals.memory_bytes,
+            FetchedFrom::Disk => &self.totals.disk_bytes,
+            FetchedFrom::Node(_) => &self.totals.nodes_bytes,
+            FetchedFrom::Origin => &self.totals.origin_bytes,
         };
         add(counter, bytes);
     }
@@ -115,23 +111,10 @@ impl Counts {
     }
 
     pub(crate) fn snapshot(&self, silent_nodes: u64) -> Counters {
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Counters {
-            memory_bytes: read(&self.memory),
-            disk_bytes: read(&self.disk),
-            nodes_bytes: read(&self.nodes),
-            origin_bytes: read(&self.origin),
-            sent_bytes: read(&self.sent),
-            shared_fetches: read(&self.shared),
-            missing_copies: read(&self.missing),
-            damaged_copies: read(&self.damaged),
-            silent_nodes,
-            differing_chunks: read(&self.differing),
-            published_copies: read(&self.published),
-        }
+        Counters { silent_nodes, ..self.totals.snapshot() }
     }
 }
 
-pub(crate) fn add(counter: &AtomicU64, count: usize) {
-    counter.fetch_add(count as u64, Ordering::Relaxed);
+pub(crate) fn add(counter: &Counter, count: usize) {
+    counter.add(count as u64);
 }

@@ -141,7 +141,7 @@ impl Publisher {
         };
         for name in &refused {
             tracing::warn!(%name, "the directory knows this chunk with another digest; the copy is dropped");
-            add(&self.counts.differing, 1);
+            add(&self.counts.totals.differing_chunks, 1);
             self.store.remove(name.as_name());
         }
         let names: Vec<Name> = stored.into_iter().map(|stored| stored.name).collect();
@@ -149,7 +149,7 @@ impl Publisher {
             self.gone.remove(name);
             self.gone_objects.remove(name);
         }
-        add(&self.counts.published, names.len().saturating_sub(refused.len()));
+        add(&self.counts.totals.published_copies, names.len().saturating_sub(refused.len()));
         self.store.mark_published(&names).await;
         true
     }

@@ -1,10 +1,10 @@
 //! Calls and streams of peers, as who serves them sees them.
 
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
 use naming::NodeId;
+use node_budget::Counter;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -110,7 +110,7 @@ impl Takers {
     }
 
     /// The counter of what is refused because all places are taken.
-    pub(crate) fn busy<'a>(&self, counters: &'a Counters) -> &'a AtomicU64 {
+    pub(crate) fn busy<'a>(&self, counters: &'a Counters) -> &'a Counter {
         match self {
             Takers::Calls(_) => &counters.calls_refused_busy,
             Takers::Streams(_) => &counters.streams_refused_busy,

@@ -1,7 +1,6 @@
 //! What can be observed of a store.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::Serialize;
 
@@ -78,65 +77,41 @@ impl DiskStatus {
     }
 }
 
-macro_rules! counters {
-    ($($(#[$documentation:meta])* $name:ident,)*) => {
-        /// What happened since the start.
-        #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-        pub struct Counters {
-            $($(#[$documentation])* pub $name: u64,)*
-        }
-
-        #[derive(Debug, Default)]
-        pub(crate) struct Counting {
-            $(pub(crate) $name: Counter,)*
-        }
-
-        impl Counting {
-            pub(crate) fn read(&self) -> Counters {
-                Counters { $($name: self.$name.0.load(Ordering::Relaxed),)* }
-            }
-        }
-    };
-}
-
-counters! {
-    /// Chunks found in memory.
-    memory_hits,
-    /// Chunks found on disk.
-    disk_hits,
-    /// Chunks found nowhere.
-    misses,
-    /// Chunks written to disk.
-    written,
-    /// Chunks that were not written, because the disk has them.
-    equal,
-    /// Chunks that were written again, because they were hot or pinned when their region was emptied.
-    rescued,
-    /// Chunks that the disk could not take at once: it was behind, bypassed or failed. They are written later if they are still in memory.
-    not_kept,
-    /// Chunks that left the disk to make space.
-    evicted,
-    /// Bytes that were fetched again after their eviction, as far as the history remembers.
-    refetched_bytes,
-    /// Regions whose pins have ended early, because the disk was full of pinned chunks.
-    unpinned_regions,
-    /// Chunks on disk whose bytes were wrong. They are gone.
-    damaged,
-    /// Chunks that were checked in the background.
-    scrubbed,
-    /// Reads that were given up, because the disk was bypassed while they waited.
-    busy,
-    /// Operations of the disk that failed.
-    disk_errors,
-    /// Times that the index was damaged, and the disk began empty.
-    index_resets,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Counter(AtomicU64);
-
-impl Counter {
-    pub(crate) fn add(&self, count: u64) {
-        self.0.fetch_add(count, Ordering::Relaxed);
+node_budget::atomic_counters! {
+    pub(crate) struct Counting {
+        /// Chunks found in memory.
+        memory_hits,
+        /// Chunks found on disk.
+        disk_hits,
+        /// Chunks found nowhere.
+        misses,
+        /// Chunks written to disk.
+        written,
+        /// Chunks that were not written, because the disk has them.
+        equal,
+        /// Chunks that were written again, because they were hot or pinned when their region was emptied.
+        rescued,
+        /// Chunks that the disk could not take at once: it was behind, bypassed or failed. They are written later if they are still in memory.
+        not_kept,
+        /// Chunks that left the disk to make space.
+        evicted,
+        /// Bytes that were fetched again after their eviction, as far as the history remembers.
+        refetched_bytes,
+        /// Regions whose pins have ended early, because the disk was full of pinned chunks.
+        unpinned_regions,
+        /// Chunks on disk whose bytes were wrong. They are gone.
+        damaged,
+        /// Chunks that were checked in the background.
+        scrubbed,
+        /// Reads that were given up, because the disk was bypassed while they waited.
+        busy,
+        /// Operations of the disk that failed.
+        disk_errors,
+        /// Times that the index was damaged, and the disk began empty.
+        index_resets,
     }
+
+    /// What happened since the start.
+    #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+    pub struct Counters;
 }

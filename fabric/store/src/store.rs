@@ -390,7 +390,7 @@ impl Store {
         let disk = drives.iter().cloned().reduce(DiskStatus::merge);
         let memory =
             MemoryStatus { capacity: settings.memory, bytes: memory.bytes(), chunks: memory.chunks() };
-        Status { memory, disk, drives, counters: counting.read() }
+        Status { memory, disk, drives, counters: counting.snapshot() }
     }
 
     /// Returns the memory of the disk's index as of its last write, and the most that it takes. `None` without a disk.

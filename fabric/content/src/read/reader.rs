@@ -194,7 +194,7 @@ impl Reader {
         let stored = content.objects().in_memory(self.object(), &arrival.range());
         if self.read.is_framed() && self.counts_hits && self.failure.is_none() && self.last != arrival.range()
         {
-            add(&content.counts().shared, 1);
+            add(&content.counts().totals.shared_fetches, 1);
         }
         match (arrival, stored) {
             (Arrival::Held(fragment), _) => Some(fragment),

@@ -9,11 +9,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use naming_directory::balance::{self, Action, Learner, View};
 use naming_directory_transport::wire::member_change::Kind;
+use node_budget::Counter;
 
 use crate::{Client, Error, ShardId};
 
@@ -29,23 +29,26 @@ use observe::Observer;
 const BUSY: Duration = Duration::from_millis(500);
 const IDLE: Duration = Duration::from_secs(5);
 
-naming_directory_transport::atomic_counters! {
-    /// Leaders that this node moved to spread them, or to remove a voter.
-    leaders_moved,
-    /// Learners that this node added to move or to add a replica.
-    replicas_added,
-    /// Learners that this node made voters.
-    replicas_promoted,
-    /// Learners that this node removed before they became voters.
-    replicas_dropped,
-    /// Replicas that this node told former members to delete.
-    replicas_retired,
-    /// Rounds of moving replicas and leaders that failed.
-    balance_steps_failed,
+node_budget::atomic_counters! {
+    /// Counters since the start. They only grow.
+    pub struct Counters {
+        /// Leaders that this node moved to spread them, or to remove a voter.
+        leaders_moved,
+        /// Learners that this node added to move or to add a replica.
+        replicas_added,
+        /// Learners that this node made voters.
+        replicas_promoted,
+        /// Learners that this node removed before they became voters.
+        replicas_dropped,
+        /// Replicas that this node told former members to delete.
+        replicas_retired,
+        /// Rounds of moving replicas and leaders that failed.
+        balance_steps_failed,
+    }
 }
 
 impl Counters {
-    fn of(&self, action: Action) -> &AtomicU64 {
+    fn of(&self, action: Action) -> &Counter {
         match action {
             Action::Lead(_) => &self.leaders_moved,
             Action::Add(_) => &self.replicas_added,
@@ -87,7 +90,7 @@ impl Balancer {
     pub async fn round(&mut self) -> Result<Option<Step>, Error> {
         self.try_round().await.inspect_err(|_| {
             self.busy = false;
-            self.counters.balance_steps_failed.fetch_add(1, Ordering::Relaxed);
+            self.counters.balance_steps_failed.add(1);
         })
     }
 
@@ -106,7 +109,7 @@ impl Balancer {
         let Some(Step { shard, action, reason }) = step else { return Ok(None) };
         self.take(&view, shard, action).await?;
         self.observer.note(shard, action, self.began.elapsed());
-        self.counters.of(action).fetch_add(1, Ordering::Relaxed);
+        self.counters.of(action).add(1);
         Ok(Some(Step { shard, action, reason }))
     }
 

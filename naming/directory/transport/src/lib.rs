@@ -25,7 +25,6 @@ pub mod quic;
 mod stream;
 pub mod wire;
 
-pub use fabric_quic::atomic_counters;
 pub use memory::Network;
 pub use stream::{Broken, Opening, Stream};
 

@@ -8,14 +8,18 @@
 //! | this one | the budget, its priorities and its reservations |
 //! | `bandwidth` | [`ByteLimiter`]: a limit of bytes per second, without I/O |
 //! | [`cgroup`] | finds the memory limit of a container or service |
+//! | `counters` | [`Counter`] and [`atomic_counters!`]: counters that threads share |
 //! | `lane` | backpressure for work that cannot do without a large buffer |
 //! | [`limit`] | the memory limit of the process, and the capacities that follow it |
 //! | `pins` | counts the cached chunks that wait for slow clients |
 //!
 //! Caches are not counted here: each has a `memory` of its own.
+//!
+//! The byte limiter and the counters are here because cores can use this crate, while `node-part` is too heavy for them.
 
 mod bandwidth;
 pub mod cgroup;
+mod counters;
 mod lane;
 pub mod limit;
 mod pins;
@@ -26,6 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 
 pub use bandwidth::ByteLimiter;
+pub use counters::Counter;
 pub use lane::{Lane, Permit};
 pub use pins::PIECE_BYTES;
 

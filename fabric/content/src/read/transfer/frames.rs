@@ -65,7 +65,7 @@ impl Transfer {
         let (content, Some(node)) = (&self.read.content, peer) else { return error };
         match error {
             RunError::Origin(OriginError::Unavailable(_)) => return RunError::Broken(Fault::Lacking),
-            RunError::Broken(Fault::Lacking) => add(&content.counts().missing, 1),
+            RunError::Broken(Fault::Lacking) => add(&content.counts().totals.missing_copies, 1),
             RunError::Broken(Fault::Failed) => {
                 _ = content.routes().inspect(|routes| routes.note_silent(node))
             }
@@ -84,7 +84,7 @@ impl Transfer {
         let object = self.read.object();
         let Some(data) = chunk::data(&bytes).filter(|_| digest.is_none_or(|digest| digest.matches(&bytes)))
         else {
-            add(&self.read.content.counts().damaged, 1);
+            add(&self.read.content.counts().totals.damaged_copies, 1);
             tracing::warn!(?from, name = %object.name, "a node sent a damaged chunk; asking elsewhere");
             return Err(Fault::Failed);
         };

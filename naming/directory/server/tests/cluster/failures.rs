@@ -282,7 +282,7 @@ async fn root_a_full_disk_stops_a_node_until_there_is_room_again() {
             break;
         }
     }
-    let failed = || server.counters().lives_failed.load(Ordering::Relaxed);
+    let failed = || server.counters().lives_failed.get();
     until("the disk is full", || failed() > 0).await;
     std::fs::remove_file(&ballast).unwrap();
     until("the node recovers", || !server.status().is_empty()).await;

@@ -1,6 +1,5 @@
 //! Bytes that nobody means.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -91,10 +90,8 @@ async fn messages_with_any_bytes_changed_are_survived() {
     }
     network.attach(node(3), servers[2].clone());
     client.list(NameRef::default(), Freshness::Linearizable).await.unwrap();
-    crate::support::until("a snapshot arrived", || {
-        servers[2].server.counters().snapshots_received.load(Ordering::Relaxed) > 0
-    })
-    .await;
+    crate::support::until("a snapshot arrived", || servers[2].server.counters().snapshots_received.get() > 0)
+        .await;
     let mut random = Rng::with_seed(seed);
     // To a server that has no part in it: what changed could be a message that makes sense.
     let aside = TempDir::new().unwrap();
@@ -132,7 +129,7 @@ async fn messages_with_any_bytes_changed_are_survived() {
         _ = near.send(changes(&mut random, opening)).await;
     }
     crate::support::until("the server goes on", || !lone.status().is_empty()).await;
-    let forgotten = || lone.counters().replicas_forgotten.load(Ordering::Relaxed);
+    let forgotten = || lone.counters().replicas_forgotten.get();
     crate::support::until("shards that never were are forgotten", || forgotten() > 0).await;
     lone.stop();
     publish(&client, "/p").await.unwrap();
