@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use clap::{Args, Subcommand, ValueHint};
 use fabric_quic::Files;
-use fabric_quic::pki::{Authority, Facts, PkiError, Validity, date, facts};
+use fabric_quic::pki::{Authority, Facts, Validity, date, facts};
 use naming::NodeId;
 use node_part::admin::say;
 use serde_json::{Value, json};
@@ -109,13 +109,7 @@ pub fn pki(options: &PkiOptions) -> Result<(), Box<dyn Error>> {
 
 fn init(options: &InitOptions) -> Result<(), Box<dyn Error>> {
     let [ca, key] = ["ca.crt", "ca.key"].map(|file| options.dir.join(file));
-    let had_key = key.symlink_metadata().is_ok();
-    let created = Authority::create(&options.dir, &options.name, Validity::days(options.days)?);
-    if matches!(created, Err(PkiError::Unwritable { .. })) && !had_key {
-        // A key without its certificate would make the next attempt fail.
-        _ = std::fs::remove_file(&key);
-    }
-    let authority = created?;
+    let authority = Authority::create(&options.dir, &options.name, Validity::days(options.days)?)?;
     if options.json {
         let files = json!({ "ca": ca, "key": key });
         say(format_args!("{}", json!({ "files": files, "certificate": in_json(authority.facts()) })));
