@@ -1,6 +1,6 @@
 //! `smartswitch init` and `smartswitch join`.
 //!
-//! Both write the configuration last. An error removes what they have made. If they are killed, the next run uses the keys that it finds.
+//! An error removes what they have made. If they are killed, the next run uses the keys that it finds.
 
 use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr};
@@ -105,8 +105,7 @@ pub(super) fn init(options: &InitOptions) -> Result<(), BoxError> {
     })?;
     let (role, clients) = (Role::Issuer(listen), private_network(address.ip));
     let member = Membership { node, address, clients, role, peer: None, origins: Vec::new() };
-    let written = configure(&machine, &member)?;
-    changes.commit()?;
+    let written = configure(&machine, &member, || changes.commit())?;
 
     describe(&machine, &member, &written);
     say(format_args!("CA             {}: back this folder up, and keep it secret", pki.display()));
@@ -139,20 +138,23 @@ pub(super) fn join(options: &JoinOptions) -> Result<(), BoxError> {
     changes.file(&files.key, &key.serialize_pem(), Readers::Owner)?;
     changes.file(&files.ca, &welcome.ca, Readers::All)?;
     repair::stage_return(&mut changes, &machine, &welcome)?;
-    changes.make(&[&files.certificate], || install(&files, node, &welcome.certificate))?;
     let is_new =
         |new: &toml::Table| sections::origins(&machine.existing).all(|own| name_of(own) != name_of(new));
     let origins: Vec<_> = welcome.origins.iter().filter_map(origins::shareable).filter(is_new).collect();
     let shared = machine.data.join(state::FILE_NAME);
-    changes.make(&[&shared], || state::save(&shared, &node_sharing::State::joined(&origins)))?;
+    let copies = serde_json::to_string(&node_sharing::State::joined(&origins))?;
+    changes.replace_at_commit(&shared, &copies, Readers::Owner)?;
     let issuer_address = match &token.server {
         HostPort::Name(name, _) => HostPort::Name(name.clone(), issuer_address.port()),
         HostPort::Socket(_) => issuer_address.into(),
     };
     let (role, peer) = (Role::Member(token.server), Some((issuer.0, issuer_address)));
     let member = Membership { node, clients: private_network(address.ip), address, role, peer, origins };
-    let written = configure(&machine, &member)?;
-    changes.commit()?;
+    let written = configure(&machine, &member, || {
+        // The certificate comes last, because it may replace an earlier one.
+        changes.make(&[&files.certificate], || install(&files, node, &welcome.certificate))?;
+        changes.commit()
+    })?;
 
     describe(&machine, &member, &written);
     if !member.origins.is_empty() {
@@ -251,8 +253,12 @@ fn ask(token: &Token, machine: &Machine, key: &KeyPair) -> Result<(Box<Welcome>,
     }
 }
 
-/// Writes the new sections, and returns their file.
-fn configure(machine: &Machine, member: &Membership) -> Result<PathBuf, BoxError> {
+/// Writes the new sections, and returns their file. Runs `finish` once they are checked, and removes them if it fails.
+fn configure(
+    machine: &Machine,
+    member: &Membership,
+    finish: impl FnOnce() -> Result<(), BoxError>,
+) -> Result<PathBuf, BoxError> {
     let addition = machine.config.with_file_name("conf.d").join("fabric.toml");
     let path = if machine.config.exists() { addition } else { machine.config.clone() };
     if path.exists() {
@@ -263,6 +269,7 @@ fn configure(machine: &Machine, member: &Membership) -> Result<PathBuf, BoxError
     changes.file(&path, &sections::text(machine, member), Readers::Owner)?;
     changes.made().iter().try_for_each(|path| service::let_read(path))?;
     machine.check()?;
+    finish()?;
     changes.commit()?;
     forget_earlier_fleet(machine);
     Ok(path)

@@ -82,3 +82,20 @@ fn root_recovery_commands_use_the_configuration_of_the_machine() {
     fs::write(data.join("left"), "").unwrap();
     assert_has(&recover(&[], 1), &["has left its fleet"]);
 }
+
+#[test]
+fn a_late_failure_of_join_changes_no_file() {
+    let [first, second, third] = [(); 3].map(|()| Machine::new());
+    let token = first.init();
+    let _issuer = first.start();
+
+    // The certificate and the shared configuration of an earlier run stay as they are.
+    second.join(&token);
+    fs::write(second.home.join("data/shared-config.json"), "{}").unwrap();
+    second.write_config("[embedded]\ncolour = 1\n");
+    second.refuses(&["join", &token], "unknown key `colour`");
+
+    // A folder in place of the marker fails the last step, when the configuration is written already.
+    fs::create_dir_all(third.home.join("data/left")).unwrap();
+    third.refuses(&["join", &token], "cannot remove");
+}
