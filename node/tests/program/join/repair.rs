@@ -99,3 +99,23 @@ fn a_late_failure_of_join_changes_no_file() {
     fs::create_dir_all(third.home.join("data/left")).unwrap();
     third.refuses(&["join", &token], "cannot remove");
 }
+
+#[test]
+fn a_failed_restore_stores_no_new_id_and_keeps_an_old_one() {
+    let machine = Machine::new();
+    let data = machine.home.join("data");
+    machine.write_config(&format!("[node]\nid = 'auto'\ndata = {data:?}\n"));
+    let backup = machine.home.join("backup");
+    fs::write(&backup, "not a backup").unwrap();
+    let mut restore = Command::new(SMARTSWITCH);
+    restore.args(["directory", "restore"]).arg(&backup).arg("--config").arg(machine.config());
+    let id_file = data.join("node-id");
+
+    said(&mut restore, 1);
+    assert!(!id_file.exists());
+
+    fs::create_dir_all(&data).unwrap();
+    fs::write(&id_file, "2a\n").unwrap();
+    said(&mut restore, 1);
+    assert_eq!(fs::read_to_string(&id_file).unwrap(), "2a\n");
+}

@@ -20,6 +20,8 @@ use crate::{OpenError, left_marker, store};
 
 /// The configuration of the package's service.
 pub const SERVICE_CONFIG: &str = "/etc/smartswitch/node.toml";
+/// The file in the data folder that has the id of a node with `id = "auto"`.
+const ID_FILE: &str = "node-id";
 
 /// Returns the path of this machine's configuration, for commands without `--config`. The file need not exist.
 pub fn default_config() -> Option<PathBuf> {
@@ -34,10 +36,8 @@ pub fn default_config() -> Option<PathBuf> {
 pub(super) fn restore(options: &RestoreOptions, json: bool) -> Result<(), Box<dyn Error>> {
     let unreadable = |error| format!("cannot read {}: {error}", options.file.display());
     let file = File::open(&options.file).map_err(unreadable)?;
-    let (node, data) = locate(&options.store)?;
-    let shards = backup::restore(&data, node, &mut BufReader::new(file));
-    give_to_owner(&data);
-    let shards = shards?;
+    let (node, data, shards) =
+        change_store(&options.store, |data, node| backup::restore(data, node, &mut BufReader::new(file)))?;
     if json {
         return print(&json!({ "data": data, "node": node.to_string(), "shards": shards }));
     }
@@ -46,11 +46,10 @@ pub(super) fn restore(options: &RestoreOptions, json: bool) -> Result<(), Box<dy
 }
 
 pub(super) fn recover(options: &RecoverOptions, json: bool) -> Result<(), Box<dyn Error>> {
-    let (node, data) = locate(&options.store)?;
-    let recovered =
-        if options.empty { recovery::found_empty(&data, node) } else { recovery::recover(&data, node) };
-    give_to_owner(&data);
-    let Recovered { directory, shards, missing, old_store } = recovered?;
+    let (node, data, recovered) = change_store(&options.store, |data, node| {
+        if options.empty { recovery::found_empty(data, node) } else { recovery::recover(data, node) }
+    })?;
+    let Recovered { directory, shards, missing, old_store } = recovered;
     if let Some(old_store) = &old_store {
         give_to_owner(old_store);
     }
@@ -81,8 +80,11 @@ pub(super) fn recover(options: &RecoverOptions, json: bool) -> Result<(), Box<dy
     Ok(())
 }
 
-/// Returns the node's id and the folder of its store.
-fn locate(options: &StoreOptions) -> Result<(NodeId, PathBuf), Box<dyn Error>> {
+/// Runs `change` on the node's store. Returns the node's id, the folder of the store, and the result.
+fn change_store<T, E: Error + 'static>(
+    options: &StoreOptions,
+    change: impl FnOnce(&Path, NodeId) -> Result<T, E>,
+) -> Result<(NodeId, PathBuf, T), Box<dyn Error>> {
     let data = options.data.as_ref().map(std::path::absolute).transpose()?;
     let mut file = match &options.config {
         Some(path) => config::File::open(path)?,
@@ -94,9 +96,18 @@ fn locate(options: &StoreOptions) -> Result<(NodeId, PathBuf), Box<dyn Error>> {
     if left_marker(&data).exists() {
         return Err(OpenError::Left(left_marker(&data)).into());
     }
+    let id_file = data.join(ID_FILE);
+    let is_new_id = node.has_auto_id && !id_file.exists();
     // Without a stored id, `id = "auto"` would give the store another id than the node's next start.
     node.create_id()?;
-    Ok((read_node(&file)?.id, store(data)))
+    let id = read_node(&file)?.id;
+    let folder = store(data);
+    let changed = change(&folder, id);
+    give_to_owner(&folder);
+    if changed.is_err() && is_new_id {
+        _ = fs::remove_file(id_file);
+    }
+    Ok((id, folder, changed?))
 }
 
 /// Returns this machine's configuration. Returns an empty one if there is none, or if `data` is not its node's folder.
