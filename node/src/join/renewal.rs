@@ -34,8 +34,8 @@ pub(super) struct Renewal {
     /// The issuer signs its own certificate.
     issuer: Option<Arc<Issuer>>,
     failure: Mutex<Option<Failure>>,
-    /// The certificate that was replaced last.
-    replaced: Mutex<Option<Facts>>,
+    /// A sign of a wrong clock in the certificate that was replaced last.
+    clock_hint: Mutex<Option<String>>,
 }
 
 /// The reason why the last renewal failed.
@@ -59,7 +59,7 @@ impl Renewal {
             directory,
             issuer,
             failure: Mutex::default(),
-            replaced: Mutex::default(),
+            clock_hint: Mutex::default(),
         })
     }
 
@@ -102,15 +102,30 @@ impl Renewal {
         if is_whole {
             return None;
         }
+        self.clock_hint.lock().clone()
+    }
+
+    /// Returns a hint if the last renewal was not an ordinary one.
+    fn find_clock_hint(&self) -> Option<String> {
         // After an ordinary renewal, the replaced certificate is valid until the next renewal and beyond.
-        let replaced = self.replaced.lock().clone()?;
-        if replaced.is_valid_at(SystemTime::now()) {
+        let replaced = certificate::last_replaced(&self.files)?;
+        if !replaced.is_valid_at(SystemTime::now()) {
+            return Some(format!(
+                "by this machine's clock, the previous certificate was not valid (from {} until {}); if the clock is wrong, correct it",
+                date(replaced.not_before),
+                date(replaced.not_after)
+            ));
+        }
+        // The issuer waits for nobody. So it renews late only if it was off, or its clock has jumped ahead.
+        let due = replaced.not_before + SKEW + lifetime(&replaced) / 3;
+        let signed = facts(&self.files.certificate).ok()?.first()?.not_before + SKEW;
+        if self.issuer.is_none() || signed <= due + SKEW {
             return None;
         }
         Some(format!(
-            "by this machine's clock, the previous certificate was not valid (from {} until {}); if the clock is wrong, correct it",
-            date(replaced.not_before),
-            date(replaced.not_after)
+            "the certificate was due at {}, but was renewed only at {}; if this machine's clock is ahead, correct it",
+            date(due),
+            date(signed)
         ))
     }
 
@@ -118,7 +133,7 @@ impl Renewal {
         let mut configured = self.config.subscribe();
         loop {
             let pause = self.step().await;
-            *self.replaced.lock() = block_in_place(|| certificate::last_replaced(&self.files));
+            *self.clock_hint.lock() = block_in_place(|| self.find_clock_hint());
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
                 _ = configured.changed() => {}

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use fabric_quic::pki::{Authority, Validity};
 
-use super::{Machine, wait_status};
+use super::{Machine, wait_registered, wait_status};
 use crate::support::assert_has;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -50,4 +50,24 @@ fn an_issuer_whose_clock_is_before_its_ca_signs_nothing_and_says_so() {
     assert!(!issuer.run("status", 1).contains("smartswitch pki"));
     assert_has(&issuer.run("token create", 1), &["clock is behind"]);
     assert_eq!(first.certificate(), good);
+}
+
+#[test]
+fn long_an_issuer_that_has_renewed_late_and_misses_a_node_names_its_clock() {
+    let (first, second) = (Machine::new(), Machine::new());
+    let token = first.init();
+    // To a clock that is 200 days ahead, a new certificate looks like this one.
+    let own = first.certificate();
+    let from = SystemTime::now() - 200 * DAY;
+    let validity = Validity { from, until: from + 365 * DAY };
+    let ca = Authority::open(&first.pki("")).unwrap();
+    let old = ca.sign(own.node.unwrap(), &[], validity, &own.public_key).unwrap();
+    fs::write(first.pki("node.crt"), old).unwrap();
+
+    let issuer = first.start();
+    second.join(&token);
+    let member = second.start();
+    wait_registered(&issuer, &second);
+    drop(member);
+    wait_status(&issuer, "if this machine's clock is ahead");
 }
