@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::recent::Recent;
 
-/// An attempt that fails after at least this long has timed out. A refusal comes sooner, and needs no breaker.
+/// An attempt that fails after at least this long counts as a timeout, even if DNS has failed. A refusal comes sooner, and needs no breaker.
 const MIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a timeout counts.
 const SILENCE_TTL: Duration = Duration::from_secs(60);
@@ -50,10 +50,16 @@ impl Breaker {
     ) -> io::Result<T> {
         let host = self.hosts.get_or_insert_with(name, || io::Result::Ok(Arc::default()))?;
         let Some(wait) = host.short_wait() else { return host.observe(attempt).await };
+        let cause = host.history().cause.clone();
         let silent = || {
-            let text = format!(
-                "connections to {name} time out; open the firewall for this node, or give it a `proxy`"
-            );
+            let text = match &cause {
+                Some(cause) => format!(
+                    "connections to {name} fail slowly ({cause}); check this node's DNS and routes, or give it a `proxy`"
+                ),
+                None => format!(
+                    "connections to {name} time out; open the firewall for this node, or give it a `proxy`"
+                ),
+            };
             self.problem.note(text.clone());
             io::Error::new(io::ErrorKind::TimedOut, text)
         };
@@ -77,6 +83,8 @@ struct History {
     connect_time: Duration,
     /// When an attempt last timed out, if no other one has succeeded since its start.
     timed_out: Option<Instant>,
+    /// The error of that attempt, unless its packets were dropped.
+    cause: Option<String>,
 }
 
 impl Host {
@@ -98,9 +106,12 @@ impl Host {
         let now = Instant::now();
         let mut history = self.history();
         if result.is_ok() {
-            *history = History { connected: Some(now), connect_time: now - began, timed_out: None };
+            *history =
+                History { connected: Some(now), connect_time: now - began, timed_out: None, cause: None };
         } else if now - began >= MIN_TIMEOUT && history.connected.is_none_or(|connected| connected <= began) {
             history.timed_out = Some(now);
+            let error = result.as_ref().err().filter(|error| error.kind() != io::ErrorKind::TimedOut);
+            history.cause = error.map(ToString::to_string);
         }
         result
     }
@@ -174,6 +185,23 @@ mod tests {
         let refusal = ready(Err::<(), _>(io::ErrorKind::ConnectionRefused.into()));
         assert!(breaker.guard("a", refusal).await.is_err());
         assert!(connects(&breaker, 2000).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_dns_failure_costs_one_timeout_and_is_named() {
+        let problem = Arc::new(Recent::default());
+        let breaker = Breaker::new(Arc::clone(&problem));
+        for expected in [TIMEOUT, MIN_WAIT] {
+            let began = Instant::now();
+            let lookup = async {
+                sleep(TIMEOUT).await;
+                Err::<(), _>(io::Error::other("failed to lookup address"))
+            };
+            let error = breaker.guard("a", lookup).await.unwrap_err().to_string();
+            assert!(error.contains("failed to lookup address"), "{error}");
+            assert_eq!(began.elapsed(), expected);
+        }
+        assert!(!problem.last().unwrap().contains("firewall"));
     }
 
     #[tokio::test(start_paused = true)]
