@@ -74,7 +74,7 @@ fn report(node: NodeId, enforcement: &Enforcement) -> Outcome {
     if older.is_empty() && behind.is_empty() {
         Ok(())
     } else {
-        Err("the revocation is not in force on all running nodes yet".into())
+        Err("the revocation is saved, but not in force on all running nodes yet; repeat the command to check again".into())
     }
 }
 
@@ -89,5 +89,7 @@ mod tests {
         assert!(succeeds(Enforcement { silent: one(), ..none() }));
         assert!(!succeeds(Enforcement { older: one(), ..none() }));
         assert!(!succeeds(Enforcement { behind: one(), ..none() }));
+        let error = report(NodeId::FIRST, &Enforcement { behind: one(), ..none() }).unwrap_err();
+        assert!(error.to_string().contains("is saved"), "{error}");
     }
 }
