@@ -135,11 +135,18 @@ impl Progress {
             self.successes(outcome).iter().for_each(|line| say(format_args!("{line}")));
         }
         self.failures().iter().map(Escaped).for_each(say_error);
-        match self.nodes.values().filter(|node| node.has_failed).count() {
+        let failed: Vec<&str> =
+            self.nodes.iter().filter(|(_, node)| node.has_failed).map(|(id, _)| id.as_str()).collect();
+        match failed.len() {
             0 if self.nodes.is_empty() => Err("none of these nodes has [content]".into()),
             0 if self.skipped.len() == self.files.max(1) => Err("none of the files can be cached".into()),
             0 => Ok(()),
-            failed => Err(format!("{failed} of {} nodes have failed", self.nodes.len()).into()),
+            count => {
+                let all = self.nodes.len();
+                let ids = failed.join(",");
+                Err(format!("{count} of {all} nodes have failed ({ids}); it is safe to repeat the command")
+                    .into())
+            }
         }
     }
 
@@ -210,9 +217,10 @@ mod tests {
         assert!(
             failures[1].starts_with("node 050: the files are larger") && failures[2].ends_with(": /a/19")
         );
+        let ids: Vec<String> = (0..=50).map(|node| format!("{node:03}")).collect();
         assert_eq!(
             progress.conclude(|_, _| String::new()).unwrap_err().to_string(),
-            "51 of 1000 nodes have failed"
+            format!("51 of 1000 nodes have failed ({}); it is safe to repeat the command", ids.join(","))
         );
     }
 }
