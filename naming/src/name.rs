@@ -22,6 +22,8 @@ use crate::{NameError, tlv, uri};
 pub const MAX_LEN: usize = 4096;
 /// Components that a name has at most.
 pub const MAX_COMPONENTS: usize = 64;
+/// Most names are shorter than this.
+const USUAL_BYTES: usize = 256;
 
 /// A name of its own.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,13 +44,15 @@ impl Name {
     /// # Errors
     /// If there are more than [`MAX_COMPONENTS`], or more than [`MAX_LEN`] bytes of them.
     pub fn of<'c>(components: impl IntoIterator<Item = Component<'c>>) -> Result<Self, NameError> {
-        let (mut bytes, mut count) = (Vec::new(), 0);
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
+        let mut count = 0;
         for component in components {
             count += 1;
             check_limits(bytes.len() + component.encoded_len(), count)?;
             component.encode(&mut bytes);
         }
-        Ok(Self(bytes.into()))
+        // A copy is cheaper than shrinking the vector.
+        Ok(Self(bytes.as_slice().into()))
     }
 
     /// The same name, borrowed.
