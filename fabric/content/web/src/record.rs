@@ -118,21 +118,29 @@ impl Record {
         }
         let is_index = body.validator == Validator::Weak;
         let variant = sharing::variant(request, &body.validator, audience, response, Form::Original);
-        let record = Self {
-            object: object(&request.key, &body, audience, &variant, &[])?,
-            status: if is_whole { status } else { StatusCode::OK },
+        let name = object(&request.key, &body, audience, &variant, &[])?.name;
+        let accepted = body.encoding.as_ref().and(request.headers.get(header::ACCEPT_ENCODING));
+        let accepted = accepted.map(copy).transpose()?;
+        for value in headers.values_mut() {
+            *value = copy(value)?;
+        }
+        // The record must be the one that a restart reads from the stored headers.
+        vendor::check(&headers).map_err(|_| Reason::Inconsistent)?;
+        let status = if is_whole && is_index { status } else { StatusCode::OK };
+        let body = stored::body_of(&headers, is_index).ok_or(Reason::Inconsistent)?;
+        Ok(Self {
+            object: Object { name, length: body.length },
+            status,
             is_public,
             freshness: None,
             audience,
             has_checksums: is_whole && vendor::wants_checksums(&request.headers),
             headers,
-            accepted: body.encoding.as_ref().and(request.headers.get(header::ACCEPT_ENCODING)).cloned(),
+            accepted,
             variant,
             base: is_index.then(|| base(request)),
             body,
-        };
-        // Decoding copies the headers: the originals point into the connection's read buffer, and would keep all of it alive.
-        Self::decode(&record.encode()).map_err(|_| Reason::Inconsistent)
+        })
     }
 
     /// Returns a record for another URL that is said to have the same digest. It has none of this URL's headers.
@@ -274,8 +282,7 @@ impl Record {
         let mut record = self.clone();
         record.headers.remove(header::CACHE_CONTROL);
         for value in told {
-            // A copy, because the original would keep the connection's read buffer alive.
-            record.headers.append(header::CACHE_CONTROL, HeaderValue::from_bytes(value.as_bytes()).ok()?);
+            record.headers.append(header::CACHE_CONTROL, copy(value).ok()?);
         }
         Some(record)
     }
@@ -419,6 +426,11 @@ fn object(
     Ok(Object { name, length: body.length })
 }
 
+/// Copies a header value. The original points into the read buffer of a connection, and would keep all of it alive.
+fn copy(value: &HeaderValue) -> Result<HeaderValue, Reason> {
+    HeaderValue::from_bytes(value.as_bytes()).map_err(|_| Reason::Inconsistent)
+}
+
 fn base(request: &Request) -> Base {
     Base { node: request.node.clone(), front: request.front.clone() }
 }
@@ -469,6 +481,23 @@ pub(crate) mod tests {
             ranges,
         ];
         assert_eq!(record.response(Some(&(1..3)), &fresh), headers(&part));
+    }
+
+    #[test]
+    fn a_new_record_equals_its_stored_form_and_shares_no_bytes_with_the_response() {
+        let request = request("", "/a", &[("accept-encoding", "gzip")]);
+        let response = headers(&[LENGTH, TAG, ("content-encoding", "gzip"), ("x-a", "1"), ("x-a", "2")]);
+        let strong = Part::of(StatusCode::OK, &response).unwrap().body;
+        let weak = Body { validator: Validator::Weak, ..strong.clone() };
+        let address = |value: &HeaderValue| value.as_bytes().as_ptr();
+        let originals: Vec<_> = response.values().chain(request.headers.values()).map(address).collect();
+        for (body, status) in [(strong, StatusCode::OK), (weak, StatusCode::NOT_FOUND)] {
+            let record = Record::new(&request, body, status, &response).unwrap();
+            assert_eq!(record.status, status);
+            assert_eq!(Record::decode(&record.encode()).unwrap(), record);
+            let mut values = record.headers.values().chain(&record.accepted).chain(&record.body.encoding);
+            assert!(values.all(|value| !originals.contains(&address(value))));
+        }
     }
 
     #[test]

@@ -102,10 +102,8 @@ impl Record {
         if crate::vendor::check(&headers).is_err() {
             return Err(DecodeError::Unsafe(name));
         }
-        let (status, body) = match stored.index_status {
-            Some(status) => index(status, &headers).ok_or(Damaged)?,
-            None => (StatusCode::OK, Part::of(StatusCode::OK, &headers).map_err(|_| Damaged)?.body),
-        };
+        let status = stored.index_status.map_or(Some(StatusCode::OK), status_of).ok_or(Damaged)?;
+        let body = body_of(&headers, stored.index_status.is_some()).ok_or(Damaged)?;
         if stored.format == 0 && may_have_frames(&body, &headers) {
             return Err(DecodeError::Unsafe(name));
         }
@@ -129,11 +127,18 @@ impl Record {
     }
 }
 
-fn index(status: u32, headers: &HeaderMap) -> Option<(StatusCode, Body)> {
+fn status_of(number: u32) -> Option<StatusCode> {
+    StatusCode::from_u16(number.try_into().ok()?).ok()
+}
+
+/// Returns the body that the headers of a record describe.
+pub(super) fn body_of(headers: &HeaderMap, is_index: bool) -> Option<Body> {
+    if !is_index {
+        return Some(Part::of(StatusCode::OK, headers).ok()?.body);
+    }
     let ContentLength(length) = headers.typed_get()?;
-    let body =
-        Body { validator: Validator::Weak, length, encoding: headers.get(header::CONTENT_ENCODING).cloned() };
-    Some((StatusCode::from_u16(status.try_into().ok()?).ok()?, body))
+    let encoding = headers.get(header::CONTENT_ENCODING).cloned();
+    Some(Body { validator: Validator::Weak, length, encoding })
 }
 
 /// Whether an object of format 0 may have frames of Azure's structured bodies. They filled ranges without changing the record.
