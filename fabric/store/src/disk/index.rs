@@ -26,6 +26,8 @@ use crate::{Stored, space};
 
 /// Memory for rows before they are written to a file. Also decides how long the write-ahead log becomes.
 const WRITE_BUFFER: usize = 4 << 20;
+/// The size of a write buffer's Bloom filter, relative to the buffer. It spares the search for the former row of a new chunk.
+const WRITE_FILTER_RATIO: f64 = 0.02;
 const MAX_WAL: u64 = 16 << 20;
 /// The least and the greatest size of the block cache. It also holds the filters and the indexes of RocksDB's files.
 const CACHE: (u64, u64) = (16 << 20, 32 << 20);
@@ -256,8 +258,10 @@ impl Index {
     ) -> io::Result<Vec<Row>> {
         let db = self.db()?;
         let _changing = self.change();
-        let (mut batch, mut former) = (WriteBatch::default(), Vec::new());
-        for (name, row, checksums) in chunks {
+        let mut batch = WriteBatch::default();
+        let mut former = Vec::new();
+        let mut to_publish = Vec::new();
+        for (name, row, _) in chunks {
             let mut is_published = false;
             if let Some(old) = row_of(&db, name.as_name())? {
                 let unpublished = db.get_pinned(old.key(UNPUBLISHED)).map_err(io::Error::other)?.is_some();
@@ -266,13 +270,21 @@ impl Index {
                 former.push(old);
             }
             batch.put(named(name.as_name()), row.to_bytes());
+            if !is_published {
+                to_publish.push((name, row));
+            }
+        }
+        // The places ascend, and RocksDB needs no search for a key that follows the previous one. So each kind of row has its own loop.
+        for (name, row, _) in chunks {
             batch.put(row.key(CONTENT), row.content(name.as_name()));
+        }
+        for (_, row, checksums) in chunks {
             if let Some(Checksums(checksums)) = checksums {
                 batch.put(row.key(CHECKSUMS), checksums);
             }
-            if !is_published {
-                batch.put(row.key(UNPUBLISHED), name.as_bytes());
-            }
+        }
+        for (name, row) in to_publish {
+            batch.put(row.key(UNPUBLISHED), name.as_bytes());
         }
         db.write(batch).map_err(io::Error::other)?;
         let sizes = [properties::SIZE_ALL_MEM_TABLES, properties::BLOCK_CACHE_USAGE];
@@ -556,6 +568,8 @@ fn options(capacity: u64) -> Options {
     options.set_compaction_readahead_size(256 << 10);
     options.set_max_manifest_file_size(WRITE_BUFFER);
     options.set_write_buffer_size(write_buffer_bytes() as usize);
+    options.set_memtable_prefix_bloom_ratio(WRITE_FILTER_RATIO);
+    options.set_memtable_whole_key_filtering(true);
     options.set_max_total_wal_size(MAX_WAL);
     options.set_compression_type(DBCompressionType::None);
     options.set_max_background_jobs(2);
