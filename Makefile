@@ -32,6 +32,8 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 PROGRAMS = $(BUILD_RELEASE) -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 # Builds only that program, without optimization, for a node that is already built. It chooses the features of `BUILD`.
 BUILD_FAST_DRIVER = ops/cargo build --profile fast --workspace --features cluster-tests/bench --bin $@ --test example
+# `ops/setup soak` installs h11 and h2 for the differential test.
+DIFFERENTIAL := env PYTHONPATH=$(CACHE)/differential/python python3 -B -m cluster-tests.differential
 
 .PHONY: help env build run demo demo-switch top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-hdfs bench-stream fuzz
 
@@ -102,33 +104,33 @@ test-all: check setup-test-all ## `check`, and all tests at full size, with the 
 	@RUSTDOCFLAGS="-D warnings" ops/step 'Check the API documentation' ops/cargo doc $(LINTS) --quiet --no-deps
 	@ops/step 'Run its examples' ops/cargo test $(LINTS) --quiet --doc
 	@FULL_SIZE=1 ops/step 'Run all tests' $(NEXTEST) --tests --features cluster-tests/bench --ignore-default-filter
-	@ops/step 'Test the oracle of the differential test' python3 -B cluster-tests/differential/test_oracle.py
-	@ops/step 'Run a short differential test' python3 -B cluster-tests/differential $(FAST) --requests 2000
-	@ops/step "Check the chart's configurations" python3 -B cluster-tests/chart $(FAST)
-	@ops/step 'Run the package on PCI NICs' python3 -B cluster-tests/pci $(FAST)
+	@ops/step 'Test the oracle of the differential test' python3 -B -m cluster-tests.differential.test_oracle
+	@ops/step 'Run a short differential test' $(DIFFERENTIAL) $(FAST) --requests 2000
+	@ops/step "Check the chart's configurations" python3 -B -m cluster-tests.chart $(FAST)
+	@ops/step 'Run the package on PCI NICs' python3 -B -m cluster-tests.pci $(FAST)
 	@ops/step 'Run the eBPF programs on Linux 6.1' ops/linux-6.1
 	@ops/step 'Fuzz the parsers' ops/fuzz 2
 
 test-pci: setup-test-pci ## Run the package on PCI NICs in a virtual machine. ONLY=bond for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD))
-	python3 -B cluster-tests/pci $(or $(SMARTSWITCH_BIN),$(FAST)) $(ONLY:%=--only %)
+	python3 -B -m cluster-tests.pci $(or $(SMARTSWITCH_BIN),$(FAST)) $(ONLY:%=--only %)
 
 test-releases: setup-test ## Run this code beside the last two releases, and see it refuse the one before. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	released=$$(ops/releases $(RELEASES)) && \
-	  python3 -B cluster-tests/releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(FAST)) $$released
+	  python3 -B -m cluster-tests.releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(FAST)) $$released
 
 test-kube: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Run the chart and its image in a cluster with three kubelets. ONLY=upgrade for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
 	@ops/setup test-kube
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
-	python3 -B cluster-tests/chart $(or $(SMARTSWITCH_BIN),$(FAST))
+	python3 -B -m cluster-tests.chart $(or $(SMARTSWITCH_BIN),$(FAST))
 	ops/container/build $(or $(SMARTSWITCH_BIN),$(FAST)) $(CACHE)/image/{test,base}.tar
-	PATH="$(CACHE)/kube/bin:$(CACHE)/containerd/usr/bin:$$PATH" python3 -B cluster-tests/kube $(CACHE)/image/test.tar $(ONLY:%=--only %)
+	PATH="$(CACHE)/kube/bin:$(CACHE)/containerd/usr/bin:$$PATH" python3 -B -m cluster-tests.kube $(CACHE)/image/test.tar $(ONLY:%=--only %)
 
 soak: $(if $(SMARTSWITCH_BIN),,setup-test) setup-soak ## Nodes under load and faults for MINUTES=30, then a differential test of REQUESTS=50000. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
-	python3 -B cluster-tests/soak --minutes $(MINUTES) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
-	python3 -B cluster-tests/differential --requests $(or $(REQUESTS),50000) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
+	python3 -B -m cluster-tests.soak --minutes $(MINUTES) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
+	$(DIFFERENTIAL) --requests $(or $(REQUESTS),50000) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
 
 check: setup-check ## Format, the linters of all languages, the Helm chart, licenses and bans.
 	@ops/step 'Check the format' cargo fmt --check
@@ -136,7 +138,7 @@ check: setup-check ## Format, the linters of all languages, the Helm chart, lice
 	@ops/step 'Run clippy' ops/cargo clippy $(LINTS) --all-targets -- -D warnings
 	$(CORES_ARE_LIGHT)
 	@ops/step 'Check licenses and bans' cargo deny --all-features --log-level error check bans licenses
-	@ops/step 'Check the Helm chart' python3 -B cluster-tests/chart
+	@ops/step 'Check the Helm chart' python3 -B -m cluster-tests.chart
 	@ops/step 'Check the alerts' promtool test rules ops/monitoring/tests.yml
 
 rack: setup-rack build ## Build one rack with real memcached servers in network namespaces, to play in. Needs root.
@@ -176,12 +178,12 @@ ifneq ($(ONLY),capacity)
 	$(if $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast,$(RELEASE))/bench-fabric $(if $(JSON),--json $(JSON)) $(patsubst %,--only %,$(filter-out capacity,$(ONLY))) $(ARGS)
 endif
 ifneq ($(filter capacity,$(or $(ONLY),capacity)),)
-	python3 -B cluster-tests/capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json)
+	python3 -B -m cluster-tests.capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json)
 endif
 
 bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3, JSON=FILE; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
-	python3 -B cluster-tests/jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON))
+	python3 -B -m cluster-tests.jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON))
 
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. ONLY_JOB=1 for the job alone, JSON=FILE for scripts.
 	$(PROGRAMS)

@@ -9,24 +9,21 @@ import shutil
 import sys
 from pathlib import Path
 
-# The machines, nodes and files are those of the soak. nginx runs as in the benchmark of jobs, in a shell of the test of presets.
-sys.path.extend(str(Path(__file__).resolve().parent.parent / folder) for folder in ["soak", "jobs", "web/presets"])
-
-import summary
-from isolation import isolate
-from machines import create_switch
-from replay import measure
-from sandbox import Sandbox
-from server import start_origin
-from setups import SETUPS, running
-from traces import WORKLOADS, generate
+from ..soak.isolation import isolate
+from ..soak.machines import create_switch
+from ..web.presets.sandbox import Sandbox
+from . import summary
+from .replay import measure
+from .server import start_origin
+from .setups import SETUPS, running
+from .traces import WORKLOADS, generate
 
 # Maximum time for all workloads in all setups.
 TIMEOUT_S = 3600
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python3 cluster-tests/capacity", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.capacity", description=__doc__)
     parser.add_argument("binary", type=Path, help="the smartswitch binary")
     parser.add_argument("--only", action="append", choices=list(WORKLOADS), help="run this workload; may be repeated")
     parser.add_argument("--setup", action="append", choices=SETUPS, help="run this setup; may be repeated")

@@ -3,7 +3,7 @@
 import math
 from collections import defaultdict
 
-from traces import Trace
+from .traces import Trace
 
 
 def miss_ratio(trace: Trace, capacity_bytes: int) -> float:

@@ -3,8 +3,8 @@
 import abc
 import contextlib
 
-from machines import Machine
-from origins import MIB
+from ..soak.machines import Machine
+from ..soak.origins import MIB
 
 RACKS = 4
 MEMORY_BYTES = 64 * MIB

@@ -4,10 +4,10 @@ import ctypes
 import http.client
 from contextlib import closing
 
-from cache import Cache
-from nodes import FILES_PORT
-from origins import is_content
-from sandbox import TIMEOUT_S, expect
+from ..soak.nodes import FILES_PORT
+from ..soak.origins import is_content
+from ..web.presets.sandbox import TIMEOUT_S, expect
+from .cache import Cache
 
 LIBC = ctypes.CDLL(None)
 CLONE_NEWNET = 0x40000000

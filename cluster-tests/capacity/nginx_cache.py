@@ -12,13 +12,13 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from pathlib import Path
 
-import nginx
-import traffic
-from cache import MEMORY_BYTES, USABLE_DISK_BYTES, Cache
-from machines import mount_tmpfs
-from nodes import FILES_PORT
-from origins import HOST, MIB
-from sandbox import Sandbox, Shell, expect, wait
+from ..jobs import nginx
+from ..soak.machines import mount_tmpfs
+from ..soak.nodes import FILES_PORT
+from ..soak.origins import HOST, MIB
+from ..web.presets.sandbox import Sandbox, Shell, expect, wait
+from . import traffic
+from .cache import MEMORY_BYTES, USABLE_DISK_BYTES, Cache
 
 # Maximum size of all cached bodies. nginx has no memory cache, so it gets a node's memory as disk space.
 CAPACITY_BYTES = USABLE_DISK_BYTES + MEMORY_BYTES

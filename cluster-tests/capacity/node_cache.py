@@ -4,10 +4,10 @@ import contextlib
 import json
 from pathlib import Path
 
-from cache import MEMORY_BYTES, RACKS, RAW_DISK_BYTES, Cache
-from nodes import BaseNode
-from origins import HOST, MIB
-from sandbox import TIMEOUT_S, expect
+from ..soak.nodes import BaseNode
+from ..soak.origins import HOST, MIB
+from ..web.presets.sandbox import TIMEOUT_S, expect
+from .cache import MEMORY_BYTES, RACKS, RAW_DISK_BYTES, Cache
 
 # The threads that write new and rescued chunks. The counter of the whole process would include writes to sockets.
 STORE_THREADS = ("store-write", "store-evict")

@@ -4,14 +4,13 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-import belady
-import traffic
-from cache import MEMORY_BYTES, RACKS, RAW_DISK_BYTES, Cache
-from client import download
-from origins import MIB
-from sandbox import wait
-from summary import Result
-from traces import Read, Trace
+from ..soak.origins import MIB
+from ..web.presets.sandbox import wait
+from . import belady, traffic
+from .cache import MEMORY_BYTES, RACKS, RAW_DISK_BYTES, Cache
+from .client import download
+from .summary import Result
+from .traces import Read, Trace
 
 # Concurrent reads in all racks together.
 READERS = 4

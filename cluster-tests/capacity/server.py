@@ -3,7 +3,7 @@
 import multiprocessing
 import socketserver
 
-import origins
+from ..soak import origins
 
 
 class Server(socketserver.ThreadingTCPServer):

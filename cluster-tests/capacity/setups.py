@@ -6,11 +6,11 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from cache import RACKS, Cache
-from machines import mount_tmpfs, run
-from nginx_cache import NginxCache
-from node_cache import NodeCache
-from sandbox import Sandbox, wait
+from ..soak.machines import mount_tmpfs, run
+from ..web.presets.sandbox import Sandbox, wait
+from .cache import RACKS, Cache
+from .nginx_cache import NginxCache
+from .node_cache import NodeCache
 
 SETUPS = ("default", "pooled", "nginx")
 NUMBERS = range(1, RACKS + 1)

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple
 
-from cache import RACKS, USABLE_DISK_BYTES
-from origins import MIB
+from ..soak.origins import MIB
+from .cache import RACKS, USABLE_DISK_BYTES
 
 FILE_BYTES = 4 * MIB
 # A file of this length has three slices, whose owners may differ.

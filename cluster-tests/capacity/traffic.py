@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from machines import Machine
+from ..soak.machines import Machine
 
 
 def sent_by_origin() -> int:

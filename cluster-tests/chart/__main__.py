@@ -1,4 +1,4 @@
-"""Tests the Helm chart without a cluster: python3 cluster-tests/chart [BINARY]
+"""Tests the Helm chart without a cluster: python3 -m cluster-tests.chart [BINARY]
 
 It needs only helm. With a smartswitch binary, it also checks the rendered configurations.
 """
@@ -6,8 +6,7 @@ It needs only helm. With a smartswitch binary, it also checks the rendered confi
 import sys
 import unittest
 
-import machine_files
-import rendering
+from . import machine_files, rendering
 
 if len(sys.argv) > 1:
     rendering.Configurations.binary = sys.argv[1]

@@ -6,7 +6,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from rendering import CHART
+from .rendering import CHART
 
 PUBLIC = "docker.io/hosts.toml"
 PRIVATE = "corp.example:5000/hosts.toml"

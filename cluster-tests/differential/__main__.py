@@ -1,7 +1,7 @@
 """A differential test: clients read through four nodes from an origin with faults, and must get what direct access would get.
 
-It needs root, `ops/setup soak`, and 4 GiB of memory for the nodes' disks. oracle.py has the rules, workload.py the clients,
-and server.py the origin.
+It needs root, the packages of `ops/setup soak` in PYTHONPATH, and 4 GiB of memory for the nodes' disks. oracle.py has the rules,
+workload.py the clients, and server.py the origin.
 """
 
 import argparse
@@ -15,20 +15,15 @@ import traceback
 from http.client import HTTPException
 from pathlib import Path
 
-# The machines, the nodes and the bytes of the files are those of the soak.
-sys.path.append(str(Path(__file__).resolve().parent.parent / "soak"))
-# `ops/setup` installs h11 and h2 here.
-sys.path.insert(1, str(Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "smartswitch/differential/python")))
-
-from files import Catalog
-from fleet import CacheNode, start_fleet
-from history import History
-from isolation import isolate
-from node_faults import disturb_forever
-from results import Results
-from server import Server
-from settings import ORIGINS, Fault, Settings
-from workload import Workload
+from ..soak.isolation import isolate
+from .files import Catalog
+from .fleet import CacheNode, start_fleet
+from .history import History
+from .node_faults import disturb_forever
+from .results import Results
+from .server import Server
+from .settings import ORIGINS, Fault, Settings
+from .workload import Workload
 
 # A run counts as hung if it is slower than this, apart from OVERTIME_S.
 MIN_REQUESTS_PER_S = 15
@@ -39,7 +34,7 @@ OVERTIME_S = 180
 def parse_options() -> argparse.Namespace:
     faults = [fault.value for fault in Fault]
     origins = [origin.name for origin in ORIGINS]
-    parser = argparse.ArgumentParser(prog="python3 cluster-tests/differential", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.differential", description=__doc__)
     parser.add_argument("binary", type=Path, help="the smartswitch binary")
     parser.add_argument("--requests", type=int, default=50_000, help="the minimum number of requests (default: 50000)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="repeats the files and scenarios, but not their timing")

@@ -3,8 +3,8 @@
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 
-from files import File, Uncacheable, Version
-from tokens import ANONYMOUS, parse_token
+from .files import File, Uncacheable, Version
+from .tokens import ANONYMOUS, parse_token
 
 
 @dataclass

@@ -3,10 +3,10 @@
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from clock import Period, now
-from direct import Response, direct_response, validator
-from files import File, Version
-from origins import is_content
+from ..soak.origins import is_content
+from .clock import Period, now
+from .direct import Response, direct_response, validator
+from .files import File, Version
 
 # A wait ends when this many further bytes have arrived. So a trickle counts as one long wait.
 PROGRESS_BYTES = 256 << 10

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from email.utils import formatdate
 from enum import StrEnum
 
-from clock import Period, now
-from origins import MIB, SLICE, content
-from settings import MAX_AGE_S, Fault, Origin, Settings
-from tokens import ANONYMOUS
+from ..soak.origins import MIB, SLICE, content
+from .clock import Period, now
+from .settings import MAX_AGE_S, Fault, Origin, Settings
+from .tokens import ANONYMOUS
 
 # The classes of file lengths, each with its percentage of the files. Most files are small, which keeps a run short.
 LENGTH_CLASSES = {

@@ -3,9 +3,9 @@
 from collections import defaultdict
 from dataclasses import dataclass, field
 
-from clock import Period
-from files import File
-from settings import Fault
+from .clock import Period
+from .files import File
+from .settings import Fault
 
 # Nodes forward this header, and do not take it for a credential. It links a request at the origin to a client's request.
 REQUEST_ID = "x-request-id"

@@ -3,8 +3,9 @@
 import contextlib
 
 import h11
-from download import Download, Ending
-from transport import Transport, decode_headers
+
+from .download import Download, Ending
+from .transport import Transport, decode_headers
 
 
 class Pipeline:

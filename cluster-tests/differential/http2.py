@@ -2,14 +2,15 @@
 
 import contextlib
 
-from download import Download, Ending
 from h2 import events
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.exceptions import ProtocolError, StreamClosedError
 from h2.settings import SettingCodes
 from hyperframe.frame import Frame, GoAwayFrame
-from transport import Transport, decode_headers
+
+from .download import Download, Ending
+from .transport import Transport, decode_headers
 
 # The connection's window is so large that only the streams' windows limit the node.
 CONNECTION_WINDOW_BYTES = 1 << 30

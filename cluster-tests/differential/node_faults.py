@@ -4,12 +4,12 @@ import asyncio
 import itertools
 import signal
 
-from clock import now
-from fleet import CacheNode
-from history import History, NodeEvent
-from oracle import MAX_WAIT_S
-from settings import Fault, Settings
-from status import wait_until
+from ..soak.status import wait_until
+from .clock import now
+from .fleet import CacheNode
+from .history import History, NodeEvent
+from .oracle import MAX_WAIT_S
+from .settings import Fault, Settings
 
 # The durations of successive freezes. A node that only waits for the end of the longest one fails the test.
 FREEZE_DURATIONS_S = (6, 2, MAX_WAIT_S + 5)

@@ -6,12 +6,12 @@ A wrong response is always a failure. A cut, an error status or a long wait is a
 from dataclasses import dataclass
 from enum import StrEnum
 
-from clock import Period
-from download import Download, Ending
-from files import Access
-from history import REQUEST_ID, Exchange, History
-from settings import MAX_AGE_S, REMEMBER_S, Fault
-from tokens import LEEWAY_S, parse_token
+from .clock import Period
+from .download import Download, Ending
+from .files import Access
+from .history import REQUEST_ID, Exchange, History
+from .settings import MAX_AGE_S, REMEMBER_S, Fault
+from .tokens import LEEWAY_S, parse_token
 
 # Maximum wait for progress. It leaves a node the time to replace two stalled connections in a row.
 MAX_WAIT_S = 20

@@ -2,10 +2,10 @@
 
 import random
 
-from clock import now
-from files import File
-from origins import MIB
-from settings import Fault
+from ..soak.origins import MIB
+from .clock import now
+from .files import File
+from .settings import Fault
 
 # The probability of each fault for one request.
 PROBABILITIES = {Fault.RESET: 0.015, Fault.ERRORS: 0.004, Fault.STALL: 0.001, Fault.TRICKLE: 0.001}

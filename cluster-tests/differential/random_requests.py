@@ -2,13 +2,13 @@
 
 import random
 
-from clock import now
-from download import Request
-from files import Access, File
-from history import REQUEST_ID
-from origins import MIB, SLICE
-from settings import Fault
-from tokens import ANONYMOUS, ROTATION_S, Token, expiring_token, parse_token
+from ..soak.origins import MIB, SLICE
+from .clock import now
+from .download import Request
+from .files import Access, File
+from .history import REQUEST_ID
+from .settings import Fault
+from .tokens import ANONYMOUS, ROTATION_S, Token, expiring_token, parse_token
 
 RANGE_LENGTHS = (1, 5000, 70_000, MIB, 3 * MIB, 8 * MIB)
 

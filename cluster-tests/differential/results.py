@@ -3,12 +3,12 @@
 from collections import Counter, defaultdict
 from pathlib import Path
 
-from clock import now, timestamp
-from download import Download
-from history import History
-from oracle import judge, origin_faults, own_exchanges
-from origins import MIB
-from tokens import parse_token
+from ..soak.origins import MIB
+from .clock import now, timestamp
+from .download import Download
+from .history import History
+from .oracle import judge, origin_faults, own_exchanges
+from .tokens import parse_token
 
 # A failure lists the node events from this long before its request. An old process drains for some time after its upgrade.
 EVENTS_BEFORE_S = 30

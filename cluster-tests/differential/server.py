@@ -8,16 +8,17 @@ import struct
 from email.utils import formatdate
 
 import h11
-from clock import now
-from direct import Response, direct_response, validator
-from files import Catalog, File
-from history import REQUEST_ID, Exchange, History
-from oracle import MAX_WAIT_S
-from origin_faults import OriginFaults
-from origins import HOST, content
-from settings import Fault, Settings
-from tokens import LEEWAY_S, parse_token
-from transport import PIECE_BYTES, Transport, decode_headers
+
+from ..soak.origins import HOST, content
+from .clock import now
+from .direct import Response, direct_response, validator
+from .files import Catalog, File
+from .history import REQUEST_ID, Exchange, History
+from .oracle import MAX_WAIT_S
+from .origin_faults import OriginFaults
+from .settings import Fault, Settings
+from .tokens import LEEWAY_S, parse_token
+from .transport import PIECE_BYTES, Transport, decode_headers
 
 # The duration of a stall or a trickle. A node that only waits for its end fails the test.
 STALL_S = MAX_WAIT_S + 8

@@ -1,22 +1,18 @@
 """Shows that the oracle fails bad downloads, and excuses only what it should. It needs neither root nor a node."""
 
-import sys
 import unittest
-from pathlib import Path
 from unittest.mock import patch
 
-# The bytes of the files are those of the soak.
-sys.path.append(str(Path(__file__).resolve().parent.parent / "soak"))
-
-from clock import Period, now
-from direct import direct_response
-from download import Download, Ending, Protocol, Request
-from files import Access, File, Uncacheable, Validator, Version
-from history import REQUEST_ID, Exchange, History, NodeEvent
-from oracle import MAX_WAIT_S, Excuse, Finding, Problem, judge
-from origins import content
-from settings import Fault, Origin
-from tokens import Token
+from ..soak.origins import content
+from . import download
+from .clock import Period, now
+from .direct import direct_response
+from .download import Download, Ending, Protocol, Request
+from .files import Access, File, Uncacheable, Validator, Version
+from .history import REQUEST_ID, Exchange, History, NodeEvent
+from .oracle import MAX_WAIT_S, Excuse, Finding, Problem, judge
+from .settings import Fault, Origin
+from .tokens import Token
 
 LENGTH = 1000
 OWN_NODE = 1
@@ -99,7 +95,7 @@ class Oracle(unittest.TestCase):
     def test_a_trickle_is_a_long_wait(self) -> None:
         self.request()
         body = self.respond()
-        with patch("download.now", return_value=now()) as clock:
+        with patch.object(download, "now", return_value=now()) as clock:
             for offset in range(MAX_WAIT_S + 1):
                 clock.return_value += 1
                 self.download.receive_body(body[offset : offset + 1])

@@ -7,18 +7,18 @@ import random
 import socket
 from dataclasses import replace
 
-from download import Download, Ending, Protocol, Request
-from files import FIRST_LARGE_FILE, Catalog, File, random_length
-from fleet import CacheNode
-from history import REQUEST_ID, History
-from http1 import Pipeline
-from http2 import Multiplexer
-from nodes import FILES_PORT
-from origins import MIB
-from random_requests import random_request, range_request, whole_request
-from results import Results
-from settings import Fault, Settings
-from transport import Transport
+from ..soak.nodes import FILES_PORT
+from ..soak.origins import MIB
+from .download import Download, Ending, Protocol, Request
+from .files import FIRST_LARGE_FILE, Catalog, File, random_length
+from .fleet import CacheNode
+from .history import REQUEST_ID, History
+from .http1 import Pipeline
+from .http2 import Multiplexer
+from .random_requests import random_request, range_request, whole_request
+from .results import Results
+from .settings import Fault, Settings
+from .transport import Transport
 
 CLIENTS = 24
 # The number of further clients that read only large files, so that each fault of a node meets running downloads.

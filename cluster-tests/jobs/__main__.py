@@ -9,21 +9,18 @@ import shutil
 import sys
 from pathlib import Path
 
-# The shells and nodes are those of the test of presets. The namespaces come from the soak.
-sys.path.extend(str(Path(__file__).resolve().parent.parent / folder) for folder in ["web/presets", "."])
-
-import table
-from job import PROGRAMS, PYTHON_PACKAGES
-from measure import measure_all
-from soak.isolation import isolate
-from workloads import JOBS
+from ..soak.isolation import isolate
+from . import table
+from .job import PROGRAMS, PYTHON_PACKAGES
+from .measure import measure_all
+from .workloads import JOBS
 
 # Maximum time for one run of all jobs over both links.
 RUN_TIMEOUT_S = 1200
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="jobs", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.jobs", description=__doc__)
     parser.add_argument("binary", type=Path)
     parser.add_argument("--only", action="append", choices=sorted({job.name for job in JOBS}), help="run this job; may be repeated")
     parser.add_argument("--json", type=Path, metavar="FILE", help="save each measurement")

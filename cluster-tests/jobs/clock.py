@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from sandbox import TIMEOUT_S, Sandbox, Shell, expect
+from ..web.presets.sandbox import TIMEOUT_S, Sandbox, Shell, expect
 
 AHEAD_S = 2 * 3600
 

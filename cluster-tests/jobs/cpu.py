@@ -5,7 +5,7 @@ import ctypes
 import time
 from pathlib import Path
 
-from sandbox import Shell, expect
+from ..web.presets.sandbox import Shell, expect
 
 
 def cpu_seconds(server: Shell) -> float:

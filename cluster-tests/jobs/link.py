@@ -11,7 +11,7 @@ import struct
 import time
 from pathlib import Path
 
-from sandbox import Sandbox, Shell, wait
+from ..web.presets.sandbox import Sandbox, Shell, wait
 
 ROUND_TRIP_S = 0.1
 # The address of clients and caches.

@@ -7,17 +7,17 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from clock import Clock, expect_ahead
-from cpu import cpu_seconds
-from job import Client, Job
-from link import ROUND_TRIP_S, Link
-from nodes import SHARED_PORT
-from origin import Origin, address_of
-from peers import Peers
-from proxy import Proxy, mirror_name
-from sandbox import Failure, Sandbox, Shell, expect
-from table import PageHit, Result
-from workloads.packument import Packument
+from ..web.presets.nodes import SHARED_PORT
+from ..web.presets.sandbox import Failure, Sandbox, Shell, expect
+from .clock import Clock, expect_ahead
+from .cpu import cpu_seconds
+from .job import Client, Job
+from .link import ROUND_TRIP_S, Link
+from .origin import Origin, address_of
+from .peers import Peers
+from .proxy import Proxy, mirror_name
+from .table import PageHit, Result
+from .workloads.packument import Packument
 
 # The cap for each connection of the origin.
 CAP_MB_S = 10

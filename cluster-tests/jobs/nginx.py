@@ -2,7 +2,7 @@
 
 import contextlib
 
-from sandbox import Sandbox, Shell
+from ..web.presets.sandbox import Sandbox, Shell
 
 
 def running(sandbox: Sandbox, shell: Shell, directives: str, prefix: str = "") -> contextlib.AbstractContextManager[None]:

@@ -2,10 +2,10 @@
 
 import contextlib
 
-import nginx
-from job import Host, Job, Site
-from link import FAR_HTTP1, FAR_HTTP2, Link
-from sandbox import Sandbox
+from ..web.presets.sandbox import Sandbox
+from . import nginx
+from .job import Host, Job, Site
+from .link import FAR_HTTP1, FAR_HTTP2, Link
 
 
 def address_of(host: Host) -> str:

@@ -4,9 +4,9 @@ import contextlib
 import shutil
 from pathlib import Path
 
-from job import Job
-from nodes import SHARED_PORT, Node, connected
-from sandbox import Sandbox
+from ..web.presets.nodes import SHARED_PORT, Node, connected
+from ..web.presets.sandbox import Sandbox
+from .job import Job
 
 # The keys of every `[[origin]]`. The table's caption names them.
 SETTINGS = ["honor_max_age = true", "remember_s = 60"]

@@ -3,9 +3,9 @@
 import contextlib
 import shutil
 
-import nginx
-from job import Host, Job
-from sandbox import Sandbox, Shell
+from ..web.presets.sandbox import Sandbox, Shell
+from . import nginx
+from .job import Host, Job
 
 # The key has no query, because the signature in a CDN's URL changes with each redirect.
 COMMON = """

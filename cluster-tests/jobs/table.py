@@ -5,7 +5,7 @@ import statistics
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
-from peers import CAPACITY_MIB, SETTINGS
+from .peers import CAPACITY_MIB, SETTINGS
 
 
 @dataclass(frozen=True)

@@ -12,17 +12,12 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-sys.path.extend(str(Path(__file__).resolve().parent.parent / folder) for folder in ("soak", "pci"))
-
-import cgroups
-import failures
-import lifecycle
-import managed
-from cluster import Cluster
-from commands import run
-from expectations import Failure
-from isolation import isolate
-from release import Release
+from ..pci.expectations import Failure
+from ..soak.isolation import isolate
+from . import cgroups, failures, lifecycle, managed
+from .cluster import Cluster
+from .commands import run
+from .release import Release
 
 # Maximum time for the cluster's start and all checks.
 TIMEOUT_S = 3600
@@ -50,7 +45,7 @@ CHECKS: dict[str, Callable[[Release], None]] = {
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python3 cluster-tests/kube", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.kube", description=__doc__)
     parser.add_argument("image", type=Path, help="the archive from `make image`")
     parser.add_argument("--only", action="append", choices=list(CHECKS), help="run this check; may be repeated")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)

@@ -13,9 +13,9 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-import cgroups
-from commands import TIMEOUT_S, run
-from expectations import eventually, expect
+from ..pci.expectations import eventually, expect
+from . import cgroups
+from .commands import TIMEOUT_S, run
 
 CONTROL = "10.88.0.100"
 CONFIG_PATH = "/etc/containerd/certs.d"

@@ -10,8 +10,8 @@ import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
-from commands import run
-from expectations import expect
+from ..pci.expectations import expect
+from .commands import run
 
 # The registry behind all names in files/nginx.conf.
 REGISTRY = "127.0.0.1:5000"

@@ -1,10 +1,10 @@
 """Checks in which machines and pods fail. Nobody helps the release to recover."""
 
-import workloads
-from cluster import CONFIG_PATH
-from commands import TIMEOUT_S, get, run
-from expectations import eventually, expect
-from release import NAMESPACE, TAINT, VALUES, Release, admin, await_published, pods, published
+from ..pci.expectations import eventually, expect
+from . import workloads
+from .cluster import CONFIG_PATH
+from .commands import TIMEOUT_S, get, run
+from .release import NAMESPACE, TAINT, VALUES, Release, admin, await_published, pods, published
 
 REPLACEMENTS = 5
 

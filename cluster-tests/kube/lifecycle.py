@@ -3,12 +3,12 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 
-import workloads
-from cluster import CONFIG_PATH, TWO_FOLDERS, Containerd
-from commands import TIMEOUT_S, run
-from content import PASSWORD, USER
-from expectations import Failure, eventually, expect
-from release import CACHE, NAMESPACE, OPS, VALUES, Release, pods
+from ..pci.expectations import Failure, eventually, expect
+from . import workloads
+from .cluster import CONFIG_PATH, TWO_FOLDERS, Containerd
+from .commands import TIMEOUT_S, run
+from .content import PASSWORD, USER
+from .release import CACHE, NAMESPACE, OPS, VALUES, Release, pods
 
 USERS_HOSTS_FILE = '[host."https://own.test"]\ncapabilities = ["pull", "resolve"]\n'
 

@@ -1,10 +1,10 @@
 """Checks with the settings and the timing of managed clusters."""
 
-import workloads
-from cluster import CONFIG_PATH, Machine
-from commands import TIMEOUT_S, get, run
-from expectations import eventually, expect
-from release import CHART, NAMESPACE, OLD_TAINT, TAINT, VALUES, Release, await_published, pods, published
+from ..pci.expectations import eventually, expect
+from . import workloads
+from .cluster import CONFIG_PATH, Machine
+from .commands import TIMEOUT_S, get, run
+from .release import CHART, NAMESPACE, OLD_TAINT, TAINT, VALUES, Release, await_published, pods, published
 
 # The commit of release 0.4.0.
 OLD_COMMIT = "fc9187ed"

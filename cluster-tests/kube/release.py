@@ -4,10 +4,10 @@ import json
 from pathlib import Path
 from typing import Any
 
-from cluster import Cluster, Machine
-from commands import TIMEOUT_S, get, run
-from content import Origins
-from expectations import eventually, expect
+from ..pci.expectations import eventually, expect
+from .cluster import Cluster, Machine
+from .commands import TIMEOUT_S, get, run
+from .content import Origins
 
 OPS = Path(__file__).resolve().parents[2] / "ops"
 CHART = OPS / "helm"

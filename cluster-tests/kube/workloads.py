@@ -3,10 +3,10 @@
 import json
 from urllib.parse import urlsplit
 
-from cluster import Machine
-from commands import TIMEOUT_S, get, run
-from content import Sample
-from expectations import Failure, expect
+from ..pci.expectations import Failure, expect
+from .cluster import Machine
+from .commands import TIMEOUT_S, get, run
+from .content import Sample
 
 SERVICE = "http://smartswitch.smartswitch.svc"
 HUB = f"{SERVICE}:9340/hub"

@@ -12,13 +12,10 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-# The machines and the origin are those of the soak.
-sys.path.append(str(Path(__file__).resolve().parent.parent / "soak"))
-
-from guide import DEADLINE_S, ROOT, blocks, wait
-from isolation import isolate
-from machines import Machine, create_switch, mount_tmpfs, run
-from origins import HOST, MAX_LENGTH, MIB, Origins, content
+from ..soak.isolation import isolate
+from ..soak.machines import Machine, create_switch, mount_tmpfs, run
+from ..soak.origins import HOST, MAX_LENGTH, MIB, Origins, content
+from .guide import DEADLINE_S, ROOT, blocks, wait
 
 ADDRESS, PORT = "10.0.0.250", 9340
 # The guide allows an upgrade to delay requests for this long.
@@ -115,7 +112,7 @@ def test(binary: Path, folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.manual.keepalived", description=__doc__)
     parser.add_argument("binary", type=Path, help="the smartswitch binary")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()

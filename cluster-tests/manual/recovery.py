@@ -1,6 +1,6 @@
 """Runs the commands of docs/recovery.md as they are written, on Debian hosts with the package and systemd. It needs root.
 
-ops/lab/hosts 4 python3 cluster-tests/manual/recovery.py BINARY
+ops/lab/hosts 4 python3 -m cluster-tests.manual.recovery BINARY
 """
 
 import json
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from guide import DEADLINE_S, ROOT, blocks, wait
+from .guide import DEADLINE_S, ROOT, blocks, wait
 
 LAB = Path(os.environ["LAB"])
 GUIDE = blocks("recovery.md", "sh")

@@ -11,18 +11,10 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "soak"))
-
-import access
-import bond
-import rack
-import service
-import switching
-import vlan
-import watchdog
-from expectations import Failure
-from guest import IMAGE, Guest
-from isolation import isolate
+from ..soak.isolation import isolate
+from . import access, bond, rack, service, switching, vlan, watchdog
+from .expectations import Failure
+from .guest import IMAGE, Guest
 
 # Maximum time for the boot and all checks.
 TIMEOUT_S = 3600
@@ -40,7 +32,7 @@ CHECKS: dict[str, Callable[[Guest], None]] = {
 
 
 def parse_options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python3 cluster-tests/pci", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.pci", description=__doc__)
     parser.add_argument("binary", type=Path, help="the smartswitch binary, built with DPDK")
     parser.add_argument("--only", action="append", choices=list(CHECKS), help="run this check; may be repeated")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)

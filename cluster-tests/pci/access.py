@@ -1,10 +1,9 @@
 """The package gives the service access to its ports, and `smartswitch check` names what is missing."""
 
-import rack
-import service
-from expectations import expect
-from guest import Guest
-from hosts import host
+from . import rack, service
+from .expectations import expect
+from .guest import Guest
+from .hosts import host
 
 
 def udev_grants_only_nics(guest: Guest) -> None:

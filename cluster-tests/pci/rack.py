@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from guest import Guest
+from .guest import Guest
 
 # LACP needs to know the speed and the duplex mode.
 VIRTIO_NET = "virtio-net-pci,disable-legacy=on,speed=1000,duplex=full"

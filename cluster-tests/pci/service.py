@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from expectations import expect
-from guest import ATTACHMENT, Guest
-from hosts import Host
+from .expectations import expect
+from .guest import ATTACHMENT, Guest
+from .hosts import Host
 
 ADDRESS = "10.0.0.254"
 CONFIG = "/etc/smartswitch/node.toml"

@@ -2,10 +2,10 @@
 
 from contextlib import ExitStack
 
-import service
-from guest import Guest
-from hosts import host
-from rack import MODELS
+from . import service
+from .guest import Guest
+from .hosts import host
+from .rack import MODELS
 
 
 def each_model_carries_traffic(guest: Guest) -> None:

@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import service
-from expectations import eventually, expect
-from guest import Guest
-from hosts import Host, host
-from rack import MEMBERS, Cable
+from . import service
+from .expectations import eventually, expect
+from .guest import Guest
+from .hosts import Host, host
+from .rack import MEMBERS, Cable
 
 SECTIONS = """
 [content]

@@ -13,20 +13,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-# The nodes' namespaces and the clients of the load are those of the soak.
-sys.path.append(str(Path(__file__).resolve().parent.parent / "soak"))
-
-import commands
-import directory
-import folders
-import hdfs
-import pools
-import records
-import refusal
-import web
-from fleet import FAILURES, NEW, OLDEST_PEER, V0_4, Fleet, Member, Release
-from isolation import isolate
-from upgrade import upgrade_under_load
+from ..soak.isolation import isolate
+from . import commands, directory, folders, hdfs, pools, records, refusal, web
+from .fleet import FAILURES, NEW, OLDEST_PEER, V0_4, Fleet, Member, Release
+from .upgrade import upgrade_under_load
 
 Check = Callable[[Fleet, Member, Member], None]
 # Each check gets the node that has the data, and then the node that reads them.
@@ -55,6 +45,12 @@ CHECKS = [
 ]
 # Maximum duration of the test of one release.
 TIMEOUT_S = 1800
+
+
+def name_of(check: Check) -> str:
+    """Returns a name such as "web.cached_range"."""
+    module = check.__module__.removeprefix(f"{__package__}.")
+    return f"{module}.{check.__name__}"
 
 
 def passes(title: str, step: Callable[[], None]) -> bool:
@@ -86,7 +82,7 @@ def test_rolling_upgrade(fleet: Fleet, binary: Path, only: list[str]) -> list[bo
     if new.version != NEW:
         return results
     for check in CHECKS:
-        name = f"{check.__module__}.{check.__name__}"
+        name = name_of(check)
         if only and not any(word in name for word in only):
             continue
         results.append(passes(f"{name}, old to new", partial(run_check, check, fleet, old, new)))
@@ -112,7 +108,7 @@ def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python3 cluster-tests/releases", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.releases", description=__doc__)
     parser.add_argument("binary", type=Path, help="the new smartswitch binary")
     parser.add_argument("releases", type=Release.parse, nargs="+", metavar="VERSION=BINARY", help="as ops/releases prints them")
     parser.add_argument("--only", action="append", default=[], metavar="TEXT", help="runs the checks with this text in their names")
@@ -122,7 +118,7 @@ def main() -> int:
     if os.geteuid() != 0:
         parser.error("the test needs root for its namespaces and disks")
     for word in options.only:
-        if not any(word in f"{check.__module__}.{check.__name__}" for check in CHECKS):
+        if not any(word in name_of(check) for check in CHECKS):
             parser.error(f"no check has `{word}` in its name")
     if options.folder:
         return int(not test(options.releases[options.index], options.binary.resolve(), options.folder, options.only))

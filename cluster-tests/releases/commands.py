@@ -3,9 +3,9 @@
 import json
 from random import randbytes
 
-from fleet import DEADLINE_S, LENGTH, V0_4, Fleet, Member, wait
-from server import File
-from web import assert_sent_once
+from .fleet import DEADLINE_S, LENGTH, V0_4, Fleet, Member, wait
+from .server import File
+from .web import assert_sent_once
 
 
 def prefetch_and_where(fleet: Fleet, source: Member, reader: Member) -> None:

@@ -2,8 +2,8 @@
 
 from random import randbytes
 
-from fleet import Fleet, Member, wait
-from server import File
+from .fleet import Fleet, Member, wait
+from .server import File
 
 
 def replication(fleet: Fleet, source: Member, reader: Member) -> None:

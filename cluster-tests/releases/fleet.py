@@ -10,10 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from clients import WrongAnswer
-from nodes import FILES_PORT, NUMBERS, Node, start_nodes
-from origins import HOST, MIB
-from server import URL, Server
+from ..soak.clients import WrongAnswer
+from ..soak.nodes import FILES_PORT, NUMBERS, Node, start_nodes
+from ..soak.origins import HOST, MIB
+from .server import URL, Server
 
 Version = tuple[int, ...]
 V0_2 = (0, 2, 0)

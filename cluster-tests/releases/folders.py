@@ -2,7 +2,7 @@
 
 from random import randbytes
 
-from fleet import LENGTH, Fleet, Member, chunks_from
+from .fleet import LENGTH, Fleet, Member, chunks_from
 
 
 def own_folder(_: Fleet, source: Member, reader: Member) -> None:

@@ -7,9 +7,9 @@ import subprocess
 from pathlib import Path
 from random import randbytes
 
-from fleet import LENGTH, Fleet, Member, wait
-from machines import run
-from origins import HOST
+from ..soak.machines import run
+from ..soak.origins import HOST
+from .fleet import LENGTH, Fleet, Member, wait
 
 JARS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "smartswitch/hadoop/jars"
 NAMENODE, DATANODE = "hdfs.server.namenode.NameNode", "hdfs.server.datanode.DataNode"

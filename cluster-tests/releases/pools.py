@@ -3,9 +3,9 @@
 import socket
 from functools import partial
 
-from fleet import DEADLINE_S, Fleet, Member, wait
-from nodes import POOL_PORT
-from origins import HOST, MEMCACHED_PORTS
+from ..soak.nodes import POOL_PORT
+from ..soak.origins import HOST, MEMCACHED_PORTS
+from .fleet import DEADLINE_S, Fleet, Member, wait
 
 # Each check uses several keys, because a key decides its server and its home node.
 KEYS = 8

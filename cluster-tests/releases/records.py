@@ -2,10 +2,10 @@
 
 from random import randbytes
 
-from commands import purge
-from fleet import LENGTH, Fleet, Member, wait
-from server import File
-from web import assert_sent_once
+from .commands import purge
+from .fleet import LENGTH, Fleet, Member, wait
+from .server import File
+from .web import assert_sent_once
 
 
 def restart(node: Member, directory_keys: str = "") -> None:

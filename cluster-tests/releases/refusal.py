@@ -4,8 +4,8 @@ import subprocess
 from pathlib import Path
 from random import randbytes
 
-from fleet import DEADLINE_S, Fleet, Member, wait
-from server import File
+from .fleet import DEADLINE_S, Fleet, Member, wait
+from .server import File
 
 REASON = "runs a release before 0.3.0"
 REMEDY = "install release 0.4.0"

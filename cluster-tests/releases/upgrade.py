@@ -6,11 +6,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import randbytes
 
-from clients import Client, FolderFiles, Key, Keys, LargeFiles, SmallFiles, WebFiles
-from fleet import FAILURES, V0_4, Fleet, Member, wait
-from report import Report
-from server import File
-from web import assert_sent_once
+from ..soak.clients import Client, FolderFiles, Key, Keys, LargeFiles, SmallFiles, WebFiles
+from ..soak.report import Report
+from .fleet import FAILURES, V0_4, Fleet, Member, wait
+from .server import File
+from .web import assert_sent_once
 
 # Requests that each client must complete before a node stops, while it is down, and when it is back.
 REQUESTS = 3

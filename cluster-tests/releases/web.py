@@ -6,10 +6,10 @@ import threading
 from contextlib import ExitStack
 from random import randbytes
 
-from fleet import LENGTH, Fleet, Member
-from nodes import FILES_PORT
-from origins import MIB
-from server import URL, File
+from ..soak.nodes import FILES_PORT
+from ..soak.origins import MIB
+from .fleet import LENGTH, Fleet, Member
+from .server import URL, File
 
 
 def assert_sent_once(files: dict[str, File], source: Member) -> None:

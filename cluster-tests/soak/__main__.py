@@ -16,14 +16,14 @@ from collections.abc import Callable
 from http.client import HTTPException
 from pathlib import Path
 
-from clients import HANG_S, Client, start_clients
-from faults import FAULTS, Scene
-from isolation import isolate
-from nodes import Node, start_nodes
-from operations import departure, restore, upgrade
-from origins import Origins
-from report import Report
-from status import wait_healthy
+from .clients import HANG_S, Client, start_clients
+from .faults import FAULTS, Scene
+from .isolation import isolate
+from .nodes import Node, start_nodes
+from .operations import departure, restore, upgrade
+from .origins import Origins
+from .report import Report
+from .status import wait_healthy
 
 Step = Callable[[Scene], None]
 STEPS = [upgrade, departure, *FAULTS, restore]
@@ -105,7 +105,7 @@ def soak(binary: Path, folder: Path, steps: list[Step], minutes: float, seed: in
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python3 cluster-tests/soak", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.soak", description=__doc__)
     parser.add_argument("binary", type=Path, help="the smartswitch binary")
     parser.add_argument("--minutes", type=float, default=30, help="its length; each fault happens at least once (default: 30)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="repeats the nodes and durations of the faults")

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import BinaryIO
 
-from nodes import FILES_PORT, NUMBERS, POOL_PORT, Node
-from origins import LARGE, LENGTHS, POOLED_LENGTHS, SLICE, Origins, content, is_content
-from report import Report
+from .nodes import FILES_PORT, NUMBERS, POOL_PORT, Node
+from .origins import LARGE, LENGTHS, POOLED_LENGTHS, SLICE, Origins, content, is_content
+from .report import Report
 
 # A request hangs if it takes longer than the longest fault and the recovery from it.
 HANG_S = 60

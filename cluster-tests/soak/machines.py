@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from origins import HOST
+from .origins import HOST
 
 
 def run(*command: object, text: str = "") -> str:

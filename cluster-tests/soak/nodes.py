@@ -10,8 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from machines import Drive, Machine, create_switch, mount_tmpfs, run
-from origins import HOST, MEMCACHED_PORTS, POOLED_ORIGIN_PORT, Origins
+from .machines import Drive, Machine, create_switch, mount_tmpfs, run
+from .origins import HOST, MEMCACHED_PORTS, POOLED_ORIGIN_PORT, Origins
 
 NUMBERS = (1, 2, 3)
 ADMIN_PORT, FILES_PORT, POOL_PORT = 9311, 9340, 11211

@@ -7,12 +7,12 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
-from clients import HANG_S
-from faults import Scene
-from machines import run
-from nodes import FILES_PORT, STOP_S, Node
-from origins import MAX_LENGTH, MIB, content
-from status import members, wait_named, wait_until
+from .clients import HANG_S
+from .faults import Scene
+from .machines import run
+from .nodes import FILES_PORT, STOP_S, Node
+from .origins import MAX_LENGTH, MIB, content
+from .status import members, wait_named, wait_until
 
 
 def upgrade(scene: Scene) -> None:

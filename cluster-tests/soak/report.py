@@ -8,7 +8,7 @@ import time
 from collections import Counter, defaultdict
 from pathlib import Path
 
-from nodes import Node
+from .nodes import Node
 
 RESOURCES = ("memory (MiB)", "of it in tables", "threads", "descriptors")
 # A resource has leveled off if its median in the last third of the faults exceeds that in the middle third by at most its slack.

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from nodes import Node
+from .nodes import Node
 
 # Maximum time until the status shows a change. A lost directory takes about half a minute.
 NOTICE_S = 50

@@ -1,8 +1,7 @@
 """The jobs. Each file has one client, and the public service that it reads."""
 
-from job import Job
-
-from workloads import apt, cargo, containerd, curl, duckdb, go, huggingface, npm, packument, pip, uv
+from ..job import Job
+from . import apt, cargo, containerd, curl, duckdb, go, huggingface, npm, packument, pip, uv
 
 JOBS: list[Job] = [
     pip.Pip(),

@@ -3,11 +3,11 @@
 import subprocess
 from pathlib import Path
 
-from hosts.archives import tar_gz
-from job import Client, Host, Job, Site, payloads
-from messages import to_json
-from nginx import header, location
-from samples import sha256
+from ...web.presets.hosts.archives import tar_gz
+from ...web.presets.messages import to_json
+from ...web.presets.samples import sha256
+from ..job import Client, Host, Job, Site, payloads
+from ..nginx import header, location
 
 INDEX, FILES = Host("index.crates.io", has_links=True, needs_http2=True), Host("static.crates.io", needs_http2=True)
 COUNT, SIZE_KB = 60, 40

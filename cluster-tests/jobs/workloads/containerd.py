@@ -2,12 +2,12 @@
 
 from urllib.parse import urlsplit
 
-from clients.images import containerd_daemon
-from hosts.registries import OCI
-from job import MIB, Client, Host, Job, Site, noise
-from messages import to_json
-from nginx import etag, header, location
-from samples import sha256
+from ...web.presets.clients.images import containerd_daemon
+from ...web.presets.hosts.registries import OCI
+from ...web.presets.messages import to_json
+from ...web.presets.samples import sha256
+from ..job import MIB, Client, Host, Job, Site, noise
+from ..nginx import etag, header, location
 
 REGISTRY = Host("registry-1.docker.io", immutable_paths="/sha256:")
 TOKENS, CDN = Host("auth.docker.io"), Host("production.cloudflare.docker.com")

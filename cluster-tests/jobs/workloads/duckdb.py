@@ -2,8 +2,8 @@
 
 import shlex
 
-from job import PYTHON_PACKAGES, Client, Host, Job, Site
-from sandbox import expect
+from ...web.presets.sandbox import expect
+from ..job import PYTHON_PACKAGES, Client, Host, Job, Site
 
 BUCKET = Host("bucket.example", has_http2=False, immutable_paths="^/", is_sliced=True)
 COLUMNS, GROUPS, GROUP_ROWS = 8, 8, 122_880

@@ -3,11 +3,11 @@
 import base64
 import hashlib
 
-from hosts.archives import zipped
-from job import Client, Host, Job, Site, payloads
-from messages import to_json
-from nginx import header
-from samples import sha256
+from ...web.presets.hosts.archives import zipped
+from ...web.presets.messages import to_json
+from ...web.presets.samples import sha256
+from ..job import Client, Host, Job, Site, payloads
+from ..nginx import header
 
 PROXY = Host("go-modules.example")
 COUNT = 15

@@ -1,11 +1,11 @@
 """`snapshot_download` of a public model. Small files redirect within the hub, and weights to signed URLs of a CDN."""
 
-from clients import PYTHON_CLIENTS
-from hosts.hub import COMMIT, git_id
-from job import MIB, Client, Host, Job, Site, noise
-from messages import to_json
-from nginx import etag, header, location
-from samples import sha256
+from ...web.presets.clients import PYTHON_CLIENTS
+from ...web.presets.hosts.hub import COMMIT, git_id
+from ...web.presets.messages import to_json
+from ...web.presets.samples import sha256
+from ..job import MIB, Client, Host, Job, Site, noise
+from ..nginx import etag, header, location
 
 HUB, CDN = Host("huggingface.co", immutable_paths="/[0-9a-f]{40}"), Host("us.aws.cdn.hf.co", immutable_paths="^/")
 MODEL = "team/model"

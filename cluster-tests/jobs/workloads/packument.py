@@ -3,10 +3,10 @@
 import base64
 import gzip
 
-from job import Client, Host, Job, Site, noise
-from messages import to_json
-from nginx import header
-from sandbox import expect
+from ...web.presets.messages import to_json
+from ...web.presets.sandbox import expect
+from ..job import Client, Host, Job, Site, noise
+from ..nginx import header
 
 SIZE_MB = 10
 

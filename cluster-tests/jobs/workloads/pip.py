@@ -2,9 +2,8 @@
 
 from urllib.parse import urlsplit
 
-from job import PYTHON_PACKAGES, Client, Host, Job, Site, payloads
-
-from workloads.python_index import publish_wheels
+from ..job import PYTHON_PACKAGES, Client, Host, Job, Site, payloads
+from .python_index import publish_wheels
 
 INDEX, FILES = Host("pypi.org", has_links=True), Host("files.pythonhosted.org")
 COUNT, SIZE_KB = 8, 200

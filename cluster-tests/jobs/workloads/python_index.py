@@ -1,10 +1,10 @@
 """An index like PyPI, for pip and uv. A second host has the wheels, and their metadata as separate files (PEP 658)."""
 
-from hosts.archives import wheel_metadata, zipped
-from job import Host, Site
-from messages import to_json
-from nginx import header
-from samples import sha256
+from ...web.presets.hosts.archives import wheel_metadata, zipped
+from ...web.presets.messages import to_json
+from ...web.presets.samples import sha256
+from ..job import Host, Site
+from ..nginx import header
 
 
 def publish_wheels(site: Site, index: Host, files: Host, payloads: dict[str, bytes]) -> None:

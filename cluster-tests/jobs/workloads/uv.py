@@ -1,8 +1,7 @@
 """`uv pip install` from an index like PyPI. Unlike pip, uv sends its requests concurrently."""
 
-from job import PYTHON_PACKAGES, Client, Host, Job, Site, payloads
-
-from workloads.python_index import publish_wheels
+from ..job import PYTHON_PACKAGES, Client, Host, Job, Site, payloads
+from .python_index import publish_wheels
 
 # With pip's hosts, a cold cache would already have connections to the origin.
 INDEX = Host("python-index.example", has_links=True)

@@ -9,16 +9,16 @@ import sys
 import tempfile
 from pathlib import Path
 
-import sandbox
-from hosts import HOSTS, OPEN_TO_CLIENTS
-from internet import Internet
-from life import Life
-from report import Report
-from rows import ROWS
+from . import sandbox
+from .hosts import HOSTS, OPEN_TO_CLIENTS
+from .internet import Internet
+from .life import Life
+from .report import Report
+from .rows import ROWS
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.web.presets", description=__doc__)
     parser.add_argument("binary", type=Path)
     parser.add_argument("rows", nargs="*", help="names of rows, or patterns such as 'hub-*'; default: all but the long rows")
     parser.add_argument("--turns", type=int, default=1, help="how many turns of the disk the pins must outlast")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, unquote
 
-from samples import sample_in
+from .samples import sample_in
 
 # Minimum length of a body that a host compresses.
 MIN_GZIP_BYTES = 1000

@@ -2,13 +2,13 @@
 
 from dataclasses import dataclass, field
 
-from clients import Client, files, images, models, packages
-from clients.models import HuggingfaceHub
-from hosts.files import ACCESS_KEY
-from hosts.hub import TOKEN
-from hosts.registries import LOGIN
-from nodes import Mirror
-from samples import sample_for
+from .clients import Client, files, images, models, packages
+from .clients.models import HuggingfaceHub
+from .hosts.files import ACCESS_KEY
+from .hosts.hub import TOKEN
+from .hosts.registries import LOGIN
+from .nodes import Mirror
+from .samples import sample_for
 
 
 @dataclass

@@ -45,7 +45,7 @@ def enter() -> None:
     if os.environ.pop("PRESETS_IN_SANDBOX", None):
         return
     unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
-    os.execvpe("unshare", [*unshare, sys.executable, "-B", *sys.argv], {**os.environ, "PRESETS_IN_SANDBOX": "1"})
+    os.execvpe("unshare", [*unshare, sys.executable, "-B", *sys.orig_argv[1:]], {**os.environ, "PRESETS_IN_SANDBOX": "1"})
 
 
 class Shell:

@@ -6,12 +6,14 @@ use cluster_tests::loopback::tied;
 
 use crate::support::SMARTSWITCH;
 
-const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-tests/web/presets");
+const PROGRAM: &str = "cluster-tests.web.presets";
 
 fn run(options: &[&str]) {
     let arguments: Vec<String> =
-        ["-B", PROGRAM, SMARTSWITCH].iter().chain(options).map(ToString::to_string).collect();
-    assert!(tied(Path::new("python3"), &arguments).unwrap().status().unwrap().success());
+        ["-B", "-m", PROGRAM, SMARTSWITCH].iter().chain(options).map(ToString::to_string).collect();
+    let mut python = tied(Path::new("python3"), &arguments).unwrap();
+    python.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    assert!(python.status().unwrap().success());
 }
 
 #[test]

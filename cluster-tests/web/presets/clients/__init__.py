@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from samples import payload
-from sandbox import CACHE, Sandbox, Shell, expect
-from settings import Settings
+from ..samples import payload
+from ..sandbox import CACHE, Sandbox, Shell, expect
+from ..settings import Settings
 
 # The line of a script that lets Python find the clients that `ops/setup` has installed.
 PYTHON_CLIENTS = f"export PYTHONPATH='{CACHE}/web/python'"

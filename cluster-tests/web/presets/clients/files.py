@@ -1,8 +1,7 @@
 """Clients of plain files: curl, git-lfs, and those of S3."""
 
-from samples import PAYLOAD_BYTES, payload, sha256
-
-from clients import PYTHON_CLIENTS, Machine
+from ..samples import PAYLOAD_BYTES, payload, sha256
+from . import PYTHON_CLIENTS, Machine
 
 AWS = "export AWS_DEFAULT_REGION=eu-west-1 AWS_EC2_METADATA_DISABLED=true AWS_MAX_ATTEMPTS=1"
 

@@ -4,11 +4,10 @@ import contextlib
 import json
 import re
 
-from hosts.registries import has_operator_token
-from samples import payload, sha256
-from sandbox import Shell, expect
-
-from clients import Machine
+from ..hosts.registries import has_operator_token
+from ..samples import payload, sha256
+from ..sandbox import Shell, expect
+from . import Machine
 
 UNUSED_PLUGINS = ["grpc.v1.cri", "internal.v1.opt", "snapshotter.v1.aufs", "snapshotter.v1.overlayfs"]
 

@@ -2,10 +2,9 @@
 
 from dataclasses import dataclass
 
-from hosts.hub import COMMIT, WEIGHTS, files, small_file_location
-from sandbox import CACHE
-
-from clients import PYTHON_CLIENTS, Machine
+from ..hosts.hub import COMMIT, WEIGHTS, files, small_file_location
+from ..sandbox import CACHE
+from . import PYTHON_CLIENTS, Machine
 
 JAVASCRIPT = """
 const { downloadFile, listFiles } = require("@huggingface/hub");

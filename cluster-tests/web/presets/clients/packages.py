@@ -3,11 +3,10 @@
 import subprocess
 from pathlib import Path
 
-from hosts import checksums
-from hosts.archives import jar
-from sandbox import CACHE, expect
-
-from clients import Machine
+from ..hosts import checksums
+from ..hosts.archives import jar
+from ..sandbox import CACHE, expect
+from . import Machine
 
 # The line of a script that puts helm, conda, micromamba and pixi into the PATH.
 CONDA_FORGE = f"PATH='{CACHE}/conda-forge/bin':$PATH"

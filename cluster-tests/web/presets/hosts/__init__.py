@@ -3,7 +3,7 @@
 A mock that names no source follows only the protocol that its client needs. Hosts below `.example` stand for an operator's own servers.
 """
 
-from hosts import checksums, files, hub, packages, pytorch, registries
+from . import checksums, files, hub, packages, pytorch, registries
 
 HOSTS = checksums.HOSTS | files.HOSTS | hub.HOSTS | packages.HOSTS | pytorch.HOSTS | registries.HOSTS
 # Anonymous clients of Docker Hub fetch their own tokens. The firewall blocks all other hosts.

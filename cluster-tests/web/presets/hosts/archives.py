@@ -7,8 +7,8 @@ import io
 import tarfile
 import zipfile
 
-from messages import to_json
-from samples import payload
+from ..messages import to_json
+from ..samples import payload
 
 
 def tar(files: dict[str, bytes]) -> bytes:

@@ -9,10 +9,9 @@ import tempfile
 import zipfile
 from pathlib import Path
 
-from messages import Host, Request, Response
-from samples import sample_for, sha256
-
-from hosts import archives
+from ..messages import Host, Request, Response
+from ..samples import sample_for, sha256
+from . import archives
 
 NAME = "sum.golang.org"
 # The only module in the log. The URL of a tile names no module, so samples cannot have logs of their own.

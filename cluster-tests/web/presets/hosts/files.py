@@ -3,8 +3,8 @@
 import random
 from urllib.parse import unquote
 
-from messages import Host, Request, Response, static, to_json
-from samples import payload, sha256
+from ..messages import Host, Request, Response, static, to_json
+from ..samples import payload, sha256
 
 ACCESS_KEY = "MADEUPKEY"
 # The length of a file of filler. It exceeds that of a sample.

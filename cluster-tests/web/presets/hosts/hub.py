@@ -6,8 +6,8 @@ import re
 import secrets
 from urllib.parse import quote
 
-from messages import Host, Request, Response, static, to_json
-from samples import payload, sha256
+from ..messages import Host, Request, Response, static, to_json
+from ..samples import payload, sha256
 
 COMMIT = "c0" * 20
 TOKEN = "hf_made_up"

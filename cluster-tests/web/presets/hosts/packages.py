@@ -4,10 +4,9 @@ import base64
 import hashlib
 import secrets
 
-from messages import MIN_GZIP_BYTES, Host, Request, Response, static, to_json
-from samples import payload, sha256
-
-from hosts import archives
+from ..messages import MIN_GZIP_BYTES, Host, Request, Response, static, to_json
+from ..samples import payload, sha256
+from . import archives
 
 IMMUTABLE = {"Cache-Control": "public, max-age=31536000, immutable"}
 

@@ -1,9 +1,8 @@
 """The Python indexes of PyTorch and NVIDIA. Their pages and many of their wheels are `no-store` (astral-sh/uv#15481, astral-sh/uv#17164)."""
 
-from messages import Host, Request, Response, static
-from samples import sha256
-
-from hosts import archives
+from ..messages import Host, Request, Response, static
+from ..samples import sha256
+from . import archives
 
 NO_STORE = {"Cache-Control": "no-cache, no-store"}
 # The folders to which PyTorch's pages link (pytorch/ci-infra#660). The end of a sample's name chooses one.

@@ -7,8 +7,8 @@ import re
 import secrets
 from dataclasses import dataclass
 
-from messages import Host, Request, Response, static, to_json
-from samples import payload, sha256
+from ..messages import Host, Request, Response, static, to_json
+from ..samples import payload, sha256
 
 OCI = "application/vnd.oci.image"
 LOGIN = "operator:made-up-password"
