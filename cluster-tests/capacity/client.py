@@ -4,9 +4,10 @@ import ctypes
 import http.client
 from contextlib import closing
 
+from ..expectations import expect
 from ..soak.nodes import FILES_PORT
 from ..soak.origins import is_content
-from ..web.presets.sandbox import TIMEOUT_S, expect
+from ..web.presets.sandbox import TIMEOUT_S
 from .cache import Cache
 
 LIBC = ctypes.CDLL(None)

@@ -5,7 +5,8 @@ import ctypes
 import time
 from pathlib import Path
 
-from ..web.presets.sandbox import Shell, expect
+from ..expectations import expect
+from ..web.presets.sandbox import Shell
 
 
 def cpu_seconds(server: Shell) -> float:

@@ -7,8 +7,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from ..expectations import Failure, expect
 from ..web.presets.nodes import SHARED_PORT
-from ..web.presets.sandbox import Failure, Sandbox, Shell, expect
+from ..web.presets.sandbox import Sandbox, Shell
 from .clock import Clock, expect_ahead
 from .cpu import cpu_seconds
 from .job import Client, Job

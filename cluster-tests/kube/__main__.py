@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from ..pci.expectations import Failure
+from ..expectations import Failure
 from ..soak.isolation import isolate
 from . import cgroups, failures, lifecycle, managed
 from .cluster import Cluster

@@ -13,7 +13,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..pci.expectations import eventually, expect
+from ..expectations import expect
+from ..pci.waiting import eventually
 from . import cgroups
 from .commands import TIMEOUT_S, run
 

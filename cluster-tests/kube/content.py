@@ -10,7 +10,7 @@ import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..pci.expectations import expect
+from ..expectations import expect
 from .commands import run
 
 # The registry behind all names in files/nginx.conf.

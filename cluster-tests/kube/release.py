@@ -4,7 +4,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from ..pci.expectations import eventually, expect
+from ..expectations import expect
+from ..pci.waiting import eventually
 from .cluster import Cluster, Machine
 from .commands import TIMEOUT_S, get, run
 from .content import Origins

@@ -2,12 +2,16 @@
 
 import re
 import subprocess
-import time
-from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+
+from .. import expectations
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 120
+
+# Commands and requests may fail while a test waits.
+wait = partial(expectations.wait, timeout_s=DEADLINE_S, interval_s=0.2, tolerated=(OSError, subprocess.SubprocessError))
 
 
 def blocks(page: str, language: str) -> dict[str, list[str]]:
@@ -15,18 +19,3 @@ def blocks(page: str, language: str) -> dict[str, list[str]]:
     sections = re.split(r"^## ", (ROOT / "docs" / page).read_text(), flags=re.MULTILINE)
     block = re.compile(rf"^```{language}\n(.*?)^```", re.MULTILINE | re.DOTALL)
     return {section.splitlines()[0]: found for section in sections if (found := block.findall(section))}
-
-
-def wait(what: str, condition: Callable[[], object]) -> float:
-    """Polls until the condition holds, and returns the seconds that took. Commands and requests may fail meanwhile."""
-    began = time.monotonic()
-    while True:
-        cause = None
-        try:
-            if condition():
-                return time.monotonic() - began
-        except (OSError, subprocess.SubprocessError) as error:
-            cause = error
-        if time.monotonic() > began + DEADLINE_S:
-            raise TimeoutError(f"waited {DEADLINE_S} s for {what}") from cause
-        time.sleep(0.2)

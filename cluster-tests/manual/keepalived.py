@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from contextlib import closing
 from http.client import HTTPConnection
@@ -81,7 +82,9 @@ def upgrades_keep_the_address(active: Server, standby: Server) -> None:
 def fails_over(title: str, standby: Server, fault: Callable[[], object]) -> float:
     assert not standby.has_address(), "the standby has the address before the fault"
     fault()
-    seconds = wait(f"service after {title}", lambda: standby.has_address() and is_served())
+    began = time.monotonic()
+    wait(f"service after {title}", lambda: standby.has_address() and is_served())
+    seconds = time.monotonic() - began
     print(f"{title}: the standby served after {seconds:.1f} s")
     return seconds
 

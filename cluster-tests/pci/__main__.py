@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from ..expectations import Failure
 from ..soak.isolation import isolate
 from . import access, bond, rack, service, switching, vlan, watchdog
-from .expectations import Failure
 from .guest import IMAGE, Guest
 
 # Maximum time for the boot and all checks.

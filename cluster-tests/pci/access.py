@@ -1,7 +1,7 @@
 """The package gives the service access to its ports, and `smartswitch check` names what is missing."""
 
+from ..expectations import expect
 from . import rack, service
-from .expectations import expect
 from .guest import Guest
 from .hosts import host
 

@@ -8,7 +8,7 @@ import socket
 import subprocess
 from pathlib import Path
 
-from .expectations import expect
+from ..expectations import expect
 
 IMAGE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "smartswitch/pci-guest"
 # The block device from which the guest reads the attached file.

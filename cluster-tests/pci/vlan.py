@@ -3,11 +3,12 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from ..expectations import expect
 from . import service
-from .expectations import eventually, expect
 from .guest import Guest
 from .hosts import Host, host
 from .rack import MEMBERS, Cable
+from .waiting import eventually
 
 SECTIONS = """
 [content]

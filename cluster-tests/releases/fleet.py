@@ -3,13 +3,13 @@
 import http.client
 import json
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from .. import expectations
 from ..soak.clients import WrongAnswer
 from ..soak.nodes import FILES_PORT, NUMBERS, Node, start_nodes
 from ..soak.origins import HOST, MIB
@@ -27,6 +27,9 @@ LENGTH = 3 * MIB + 17
 UNAVAILABLE = (OSError, http.client.HTTPException, subprocess.SubprocessError)
 FAILURES = (*UNAVAILABLE, AssertionError, WrongAnswer, LookupError, ValueError)
 
+# A server may be unavailable while a check waits, but a wrong answer fails at once.
+wait = partial(expectations.wait, timeout_s=DEADLINE_S, interval_s=0.05, tolerated=UNAVAILABLE)
+
 
 class Release(NamedTuple):
     version: Version
@@ -36,21 +39,6 @@ class Release(NamedTuple):
     def parse(text: str) -> "Release":
         version, binary = text.split("=", 1)
         return Release(tuple(map(int, version.split("."))), Path(binary).resolve())
-
-
-def wait(what: str, condition: Callable[[], object], timeout_s: float = DEADLINE_S) -> None:
-    """Polls until the condition holds. A server may be unavailable meanwhile, but a wrong answer fails at once."""
-    deadline = time.monotonic() + timeout_s
-    while True:
-        cause = None
-        try:
-            if condition():
-                return
-        except UNAVAILABLE as error:
-            cause = error
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {timeout_s} s for {what}") from cause
-        time.sleep(0.05)
 
 
 class Member(Node):

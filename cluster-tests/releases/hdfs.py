@@ -47,7 +47,7 @@ def start_once(home: Path) -> None:
     with (home / "log").open("a") as log:
         for server in (NAMENODE, DATANODE):
             subprocess.Popen(java(home, server), stdout=log, stderr=log)
-    wait("the DataNode", lambda: "processReport" in (home / "log").read_text(), START_S)
+    wait("the DataNode", lambda: "processReport" in (home / "log").read_text(), timeout_s=START_S)
 
 
 def cached_block(fleet: Fleet, source: Member, reader: Member) -> None:

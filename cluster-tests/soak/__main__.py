@@ -16,6 +16,7 @@ from collections.abc import Callable
 from http.client import HTTPException
 from pathlib import Path
 
+from ..expectations import wait
 from .clients import HANG_S, Client, start_clients
 from .faults import FAULTS, Scene
 from .isolation import isolate
@@ -35,30 +36,37 @@ LONGEST_FAULT_S = 25
 FILL_S, OVERTIME_S = 300, 1200
 
 
+def expect_no_crash(report: Report) -> None:
+    if report.has_crash:
+        raise ChildProcessError("a node has crashed")
+
+
 def wait_for_service(clients: list[Client], since: float, calm_s: float, report: Report) -> tuple[float, str]:
     """Waits until each client has been served without a failure for `calm_s`.
 
     Returns the seconds from `since` until that began, and the client that was the last."""
     for client in clients:
         client.forget_service(since)
-    while True:
+
+    def steady_service() -> tuple[float, str]:
         served = [client.served_since for client in clients]
-        now = time.monotonic()
-        if None not in served and now >= max(served) + calm_s:
+        if None not in served and time.monotonic() >= max(served) + calm_s:
             return max(served) - since, str(clients[served.index(max(served))])
-        if now > since + HANG_S + calm_s or report.has_crash:
-            waiting = [f"{client}: {client.failure}" for client in clients if client.served_since is None]
-            raise TimeoutError(f"no steady service after {now - since:.0f} s: {'; '.join(waiting[:3])}")
-        time.sleep(0.1)
+        expect_no_crash(report)
+        waiting = [f"{client}: {client.failure}" for client in clients if client.served_since is None]
+        raise ConnectionError("; ".join(waiting[:3]))
+
+    return wait("steady service", steady_service, timeout_s=HANG_S + calm_s, interval_s=0.1, tolerated=(ConnectionError,))
 
 
 def fill(origins: Origins, nodes: list[Node], report: Report) -> None:
     """Waits until each node evicts from its drives, and then lowers the rate of new files."""
-    deadline = time.monotonic() + FILL_S
-    while not all(report.counter("evicted", [node]) for node in nodes):
-        if time.monotonic() > deadline or report.has_crash:
-            raise TimeoutError("the caches do not evict")
-        time.sleep(0.5)
+
+    def all_evict() -> bool:
+        expect_no_crash(report)
+        return all(report.counter("evicted", [node]) for node in nodes)
+
+    wait("the caches to evict", all_evict, timeout_s=FILL_S, interval_s=0.5)
     origins.is_filling = False
 
 

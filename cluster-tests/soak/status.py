@@ -2,14 +2,17 @@
 
 import json
 import subprocess
-import time
-from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+from ..expectations import wait
 from .nodes import Node
 
 # Maximum time until the status shows a change. A lost directory takes about half a minute.
 NOTICE_S = 50
+
+# A condition may raise a ConnectionError to say why it does not hold yet.
+wait_until = partial(wait, timeout_s=NOTICE_S, interval_s=0.5, tolerated=(ConnectionError,))
 
 
 def members(observer: Node) -> dict[int, dict[str, Any]]:
@@ -21,21 +24,6 @@ def members(observer: Node) -> dict[int, dict[str, Any]]:
     if done.returncode != any(node["health"] != "healthy" for node in nodes):
         raise subprocess.SubprocessError(f"`status --all` at {observer} exits with {done.returncode} for {nodes}")
     return {int(node["id"], 16): node for node in nodes}
-
-
-def wait_until(what: str, condition: Callable[[], bool]) -> None:
-    """Polls until the condition holds. It may raise a ConnectionError to say why it does not hold yet."""
-    deadline = time.monotonic() + NOTICE_S
-    while True:
-        reason = ""
-        try:
-            if condition():
-                return
-        except ConnectionError as error:
-            reason = f": {error}"
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {NOTICE_S} s for {what}{reason}")
-        time.sleep(0.5)
 
 
 def wait_named(observer: Node, victim: Node, text: str) -> str:

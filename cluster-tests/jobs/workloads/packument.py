@@ -3,8 +3,8 @@
 import base64
 import gzip
 
+from ...expectations import expect
 from ...web.presets.messages import to_json
-from ...web.presets.sandbox import expect
 from ..job import Client, Host, Job, Site, noise
 from ..nginx import header
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from ...expectations import Failure, expect
 from .clients import Machine
 from .hosts.files import FILLER_MIB
 from .internet import Internet
@@ -15,7 +16,7 @@ from .nodes import CAPACITY_MIB, Mirror, Node, peers_like
 from .report import Report
 from .rows import ROWS, Row
 from .samples import PAYLOAD_BYTES, sample_for
-from .sandbox import CommandFailed, Failure, Sandbox, expect
+from .sandbox import CommandFailed, Sandbox
 
 # The bytes that an origin may send for a sample that is not cached.
 ONE_COPY = range(PAYLOAD_BYTES, PAYLOAD_BYTES * 105 // 100)

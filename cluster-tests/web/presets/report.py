@@ -3,8 +3,8 @@
 import textwrap
 from collections import defaultdict
 
+from ...expectations import Failure
 from .internet import Exchange
-from .sandbox import Failure
 
 # Maximum number of lines that a failure shows of the client's output, and of the origin's requests.
 MAX_LINES = 8

@@ -6,9 +6,12 @@ import shlex
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+
+from ... import expectations
+from ...expectations import Failure, expect
 
 # The address of all hosts for a node. Clients get another one, so a mock knows who is asking.
 FOR_NODES = "127.0.0.2"
@@ -19,25 +22,11 @@ TIMEOUT_S = 90
 # The folder into which `ops/setup` installs clients.
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "smartswitch")
 
-
-class Failure(Exception):
-    """An expectation of the test does not hold."""
+wait = partial(expectations.wait, timeout_s=TIMEOUT_S, interval_s=0.02)
 
 
 class CommandFailed(Failure):
     """A command has ended with an error. The message is its output."""
-
-
-def expect(condition: object, message: str) -> None:
-    if not condition:
-        raise Failure(message)
-
-
-def wait(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        expect(time.monotonic() < deadline, f"timed out waiting for {what}")
-        time.sleep(0.02)
 
 
 def enter() -> None:
