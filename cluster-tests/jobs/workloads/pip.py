@@ -2,21 +2,15 @@
 
 from urllib.parse import urlsplit
 
-from ..job import PYTHON_PACKAGES, Client, Host, Job, Site, payloads
-from .python_index import publish_wheels
-
-INDEX, FILES = Host("pypi.org", has_links=True), Host("files.pythonhosted.org")
-COUNT, SIZE_KB = 8, 200
+from ..job import PYTHON_PACKAGES, Client, Host
+from .python_index import InstallWheels
 
 
-class Pip(Job):
-    name, workload = "pip", f"{COUNT} wheels of {SIZE_KB} KB"
-    hosts = (INDEX, FILES)
-    node_keys = f"kind = 'packages'\nlinks = ['{FILES.url}']"
+class Pip(InstallWheels):
+    name = "pip"
 
-    def publish(self, site: Site) -> None:
-        self.payloads = payloads(COUNT, SIZE_KB * 1000)
-        publish_wheels(site, INDEX, FILES, self.payloads)
+    def __init__(self) -> None:
+        super().__init__(Host("pypi.org", has_links=True), Host("files.pythonhosted.org"), count=8, size_kb=200)
 
     def run(self, client: Client) -> None:
         options = f"--disable-pip-version-check --retries 0 --target site --index-url {client.url}/simple"

@@ -3,13 +3,29 @@
 from ...web.presets.hosts.archives import wheel_metadata, zipped
 from ...web.presets.messages import to_json
 from ...web.presets.samples import sha256
-from ..job import Host, Site
+from ..job import Host, Job, Site, payloads
 from ..nginx import header
 
 
-def publish_wheels(site: Site, index: Host, files: Host, payloads: dict[str, bytes]) -> None:
+class InstallWheels(Job):
+    """A job that installs `count` wheels from the host `index`, which links to the host `files`."""
+
+    def __init__(self, index: Host, files: Host, count: int, size_kb: int) -> None:
+        self.workload = f"{count} wheels of {size_kb} KB"
+        self.hosts = (index, files)
+        self.node_keys = f"kind = 'packages'\nlinks = ['{files.url}']"
+        self.count = count
+        self.size_kb = size_kb
+
+    def publish(self, site: Site) -> None:
+        index, files = self.hosts
+        self.payloads = payloads(self.count, self.size_kb * 1000)
+        publish_wheels(site, index, files, self.payloads)
+
+
+def publish_wheels(site: Site, index: Host, files: Host, contents: dict[str, bytes]) -> None:
     """Publishes a page and a wheel for each payload."""
-    for name, data in payloads.items():
+    for name, data in contents.items():
         file, metadata = f"{name}-1.0.0-py3-none-any.whl", wheel_metadata(name)
         facts = {"METADATA": metadata, "WHEEL": b"Wheel-Version: 1.0\nRoot-Is-Purelib: true\n", "RECORD": b""}
         wheel = zipped({f"{name}/data": data} | {f"{name}-1.0.0.dist-info/{key}": text for key, text in facts.items()})
