@@ -189,6 +189,11 @@ impl Follower {
         self.is_idle() && (self.is_at_end || now >= self.used_at + LINGER)
     }
 
+    /// Returns the size of the object, if the read has reached its end and no request waits.
+    pub(crate) fn finished_length(&self) -> Option<u64> {
+        (self.is_idle() && self.is_at_end).then_some(self.length)
+    }
+
     /// Whether the read is at the origin because holders lacked some bytes. They may have others.
     pub(crate) fn has_passed_holders(&self) -> bool {
         !self.lacking.is_empty() && self.source(Stripe::Even) == Some(Source::Origin)

@@ -13,7 +13,7 @@ use std::time::Duration;
 use naming::{Digest, Name, NameRef, NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::Stripe;
 use crate::arbiter::{Arbiter, arbiter_of};
@@ -36,6 +36,10 @@ const ROUND_TRIPS: u32 = 4;
 const MAX_SILENT_ARBITERS: usize = 3;
 /// How long bytes that are under way may still come from a former source.
 const GRACE: Duration = Duration::from_millis(500);
+/// Maximum size of an object whose last claim waits for a batch. For such an object, a claim costs about as much as the transfer.
+const MAX_BATCHED_BYTES: u64 = 64 << 10;
+/// How long a batch collects last claims.
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// The routes of a node, and its job as an arbiter.
 pub struct Routes {
@@ -46,6 +50,8 @@ pub struct Routes {
     pub(crate) pools: Mutex<Pools>,
     crowds: Mutex<Crowds>,
     silent_peers: AtomicU64,
+    /// When the current batch of last claims is sent.
+    batch_at: Mutex<Instant>,
     /// Present once [`Self::hand_over`] runs.
     holdings: OnceLock<handover::Holdings>,
 }
@@ -93,15 +99,15 @@ pub(crate) struct Waiting<'a> {
 
 impl Routes {
     pub(crate) fn new(fabric: Fabric) -> Arc<Self> {
-        let (open, experience, pools, crowds, silent_peers) = Default::default();
         Arc::new(Self {
             fabric,
-            open,
-            experience,
+            open: Mutex::default(),
+            experience: Mutex::default(),
             arbiter: Arbiter::new(),
-            pools,
-            crowds,
-            silent_peers,
+            pools: Mutex::default(),
+            crowds: Mutex::default(),
+            silent_peers: AtomicU64::new(0),
+            batch_at: Mutex::new(Instant::now()),
             holdings: OnceLock::new(),
         })
     }
@@ -201,6 +207,16 @@ impl Routes {
             self.experience.lock().note_pong(began, node);
         }
         is_answered
+    }
+
+    /// Returns when the current batch is sent. Claims that are sent at the same time share datagrams and wake-ups on both nodes.
+    fn join_batch(&self) -> Instant {
+        let now = Instant::now();
+        let mut batch_at = self.batch_at.lock();
+        if *batch_at <= now {
+            *batch_at = now + BATCH_DELAY;
+        }
+        *batch_at
     }
 
     /// Sends a claim to the object's arbiter, which is remembered in `arbiter`. `None` if the arbiter of a running read is silent once.
@@ -431,6 +447,7 @@ impl Shared {
         let mut arbiter = None;
         let mut pause = FIRST_PAUSE;
         loop {
+            self.wait_for_batch().await;
             let claim = self.claim();
             let answer = self.routes.send(&claim, &mut arbiter).await;
             if claim.is_done {
@@ -457,9 +474,24 @@ impl Shared {
             while self
                 .update(|follower, now| now < next && !follower.needs_source() && !follower.is_done(now))
             {
-                _ = tokio::time::timeout_at(next, self.needs_claim.notified()).await;
+                _ = timeout_at(next, self.needs_claim.notified()).await;
             }
             pause = PERIOD.min(2 * pause);
+        }
+    }
+
+    /// Delays the last claim of a small object until its batch is sent, or until a reader needs a new source.
+    async fn wait_for_batch(&self) {
+        let is_small = self.follower().finished_length().is_some_and(|length| length <= MAX_BATCHED_BYTES);
+        // Readers find a later version through this route, so it must then stay open.
+        if !is_small || self.next.get().is_some() {
+            return;
+        }
+        // A new reader must not get the old sources meanwhile.
+        self.close();
+        let batch_at = self.routes.join_batch();
+        while self.update(|follower, now| now < batch_at && !follower.needs_source()) {
+            _ = timeout_at(batch_at, self.needs_claim.notified()).await;
         }
     }
 

@@ -45,6 +45,31 @@ fn a_crowd_costs_the_origin_one_copy() {
     });
 }
 
+#[test]
+fn small_files_send_their_last_claims_together_and_are_shared_meanwhile() {
+    const FILES: u32 = 60;
+    const SMALL: u64 = 4096;
+    with_trees(async |fleet, _| {
+        let began = Instant::now();
+        let read_twice = async |number: u32| {
+            let file = fleet.with_file(number, SMALL);
+            sleep(number * Duration::from_millis(5)).await;
+            file.download(0, 0..SMALL).await;
+            file.download(1, 0..SMALL).await;
+        };
+        join_all((0..FILES).map(read_twice)).await;
+        let periods = began.elapsed().as_millis() as usize / 100 + 1;
+        sleep(SECOND).await;
+
+        assert_eq!(fleet.server.sent.load(Relaxed), u64::from(FILES) * SMALL);
+        let mut times = fleet.world.nodes()[0].last_claims.lock().unwrap().clone();
+        // The node is the arbiter of the other files.
+        assert!(times.len() > FILES as usize / 2, "{} claims", times.len());
+        times.dedup();
+        assert!(times.len() <= periods, "{} batches in {periods} periods", times.len());
+    });
+}
+
 /// Takes a third of each node's budget, so that new transfers get no read-ahead.
 fn use_budgets(fleet: &Fleet) -> Vec<Reservation> {
     let budgets = fleet.world.nodes().iter().map(|node| node.content.budget());

@@ -57,6 +57,17 @@ impl Fleet {
         Arc::new(Self { world, server: WebServer::new(), object: Object { name, length: LENGTH }, limits })
     }
 
+    /// Returns the same nodes and server, with another file.
+    pub(crate) fn with_file(&self, number: u32, length: u64) -> Arc<Self> {
+        let name = format!("/web/b/{number}/v=1").parse().unwrap();
+        Arc::new(Self {
+            world: self.world.clone(),
+            server: Arc::clone(&self.server),
+            object: Object { name, length },
+            limits: self.limits.iter().map(|_| ConnectionLimit::new(32)).collect(),
+        })
+    }
+
     /// Requests a range at a node with a valid token, and waits for the status line.
     pub(crate) async fn begin(self: &Arc<Self>, node: usize, range: Range<u64>) -> Download {
         let request = RangeRequest {
@@ -119,7 +130,7 @@ struct RangeRequest {
 
 impl RangeRequest {
     fn is_whole(&self) -> bool {
-        self.range == (0..LENGTH)
+        self.range == (0..self.fleet.object.length)
     }
 
     /// Returns the reader once its first bytes are there.

@@ -176,6 +176,9 @@ impl Peers for Network {
         within: Duration,
     ) -> BoxFuture<'a, Result<Assignment, PeerError>> {
         let to = self.other(node);
+        if claim.is_done {
+            self.this().last_claims.lock().unwrap().push(Instant::now());
+        }
         let answer = async move {
             if to.is_old.load(Relaxed) {
                 return Err(PeerError::Unsupported);

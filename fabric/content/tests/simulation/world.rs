@@ -103,6 +103,8 @@ pub(crate) struct Node {
     /// Requests that it has sent or answered, and the claims among those that it has answered.
     pub(crate) messages: AtomicU64,
     pub(crate) claims: AtomicU64,
+    /// The times at which it has sent the last claim of a read.
+    pub(crate) last_claims: Mutex<Vec<Instant>>,
 }
 
 impl Node {
@@ -165,6 +167,7 @@ impl World {
                 is_old: AtomicBool::new(false),
                 messages: AtomicU64::new(0),
                 claims: AtomicU64::new(0),
+                last_claims: Mutex::default(),
             }
         };
         assert!(world.0.nodes.set(nodes.into_iter().enumerate().map(node).collect()).is_ok());
