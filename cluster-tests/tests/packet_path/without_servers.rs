@@ -11,7 +11,7 @@ use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
 use cluster_tests::wait;
 use std::net::UdpSocket;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use test_kit::streams::datagrams::are_whole;
 use test_kit::streams::{DETERMINISTIC, Reply, binary, difference, seed, text as streams_text, unix};
 
@@ -153,10 +153,8 @@ impl Datagrams {
         socket.connect(server).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         let this = Self(socket);
-        let deadline = Instant::now() + IN_TIME;
-        while this.mark().and_then(|()| this.0.recv(&mut [0; 64])).is_err() {
-            assert!(Instant::now() < deadline, "no answer from {server}");
-        }
+        let answers = || this.mark().and_then(|()| this.0.recv(&mut [0; 64])).is_ok();
+        wait::until_true(format!("an answer from {server}"), IN_TIME, answers).unwrap();
         this.0.set_read_timeout(Some(IN_TIME)).unwrap();
         this
     }

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::support::{DEADLINE, Node, assert_has, fresh_directory, make_authority, write_config};
+use cluster_tests::wait::until_counting_pauses;
 use fabric_quic::{Builder, Config, Files, Identity, Messages, SendError, Services, Unreachable};
 use naming::NodeId;
+use tokio::runtime::Runtime;
 
 /// What the node's peers send with; its number is part of the protocol.
 const REQUEST: Messages = Messages::new(3, "directory-request");
@@ -45,49 +47,47 @@ fn configuration(place: &Path) -> String {
 }
 
 /// Connects to the node as node 2 of this authority; why not, if it does not come about.
-async fn connect(authority: &Path, address: SocketAddr) -> Result<(), String> {
+fn connect(authority: &Path, address: SocketAddr) -> Result<(), String> {
+    let runtime = Runtime::new().unwrap();
+    let _context = runtime.enter();
     let identity = Identity::open(&files(authority, 2)).unwrap();
     let mut services = Services::default();
     let _inbox = services.messages(&REQUEST);
     let endpoint =
         Builder::new(identity, Config::default(), services).bind("127.0.0.1:0".parse().unwrap()).unwrap();
     endpoint.set_addresses(id(1), &[address]).unwrap();
-    let deadline = std::time::Instant::now() + DEADLINE;
-    let outcome = loop {
+    let what = "a connection, or a reason why there is none";
+    let outcome = until_counting_pauses(what, DEADLINE, Duration::from_millis(5), || {
         // Whatever it says: there is a connection, or none. Again and again, lest the reason why not is over unseen.
         let sent = endpoint.send(id(1), &REQUEST, Vec::new().into());
         if let Err(SendError::Unreachable(Unreachable::Resting { why, .. })) = sent {
-            break Err(why.to_string());
+            return Some(Err(why.to_string()));
         }
-        if endpoint.connections() > 0 {
-            break Ok(());
-        }
-        assert!(std::time::Instant::now() < deadline, "no connection, and no reason why not");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    };
-    endpoint.close().await;
-    outcome
+        (endpoint.connections() > 0).then_some(Ok(()))
+    });
+    runtime.block_on(endpoint.close());
+    outcome.unwrap()
 }
 
-#[tokio::test]
-async fn a_reload_takes_on_what_is_in_the_files_unless_it_is_of_no_use() {
+#[test]
+fn a_reload_takes_on_what_is_in_the_files_unless_it_is_of_no_use() {
     let (old, new, place) = (authority(), authority(), fresh_directory());
     install(&old, &place);
     let node = Node::start_file(&write_config("certificates", &configuration(&place)));
     let address = node.address("directory ");
-    connect(&old, address).await.unwrap();
-    let why = connect(&new, address).await.unwrap_err();
+    connect(&old, address).unwrap();
+    let why = connect(&new, address).unwrap_err();
     assert!(why.contains("UnknownIssuer"), "{why}");
 
     // What is half there changes nothing.
     std::fs::write(place.join("node.crt"), "-----BEGIN CERTIFICATE-----\n").unwrap();
     assert_has(&node.run("reload", 1), &["node.crt"]);
-    connect(&old, address).await.unwrap();
+    connect(&old, address).unwrap();
 
     install(&new, &place);
     node.run("reload", 0);
-    connect(&new, address).await.unwrap();
-    let why = connect(&old, address).await.unwrap_err();
+    connect(&new, address).unwrap();
+    let why = connect(&old, address).unwrap_err();
     assert!(why.contains("UnknownIssuer"), "{why}");
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_tests::config::{fabric_section, peer_section};
 use cluster_tests::loopback::free_address;
+use cluster_tests::wait::until_counting_pauses;
 use nix::sys::signal::Signal;
 
 use crate::support::{Node, assert_has, fresh_directory, make_authority};
@@ -48,15 +49,13 @@ impl Site {
 /// Repeats a command until it ends with `code` and prints `words`. Returns its output.
 pub(crate) fn wait_for(node: &Node, command: &str, code: i32, words: &str) -> String {
     let mut text = String::new();
-    for _ in 0..360 {
+    let waited = until_counting_pauses(command, Duration::from_secs(90), Duration::from_millis(250), || {
         let output = node.command(command).output().unwrap();
         text = String::from_utf8(output.stdout).unwrap();
-        if output.status.code() == Some(code) && text.contains(words) {
-            return text;
-        }
-        std::thread::sleep(Duration::from_millis(250));
-    }
-    panic!("`{command}` does not end with {code} and `{words}`: {text}");
+        (output.status.code() == Some(code) && text.contains(words)).then_some(())
+    });
+    assert!(waited.is_ok(), "`{command}` does not end with {code} and `{words}`: {text}");
+    text
 }
 
 /// Waits for a fault of the directory, and checks that all views have it while the node serves.

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_tests::loopback::{Service, free_address};
+use cluster_tests::wait::until_counting_pauses;
 use serde_json::{Value, json};
 
 use super::{fresh_directory, said};
@@ -80,12 +81,11 @@ impl Browser {
     /// Waits until a JavaScript expression is true.
     #[track_caller]
     pub fn wait(&self, condition: &str) {
-        let began = Instant::now();
-        while self.evaluate(&format!("Boolean({condition})")) != true {
-            let page = || self.evaluate("document.body.innerText");
-            assert!(began.elapsed() < DEADLINE, "not true: {condition}\n{}\n{:?}", page(), self.errors());
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let is_true = || self.evaluate(&format!("Boolean({condition})")) == true;
+        let pause = Duration::from_millis(100);
+        let waited = until_counting_pauses(condition, DEADLINE, pause, || is_true().then_some(()));
+        let page = || self.evaluate("document.body.innerText");
+        assert!(waited.is_ok(), "not true: {condition}\n{}\n{:?}", page(), self.errors());
     }
 
     /// Waits until an element shows all `pieces`. Any white space counts as one space.

@@ -16,6 +16,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use cluster_tests::wait::{MAX_PAUSE, until_counting_pauses};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -233,17 +234,8 @@ pub fn is_served(mut client: impl Read + Write) -> bool {
 
 /// Asks again and again until there is an answer. Who is asked may need the processor; and a virtual machine may stand still
 /// for long, which is why only the pauses count toward the deadline.
-pub fn wait<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let mut slept = Duration::ZERO;
-    while slept < MAX_WAIT {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        let pause = (slept / 4).clamp(Duration::from_millis(1), Duration::from_millis(20));
-        std::thread::sleep(pause);
-        slept += pause;
-    }
-    panic!("waited in vain for {what}");
+pub fn wait<T>(what: &str, ask: impl FnMut() -> Option<T>) -> T {
+    until_counting_pauses(what, MAX_WAIT, MAX_PAUSE, ask).unwrap_or_else(|error| panic!("{error}"))
 }
 
 pub fn resident_bytes(pid: u32) -> u64 {
