@@ -171,6 +171,21 @@ fn root_a_congested_port_refuses_frames_and_later_sends_those_that_it_took() {
     }
 }
 
+/// A TAP has no queue toward the kernel, so only one that is down refuses frames.
+#[test]
+fn root_frames_that_the_host_does_not_take_are_freed_and_counted() {
+    let bench = bench(HugePages::Auto);
+    let _pair = Pair::new("h");
+    let (ports, mut io) = bench.open_one(&["net_host0,iface=host0,mac=02:00:00:00:00:02"]);
+    let burst = || (0..50).map(|number| bench.packet(&frame(number, 60))).collect::<Packets<Mbuf>>();
+    assert_eq!(io.transmit(NEAR, &mut burst()), 50);
+    ip(&["link", "set", "host0", "up"]);
+    assert_eq!(io.transmit(NEAR, &mut burst()), 0);
+    let statistics = ports.statistics(NEAR).unwrap();
+    assert_eq!((statistics.tx_errors, statistics.tx_packets), (50, 50));
+    bench.assert_all_returned();
+}
+
 fn tc(line: &str) {
     assert!(Command::new("tc").args(line.split(' ')).status().unwrap().success(), "tc {line}");
 }

@@ -171,6 +171,19 @@ fn only_own_tickets_from_a_function_count() {
 }
 
 #[test]
+fn a_full_queue_to_other_nodes_drops_and_counts() {
+    let mut rig = Rig::new();
+    let mut of_other_node = rig.follow(&[0, FIRST, SECOND], query());
+    // The ticket begins with its issuer.
+    of_other_node[query().len()] ^= 1;
+    for _ in 0..rig.1.outbox.capacity() + 3 {
+        assert_eq!(rig.pass(SECOND, &of_other_node), []);
+    }
+    assert_eq!(rig.counted(1, "no_room"), 3);
+    rig.follow(&[0, FIRST, SECOND], query());
+}
+
+#[test]
 fn only_the_nodes_own_connections_skip_the_functions() {
     let mut rig = Rig::new();
     rig.1.fabric_port.store(99, Relaxed);
