@@ -1,10 +1,11 @@
 //! The ends of all certificates that a configuration names, for `check`, the log and the metrics.
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use fabric_quic::pki::{date, facts};
 use naming_directory_part::JoinedFiles;
+use node_budget::unix_time;
 use node_part::config::{Document, Span};
 use node_part::metrics::Metrics;
 use node_part::node::Node;
@@ -135,7 +136,7 @@ impl Certificate {
             ("section", self.file.section.trim_matches(['[', ']'])),
             ("file", &self.file.path.to_string_lossy()),
         ];
-        let ends = self.ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        let ends = unix_time(self.ends).as_secs_f64();
         metrics.gauge(
             "smartswitch_certificate_expires_seconds",
             "Unix time at which a certificate expires.",

@@ -33,9 +33,10 @@ mod setup;
 mod tls;
 mod tokens;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use naming_directory_part::FABRIC_PORT;
+use node_budget::unix_time;
 
 /// The port that `init` and `join` write into `[join]`.
 const JOIN_PORT: u16 = 6365;
@@ -43,5 +44,5 @@ const JOIN_PORT: u16 = 6365;
 const CERTIFICATE_LIFE: Duration = Duration::from_secs(365 * 86_400);
 
 fn unix(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    unix_time(time).as_secs()
 }

@@ -17,7 +17,7 @@ use hdfs_bridge::login::Account;
 use hdfs_bridge::proto::{Block, EncryptionKey, Token};
 use hdfs_bridge::token;
 use naming::Digest;
-use node_budget::limit;
+use node_budget::{limit, unix_time};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use subtle::ConstantTimeEq as _;
@@ -164,7 +164,7 @@ impl Known {
 
 /// Whether a time has passed, since 1970.
 fn is_over(time: Option<Duration>) -> bool {
-    time.is_some_and(|time| time <= SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+    time.is_some_and(|time| time <= unix_time(SystemTime::now()))
 }
 
 /// The identifier of a token names the block, so it is enough.

@@ -1,13 +1,14 @@
 //! Writes datagrams that match a filter into their topic.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use kafka_protocol::indexmap::IndexMap;
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
+use node_budget::unix_time;
 use node_part::Draining;
 use stream::datagram::Mailbox;
 use tokio::time::{sleep, timeout};
@@ -77,7 +78,7 @@ pub(crate) async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mai
 }
 
 fn take(mailbox: &Mailbox) -> Vec<Record> {
-    let timestamp = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64);
+    let timestamp = unix_time(SystemTime::now()).as_millis() as i64;
     let (mut records, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH
         && let Some(value) = mailbox.take(Bytes::copy_from_slice)

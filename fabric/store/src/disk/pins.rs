@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use naming::{Name, NameRef};
-use node_budget::limit;
+use node_budget::{limit, unix_time};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Disk;
@@ -258,7 +258,7 @@ impl Disk {
 }
 
 pub(super) fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    unix_time(SystemTime::now()).as_secs()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ mod udp;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use fabric_switch::Clock;
 use memcached_kernel::KernelPath;
@@ -21,6 +21,7 @@ use memcached_server::session::stats::{Listen, ServerFacts};
 use memcached_server::store::disk::{Stretch, Wanted};
 use memcached_server::store::{Limits, Now, Store};
 use node_budget::Budget;
+use node_budget::unix_time;
 use node_part::GRACE;
 use node_part::limits::{Clients, PerClient};
 use node_part::listen::{self, ListenError};
@@ -147,7 +148,7 @@ impl Shared {
 
 impl StoreClock {
     fn now(self) -> Now {
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let unix = unix_time(SystemTime::now()).as_secs();
         Now { at: self.0.now(), unix }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
@@ -24,6 +24,7 @@ use memcached_packet::pool::{NodeAddress, Pool, Server};
 use memcached_packet::{HELD_PACKETS, MemcachedSwitch, PoolState, Pools};
 use memcached_server::session;
 use nix::time::{ClockId, clock_gettime};
+use node_budget::unix_time;
 use parking_lot::Mutex;
 
 use crate::config::{self, Config};
@@ -188,7 +189,7 @@ impl Functions for PathPools {
                 }
             }
         }
-        let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let unix = unix_time(SystemTime::now());
         self.embedded_pools.iter().for_each(|state| state.set_calendar(now, unix));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use fabric_dataplane::time::Nanos;
 use ipnet::IpNet;
@@ -14,6 +14,7 @@ use memcached_proxy::limits::ClientLimits;
 use memcached_proxy::pool::{Deadlines, Pool, Server};
 use memcached_proxy::route::{Destination, Route, Shadow, Share};
 use memcached_proxy::{FrontendId, SharedPool, SharedRoute};
+use node_budget::unix_time;
 use node_part::limits::Clients;
 use node_part::tls::{Acceptor, Connector};
 
@@ -239,7 +240,7 @@ fn settings(pool: &config::Pool, tcp: &PoolTcp, now: Nanos) -> Result<Pool, Pass
 }
 
 fn limits(frontend: &Frontend, now: Nanos) -> ClientLimits {
-    let unix = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+    let unix = unix_time(SystemTime::now()).as_secs();
     ClientLimits {
         rate: frontend.rate,
         max_value: frontend.max_value.map(|size| size.0 as usize),

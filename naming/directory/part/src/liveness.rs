@@ -2,11 +2,12 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use naming::Location;
 use naming_directory::catalog;
 use naming_directory_client::client::Liveness;
+use node_budget::unix_time;
 use tokio::time::Instant;
 
 use crate::{Directory, DirectoryId, beginning};
@@ -75,5 +76,5 @@ pub(super) async fn keep(directory: Arc<Directory>) {
 
 /// Returns the age of a restored directory, whose generation is the time of the restore.
 fn time_since_restore(directory: DirectoryId) -> Duration {
-    UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(Duration::from_millis(directory.generation))
+    unix_time(SystemTime::now()).saturating_sub(Duration::from_millis(directory.generation))
 }

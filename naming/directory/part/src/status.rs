@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use naming_directory::catalog::VERSION;
 use naming_directory_client::ShardId;
 use naming_directory_transport::wire;
+use node_budget::unix_time;
 use node_part::metrics::Metrics;
 use serde::Serialize;
 
@@ -84,7 +85,7 @@ impl Directory {
             metrics.counter(&format!("smartswitch_fabric_{name}_total"), help, &[], value);
         }
         if let Some(endpoint) = self.link.endpoint() {
-            let expires = endpoint.certificate_expires().duration_since(UNIX_EPOCH).unwrap_or_default();
+            let expires = unix_time(endpoint.certificate_expires());
             let help = "Unix time at which the node's certificate expires.";
             metrics.gauge("smartswitch_fabric_certificate_expires_seconds", help, &[], expires.as_secs_f64());
         }

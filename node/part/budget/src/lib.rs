@@ -12,10 +12,11 @@
 //! | `lane` | backpressure for work that cannot do without a large buffer |
 //! | [`limit`] | the memory limit of the process, and the capacities that follow it |
 //! | `pins` | counts the cached chunks that wait for slow clients |
+//! | `time` | [`unix_time`]: converts a time, without reading the clock |
 //!
 //! Caches are not counted here: each has a `memory` of its own.
 //!
-//! The byte limiter and the counters are here because cores can use this crate, while `node-part` is too heavy for them.
+//! The byte limiter, the counters and Unix time are here because cores can use this crate, while `node-part` is too heavy for them.
 
 mod bandwidth;
 pub mod cgroup;
@@ -23,6 +24,7 @@ mod counters;
 mod lane;
 pub mod limit;
 mod pins;
+mod time;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,6 +35,7 @@ pub use bandwidth::ByteLimiter;
 pub use counters::Counter;
 pub use lane::{Lane, Permit};
 pub use pins::PIECE_BYTES;
+pub use time::unix_time;
 
 /// The purpose of a reservation. A lower priority leaves more of the budget to the higher ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 //! A number is the time of the file's change in microseconds since 1970, so it outlasts a restart, and fits the 53 bits that JavaScript
 //! reads. Its last digits come from a hash of the version, because files can have the same time.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use naming::{Name, NameRef};
-use node_budget::limit;
+use node_budget::{limit, unix_time};
 use parking_lot::Mutex;
 use quick_cache::unsync::Cache;
 
@@ -32,7 +32,7 @@ impl Numbering {
             Some((last_hash, number)) if last_hash == hash => return number,
             last => last.map_or(0, |(_, number)| number),
         };
-        let now = || SystemTime::now().duration_since(UNIX_EPOCH).ok().and_then(|now| number_at(now, hash));
+        let now = || number_at(unix_time(SystemTime::now()), hash);
         // An older file has replaced a newer one, for example by a symbolic link.
         let number = number_at(changed, hash).filter(|number| *number > last).or_else(now);
         let number = number.unwrap_or(0).max(last + 1);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime};
 
 use axum::http::HeaderMap;
 use fabric_content::tracked::Tracked;
@@ -12,7 +12,7 @@ use fabric_web::record::{self, DecodeError};
 use fabric_web::{Access, Record, Request, Sha256};
 use naming::Name;
 use naming::component::ComponentType;
-use node_budget::limit;
+use node_budget::{limit, unix_time};
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -329,8 +329,7 @@ impl Records {
         let is_stored = variants.iter().any(is_kept);
         let mut removed: Vec<_> =
             variants.extract_if(.., |entry| !is_kept(entry) && outdated(&entry.1)).collect();
-        *version = (*version + 1)
-            .max(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64);
+        *version = (*version + 1).max(unix_time(SystemTime::now()).as_nanos() as u64);
         if !is_stored
             && let Some(record) = new
             && let Ok(name) = record::prefix(key)

@@ -7,6 +7,7 @@ use fabric_content::job_log::{JobLog, LogFull, MissedPin, Purge};
 use naming::NodeId;
 use naming_directory::catalog::records::SINCE_VERSION;
 use naming_directory_part::{Record, RecordError};
+use node_budget::unix_time;
 use node_part::BoxError;
 use prost::Message as _;
 use tokio::sync::Mutex;
@@ -40,7 +41,7 @@ fn parse(record: Option<&Record>) -> Result<JobLog, &'static str> {
 }
 
 pub(super) fn now_s() -> u64 {
-    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+    unix_time(SystemTime::now()).as_secs()
 }
 
 impl ContentPart {

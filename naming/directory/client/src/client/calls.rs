@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use naming::NodeId;
 use naming_directory::DirectoryId;
 use naming_directory_transport::wire::response::Body;
+use node_budget::unix_time;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
@@ -40,7 +41,7 @@ pub(crate) struct Call<'a> {
 impl Calls {
     pub(crate) fn new(followed: watch::Receiver<Option<DirectoryId>>) -> Self {
         // The ids must differ from those of an earlier run of this node.
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now = unix_time(SystemTime::now());
         Self { followed, next: AtomicU64::new(now.as_micros() as u64), sinks: Mutex::default() }
     }
 

@@ -3,10 +3,11 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::SystemTime;
 
 use naming::NodeId;
 use naming_directory::DirectoryId;
+use node_budget::unix_time;
 
 use super::StoreError;
 use super::identity::{self, Identity, StoreId};
@@ -100,7 +101,7 @@ pub(crate) fn known_directories(path: &Path) -> Vec<DirectoryId> {
 pub(crate) fn next_generation(path: &Path, source: DirectoryId) -> DirectoryId {
     let later = known_directories(path).into_iter().filter(|known| known.supersedes(source));
     let newest = later.max_by_key(|known| known.generation).unwrap_or(source);
-    newest.restored(UNIX_EPOCH.elapsed().unwrap_or_default())
+    newest.restored(unix_time(SystemTime::now()))
 }
 
 /// Follows links. If the store is a link to another disk, its replacement belongs on that disk.
