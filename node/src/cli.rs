@@ -10,6 +10,7 @@ use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueHint};
 
 use memcached_server::store::MIN_MEMORY_BYTES;
+use node_part::admin::AdminOption;
 use node_part::config::ByteSize;
 use node_part::config::size::NotASize;
 use node_part::kind::Commands;
@@ -148,8 +149,8 @@ pub struct RunOptions {
 #[derive(Debug, Args)]
 pub struct TopOptions {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
-    pub admin: String,
+    #[command(flatten)]
+    pub admin: AdminOption,
     /// Seconds between two looks.
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = seconds)]
     pub interval: f64,

@@ -47,7 +47,7 @@ struct Status {
 /// # Errors
 /// If the node cannot be asked, or the terminal cannot be drawn on.
 pub fn top(options: &TopOptions) -> Result<(), Box<dyn Error>> {
-    let node = Admin::new(&options.admin);
+    let node = options.admin.client();
     let interval = Duration::from_secs_f64(options.interval);
     let before = status(&node)?;
     if options.once {

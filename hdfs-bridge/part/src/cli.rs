@@ -5,7 +5,7 @@ use std::error::Error;
 use clap::{Args, Subcommand};
 use hdfs_bridge::bypass::Bypass;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use node_part::admin::{Admin, say};
+use node_part::admin::{Admin, AdminOption, say};
 use node_part::terminal::Escaped;
 use serde::Deserialize;
 
@@ -14,18 +14,12 @@ use crate::status::{HdfsStatus, NameNodeStatus};
 
 /// Options of `hdfs`.
 #[derive(Debug, Args)]
+#[command(mut_arg("url", |admin| admin.global(true)))]
 pub struct HdfsOptions {
     #[command(subcommand)]
     command: Command,
-    /// The node's admin server.
-    #[arg(
-        long = "admin",
-        id = "url",
-        global = true,
-        value_name = "URL",
-        default_value = node_part::admin::DEFAULT_URL
-    )]
-    admin: String,
+    #[command(flatten)]
+    admin: AdminOption,
 }
 
 #[derive(Debug, Subcommand)]
@@ -58,7 +52,7 @@ struct NodeStatus {
 /// # Errors
 /// If no node answers, or it has no bridge for HDFS.
 pub fn hdfs(options: &HdfsOptions) -> Result<(), Box<dyn Error>> {
-    let admin = Admin::new(&options.admin);
+    let admin = options.admin.client();
     match &options.command {
         Command::Status { json } => status(&admin, *json),
         Command::Prefetch { path, user } => {

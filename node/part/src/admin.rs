@@ -4,6 +4,7 @@ use std::error::Error;
 use std::io::{BufRead, BufReader, Read};
 use std::time::Duration;
 
+use clap::Args;
 use reqwest::blocking::{Client, Response};
 use reqwest::{Method, StatusCode, Url};
 use serde::de::DeserializeOwned;
@@ -11,7 +12,7 @@ use serde::de::DeserializeOwned;
 pub use crate::terminal::say;
 
 /// The default of the option `--admin` of all commands.
-pub const DEFAULT_URL: &str = "http://127.0.0.1:9311";
+const DEFAULT_URL: &str = "http://127.0.0.1:9311";
 /// Header that every request has that changes something. Pages of other sites cannot send it.
 pub const CHANGE_HEADER: &str = "x-smartswitch";
 /// The environment variable with the token that allows changes.
@@ -20,6 +21,22 @@ pub const TOKEN_VARIABLE: &str = "SMARTSWITCH_TOKEN";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change may take: a new member of the directory has to catch up first.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The option `--admin`, for `#[command(flatten)]`. A command changes its help or makes it global with `mut_arg("url", ..)`.
+#[derive(Debug, Args)]
+pub struct AdminOption {
+    /// The node's admin server.
+    // The id is not `admin`: clap hands global values up to `smartswitch`, whose `--admin` is an address.
+    #[arg(long = "admin", value_name = "URL", default_value = DEFAULT_URL)]
+    pub url: String,
+}
+
+impl AdminOption {
+    /// Returns a client of the admin server.
+    pub fn client(&self) -> Admin {
+        Admin::new(&self.url)
+    }
+}
 
 /// A node's admin server.
 pub struct Admin {

@@ -19,7 +19,7 @@ use naming::NodeId;
 use naming_directory_part::revocation::RevokeError;
 use node_join::{Id, Token};
 use node_part::BoxError;
-use node_part::admin::{Admin, say};
+use node_part::admin::{AdminOption, say};
 use node_part::kind::Outcome;
 use serde::{Deserialize, Serialize};
 
@@ -43,18 +43,12 @@ Run these on the first node, while it runs; `revoke --node` works on any node. A
 /// Options of `token`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
+#[command(mut_arg("url", |admin| admin.global(true).help("The first node's admin server")))]
 pub(super) struct TokenOptions {
     #[command(subcommand)]
     command: TokenCommand,
-    /// The first node's admin server.
-    #[arg(
-        id = "url",
-        long = "admin",
-        global = true,
-        value_name = "URL",
-        default_value = node_part::admin::DEFAULT_URL
-    )]
-    admin: String,
+    #[command(flatten)]
+    admin: AdminOption,
 }
 
 #[derive(Debug, Subcommand)]
@@ -142,7 +136,7 @@ fn seconds(text: &str) -> Result<u64, &'static str> {
 }
 
 pub(super) fn token(options: &TokenOptions) -> Outcome {
-    let admin = Admin::new(&options.admin);
+    let admin = options.admin.client();
     match &options.command {
         TokenCommand::Create { ttl, json } => {
             let token: Token = admin.post("/api/join/tokens", &[("ttl_s", ttl.to_string())])?;

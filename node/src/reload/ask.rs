@@ -4,7 +4,7 @@ use std::error::Error;
 use std::path::PathBuf;
 
 use clap::Args;
-use node_part::admin::Admin;
+use node_part::admin::AdminOption;
 use node_part::config::difference::TakesEffect;
 use node_part::terminal::{say, say_lines};
 
@@ -25,8 +25,8 @@ A file with errors changes nothing: the command ends with 1 and says what is wro
 #[command(after_help = EXAMPLES)]
 pub struct ReloadOptions {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
-    pub admin: String,
+    #[command(flatten)]
+    pub admin: AdminOption,
     /// Ask at this Unix socket of the service if it exists, and not at the admin server.
     #[arg(long, value_name = "PATH", conflicts_with = "dry_run")]
     pub socket: Option<PathBuf>,
@@ -48,7 +48,7 @@ pub fn reload(options: &ReloadOptions) -> Result<(), Box<dyn Error>> {
         Some(path) if path.exists() => socket::ask::<Result<Report, String>>(path, socket::RELOAD)?
             .ok_or("the node has not answered")??,
         // After an upgrade of the package, the running node may be of a release without the socket.
-        _ => Admin::new(&options.admin).post("/api/reload", &dry_run)?,
+        _ => options.admin.client().post("/api/reload", &dry_run)?,
     };
     if options.json {
         say(format_args!("{}", serde_json::to_string(&report)?));

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use node_part::admin::Admin;
+use node_part::admin::{Admin, AdminOption};
 use node_part::terminal::{say, say_lines};
 use serde_json::json;
 
@@ -61,9 +61,8 @@ pub(crate) struct ApplyOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
-    admin: String,
+    #[command(flatten)]
+    admin: AdminOption,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -88,7 +87,7 @@ impl ConfigCommand {
 }
 
 fn show(target: &Target, query: &Parameters) -> Result<(), Box<dyn Error>> {
-    let shown: Shown = Admin::new(&target.admin).get(SHOW, query)?;
+    let shown: Shown = target.admin.client().get(SHOW, query)?;
     if target.json {
         say(format_args!("{}", json!(shown)));
         return Ok(());
@@ -100,7 +99,7 @@ fn show(target: &Target, query: &Parameters) -> Result<(), Box<dyn Error>> {
 }
 
 fn change(target: &Target, path: &str, mut query: Parameters, dry_run: bool) -> Result<(), Box<dyn Error>> {
-    let admin = Admin::new(&target.admin);
+    let admin = target.admin.client();
     query.push(("dry_run", dry_run.to_string()));
     let outcome: Outcome = admin.post(path, &query)?;
     if !target.json {

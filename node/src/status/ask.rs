@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 
 use clap::Args;
-use node_part::admin::{Admin, say};
+use node_part::admin::{AdminOption, say};
 use node_part::report::Traffic;
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +17,8 @@ use super::{NodeStatus, PartStatus};
     after_help = "Ends with 1 if a part waits for something, or has a fault such as a failed disk. With --all, also if a node is down or silent, or disagrees with others about a pool."
 )]
 pub struct StatusOptions {
-    /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
-    admin: String,
+    #[command(flatten)]
+    admin: AdminOption,
     /// Print JSON: {"node": {...}, "parts": [{"name", "runs", "serves", "troubles", "faults"}]}. With --all:
     /// {"node", "nodes", "zones", "traffic", "transfers", "notes"}.
     #[arg(long)]
@@ -50,7 +49,7 @@ pub fn status(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
     if options.all {
         return status_of_all(options);
     }
-    let status: Status = Admin::new(&options.admin).get("/api/status", &[])?;
+    let status: Status = options.admin.client().get("/api/status", &[])?;
     if options.json {
         say(format_args!("{}", serde_json::to_string(&status)?));
     } else {
@@ -71,7 +70,7 @@ pub fn status(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
 }
 
 fn status_of_all(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
-    let admin = Admin::new(&options.admin);
+    let admin = options.admin.client();
     let fleet: Fleet =
         admin.get("/api/fleet", &[]).map_err(|error| match admin.get::<Status>("/api/status", &[]) {
             Ok(Status { node, .. }) if node.version == "0.1.0" => {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use node_part::admin::Admin;
+use node_part::admin::AdminOption;
 use node_part::terminal::{say, say_error};
 
 use super::{Outcome, UpgradeError, Upgraded};
@@ -37,8 +37,8 @@ pub(crate) const UNKNOWN_ROUTE: &str = "this node has no part in";
 #[command(after_help = EXAMPLES)]
 pub struct UpgradeOptions {
     /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
-    pub admin: String,
+    #[command(flatten)]
+    pub admin: AdminOption,
     /// Ask at this Unix socket of the service if it exists, and not at the admin server.
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
@@ -80,7 +80,7 @@ pub fn upgrade(options: &UpgradeOptions) -> Result<ExitCode, Box<dyn Error>> {
 fn ask(options: &UpgradeOptions) -> Result<Option<Outcome>, Box<dyn Error>> {
     match &options.socket {
         Some(path) if path.exists() => socket::ask(path, socket::UPGRADE),
-        _ => match Admin::new(&options.admin).post("/api/upgrade", &[]) {
+        _ => match options.admin.client().post("/api/upgrade", &[]) {
             Err(error) if error.to_string().starts_with(UNKNOWN_ROUTE) => Ok(None),
             answer => answer,
         },

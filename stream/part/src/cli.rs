@@ -4,7 +4,7 @@ use std::error::Error;
 
 use clap::{Args, Subcommand};
 use indicatif::HumanBytes;
-use node_part::admin::{Admin, say};
+use node_part::admin::{AdminOption, say};
 use serde::Deserialize;
 
 use crate::filters::FilterStatus;
@@ -13,18 +13,12 @@ use crate::trial::Trial;
 
 /// Options of `stream`.
 #[derive(Debug, Args)]
+#[command(mut_arg("url", |admin| admin.global(true)))]
 pub struct StreamOptions {
     #[command(subcommand)]
     command: Command,
-    /// The node's admin server.
-    #[arg(
-        long = "admin",
-        id = "url",
-        global = true,
-        value_name = "URL",
-        default_value = node_part::admin::DEFAULT_URL
-    )]
-    admin: String,
+    #[command(flatten)]
+    admin: AdminOption,
     /// Print JSON.
     #[arg(long, global = true)]
     json: bool,
@@ -60,7 +54,7 @@ struct NodeStatus {
 /// # Errors
 /// If no node answers, or it has no Kafka, or the predicate cannot be tried.
 pub fn stream(options: &StreamOptions) -> Result<(), Box<dyn Error>> {
-    let admin = Admin::new(&options.admin);
+    let admin = options.admin.client();
     let NodeStatus { kafka, filters } = admin.get("/api/status", &[])?;
     if let (Command::Status, false) = (&options.command, options.json) {
         filters.iter().for_each(show_filter);

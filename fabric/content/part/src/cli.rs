@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use axum::http::{HeaderName, HeaderValue};
 use clap::{Args, ValueHint};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use node_part::admin::Admin;
+use node_part::admin::AdminOption;
 use node_part::terminal::{Escaped, say_error};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde_json::Value;
@@ -94,9 +94,8 @@ pub struct PathOptions {
 
 #[derive(Debug, Args)]
 struct NodeOptions {
-    /// The node's admin server.
-    #[arg(long = "admin", id = "url", value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
-    admin: String,
+    #[command(flatten)]
+    admin: AdminOption,
 }
 
 impl GetOptions {
@@ -109,12 +108,12 @@ impl GetOptions {
 impl NodeOptions {
     /// Asks the node what a path stands for. `None` if it does not tell, as nodes of earlier releases do not.
     fn describe(&self, path: &str) -> Option<Description> {
-        Admin::new(&self.admin).get("/api/content/describe", &[("path", encode(path))]).ok()
+        self.admin.client().get("/api/content/describe", &[("path", encode(path))]).ok()
     }
 
     /// Returns a client of the node's HTTP server.
     fn client(&self) -> Result<Client, Box<dyn Error>> {
-        Client::for_files(self.listener()?.0, &self.admin).map_err(|error| error as _)
+        Client::for_files(self.listener()?.0, &self.admin.url).map_err(|error| error as _)
     }
 
     /// Returns the URL of the node's HTTP server, if the operator's credentials may go there.
@@ -135,7 +134,7 @@ impl NodeOptions {
 
     /// Returns the address of the node's HTTP server, and whether it has TLS.
     fn listener(&self) -> Result<(SocketAddr, bool), Box<dyn Error>> {
-        let status: Value = Admin::new(&self.admin).get("/api/status", &[])?;
+        let status: Value = self.admin.client().get("/api/status", &[])?;
         let listen = status.pointer("/content/listen").and_then(Value::as_str);
         let listen = listen.ok_or("this node has no content: add [content] to its configuration")?;
         let mut listen: SocketAddr = listen.parse()?;
@@ -148,8 +147,8 @@ impl NodeOptions {
 
     /// Returns the address of the admin server's machine. Of several it prefers IPv4, which `0.0.0.0` serves.
     fn host(&self) -> Result<IpAddr, Box<dyn Error>> {
-        let scheme = if self.admin.contains("://") { "" } else { "http://" };
-        let addresses = reqwest::Url::parse(&format!("{scheme}{}", self.admin))?.socket_addrs(|| None)?;
+        let scheme = if self.admin.url.contains("://") { "" } else { "http://" };
+        let addresses = reqwest::Url::parse(&format!("{scheme}{}", self.admin.url))?.socket_addrs(|| None)?;
         Ok(addresses.iter().min_by_key(|address| address.is_ipv6()).ok_or("--admin has no address")?.ip())
     }
 }

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
-use node_part::admin::{Admin, say};
+use node_part::admin::{AdminOption, say};
 use serde::{Deserialize, Serialize};
 
 /// Options of `functions`.
 #[derive(Debug, clap::Args)]
 pub struct FunctionsOptions {
-    /// The node's admin server.
-    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
-    admin: String,
+    #[command(flatten)]
+    admin: AdminOption,
     /// Print JSON: [{"name", "served_by", "runs_on", "if_gone", "rules", "packets"}].
     #[arg(long)]
     json: bool,
@@ -41,7 +40,7 @@ struct Status {
 /// # Errors
 /// If the node cannot be asked.
 pub fn functions(options: &FunctionsOptions) -> Result<(), Box<dyn Error>> {
-    let functions = Admin::new(&options.admin).get::<Status>("/api/status", &[])?.external_functions;
+    let functions = options.admin.client().get::<Status>("/api/status", &[])?.external_functions;
     if options.json {
         say(format_args!("{}", serde_json::to_string(&functions)?));
     } else if functions.is_empty() {

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueHint};
 use naming::{Name, NodeId};
-use node_part::admin::{Admin, say};
+use node_part::admin::{Admin, AdminOption, say};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -57,20 +57,14 @@ Never empty a data folder: `pki` may hold the only copy of the CA's key.";
 /// Options of `directory`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
+#[command(mut_arg("url", |admin| admin.global(true)))]
 pub struct DirectoryOptions {
     /// What to do.
     #[command(subcommand)]
     pub command: DirectoryCommand,
     /// The node's admin server.
-    // An id of its own: clap hands global values up to `smartswitch`, whose `--admin` is an address.
-    #[arg(
-        id = "url",
-        long = "admin",
-        global = true,
-        value_name = "URL",
-        default_value = node_part::admin::DEFAULT_URL
-    )]
-    pub admin: String,
+    #[command(flatten)]
+    pub admin: AdminOption,
     /// Print JSON.
     #[arg(long, global = true)]
     pub json: bool,
@@ -186,7 +180,7 @@ pub struct StoreOptions {
 /// # Errors
 /// If it cannot be done; the message says what to do.
 pub fn directory(options: &DirectoryOptions) -> Result<(), Box<dyn Error>> {
-    let (admin, json) = (Admin::new(&options.admin), options.json);
+    let (admin, json) = (options.admin.client(), options.json);
     match &options.command {
         DirectoryCommand::Status => {
             let overview: Overview = admin.get("/api/directory", &[])?;

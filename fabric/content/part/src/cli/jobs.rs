@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::HumanBytes;
-use node_part::admin::Admin;
 use parking_lot::Mutex;
 
 use super::collections::{self, Collection, File};
@@ -46,7 +45,7 @@ pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
 /// # Errors
 /// If a node may still have a copy.
 pub fn forget(options: &ForgetOptions) -> Result<(), Box<dyn Error>> {
-    let (admin, mut progress) = (Admin::new(&options.node.admin), Progress::hidden());
+    let (admin, mut progress) = (options.node.admin.client(), Progress::hidden());
     for path in collections::prefixes(&options.path, options.node.describe(&options.path))? {
         let file = File { path: encode(&path), length: None };
         let query = [("path", file.path.clone()), ("nodes", options.nodes.clone())];
@@ -142,7 +141,7 @@ impl Job<'_> {
         let mut query = vec![("path", file.path.clone()), ("nodes", nodes.to_owned())];
         query.extend(self.options.pin.map(|seconds| ("pin_s", seconds.to_string())));
         let route = if self.options.pin.is_some() { "/api/content/pin" } else { "/api/content/get" };
-        Admin::new(&self.options.node.admin).post_text(route, &query, headers, |line| {
+        self.options.node.admin.client().post_text(route, &query, headers, |line| {
             handle(serde_json::from_str(line)?);
             Ok(())
         })

@@ -6,7 +6,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use httpdate::fmt_http_date;
 use indicatif::HumanBytes;
-use node_part::admin::Admin;
 use node_part::terminal::{say, say_error};
 
 use super::{PathOptions, encode};
@@ -41,7 +40,7 @@ pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
 }
 
 fn list_cached(options: &PathOptions) -> Result<(), Box<dyn Error>> {
-    let (admin, query) = (Admin::new(&options.node.admin), [("path", encode(&options.path))]);
+    let (admin, query) = (options.node.admin.client(), [("path", encode(&options.path))]);
     let entries: Vec<CachedEntry> = admin.post("/api/content/cached", &query).or_else(|refusal| {
         admin
             .get("/api/content/cached", &query)

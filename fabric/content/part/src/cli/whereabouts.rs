@@ -53,7 +53,7 @@ pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
 }
 
 fn copies_of_file(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
-    let admin = Admin::new(&options.node.admin);
+    let admin = options.node.admin.client();
     let path =
         percent_decode_str(name.strip_prefix("/files").unwrap_or(&name)).decode_utf8_lossy().into_owned();
     let found: Whereabouts = admin.get("/api/content/where", &[("name", name)])?;
@@ -84,7 +84,7 @@ fn node_names(admin: &Admin) -> BTreeMap<String, String> {
 
 /// Shows which memcached server has a key. Its part of the node answers.
 fn server_of_key(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
-    let server: Value = Admin::new(&options.node.admin).get("/api/memcached/where", &[("name", name)])?;
+    let server: Value = options.node.admin.client().get("/api/memcached/where", &[("name", name)])?;
     if options.json {
         say(format_args!("{server}"));
         return Ok(());

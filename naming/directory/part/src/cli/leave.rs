@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use clap::Args;
-use node_part::admin::{Admin, say};
+use node_part::admin::{AdminOption, say};
 
 use crate::leave::Left;
 
@@ -17,17 +17,17 @@ For a node that is dead already, run `smartswitch directory remove-node ID` on a
 /// Options of `leave`.
 #[derive(Debug, Args)]
 #[command(after_help = DETAILS)]
+#[command(mut_arg("url", |admin| admin.help("The admin server of the node that leaves")))]
 pub(crate) struct LeaveOptions {
-    /// The admin server of the node that leaves.
-    #[arg(long, value_name = "URL", default_value = node_part::admin::DEFAULT_URL)]
-    admin: String,
+    #[command(flatten)]
+    admin: AdminOption,
     /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
 pub(crate) fn leave(options: &LeaveOptions) -> Result<(), Box<dyn Error>> {
-    let left: Left = Admin::new(&options.admin).post("/api/directory/leave", &[])?;
+    let left: Left = options.admin.client().post("/api/directory/leave", &[])?;
     super::output(options.json, &left, |Left { node, marker, warnings }| {
         say(format_args!("node {node} has left the fleet, and stops"));
         say(format_args!("it does not start again until you run `smartswitch join`, or delete {marker}"));
