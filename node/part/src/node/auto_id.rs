@@ -66,9 +66,32 @@ fn store(data: &Path, id: NodeId) -> io::Result<()> {
     let path = data.join(FILE_NAME);
     let temporary = path.with_extension("new");
     fs::create_dir_all(data)?;
-    let mut file = File::create(&temporary)?;
-    writeln!(file, "{id}")?;
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
+    if let Err(error) = write_synced(&temporary, id).and_then(|()| fs::rename(&temporary, path)) {
+        _ = fs::remove_file(temporary);
+        return Err(error);
+    }
     File::open(data)?.sync_all()
+}
+
+fn write_synced(path: &Path, id: NodeId) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    writeln!(file, "{id}")?;
+    file.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_to_store_the_id_leaves_no_temporary_file() {
+        let data = std::env::temp_dir().join(format!("smartswitch-auto-id-{}", random()));
+        // A file cannot replace a folder, so the rename fails.
+        fs::create_dir_all(data.join(FILE_NAME)).unwrap();
+        let stored = store(&data, NodeId::FIRST);
+        let entries = fs::read_dir(&data).unwrap().count();
+        fs::remove_dir_all(&data).unwrap();
+        assert!(stored.is_err());
+        assert_eq!(entries, 1);
+    }
 }
