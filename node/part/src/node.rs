@@ -12,6 +12,8 @@ use crate::config::{Document, Reader, machine, values};
 use auto_id::IdSetting;
 use shorten::{MAX_HOST_BYTES, shorten};
 
+pub use auto_id::ID_FILE;
+
 /// The least memory for buffers. It is enough to cache a few downloads at a time.
 const MIN_BUFFERS: u64 = 32 << 20;
 /// Maximum time for which a process drains: a day.

@@ -9,7 +9,8 @@ use std::str::FromStr;
 use naming::NodeId;
 use naming::node::NoNodeId;
 
-const FILE_NAME: &str = "node-id";
+/// The file in the data folder that has the id of a node with `id = "auto"`.
+pub const ID_FILE: &str = "node-id";
 
 /// The value of `id` in `[node]`.
 pub(super) enum IdSetting {
@@ -27,7 +28,7 @@ impl FromStr for IdSetting {
 
 /// Returns the stored id, or `None` before the first start.
 pub(super) fn load(data: &Path) -> Result<Option<NodeId>, String> {
-    let path = data.join(FILE_NAME);
+    let path = data.join(ID_FILE);
     let name = path.display();
     match fs::read_to_string(&path) {
         Ok(text) => text.trim().parse().map(Some).map_err(|_| {
@@ -63,7 +64,7 @@ pub(super) fn random() -> NodeId {
 
 /// A crash leaves either the whole file or none.
 fn store(data: &Path, id: NodeId) -> io::Result<()> {
-    let path = data.join(FILE_NAME);
+    let path = data.join(ID_FILE);
     let temporary = path.with_extension("new");
     fs::create_dir_all(data)?;
     if let Err(error) = write_synced(&temporary, id).and_then(|()| fs::rename(&temporary, path)) {
@@ -87,7 +88,7 @@ mod tests {
     fn a_failure_to_store_the_id_leaves_no_temporary_file() {
         let data = std::env::temp_dir().join(format!("smartswitch-auto-id-{}", random()));
         // A file cannot replace a folder, so the rename fails.
-        fs::create_dir_all(data.join(FILE_NAME)).unwrap();
+        fs::create_dir_all(data.join(ID_FILE)).unwrap();
         let stored = store(&data, NodeId::FIRST);
         let entries = fs::read_dir(&data).unwrap().count();
         fs::remove_dir_all(&data).unwrap();

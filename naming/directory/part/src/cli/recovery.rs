@@ -12,7 +12,7 @@ use naming_directory_server::backup;
 use naming_directory_server::recovery::{self, Recovered};
 use node_part::admin::say;
 use node_part::config;
-use node_part::node::Node;
+use node_part::node::{ID_FILE, Node};
 use serde_json::json;
 
 use super::{RecoverOptions, RestoreOptions, StoreOptions, print, show};
@@ -20,8 +20,6 @@ use crate::{OpenError, left_marker, store};
 
 /// The configuration of the package's service.
 pub const SERVICE_CONFIG: &str = "/etc/smartswitch/node.toml";
-/// The file in the data folder that has the id of a node with `id = "auto"`.
-const ID_FILE: &str = "node-id";
 
 /// Returns the path of this machine's configuration, for commands without `--config`. The file need not exist.
 pub fn default_config() -> Option<PathBuf> {
