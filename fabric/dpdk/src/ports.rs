@@ -194,8 +194,10 @@ impl Ports {
     /// Returns whether Linux answers ARP on a port of `net_af_packet` for all addresses of the host, because `arp_ignore` is 0.
     pub fn answers_all_arp(&self, port: PortId) -> bool {
         let spec = &self.0.config.specs[usize::from(port.0)];
-        let name = spec.interface().filter(|_| spec.vdev_driver() == Some("net_af_packet"));
-        let interface = name.and_then(|name| Interface::find(name).ok());
+        if spec.vdev_driver() != Some("net_af_packet") {
+            return false;
+        }
+        let interface = spec.interface().and_then(|name| Interface::find(name).ok());
         interface.is_some_and(|interface| interface.answers_all_arp())
     }
 

@@ -21,7 +21,7 @@ node_budget::atomic_counters! {
         connections_full,
         /// Connections refused after the handshake, because the certificate names no node, or this one.
         connections_misnamed,
-        /// Dials of a peer of which no address led to a connection.
+        /// Attempts to connect to a peer that failed at all of its addresses.
         dials_failed,
         /// Handshakes of others that failed: no certificate, one of an authority not believed, an expired one.
         handshakes_failed,
@@ -53,13 +53,13 @@ node_budget::atomic_counters! {
         calls_failed,
         /// Calls of peers that were taken.
         calls_taken,
-        /// Calls of peers refused because as many as allowed were being answered.
+        /// Calls from peers that were refused at the limit of concurrent calls.
         calls_refused_busy,
         /// Streams opened.
         streams_opened,
         /// Streams of peers that were taken.
         streams_taken,
-        /// Streams of peers refused because as many as allowed were being served.
+        /// Streams from peers that were refused at the limit of concurrent streams.
         streams_refused_busy,
         /// Streams of peers refused because nobody here serves their channel.
         refused_channel,

@@ -13,7 +13,7 @@ pub struct Status {
     pub disk: Option<DiskStatus>,
     /// Each drive.
     pub drives: Vec<DiskStatus>,
-    /// What happened since the start.
+    /// Counters of the store since the node started.
     pub counters: Counters,
 }
 
@@ -111,7 +111,7 @@ node_budget::atomic_counters! {
         index_resets,
     }
 
-    /// What happened since the start.
+    /// Counters of the store since the node started.
     #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
     pub struct Counters;
 }

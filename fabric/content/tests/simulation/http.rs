@@ -57,7 +57,7 @@ impl Fleet {
         Arc::new(Self { world, server: WebServer::new(), object: Object { name, length: LENGTH }, limits })
     }
 
-    /// Returns the same nodes and server, with another file.
+    /// Returns a fleet that shares these nodes and this web server, but downloads a different file of `length` bytes.
     pub(crate) fn with_file(&self, number: u32, length: u64) -> Arc<Self> {
         let name = format!("/web/b/{number}/v=1").parse().unwrap();
         Arc::new(Self {

@@ -51,7 +51,8 @@ fn probe(disk: &Disk) -> io::Result<()> {
 /// Compacts the index if the folder is about to exceed its capacity. This happens when large chunks replace small ones: they take back
 /// the holes, and write too few rows to make RocksDB compact. `compacted` has the evictions at the last time.
 fn trim_index(disk: &Disk, compacted: &mut u64) -> io::Result<()> {
-    let (evicted, limit) = (disk.counting.evicted.get(), disk.settings.capacity - file::INDEX_BASE / 2);
+    let evicted = disk.counting.evicted.get();
+    let limit = disk.settings.capacity - file::INDEX_BASE / 2;
     if evicted != *compacted
         && disk.regions.surplus().is_empty()
         && space::used(&disk.settings.path, &FILES) > limit

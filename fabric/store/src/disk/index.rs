@@ -274,7 +274,7 @@ impl Index {
                 to_publish.push((name, row));
             }
         }
-        // The places ascend, and RocksDB needs no search for a key that follows the previous one. So each kind of row has its own loop.
+        // These rows are keyed by disk offset, and RocksDB inserts ascending keys without a search. So each kind of row has its own loop.
         for (name, row, _) in chunks {
             batch.put(row.key(CONTENT), row.content(name.as_name()));
         }

@@ -180,7 +180,8 @@ pub struct StoreOptions {
 /// # Errors
 /// If it cannot be done; the message says what to do.
 pub fn directory(options: &DirectoryOptions) -> Result<(), Box<dyn Error>> {
-    let (admin, json) = (options.admin.client(), options.json);
+    let admin = options.admin.client();
+    let json = options.json;
     match &options.command {
         DirectoryCommand::Status => {
             let overview: Overview = admin.get("/api/directory", &[])?;

@@ -54,7 +54,8 @@ fn an_issuer_whose_clock_is_before_its_ca_signs_nothing_and_says_so() {
 
 #[test]
 fn long_an_issuer_that_has_renewed_late_and_misses_a_node_names_its_clock() {
-    let (first, second) = (Machine::new(), Machine::new());
+    let first = Machine::new();
+    let second = Machine::new();
     let token = first.init();
     // To a clock that is 200 days ahead, a new certificate looks like this one.
     let own = first.certificate();

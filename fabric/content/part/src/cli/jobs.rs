@@ -45,7 +45,8 @@ pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
 /// # Errors
 /// If a node may still have a copy.
 pub fn forget(options: &ForgetOptions) -> Result<(), Box<dyn Error>> {
-    let (admin, mut progress) = (options.node.admin.client(), Progress::hidden());
+    let admin = options.node.admin.client();
+    let mut progress = Progress::hidden();
     for path in collections::prefixes(&options.path, options.node.describe(&options.path))? {
         let file = File { path: encode(&path), length: None };
         let query = [("path", file.path.clone()), ("nodes", options.nodes.clone())];

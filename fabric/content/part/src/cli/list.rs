@@ -40,7 +40,8 @@ pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
 }
 
 fn list_cached(options: &PathOptions) -> Result<(), Box<dyn Error>> {
-    let (admin, query) = (options.node.admin.client(), [("path", encode(&options.path))]);
+    let admin = options.node.admin.client();
+    let query = [("path", encode(&options.path))];
     let entries: Vec<CachedEntry> = admin.post("/api/content/cached", &query).or_else(|refusal| {
         admin
             .get("/api/content/cached", &query)

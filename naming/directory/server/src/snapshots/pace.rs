@@ -19,7 +19,7 @@ pub(super) struct Pace {
 impl Pace {
     pub(super) fn new(bytes_per_second: u64) -> Self {
         let mut limiter = ByteLimiter::new(BURST);
-        // The time from now to the first snapshot counts as unused.
+        // Start the limiter's clock now, so that the first snapshot may use the burst too.
         limiter.charge(Instant::now(), 0, bytes_per_second);
         Self { bytes_per_second, limiter: Mutex::new(limiter) }
     }
