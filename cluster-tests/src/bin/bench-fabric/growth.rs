@@ -42,6 +42,7 @@ const JOBS: usize = 10;
 enum Figure {
     HitCpuUs,
     ScatteredHitCpuUs,
+    HitAfterStartCpuUs,
     FirstReadCpuUs,
     PinCpuUs,
     PurgeCpuUs,
@@ -55,6 +56,7 @@ impl Figure {
         match self {
             Self::HitCpuUs => "a hit, CPU µs",
             Self::ScatteredHitCpuUs => "a hit on any object, CPU µs",
+            Self::HitAfterStartCpuUs => "the same after a start, CPU µs",
             Self::FirstReadCpuUs => "a first read, CPU µs",
             Self::PinCpuUs => "a pin, CPU µs",
             Self::PurgeCpuUs => "a purge, CPU µs",
@@ -113,6 +115,11 @@ pub(crate) fn measure(files: &Path, objects: usize, rounds: usize) -> Result<Gro
         for &index in in_turn(&indexes, round) {
             columns[index].measure_start(&mut nodes[index])?;
         }
+        let meters = Meter::calibrate(nodes.iter().map(|node| &node.cache));
+        for &index in in_turn(&indexes, round) {
+            let cpu_us = columns[index].scattered_hit_cpu_us(&nodes[index], &meters[index], round)?;
+            columns[index].add(Figure::HitAfterStartCpuUs, cpu_us);
+        }
     }
     Ok(Growth(columns))
 }
@@ -164,6 +171,19 @@ impl Column {
         round: usize,
     ) -> Result<(), Box<dyn Error>> {
         self.add(Figure::IdleSecondCpuUs, meter.idle_load * 1e6);
+        self.add(Figure::ScatteredHitCpuUs, self.scattered_hit_cpu_us(node, meter, round)?);
+        let measured = meter.net(read_hot(&node.cache, &fresh_paths("hot", HOT_FILES, FILE), 1)?);
+        self.add(Figure::HitCpuUs, measured.cpu_s * 1e6 / (measured.bytes / FILE_BYTES) as f64);
+        Ok(())
+    }
+
+    /// Reads objects from all over the cache, each once, and returns the CPU time of one hit.
+    fn scattered_hit_cpu_us(
+        &self,
+        node: &LoneNode,
+        meter: &Meter<'_>,
+        round: usize,
+    ) -> Result<f64, Box<dyn Error>> {
         let step = self.objects.div_ceil(READS);
         let scattered: Vec<_> =
             filler_paths(self.objects).into_iter().skip(round % step).step_by(step).collect();
@@ -172,11 +192,7 @@ impl Column {
         if node.status()?["origin_bytes"] != fetched {
             return Err("the node has fetched objects that it should have cached".into());
         }
-        self.add(Figure::ScatteredHitCpuUs, measured.cpu_s * 1e6 / scattered.len() as f64);
-
-        let measured = meter.net(read_hot(&node.cache, &fresh_paths("hot", HOT_FILES, FILE), 1)?);
-        self.add(Figure::HitCpuUs, measured.cpu_s * 1e6 / (measured.bytes / FILE_BYTES) as f64);
-        Ok(())
+        Ok(measured.cpu_s * 1e6 / scattered.len() as f64)
     }
 
     /// Reads so many new files. Then pins some of them, and purges those again, each with a command of its own.

@@ -37,7 +37,14 @@ fn long_the_table_of_growth_has_each_cost_of_each_node() {
     {
         assert_eq!(saved[index]["objects"], *objects);
         assert_eq!(saved[index]["capacity"], *capacity);
-        for figure in ["hit_cpu_us", "first_read_cpu_us", "pin_cpu_us", "purge_cpu_us", "start_cpu_ms"] {
+        for figure in [
+            "hit_cpu_us",
+            "hit_after_start_cpu_us",
+            "first_read_cpu_us",
+            "pin_cpu_us",
+            "purge_cpu_us",
+            "start_cpu_ms",
+        ] {
             assert!(saved[index][figure][0].is_number(), "{figure}");
         }
     }
