@@ -115,7 +115,9 @@ def find_excuse(problem: Problem, download: Download, history: History) -> Excus
     # A change excuses no error status, because the node could still have served the new version.
     if problem != Problem.ERROR and file.has_changed_in(download.period):
         return Excuse.CHANGED
-    # An earlier change counts only if the node with the old version may have gone. Otherwise a hit must have all its bytes.
+    # An earlier change counts only if the source of the old version has failed. Otherwise a hit must have all its bytes.
+    if problem != Problem.ERROR and has_joined_spoiled_response(download, history):
+        return Excuse.CHANGED
     has_lost_node = any(event.fault != Fault.UPGRADE for event in events)
     if problem == Problem.CUT and has_lost_node and file.has_changed_in(freshness_period(download)):
         return Excuse.CHANGED
@@ -125,6 +127,19 @@ def find_excuse(problem: Problem, download: Download, history: History) -> Excus
     if is_broken and Fault.EXPIRE in own_faults:
         return Excuse.NO_TOKEN_TO_RESUME
     return None
+
+
+def has_joined_spoiled_response(download: Download, history: History) -> bool:
+    """Returns whether the client reads a replaced version, and the origin has spoiled a response that was still sending it."""
+    start = download.period.start
+    if any(version.period.end >= start for version in download.versions):
+        return False
+    for exchange in history.exchanges_in(download.request.file, Period(start, start)):
+        began = Period(exchange.period.start, exchange.period.start)
+        has_version = any(version.period.overlaps(began) for version in download.versions)
+        if has_version and exchange.fault in (Fault.RESET, Fault.STALL, Fault.TRICKLE):
+            return True
+    return False
 
 
 def own_exchanges(download: Download, history: History) -> list[Exchange]:

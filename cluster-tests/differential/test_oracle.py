@@ -126,6 +126,25 @@ class Oracle(unittest.TestCase):
         self.file.change(LENGTH)
         self.assertEqual(self.excuse_for_cut(), Excuse.CHANGED)
 
+    def test_a_change_before_the_request_excuses_a_cut_if_the_running_response_is_spoiled(self) -> None:
+        self.file.origin = WITH_LIFETIMES
+        self.add_exchange("other", None)
+        self.file.change(LENGTH)
+        self.add_exchange("later", Fault.RESET)
+        self.request()
+        self.respond()
+        for fault, excuse in [(None, None), (Fault.EXPIRE, None), (Fault.RESET, Excuse.CHANGED)]:
+            self.history.exchanges[self.file.path][0].fault = fault
+            self.assertEqual(self.excuse_for_cut(), excuse)
+
+    def test_a_spoiled_response_of_the_old_version_excuses_no_cut_of_the_new_one(self) -> None:
+        self.add_exchange("other", Fault.RESET)
+        self.file.change(LENGTH)
+        self.request()
+        response = direct_response(self.file, self.file.versions[1], 0, {})
+        self.download.receive_head(response.status, response.headers)
+        self.assertIsNone(self.excuse_for_cut())
+
     def test_an_expired_token_excuses_a_cut_only_with_a_second_fault(self) -> None:
         self.request()
         self.add_exchange("own", None)
