@@ -90,6 +90,24 @@ fn cached_ranges_at_either_node_do_not_cut_a_download_whose_token_expires() {
 }
 
 #[test]
+fn a_resumed_download_from_pooled_disks_outlasts_its_token() {
+    let file = random(1, 40 * MIB);
+    let expired: &AtomicUsize = Box::leak(Box::default());
+    let origin = Origin::start(move |request| match request.target[1..].parse::<usize>().unwrap() {
+        number if number < expired.load(SeqCst) => Reply::new(401, ""),
+        _ => request.file("1", file),
+    });
+    let nodes = pooled::start(&origin, "");
+    // The name of a file decides the owners of its slices.
+    for number in 0..4 {
+        let url = nodes.url(0, &format!("web/{number}"));
+        let running = begin("GET", &url, &[ALICE, ("range", "bytes=5-")], b"").unwrap();
+        expired.fetch_add(1, SeqCst);
+        Received::read(running).assert(206, &file[5..]);
+    }
+}
+
+#[test]
 fn the_request_for_the_rest_outlasts_errors_and_other_replicas() {
     let file = random(1, 2 * MIB);
     let requests = AtomicUsize::new(0);

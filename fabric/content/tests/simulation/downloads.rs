@@ -131,6 +131,25 @@ fn three_slices_outlast_their_token_after_the_origin_has_throttled_the_node() {
 }
 
 #[test]
+fn a_resumed_download_of_three_slices_outlasts_its_token() {
+    with_trees_and_owners(async |fleet, _| {
+        let download = fleet.begin_rest(0, 20 * CHUNK_LEN).await;
+        fleet.server.expire_token();
+        download.finish().await;
+    });
+}
+
+#[test]
+fn a_seek_in_a_pool_fetches_only_the_starts_of_later_slices() {
+    run_with(true, &async |fleet, _| {
+        let _paused = fleet.begin_rest(0, CHUNK_LEN).await;
+        sleep(10 * SECOND).await;
+        let chunks = fleet.server.sent.load(Relaxed) / CHUNK_LEN;
+        assert!(chunks <= 12, "{chunks} chunks");
+    });
+}
+
+#[test]
 fn nodes_fetch_their_own_spans_and_share_them_later() {
     with_trees(async |fleet, _| {
         let quarter = |index: usize| LENGTH / 4 * index as u64..LENGTH / 4 * (index as u64 + 1);

@@ -70,10 +70,20 @@ impl Fleet {
 
     /// Requests a range at a node with a valid token, and waits for the status line.
     pub(crate) async fn begin(self: &Arc<Self>, node: usize, range: Range<u64>) -> Download {
+        self.begin_with(node, range, Intent::Range).await
+    }
+
+    /// Like [`Self::begin`], for a request for all the rest of the file. Its client may be resuming a download, or seeking.
+    pub(crate) async fn begin_rest(self: &Arc<Self>, node: usize, start: u64) -> Download {
+        self.begin_with(node, start..self.object.length, Intent::Seek).await
+    }
+
+    async fn begin_with(self: &Arc<Self>, node: usize, range: Range<u64>, intent: Intent) -> Download {
         let request = RangeRequest {
             fleet: Arc::clone(self),
             node,
             range,
+            intent,
             stripe: None,
             token: self.server.token.load(Relaxed),
             hops: Vec::new(),
@@ -121,6 +131,8 @@ struct RangeRequest {
     fleet: Arc<Fleet>,
     node: usize,
     range: Range<u64>,
+    /// The intent, unless the range is the whole file.
+    intent: Intent,
     stripe: Option<Stripe>,
     token: u64,
     hops: Vec<NodeId>,
@@ -140,7 +152,7 @@ impl RangeRequest {
             object: self.fleet.object.clone(),
             range: self.range.clone(),
             stripe: self.stripe,
-            intent: if self.is_whole() { Intent::Whole } else { Intent::Range },
+            intent: if self.is_whole() { Intent::Whole } else { self.intent },
             upstream: may_fetch.then(|| Arc::new(self) as _),
             framing: None,
             verifier: None,
@@ -171,6 +183,7 @@ impl RangeRequest {
             fleet: Arc::clone(&self.fleet),
             node: sender,
             range,
+            intent: Intent::Range,
             stripe: attempt.stripe,
             token: self.token,
             hops: [&self.hops[..], &[id(receiver)]].concat(),

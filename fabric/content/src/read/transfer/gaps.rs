@@ -72,13 +72,15 @@ impl Gaps {
     /// Requests the gaps that the reader will reach soon. If such a request fails, the reader repeats it when it arrives.
     pub(in crate::read) async fn request_next(&mut self, read: &Arc<Read>, rest: &Range<u64>) {
         while self.opening.try_join_next().is_some() {}
-        let lookahead = if has_urgent_slices(read) {
-            LOOKAHEAD
-        } else {
-            LOOKAHEAD.min(read.content.store().room_ahead())
-        };
+        let mut lookahead = LOOKAHEAD;
+        let mut max_bytes = MAX_GAP_BYTES;
+        if !has_urgent_slices(read) {
+            lookahead = lookahead.min(read.content.store().room_ahead());
+            if read.resolved.intent == Intent::Seek {
+                max_bytes = MAX_SEEK_GAP_BYTES;
+            }
+        }
         let horizon = rest.end.min(rest.start.saturating_add(lookahead));
-        let max_bytes = if read.resolved.intent == Intent::Seek { MAX_SEEK_GAP_BYTES } else { MAX_GAP_BYTES };
         self.request_until(read, rest, horizon, max_bytes).await;
     }
 
@@ -122,7 +124,8 @@ impl Gaps {
     }
 }
 
-/// Whether the next slices of a pooled download are requested even if connections or room in the cache are short.
+/// Whether the next slices of a pooled download are requested even if connections or room in the cache are short, or if its client
+/// may be seeking. It may just as well be resuming a download.
 ///
 /// Other downloads can then fetch all their rest with one request. Each slice needs a request of its own, before the token expires.
 fn has_urgent_slices(read: &Read) -> bool {
@@ -215,8 +218,9 @@ async fn first_missing(read: &Read, range: Range<u64>) -> u64 {
 
 fn fill_ahead(read: &Arc<Read>, gap: Range<u64>, run: Run, memory: Reservation, purpose: Purpose) {
     // Borrowed bytes would be evicted before their reader arrives, and a reader that seeks may never arrive.
-    let may_be_wasted = read.keep_from(run.from) != Keep::Disk
-        || read.resolved.intent == Intent::Seek && matches!(purpose, Purpose::FirstGap);
+    let may_be_long = matches!(purpose, Purpose::FirstGap) || has_urgent_slices(read);
+    let may_be_wasted =
+        read.keep_from(run.from) != Keep::Disk || read.resolved.intent == Intent::Seek && may_be_long;
     let max_bytes = if may_be_wasted { MAX_AHEAD } else { read.content.store().room_ahead().max(MAX_AHEAD) };
     let range = gap.start..gap.end.min(run.rest.end);
     spawn(read, &range, run, memory, Ahead { max_bytes, purpose });
