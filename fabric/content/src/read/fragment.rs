@@ -47,7 +47,8 @@ impl Fragment {
 
     /// Returns the start and the entry for a peer that wants `range`. The entry is cut to that range if its appendix allows it.
     pub fn into_entry(self, range: &Range<u64>) -> Option<(u64, Chunk)> {
-        let (offsets, entry) = (self.offsets(range), self.entry?);
+        let offsets = self.offsets(range);
+        let entry = self.entry?;
         if offsets.len() < self.data.len()
             && let Some(cut) = chunk::join(&[(entry.bytes.clone(), offsets.clone())])
         {

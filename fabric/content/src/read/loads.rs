@@ -84,7 +84,8 @@ impl Loads {
     }
 
     fn begin(self: &Arc<Self>, name: Name, permit: Arc<Permit>) -> Load {
-        let (loads, mut running) = (Arc::clone(self), self.running.lock());
+        let loads = Arc::clone(self);
+        let mut running = self.running.lock();
         let load = running.entry(name.clone()).or_insert_with(|| {
             let task = tokio::spawn(async move {
                 let found = loads.store.get(name.as_name()).await;

@@ -166,7 +166,8 @@ impl Plan {
 
     /// Adds a transfer, and returns its number.
     pub(super) fn add_transfer(&mut self, range: Range<u64>, stripe: Option<Stripe>, reach: u64) -> u64 {
-        let (number, is_ahead) = (self.number(), stripe.is_some());
+        let number = self.number();
+        let is_ahead = stripe.is_some();
         self.transfers.insert(
             number,
             Coming {

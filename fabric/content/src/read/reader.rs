@@ -65,8 +65,17 @@ impl Reader {
         // With pooled disks, the next slices are requested ahead of the reader. That hides their owners' round trips to the origin.
         let first_end = read.first_slice(rest.clone()).end;
         let gaps = (first_end < end && !read.is_framed()).then(|| Gaps::after(first_end));
-        let (last, loading, relayed, failure) = Default::default();
-        Self { read, position, rest, last, loading, relayed, gaps, failure, counts_hits: true }
+        Self {
+            read,
+            position,
+            rest,
+            last: 0..0,
+            loading: VecDeque::new(),
+            relayed: None,
+            gaps,
+            failure: None,
+            counts_hits: true,
+        }
     }
 
     /// Fills the range from a run of plain bytes that is open already: the response by which the front end has resolved it.
@@ -347,7 +356,8 @@ impl Reader {
 
 /// Reads the next piece of a run that is not cached. `None` if it breaks off.
 async fn relay(content: &Content, run: &mut Run) -> Option<Fragment> {
-    let (start, mut piece) = (run.rest.start, vec![0; PIECE_BYTES]);
+    let start = run.rest.start;
+    let mut piece = vec![0; PIECE_BYTES];
     let attempt = run.attempt.clone();
     while run.rest.start == start {
         let read = tokio::select! {

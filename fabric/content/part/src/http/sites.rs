@@ -175,7 +175,8 @@ impl Sites {
             self.noted.make_hot(noted.as_name(), &identity.as_bytes().to_vec());
         }
         let rules = Arc::<Rules>::default();
-        let (permits, state) = (Arc::new(Permits::new(Duration::ZERO, &rules)), self.state(name));
+        let permits = Arc::new(Permits::new(Duration::ZERO, &rules));
+        let state = self.state(name);
         Arc::new(Site {
             name: name.to_owned(),
             identity,
@@ -272,7 +273,8 @@ impl Sites {
         if site.server.is_none()
             && let Ok(name) = name::of_origin(&site.name)
         {
-            let (noted, identity) = (self.noted.clone(), site.identity.as_bytes().to_vec());
+            let noted = self.noted.clone();
+            let identity = site.identity.as_bytes().to_vec();
             tokio::spawn(async move { noted.keep(name.as_name(), Some(identity)).await });
         }
     }

@@ -66,7 +66,9 @@ impl Transfer {
     /// Acts on a measurement of the connection to the origin.
     pub(super) async fn adapt(&mut self, finding: Finding, position: u64) -> Option<()> {
         let read = Arc::clone(&self.read);
-        let ((limit, origin), now, store) = (read.parallel()?, Instant::now(), read.content.store());
+        let (limit, origin) = read.parallel()?;
+        let now = Instant::now();
+        let store = read.content.store();
         let Finding::Waits(throughput) = finding else {
             limit.suspend(now);
             return None;
@@ -78,7 +80,8 @@ impl Transfer {
         }
 
         let parts = limit.parts(now, &(position..self.range.end), throughput, store.room_ahead());
-        let (end, count) = (parts.first()?.0.start, parts.len());
+        let end = parts.first()?.0.start;
+        let count = parts.len();
         let max_bytes = (end - position) * (count as u64 + 1);
         let memories = parts.iter().map(|(range, _)| reserve(&read, range)).collect::<Option<Vec<_>>>()?;
         // All parts are open before this response gives up its rest. So a token that expires meanwhile breaks nothing.

@@ -32,7 +32,8 @@ impl BodyVerifier {
         site: &Arc<Site>,
         record: &Arc<Record>,
     ) -> Option<Arc<dyn Verifier>> {
-        let (digest, check) = (record.body.digest()?, DigestCheck::default());
+        let digest = record.body.digest()?;
+        let check = DigestCheck::default();
         Some(Arc::new(Self {
             cache: Arc::clone(cache),
             site: Arc::clone(site),
@@ -57,7 +58,8 @@ impl Verifier for BodyVerifier {
 
     fn check<'a>(&'a self, fragment: &'a Fragment) -> BoxFuture<'a, Result<(), ReadError>> {
         Box::pin(async {
-            let (cache, object) = (&self.cache, &self.record.object);
+            let cache = &self.cache;
+            let object = &self.record.object;
             if fragment.range() != chunk_around(object, fragment.start) {
                 return Ok(());
             }
@@ -106,7 +108,8 @@ struct Verdict {
 impl DigestCheck {
     /// Hashes chunk `index` of a body with so many `chunks`, if it is the next one. Only the last chunk waits, and gets a verdict.
     async fn feed(&self, wanted: Sha256, index: u64, chunks: u64, data: &Bytes) -> Option<Verdict> {
-        let (is_last, is_next) = (index + 1 == chunks, || self.next.load(Ordering::Relaxed) == index);
+        let is_last = index + 1 == chunks;
+        let is_next = || self.next.load(Ordering::Relaxed) == index;
         (is_last || is_next()).then_some(())?;
         let mut lock = Arc::clone(&self.check).lock_owned().await;
         let check = lock.get_or_insert_with(|| Check::new(wanted, chunks));

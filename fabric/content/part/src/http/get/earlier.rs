@@ -27,7 +27,8 @@ pub(super) async fn adopt(cache: &Cache, request: &ClientRequest) -> Option<()> 
     // That version read without a client's credentials, too.
     let anonymous = fabric_web::Request { headers: HeaderMap::new(), ..http.clone() };
     let response = cache.upstream.send(request, Method::HEAD, HeaderMap::new(), Body::empty()).await.ok()?;
-    let (status, headers) = (response.status(), response.headers());
+    let status = response.status();
+    let headers = response.headers();
     let mut record = Record::new(&anonymous, Part::of(status, headers).ok()?.body, status, headers).ok()?;
     record.object = origin::object(file.as_name(), describe(headers, record.body.length)).ok()?;
     cache.store.has(record.object.chunk(0).ok()?.as_name()).await.then_some(())?;

@@ -44,7 +44,8 @@ impl Index {
         stamp: Stamp,
         memory: Reservation,
     ) -> Self {
-        let (cache, request) = (Arc::clone(cache), Arc::clone(request));
+        let cache = Arc::clone(cache);
+        let request = Arc::clone(request);
         Self { cache, request, record, from, stamp, id: None, stored: 0, buffer: Vec::new(), _memory: memory }
     }
 

@@ -40,7 +40,8 @@ pub(crate) async fn check(
     if record.is_public && (request.http.is_anonymous() || !has_expired(request, record)) {
         return None;
     }
-    let (checks, pull) = (&request.site.server.as_ref()?.checks, request.http.repository_fingerprint()?);
+    let checks = &request.site.server.as_ref()?.checks;
+    let pull = request.http.repository_fingerprint()?;
     let new = new_check(record)?;
     let is_manifest = request.http.manifest_of().is_some();
     checks.remove_if(&(pull, is_manifest), |last| {
@@ -101,9 +102,12 @@ async fn apply(
     } else {
         WAIT.saturating_sub(check.began.elapsed())
     };
-    let (cache, request, record) = (Arc::clone(cache), Arc::clone(request), Arc::clone(record));
+    let cache = Arc::clone(cache);
+    let request = Arc::clone(request);
+    let record = Arc::clone(record);
     let task = async move {
-        let (server, http) = (request.site.server.as_ref()?, &request.http);
+        let server = request.site.server.as_ref()?;
+        let http = &request.http;
         let run = async { timeout(STALL, probe(server, &request, &record)).await.ok()?.is_public() };
         if (*check.is_public.get_or_init(|| run).await)? {
             let freshness = Freshness::after_check(http, &record, SystemTime::now() - check.began.elapsed());

@@ -36,7 +36,8 @@ impl Spelling {
         *request.extensions_mut() = self.0;
         let (near, mut far) = io::duplex(MAX_LIST_BYTES);
         let (mut sender, connection) = client::conn::http1::handshake(TokioIo::new(near)).await.ok()?;
-        let (_response, mut written) = (sender.send_request(request), Vec::with_capacity(1024));
+        let _response = sender.send_request(request);
+        let mut written = Vec::with_capacity(1024);
         let read = async {
             while !written.ends_with(b"\r\n\r\n") && matches!(far.read_buf(&mut written).await, Ok(1..)) {}
         };

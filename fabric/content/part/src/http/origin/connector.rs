@@ -83,7 +83,8 @@ impl Connector {
         let Some(proxy) = proxy else {
             return self.tcp(false).oneshot(origin).map_ok(MaybeHttpsStream::Http).boxed();
         };
-        let (is_tunnel, url) = (origin.scheme() == Some(&Scheme::HTTPS), proxy.uri().clone());
+        let is_tunnel = origin.scheme() == Some(&Scheme::HTTPS);
+        let url = proxy.uri().clone();
         let to_proxy = self.tls().enable_http1().wrap_connector(self.tcp(!is_tunnel));
         let connected = if is_tunnel {
             let tunnel = proxy

@@ -34,7 +34,8 @@ impl Health {
         &self,
         request: impl Future<Output = Result<T, UpstreamError>> + Send + 'static,
     ) -> Result<T, UpstreamError> {
-        let (began, next) = (Instant::now(), self.responses.load(Ordering::Relaxed) + 1);
+        let began = Instant::now();
+        let next = self.responses.load(Ordering::Relaxed) + 1;
         let hangs = self.overdue.load(Ordering::Relaxed) == next;
         if hangs && !self.may_probe(began) {
             return Err(UpstreamError::Timeout(TIMEOUT));

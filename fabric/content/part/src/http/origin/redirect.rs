@@ -25,7 +25,9 @@ pub(super) async fn follow(
     mut response: Response,
 ) -> Result<(Response, Option<HeaderMap>), UpstreamError> {
     let Outgoing { method, uri, headers, .. } = outgoing;
-    let (status, mut first, mut is_unlisted) = (response.status(), None, false);
+    let status = response.status();
+    let mut first = None;
+    let mut is_unlisted = false;
     let is_manifest = rules.manifest_of(uri.path()).is_some();
     let mut at = uri.clone();
     for _ in 0..MAX_REDIRECTS {
