@@ -6,11 +6,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Instant;
 
+use nix::sys::signal::Signal;
+
 use crate::client::{Received, begin, get};
 use crate::nodes::Nodes;
 use crate::origin::{Flag, Origin, Reply};
 use crate::support::{DEADLINE, wait};
-use crate::{MIB, pooled, random};
+use crate::{MD5, MIB, pooled, random};
 
 const ALICE: (&str, &str) = ("authorization", "Bearer alice");
 
@@ -49,6 +51,33 @@ fn another_rack_does_not_wait_for_a_first_request_that_hangs() {
     get(&nodes.url(1, "web/a"), &[]).assert(200, b"file");
     assert!(began.elapsed() < DEADLINE, "the request has waited as long as one deep in a tree may");
     first.join().unwrap().assert(200, b"file");
+}
+
+#[test]
+fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
+    let file = random(1, 4 * MIB);
+    let bob = ("authorization", "Bearer bob");
+    let requests: &AtomicUsize = Box::leak(Box::default());
+    let end_of_test = Flag::new();
+    let origin = Origin::start(move |request| {
+        // The first revalidation is that of the client's node, and the second that of its peer.
+        if request.header("authorization") == bob.1 && requests.fetch_add(1, SeqCst) == 1 {
+            wait("the end of the test", || end_of_test.is_set().then_some(()));
+        }
+        request.file(MD5, file)
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    get(&nodes.url(1, "web/a"), &[ALICE]).assert(200, file);
+    let url = nodes.url(0, "web/a");
+    get(&url, &[ALICE, ("range", "bytes=0-99")]).assert(206, &file[..100]);
+    let reader = std::thread::spawn(move || get(&url, &[bob]));
+    wait("the peer's revalidation", || (requests.load(SeqCst) > 1).then_some(()));
+    // Otherwise the arbiter would send the client's node to the origin.
+    nodes[0].signal(Signal::SIGSTOP);
+    wait("a hedged revalidation", || (requests.load(SeqCst) > 2).then_some(()));
+    nodes[0].signal(Signal::SIGCONT);
+    reader.join().unwrap().assert(200, file);
+    end_of_test.set();
 }
 
 #[test]

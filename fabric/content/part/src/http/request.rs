@@ -208,6 +208,12 @@ impl ClientRequest {
         self.answers.load(Ordering::Relaxed) > 0
     }
 
+    /// Whether a request that the origin leaves unanswered is sent again. Direct access would not have needed such a request.
+    pub(super) fn may_hedge(&self) -> bool {
+        // A peer that names a version has had its own answer from the origin.
+        self.is_answered() || matches!(self.by_name, ByName::Version(_))
+    }
+
     /// Returns the time of day at which the request arrived.
     pub(super) fn arrival(&self) -> SystemTime {
         SystemTime::now() - self.began.elapsed()

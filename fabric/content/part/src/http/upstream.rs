@@ -79,9 +79,7 @@ impl Forwarder {
         let can_fetch_alone = request.site.server.is_some();
         let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
         let send = |attempt| Box::pin(self.send_attempt(tunneled, attempt));
-        // A peer that names a version is in the middle of a download.
-        let hedges = request.is_answered() || matches!(request.by_name, ByName::Version(_));
-        let policy = RetryPolicy { hedges, ..RetryPolicy::default() };
+        let policy = RetryPolicy { hedges: request.may_hedge(), ..RetryPolicy::default() };
         Box::pin(sources.open(need, policy, send)).await
     }
 
@@ -137,7 +135,7 @@ impl Forwarder {
         if !body.is_end_stream() {
             return self.toward_origin(tunneled, body).await;
         }
-        hedged(request.is_answered(), || self.toward_origin(tunneled, Body::empty())).await
+        hedged(request.may_hedge(), || self.toward_origin(tunneled, Body::empty())).await
     }
 
     /// Relays a write, and invalidates the URLs that it has changed before the client learns of its success.

@@ -246,7 +246,7 @@ async fn revalidate(
             let (method, headers) = probe.request(&request.http, record);
             cache.upstream.send(&request, method, headers, Body::empty())
         };
-        let response = hedged(request.is_answered(), send).await?;
+        let response = hedged(request.may_hedge(), send).await?;
         match decision::judge(&request.http, &cached, probe, response.status(), response.headers()) {
             Verdict::Retry(next) => {
                 discard(response).await;
