@@ -11,10 +11,20 @@ use nix::sys::signal::Signal;
 use crate::client::{Received, begin, get};
 use crate::nodes::Nodes;
 use crate::origin::{Flag, Origin, Reply};
-use crate::support::{DEADLINE, wait};
+use crate::support::{DEADLINE, wait, wait_true};
 use crate::{MD5, MIB, pooled, random};
 
 const ALICE: (&str, &str) = ("authorization", "Bearer alice");
+
+/// Serves `file` as `/0`, `/1` and so on. Paths below the returned counter get 401, as if their token had expired.
+fn origin_with_expiring_tokens(file: &'static [u8]) -> (Origin, &'static AtomicUsize) {
+    let expired: &AtomicUsize = Box::leak(Box::default());
+    let origin = Origin::start(move |request| match request.target[1..].parse::<usize>().unwrap() {
+        number if number < expired.load(SeqCst) => Reply::new(401, ""),
+        _ => request.file("1", file),
+    });
+    (origin, expired)
+}
 
 #[test]
 fn readers_in_both_racks_leave_a_connection_that_stalls() {
@@ -60,9 +70,9 @@ fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
     let requests: &AtomicUsize = Box::leak(Box::default());
     let end_of_test = Flag::new();
     let origin = Origin::start(move |request| {
-        // The first revalidation is that of the client's node, and the second that of its peer.
+        // Node 0 asks the origin first whether Bob may read the file, and node 1 asks second. That request hangs.
         if request.header("authorization") == bob.1 && requests.fetch_add(1, SeqCst) == 1 {
-            wait("the end of the test", || end_of_test.is_set().then_some(()));
+            wait_true("the end of the test", || end_of_test.is_set());
         }
         request.file(MD5, file)
     });
@@ -71,10 +81,10 @@ fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
     let url = nodes.url(0, "web/a");
     get(&url, &[ALICE, ("range", "bytes=0-99")]).assert(206, &file[..100]);
     let reader = std::thread::spawn(move || get(&url, &[bob]));
-    wait("the peer's revalidation", || (requests.load(SeqCst) > 1).then_some(()));
-    // Otherwise the arbiter would send the client's node to the origin.
+    wait_true("the peer's revalidation", || requests.load(SeqCst) > 1);
+    // Freeze node 0, so that it cannot give up on node 1 and fetch the file from the origin itself.
     nodes[0].signal(Signal::SIGSTOP);
-    wait("a hedged revalidation", || (requests.load(SeqCst) > 2).then_some(()));
+    wait_true("a hedged revalidation", || requests.load(SeqCst) > 2);
     nodes[0].signal(Signal::SIGCONT);
     reader.join().unwrap().assert(200, file);
     end_of_test.set();
@@ -98,11 +108,7 @@ fn a_wait_for_the_bandwidth_limit_is_no_stall() {
 #[test]
 fn cached_ranges_at_either_node_do_not_cut_a_download_whose_token_expires() {
     let file = random(1, 40 * MIB);
-    let expired: &AtomicUsize = Box::leak(Box::default());
-    let origin = Origin::start(move |request| match request.target[1..].parse::<usize>().unwrap() {
-        number if number < expired.load(SeqCst) => Reply::new(401, ""),
-        _ => request.file("1", file),
-    });
+    let (origin, expired) = origin_with_expiring_tokens(file);
     let nodes = Nodes::start(&origin.section("web", ""));
     for (number, (node, mebibytes)) in
         [(0, 20..21), (0, 20..30), (0, 0..30), (1, 0..30)].into_iter().enumerate()
@@ -121,13 +127,9 @@ fn cached_ranges_at_either_node_do_not_cut_a_download_whose_token_expires() {
 #[test]
 fn a_resumed_download_from_pooled_disks_outlasts_its_token() {
     let file = random(1, 40 * MIB);
-    let expired: &AtomicUsize = Box::leak(Box::default());
-    let origin = Origin::start(move |request| match request.target[1..].parse::<usize>().unwrap() {
-        number if number < expired.load(SeqCst) => Reply::new(401, ""),
-        _ => request.file("1", file),
-    });
+    let (origin, expired) = origin_with_expiring_tokens(file);
     let nodes = pooled::start(&origin, "");
-    // The name of a file decides the owners of its slices.
+    // A hash of the path decides which node stores each slice, so several paths cover both nodes.
     for number in 0..4 {
         let url = nodes.url(0, &format!("web/{number}"));
         let running = begin("GET", &url, &[ALICE, ("range", "bytes=5-")], b"").unwrap();

@@ -73,7 +73,7 @@ impl Fleet {
         self.begin_with(node, range, Intent::Range).await
     }
 
-    /// Like [`Self::begin`], for a request for all the rest of the file. Its client may be resuming a download, or seeking.
+    /// Like [`Self::begin`], with `Range: bytes=START-`. Clients send that to resume a download, or to seek.
     pub(crate) async fn begin_rest(self: &Arc<Self>, node: usize, start: u64) -> Download {
         self.begin_with(node, start..self.object.length, Intent::Seek).await
     }

@@ -210,7 +210,7 @@ impl ClientRequest {
 
     /// Whether a request that the origin leaves unanswered is sent again. Direct access would not have needed such a request.
     pub(super) fn may_hedge(&self) -> bool {
-        // A peer that names a version has had its own answer from the origin.
+        // A peer asks for a specific version only after the origin has answered its client's request.
         self.is_answered() || matches!(self.by_name, ByName::Version(_))
     }
 

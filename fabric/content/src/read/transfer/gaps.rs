@@ -124,8 +124,8 @@ impl Gaps {
     }
 }
 
-/// Whether the next slices of a pooled download are requested even if connections or room in the cache are short, or if its client
-/// may be seeking. It may just as well be resuming a download.
+/// Whether the next slices of a pooled download are requested even if connections or room in the cache are short. That includes
+/// ranges up to the end of the file, because the node cannot tell a seek from a resumed download.
 ///
 /// Other downloads can then fetch all their rest with one request. Each slice needs a request of its own, before the token expires.
 fn has_urgent_slices(read: &Read) -> bool {
