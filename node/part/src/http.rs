@@ -3,6 +3,7 @@
 //! A connection from an address off the allowlist, or beyond a limit, is counted and closed before anything is read from it.
 
 mod blocked;
+mod header_timer;
 mod pipeline;
 mod streams;
 mod unsent;

@@ -7,10 +7,11 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use fabric_content::FetchedFrom;
+use fabric_web::Outcome;
 use node_budget::guarded;
 
 /// Asks for a body in frames that tell where the bytes come from. `smartswitch get` sends it.
-pub(crate) const SOURCES: &str = "x-smartswitch-sources";
+pub(crate) const SOURCES: header::HeaderName = header::HeaderName::from_static("x-smartswitch-sources");
 /// Tells where the first bytes come from: `memory`, `disk`, `node ID` or `origin`.
 pub(crate) const CACHE: header::HeaderName = header::HeaderName::from_static("x-cache");
 
@@ -30,19 +31,33 @@ pub(crate) fn frame(from: FetchedFrom, data: Bytes) -> Bytes {
     guarded(frame.freeze(), data)
 }
 
-/// Marks a reply whose body is a copy, or becomes one. `X-Cache` tells the client where its first bytes come from.
-pub(crate) fn from_copy(mut reply: Response, from: FetchedFrom) -> Response {
-    let text = match from {
+/// Returns the value of `X-Cache`.
+pub(crate) fn cache_header(from: FetchedFrom) -> HeaderValue {
+    match from {
         FetchedFrom::Memory => HeaderValue::from_static("memory"),
         FetchedFrom::Disk => HeaderValue::from_static("disk"),
         FetchedFrom::Node(node) => {
             format!("node {node}").try_into().unwrap_or(HeaderValue::from_static("node"))
         }
         FetchedFrom::Origin => HeaderValue::from_static("origin"),
-    };
-    reply.headers_mut().insert(CACHE, text);
+    }
+}
+
+/// Marks a reply of an HTTP origin whose body is a copy, or becomes one.
+pub(crate) fn from_copy(mut reply: Response, from: FetchedFrom) -> Response {
+    reply.headers_mut().insert(CACHE, cache_header(from));
     reply.extensions_mut().insert(from);
     reply
+}
+
+/// Whether the body of a reply is a copy, or becomes one.
+pub(crate) fn is_copy(reply: &Response) -> bool {
+    match reply.extensions().get::<Outcome>() {
+        // An HTTP origin may send an `X-Cache` of its own.
+        Some(_) => reply.extensions().get::<FetchedFrom>().is_some(),
+        // The replies of folders have no outcome.
+        None => reply.headers().contains_key(CACHE),
+    }
 }
 
 /// Returns the reason for a refusal: the text of the reply if it is one plain line, else its status.

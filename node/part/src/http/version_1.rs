@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncWrite, join, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::header_timer::HeaderTimer;
 use super::pipeline::{Early, Pipeline, Pipelining, Reader};
 use super::streams::Streams;
 use super::unsent::Limited;
@@ -74,7 +75,7 @@ where
         });
         let closing = after_draining(&mut draining, || timeout(FIRST_REQUEST, shared.has_request.notified()));
         let stream = TokioIo::new(join(Reader(&pipeline), writer));
-        let mut connection = pin!(http.serve_connection(stream, in_order));
+        let mut connection = pin!(http.clone().timer(HeaderTimer::new()).serve_connection(stream, in_order));
         let serving = poll_fn(|context| {
             let poll = connection.as_mut().poll(context);
             if poll.is_pending() {

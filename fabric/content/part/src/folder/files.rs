@@ -266,6 +266,11 @@ impl Files {
         self.cut.get(name).is_some_and(|at| at.elapsed() < REFUSE_RESUME)
     }
 
+    /// Fails if no node has the origin of a name any more. A description outlasts its origin.
+    pub(crate) fn check_origin(&self, name: NameRef<'_>) -> Result<(), Failure> {
+        self.origin(name).map(drop)
+    }
+
     /// Returns a version of a file for reading.
     pub(crate) fn open(&self, name: NameRef<'_>, file: File) -> Result<Found, Failure> {
         let (origin, path) = self.origin(name)?;

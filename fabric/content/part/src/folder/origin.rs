@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
 use naming::{Component, Name, NameError, NameRef};
 use node_budget::Budget;
-use percent_encoding::percent_decode_str;
+use percent_encoding::percent_decode;
 use prost::Message as _;
 
 use crate::peer::wire::{Failure, File, Thing};
@@ -81,9 +81,11 @@ pub(crate) fn object(name: NameRef<'_>, file: File) -> Result<Object, NameError>
 
 /// Returns the name of what a path of a URL stands for.
 pub(crate) fn name(path: &str) -> Result<Name, NameError> {
-    let parts = path.split('/').filter(|part| !part.is_empty());
-    let parts: Vec<Cow<'_, [u8]>> = parts.map(|part| percent_decode_str(part).into()).collect();
-    Name::of(
-        [Component::generic(b"files")].into_iter().chain(parts.iter().map(|part| Component::generic(part))),
-    )
+    let root = [Component::generic(b"files")].into_iter();
+    let parts = path.as_bytes().split(|byte| *byte == b'/').filter(|part| !part.is_empty());
+    if !path.contains('%') {
+        return Name::of(root.chain(parts.map(Component::generic)));
+    }
+    let decoded: Vec<Cow<'_, [u8]>> = parts.map(|part| percent_decode(part).into()).collect();
+    Name::of(root.chain(decoded.iter().map(|part| Component::generic(part))))
 }

@@ -7,7 +7,6 @@ use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
-use fabric_content::FetchedFrom;
 use fabric_web::Sha256;
 use futures_util::StreamExt as _;
 use headers::{ContentLength, HeaderMapExt as _};
@@ -17,6 +16,7 @@ use tokio::sync::mpsc;
 use super::pin::bytes_in;
 use super::{Order, Report, THIS_NODE};
 use crate::ContentPart;
+use crate::reply::is_copy;
 
 /// Begins the error for a file that the cache does not store, in all releases.
 pub(crate) const UNCACHEABLE: &str = "it cannot be kept";
@@ -44,7 +44,7 @@ impl ContentPart {
         }
         let (mut redirects, uri, reply) = self.open(order.path.parse()?, &headers).await?;
         let length = reply.headers().typed_get().map(|ContentLength(length)| length);
-        if reply.extensions().get::<FetchedFrom>().is_none() && length != Some(0) {
+        if !is_copy(&reply) && length != Some(0) {
             let text = "it is a folder, or it is uncacheable; `curl -v` shows why in Cache-Status";
             return Err(format!("{UNCACHEABLE}: {text}").into());
         }

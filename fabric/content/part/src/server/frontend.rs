@@ -27,7 +27,7 @@ use crate::folder::files::{Files, folder_of};
 use crate::folder::origin::name;
 use crate::http::sites::Target;
 use crate::http::{self, Web};
-use crate::peer::wire::{Failure, Kind, Thing};
+use crate::peer::wire::{Failure, Kind};
 use crate::trace;
 
 /// The client of the requests that a node makes for a command.
@@ -92,22 +92,26 @@ impl Frontend {
         let Some(target) = target else {
             return match self.web.sites.refuse_unlisted(&request.uri) {
                 Some(text) if !self.files.is_folder("v2") => refuse(&Failure::gone(text)),
-                _ => Box::pin(answer_file(self, &request)).await,
+                _ => answer_file(self, &request).await,
             };
         };
+        Box::pin(self.relay(target, peer, request, body)).await
+    }
+
+    /// Answers a request for an HTTP origin.
+    async fn relay(&self, target: Target, peer: Peer, mut request: Parts, body: Body) -> Response {
         if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
             return to_folder(&request.uri);
         }
         if target.is_bare_tarball(&request.uri) {
             fabric_web::npm::drop_foreign_login(&mut request.headers);
         }
-        match http::ClientRequest::new(request.method, target, request.headers, peer) {
-            Some(mut relayed) => {
-                relayed.spelling = http::Spelling(request.extensions);
-                self.web.answer(relayed, body).await
-            }
-            None => (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response(),
-        }
+        let Some(mut relayed) = http::ClientRequest::new(request.method, target, request.headers, peer)
+        else {
+            return (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response();
+        };
+        relayed.spelling = http::Spelling(request.extensions);
+        self.web.answer(relayed, body).await
     }
 
     /// Whether a URL is for an origin in this node's configuration.
@@ -190,19 +194,21 @@ async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure>
         return Ok(listing::listing(request, folder_of(files.origins()).into()));
     }
     for _ in 0..ATTEMPTS {
-        let thing = match files.find_unchanged(name.as_name()) {
-            Some(file) => Arc::new(Thing { file: Some(file), entries: Vec::new() }),
-            None => Box::pin(files.find(name.as_name())).await?,
-        };
-        // The directory may have told of an HTTP origin while this request waited. Only the relay may answer for it.
-        if frontend.target(None, uri)?.is_some() {
-            return Err(Failure::unavailable("this node has just learned of the origin; try again"));
-        }
-        let Some(file) = thing.file else {
-            if !uri.path().ends_with('/') {
-                return Ok(to_folder(uri));
+        let file = match files.find_unchanged(name.as_name()) {
+            Some(file) => file,
+            None => {
+                let thing = Box::pin(files.find(name.as_name())).await?;
+                // The directory may have told of an HTTP origin while this request waited. Only the relay may answer for it.
+                if frontend.target(None, uri)?.is_some() {
+                    return Err(Failure::unavailable("this node has just learned of the origin; try again"));
+                }
+                files.check_origin(name.as_name())?;
+                match thing.file {
+                    Some(file) => file,
+                    None if uri.path().ends_with('/') => return Ok(listing::listing(request, thing)),
+                    None => return Ok(to_folder(uri)),
+                }
             }
-            return Ok(listing::listing(request, thing));
         };
         if uri.path().ends_with('/') {
             return Err(Failure::gone("this is a file: ask without the slash at the end"));
@@ -212,8 +218,7 @@ async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure>
                 "the file has changed while it was read: remove the part that you have, and begin anew\n";
             return Ok((StatusCode::CONFLICT, text).into_response());
         }
-        let found = files.open(name.as_name(), file)?;
-        match reply::reply(files, found, name.as_name(), request).await {
+        match reply::reply(files, name.as_name(), file, request).await {
             // The next description has the new version.
             Err(failure) if failure.kind() == Kind::Changed => {}
             replied => return replied,

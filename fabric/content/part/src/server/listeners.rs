@@ -8,10 +8,11 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use axum::body::Body;
+use axum::response::Response;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use node_part::BoxError;
-use node_part::http::{Pipelining, Protocols, Server, Versions};
+use node_part::http::{Peer, Pipelining, Protocols, Server, Versions};
 use node_part::listen::{self, ListenError};
 use node_part::tls::Acceptor;
 use tokio::net::TcpListener;
@@ -177,6 +178,22 @@ impl Listeners {
     }
 }
 
+/// The connection of a client.
+struct Connection {
+    frontend: Arc<Frontend>,
+    settings: watch::Receiver<Settings>,
+    peer: Peer,
+}
+
+impl Connection {
+    async fn answer(self: Arc<Self>, request: hyper::Request<Incoming>) -> Result<Response, Infallible> {
+        self.frontend.web.purges.opened().await;
+        // A reload may give the address to another origin while the connection is open.
+        let origin = self.settings.borrow().origin.clone();
+        Ok(self.frontend.answer(origin.as_deref(), self.peer, request.map(Body::new)).await)
+    }
+}
+
 async fn serve(
     server: Arc<Server>,
     socket: TcpListener,
@@ -187,17 +204,9 @@ async fn serve(
 ) {
     let current = settings.clone();
     let service = move |peer| {
-        let current = current.clone();
-        service_fn(move |request: hyper::Request<Incoming>| {
-            let frontend = Arc::clone(&frontend);
-            let current = current.clone();
-            async move {
-                frontend.web.purges.opened().await;
-                // A reload may give the address to another origin while the connection is open.
-                let origin = current.borrow().origin.clone();
-                Ok::<_, Infallible>(frontend.answer(origin.as_deref(), peer, request.map(Body::new)).await)
-            }
-        })
+        // Each request clones this `Arc`. All threads would contend for the reference count of the frontend.
+        let connection = Arc::new(Connection { frontend, settings: current, peer });
+        service_fn(move |request| Arc::clone(&connection).answer(request))
     };
     let protocols = Protocols { versions, pipelining: Pipelining::Concurrent { max_wait } };
     server

@@ -9,10 +9,13 @@ use bytes::Bytes;
 use fabric_content::read::{Intent, Reader};
 use fabric_content::{FetchedFrom, OriginError};
 use futures_util::{StreamExt as _, stream};
+use naming::NameRef;
 use opentelemetry::Context;
 use opentelemetry::trace::FutureExt as _;
 
 use crate::folder::files::{Files, Found};
+use crate::folder::origin;
+use crate::peer::wire::{Failure, File};
 use crate::reply::frame;
 
 struct Sending {
@@ -24,16 +27,28 @@ struct Sending {
 /// Returns the body, and the source of its first bytes. These are read now, so that a failure can still become a response.
 pub(super) async fn body(
     files: &Arc<Files>,
+    name: NameRef<'_>,
+    file: File,
+    range: Range<u64>,
+    with_sources: bool,
+) -> Result<(FetchedFrom, Body), Failure> {
+    let object = origin::object(name, file).map_err(Failure::gone)?;
+    if let Some(bytes) = files.content.lend(&object, &range) {
+        return Ok((FetchedFrom::Memory, deliver(files, FetchedFrom::Memory, bytes, with_sources).into()));
+    }
+    Ok(Box::pin(streamed(files, files.open(name, file)?, range, with_sources)).await?)
+}
+
+/// Like [`body`], for a range that is not in one chunk in memory.
+async fn streamed(
+    files: &Arc<Files>,
     found: Found,
     range: Range<u64>,
     with_sources: bool,
 ) -> Result<(FetchedFrom, Body), OriginError> {
-    if let Some(bytes) = files.content.lend(&found.object, &range) {
-        return Ok((FetchedFrom::Memory, deliver(files, FetchedFrom::Memory, bytes, with_sources).into()));
-    }
     let intent = if range == (0..found.object.length) { Intent::Whole } else { Intent::Range };
     let mut reader = files.content.read(&(found as _), range, intent);
-    let first = Box::pin(reader.next()).await.map_err(OriginError::from);
+    let first = reader.next().await.map_err(OriginError::from);
     let (from, first) = first.inspect_err(|error| _ = files.forget_changed(reader.object(), error))?;
     let first = deliver(files, from, first, with_sources);
     // The trace of the request goes on until its last byte is sent.
