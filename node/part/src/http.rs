@@ -29,7 +29,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-pub use pipeline::Pipelining;
+pub use pipeline::{Pipelining, Repeated};
 use streams::Streams;
 pub use unsent::OnDemand;
 use unsent::{Limited, Remaining};

@@ -96,13 +96,19 @@ fn a_read_sees_the_write_before_it_and_a_body_is_no_request() {
 fn an_uncacheable_body_that_waits_behind_a_long_download_arrives_whole() {
     let file = random(1, MIB);
     let release = Flag::new();
+    let requests = AtomicUsize::new(0);
     let origin = Origin::start(move |request| {
         let reply = Reply::new(200, file).with("cache-control", "no-store");
         if request.target == "/long" {
             return reply.hold(MIB / 2, release);
         }
-        // The origin closes the connection of a response that nobody reads.
-        if release.is_set() { reply } else { reply.cut(MIB / 2) }
+        match requests.fetch_add(1, SeqCst) {
+            // The origin closes the connection of a response that nobody reads.
+            0 => reply.cut(MIB / 2),
+            // Direct access would not have sent this second request.
+            1 => Reply::new(500, ""),
+            _ => reply,
+        }
     });
     let nodes = Nodes::start_each([&format!("log_requests = true\n{}", origin.section("web", "")), ""]);
     let mut client = Client::connect(&nodes);

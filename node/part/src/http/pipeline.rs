@@ -38,7 +38,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::streams::Streams;
 use crate::limits::Admission;
-pub(super) use early::Early;
+pub use early::Repeated;
+pub(super) use early::{Early, GivenUp};
 use input::Input;
 
 /// Maximum number of requests that start behind the current one. apt pipelines ten.

@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::header_timer::HeaderTimer;
-use super::pipeline::{Early, Pipeline, Pipelining, Reader};
+use super::pipeline::{Early, GivenUp, Pipeline, Pipelining, Reader, Repeated};
 use super::streams::Streams;
 use super::unsent::Limited;
 use super::{FIRST_REQUEST, after_draining};
@@ -107,13 +107,15 @@ where
 async fn finish_or_repeat<S>(
     early: Early,
     service: Arc<Mutex<S>>,
-    request: Request<Incoming>,
+    mut request: Request<Incoming>,
 ) -> Result<Response, Infallible>
 where
     S: Service<Request<Incoming>, Response = Response, Error = Infallible>,
 {
-    if let Some(response) = early.finish().await {
-        return Ok(response);
+    match early.finish().await {
+        Ok(response) => return Ok(response),
+        Err(GivenUp::Dropped) => _ = request.extensions_mut().insert(Repeated),
+        Err(GivenUp::Unanswered) => {}
     }
     let response = service.lock().call(request);
     response.await

@@ -203,6 +203,11 @@ impl ClientRequest {
         Sender { address: self.client, spelling: &self.spelling, logs_in: false }
     }
 
+    /// Notes that the origin has answered this request.
+    pub(crate) fn note_answer(&self) {
+        self.answers.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Whether the origin has answered this request, other than with an outage. With direct access, the client would have its response by now.
     pub(super) fn is_answered(&self) -> bool {
         self.answers.load(Ordering::Relaxed) > 0

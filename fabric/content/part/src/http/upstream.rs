@@ -181,7 +181,7 @@ impl Forwarder {
                 Box::pin(server.exchange(&request.http, request.sender(), method, headers, body)).await?;
             request.site.state.health.responded();
             if !decision::is_unavailable(response.status()) {
-                request.answers.fetch_add(1, Ordering::Relaxed);
+                request.note_answer();
             }
             return Ok(response);
         }

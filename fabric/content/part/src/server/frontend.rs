@@ -17,7 +17,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use node_part::http::Peer;
+use node_part::http::{Peer, Repeated};
 use node_part::sampling::Sampling;
 use opentelemetry::trace::FutureExt as _;
 
@@ -110,6 +110,10 @@ impl Frontend {
         else {
             return (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response();
         };
+        if request.extensions.remove::<Repeated>().is_some() {
+            // The origin has answered the dropped request, so transient errors are retried.
+            relayed.note_answer();
+        }
         relayed.spelling = http::Spelling(request.extensions);
         self.web.answer(relayed, body).await
     }

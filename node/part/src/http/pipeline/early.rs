@@ -17,10 +17,22 @@ use tokio_util::sync::CancellationToken;
 use super::prefix::Prefix;
 use crate::limits::Place;
 
+/// An extension of a request that runs again, because its first response was a success but could not wait for its turn.
+#[derive(Clone, Copy, Debug)]
+pub struct Repeated;
+
+/// The reason why a request must run again at its turn.
+pub(in crate::http) enum GivenUp {
+    /// It has had no successful response.
+    Unanswered,
+    /// Its successful response was dropped.
+    Dropped,
+}
+
 /// A request that has started before its turn. Dropping it cancels the request.
 pub(in crate::http) struct Early {
     /// The one task of the request.
-    task: JoinSet<Option<Response>>,
+    task: JoinSet<Result<Response, GivenUp>>,
     turn: oneshot::Sender<()>,
     /// Until its turn, the request counts as a connection of its client.
     place: Place,
@@ -40,7 +52,7 @@ impl Early {
         let mut task = JoinSet::new();
         task.spawn(async move {
             let response = run(response, is_head, max_wait, has_turn, &give_up).await;
-            if response.is_none() {
+            if response.is_err() {
                 give_up.cancel();
             }
             response
@@ -48,33 +60,34 @@ impl Early {
         Self { task, turn, place }
     }
 
-    /// Gives the request its turn, and returns its response. Returns `None` if the request must run again.
-    pub(in crate::http) async fn finish(self) -> Option<Response> {
+    /// Gives the request its turn, and returns its response.
+    pub(in crate::http) async fn finish(self) -> Result<Response, GivenUp> {
         let Self { mut task, turn, place } = self;
         drop(place);
         _ = turn.send(());
-        task.join_next().await?.ok()?
+        task.join_next().await.and_then(Result::ok).unwrap_or(Err(GivenUp::Unanswered))
     }
 }
 
-/// Returns the response once it is wholly in memory, or has its turn. Returns `None` if it is given up.
+/// Returns the response once it is wholly in memory, or has its turn.
 async fn run(
     response: impl Future<Output = Result<Response, Infallible>>,
     is_head: bool,
     max_wait: fn(&Response) -> Duration,
     mut turn: oneshot::Receiver<()>,
     give_up: &CancellationToken,
-) -> Option<Response> {
+) -> Result<Response, GivenUp> {
     let mut response = pin!(response);
     let response = tokio::select! {
         biased;
         _ = &mut turn => return unless_overloaded(response.await),
-        () = give_up.cancelled() => return None,
+        () = give_up.cancelled() => return Err(GivenUp::Unanswered),
         result = &mut response => unless_overloaded(result)?,
     };
     if is_head {
-        return Some(response);
+        return Ok(response);
     }
+    let given_up = if response.status().is_success() { GivenUp::Dropped } else { GivenUp::Unanswered };
     let max_wait = max_wait(&response);
     let mut prefix = Prefix::new(response);
     let is_usable = tokio::select! {
@@ -83,14 +96,14 @@ async fn run(
         () = give_up.cancelled() => false,
         result = timeout(max_wait, prefix.read_to_end()) => matches!(result, Ok(Ok(()))),
     };
-    if is_usable { Some(prefix.into_response()) } else { None }
+    if is_usable { Ok(prefix.into_response()) } else { Err(given_up) }
 }
 
 /// Drops a refusal that the early start may have caused, because origins limit the concurrent requests of a client.
-fn unless_overloaded(result: Result<Response, Infallible>) -> Option<Response> {
+fn unless_overloaded(result: Result<Response, Infallible>) -> Result<Response, GivenUp> {
     let Ok(response) = result;
     match response.status() {
-        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => None,
-        _ => Some(response),
+        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Err(GivenUp::Unanswered),
+        _ => Ok(response),
     }
 }
