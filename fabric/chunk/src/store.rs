@@ -48,6 +48,14 @@ pub trait Store: Send + Sync {
     fn caught_up(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
+    /// Whether the disk has accepted a chunk that was put for it. The default is for a disk that is never behind.
+    fn is_accepted(&self, _name: NameRef<'_>) -> bool {
+        true
+    }
+    /// Waits until the disk [has accepted](Self::is_accepted) a chunk. Does not wait without a disk that takes writes.
+    fn accepted<'a>(&'a self, _name: NameRef<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
     /// Removes a chunk.
     fn remove(&self, name: NameRef<'_>);
     /// Waits for chunks on disk that are not published yet, and returns at most `limit`.

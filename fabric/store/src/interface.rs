@@ -40,6 +40,14 @@ impl fabric_chunk::Store for Store {
         Box::pin(self.caught_up())
     }
 
+    fn is_accepted(&self, name: NameRef<'_>) -> bool {
+        Self::is_accepted(self, name)
+    }
+
+    fn accepted<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, ()> {
+        Box::pin(self.accepted(name))
+    }
+
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
         Box::pin(self.lacks(name))
     }

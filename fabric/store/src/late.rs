@@ -33,6 +33,10 @@ impl Names {
         self.names.is_empty()
     }
 
+    pub(crate) fn contains(&self, name: NameRef<'_>) -> bool {
+        self.names.contains(name.as_bytes())
+    }
+
     pub(crate) fn insert(&mut self, name: Name) {
         let bytes = self.bytes + memory(&name);
         if bytes <= limit::scaled(MAX_BYTES) && self.names.insert(name) {

@@ -193,6 +193,22 @@ impl Store {
         }
     }
 
+    /// Whether the disk has accepted a chunk that was put for it. `false` without a disk that takes writes.
+    pub fn is_accepted(&self, name: NameRef<'_>) -> bool {
+        self.takes_writes() && self.0.write_if_late(name)
+    }
+
+    /// Waits until the disk [has accepted](Self::is_accepted) a chunk. Does not wait without a disk that takes writes.
+    pub async fn accepted(&self, name: NameRef<'_>) {
+        while self.takes_writes() && !self.0.write_if_late(name) {
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    fn takes_writes(&self) -> bool {
+        self.0.drives.healthy().next().is_some() && !self.0.drives.are_read_only()
+    }
+
     /// Keeps a chunk. Never waits. If the disk is behind or bypassed, the chunk is counted, and in memory only until the disk has
     /// caught up.
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
@@ -434,6 +450,19 @@ impl Inner {
         self.drives.is_empty()
             || self.drives.are_read_only()
             || chunk.bytes.len() <= MAX_CHUNK && self.drives.write(name, chunk)
+    }
+
+    /// Lets the disk write a chunk that came while it was behind. Returns `false` if it is still behind.
+    fn write_if_late(&self, name: NameRef<'_>) -> bool {
+        let mut late = self.late.names();
+        if late.contains(name)
+            && let Some(chunk) = self.memory.get(Key::of(name), name)
+            && !self.write(&name.to_name(), chunk)
+        {
+            return false;
+        }
+        late.remove(name);
+        true
     }
 
     /// Lets the disk write chunks that came while it was behind, as many as it takes now.

@@ -8,10 +8,10 @@ use std::time::Instant;
 
 use nix::sys::signal::Signal;
 
-use crate::client::{Received, begin, get};
-use crate::nodes::Nodes;
+use crate::client::{Received, Shell, begin, get};
+use crate::nodes::{Nodes, listener};
 use crate::origin::{Flag, Origin, Reply};
-use crate::support::{DEADLINE, wait, wait_true};
+use crate::support::{DEADLINE, Node, wait, wait_true};
 use crate::{MD5, MIB, pooled, random};
 
 const ALICE: (&str, &str) = ("authorization", "Bearer alice");
@@ -122,6 +122,25 @@ fn cached_ranges_at_either_node_do_not_cut_a_download_whose_token_expires() {
         Received::read(running).assert(200, file);
         assert!(origin.sent() - before < file.len() + 2 * MIB, "{range} at node {node}");
     }
+}
+
+#[test]
+fn a_slow_reader_whose_token_expires_finishes_behind_a_fast_one_on_a_node_without_a_disk() {
+    let file = random(1, 30 * MIB);
+    let (origin, expired) = origin_with_expiring_tokens(file);
+    let shell = Shell::new();
+    let sections = "[admin]\nlisten = '127.0.0.1:0'\n[content]\nlisten = '127.0.0.1:0'\nmemory = '64MiB'\n";
+    shell.write("node.toml", format!("{sections}{}", origin.section("web", "")));
+    let node = Node::start_file(&shell.home.join("node.toml"));
+    let url = |number: usize| format!("{}/web/{number}", listener(&node, "files"));
+    let slow = begin("GET", &url(0), &[ALICE], b"").unwrap();
+    get(&url(0), &[ALICE]).assert(200, file);
+    expired.fetch_add(1, SeqCst);
+    // These files are read once, and turn the memory over.
+    for number in 1..4 {
+        get(&url(number), &[]).assert(200, file);
+    }
+    Received::read(slow).assert(200, file);
 }
 
 #[test]

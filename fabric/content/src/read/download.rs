@@ -170,6 +170,11 @@ impl Progress {
         readers.iter().rev().filter_map(|reader| upstreams.get(reader).cloned()).take(count).collect()
     }
 
+    /// Returns the unread bytes of a reader with credentials that the transfer has [left behind](Plan::left_behind).
+    pub(super) fn left_behind(&self, start: u64) -> Option<Range<u64>> {
+        self.download.plan().left_behind(self.number, start)
+    }
+
     /// Returns `false` if another transfer is receiving the frame at `position`.
     pub(super) fn claim(&self, position: u64) -> bool {
         self.download.plan().claim(self.number, position)
@@ -246,6 +251,9 @@ impl Position {
     /// Joins the transfers of plain bytes: they stay open for this reader, and may use its credentials if they stall.
     pub(super) fn join_transfers(&self, upstream: Arc<dyn Upstream>) {
         self.download.plan().rely_on_transfers(&self.range);
+        if upstream.may_expire() {
+            self.download.plan().expiring.insert(self.key.1);
+        }
         self.download.upstreams.lock().insert(self.key.1, upstream);
     }
 
@@ -278,6 +286,7 @@ impl Position {
 impl Drop for Position {
     fn drop(&mut self) {
         self.set(None);
+        self.download.plan().expiring.remove(&self.key.1);
         self.download.upstreams.lock().remove(&self.key.1);
     }
 }
@@ -411,6 +420,40 @@ mod tests {
         assert_eq!([&first, &second].map(|transfer| transfer.give_way(2).now_or_never()), [None, Some(())]);
         second.advance(ABC, 5, Memory::Transfer(memory(3)));
         assert_eq!(first.give_way(2).now_or_never(), Some(()));
+    }
+
+    fn add_reader_with_credentials(download: &Arc<Download>, range: Range<u64>) -> Position {
+        let reader = download.add_reader(&range);
+        download.plan().expiring.insert(reader.key.1);
+        reader
+    }
+
+    #[test]
+    fn only_a_faster_reader_leaves_a_reader_behind() {
+        let download = download();
+        let _anonymous = download.add_reader(&(0..END));
+        let _short = add_reader_with_credentials(&download, 0..CHUNK_LEN);
+        let _slow = add_reader_with_credentials(&download, 1..END);
+        let start = 20 * CHUNK_LEN;
+        let transfer = download.add_transfer(start..END, None, REACH);
+        transfer.run_ahead();
+        assert_eq!(transfer.left_behind(start), None);
+        let _fast = download.add_reader(&(start..END));
+        assert_eq!(transfer.left_behind(start), Some(1..END));
+    }
+
+    #[test]
+    fn a_kept_chunk_takes_memory_until_the_readers_with_credentials_have_passed() {
+        let download = download();
+        let budget = Budget::new(3);
+        let _anonymous = download.add_reader(&(0..END));
+        let mut slow = add_reader_with_credentials(&download, 0..END);
+        let chunk = Fragment { start: 0, ..ABC };
+        download.plan().keep(chunk.clone(), budget.try_reserve(3, Priority::Request).unwrap());
+        slow.set(Some(2));
+        assert_eq!((download.plan().kept(2), budget.used()), (Some(chunk), 3));
+        slow.set(Some(3));
+        assert_eq!((download.plan().kept(2), budget.used()), (None, 0));
     }
 
     #[test]

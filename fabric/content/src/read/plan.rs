@@ -123,8 +123,12 @@ pub(super) struct Plan {
     readers: BTreeMap<(u64, u64), Range<u64>>,
     /// The keys of the readers that wait for a transfer.
     waiting: BTreeSet<(u64, u64)>,
+    /// The numbers of the readers whose credentials may expire.
+    pub(super) expiring: BTreeSet<u64>,
     /// The bytes that have come, until their readers have passed.
     recent: Vec<(Arrival, Option<Memory>)>,
+    /// The chunks that slow readers still need and that the store may evict, by their first byte.
+    kept: BTreeMap<u64, (Fragment, Reservation)>,
 }
 
 /// The bytes that a transfer still brings.
@@ -245,6 +249,17 @@ impl Plan {
         })
     }
 
+    /// Holds a chunk until the readers with credentials have passed it.
+    pub(super) fn keep(&mut self, chunk: Fragment, memory: Reservation) {
+        self.kept.insert(chunk.start, (chunk, memory));
+        self.drop_passed();
+    }
+
+    /// Returns the kept chunk that has the byte at `position`.
+    pub(super) fn kept(&self, position: u64) -> Option<Fragment> {
+        self.kept.get(&(position - position % CHUNK_LEN)).map(|(chunk, _)| chunk.clone())
+    }
+
     /// Notes that the store has evicted new bytes.
     pub(super) fn forget(&mut self, evicted: &Arrival) {
         self.recent.retain(|(arrival, _)| arrival != evicted);
@@ -278,6 +293,20 @@ impl Plan {
             .range(near)
             .rfind(|(_, wanted)| wanted.end > range.start && coming.suits(wanted.start));
         fastest.map(|((position, _), _)| *position)
+    }
+
+    /// Returns the unread bytes of the slowest reader with credentials that wants bytes from `start` on, if it no longer sets the pace
+    /// of a transfer.
+    pub(super) fn left_behind(&self, transfer: u64, start: u64) -> Option<Range<u64>> {
+        let front = self.fastest(transfer).unwrap_or(self.transfers.get(&transfer)?.range.start);
+        let unread = self.unread_with_credentials().find(|unread| unread.end > start)?;
+        (unread.start.saturating_add(MAX_AHEAD) < front).then_some(unread)
+    }
+
+    /// Returns the unread bytes of each reader whose credentials may expire, the slowest first.
+    fn unread_with_credentials(&self) -> impl Iterator<Item = Range<u64>> {
+        let readers = self.readers.iter().filter(|((_, number), _)| self.expiring.contains(number));
+        readers.map(|((position, _), wanted)| *position..wanted.end)
     }
 
     /// Returns the numbers of the readers that are waiting for a transfer.
@@ -327,6 +356,13 @@ impl Plan {
     }
 
     fn drop_passed(&mut self) {
+        while let Some(chunk) = self.kept.first_key_value().map(|(_, (chunk, _))| chunk.range())
+            && !self
+                .unread_with_credentials()
+                .any(|unread| unread.start < chunk.end && chunk.start < unread.end)
+        {
+            self.kept.pop_first();
+        }
         let Self { readers, waiting, recent, .. } = self;
         recent.retain_mut(|(arrival, memory)| {
             let Range { start, end } = arrival.range();

@@ -192,6 +192,9 @@ impl Reader {
             if let Some(fragment) = self.stored(position).await {
                 return Ok(fragment);
             }
+            if let Some(fragment) = self.read.download.plan().kept(position) {
+                return Ok(fragment);
+            }
             Box::pin(self.request(&mut attempts, began)).await?;
         }
     }

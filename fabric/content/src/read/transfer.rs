@@ -2,13 +2,14 @@
 //!
 //! A transfer follows its distribution tree: it continues at another peer after a move, and becomes two transfers if the stripes of the
 //! object come from different peers. `receive` gets one fragment, as `bytes` or as `frames`.
-//! `ahead` and `gaps` add transfers over further connections.
+//! `ahead` and `gaps` add transfers over further connections. `slow_reader` keeps chunks for a reader that has fallen behind.
 
 mod ahead;
 mod bytes;
 mod frames;
 mod gaps;
 mod receive;
+mod slow_reader;
 
 use std::future::pending;
 use std::ops::Range;
@@ -130,6 +131,8 @@ struct Transfer {
     /// Present until a reader has reached a transfer that began ahead of it.
     ahead: Option<Ahead>,
     meter: Meter,
+    /// The end of the bytes that were kept for slow readers.
+    kept_until: u64,
 }
 
 impl Transfer {
@@ -152,7 +155,18 @@ impl Transfer {
             let progress = read.download.add_transfer(range.clone(), stripe, pace.reach());
             let read = Arc::clone(read);
             let memory = memory.clone();
-            Self { read, progress, range, stripe, pace, memory, ahead: None, meter: Meter::default() }
+            let kept_until = range.start;
+            Self {
+                read,
+                progress,
+                range,
+                stripe,
+                pace,
+                memory,
+                ahead: None,
+                meter: Meter::default(),
+                kept_until,
+            }
         };
         stripes.iter().map(transfer).collect()
     }
@@ -236,6 +250,8 @@ impl Transfer {
             };
             let finding = self.meter.observe(Instant::now(), next.end - next.start, began.elapsed());
             let (fragment, memory) = self.store(position, received, run.from).await?;
+            // This must precede `advance`. After its last fragment a transfer has no fastest reader, and all seem to be left behind.
+            self.keep_for_slow_reader(next.end, run.from).await;
             position = self.next(run.rest.start);
             self.progress.advance(fragment, position, memory);
             if position >= self.range.end {

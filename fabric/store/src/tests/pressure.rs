@@ -28,3 +28,29 @@ async fn hot_chunks_outlive_a_scan_at_full_speed() {
         assert!(get(&store, number).await == Some(chunk(number)), "chunk {number} is lost");
     }
 }
+
+#[tokio::test]
+async fn a_slow_disk_drops_no_chunk_that_a_transfer_waits_for() {
+    let folder = TempDir::new().unwrap();
+    let faults = Arc::new(Faults::default());
+    let mut settings = Settings { memory: 8 << 20, ..settings(folder.path()) };
+    settings.disks[0].capacity = 400 << 20;
+    let store = Store::open_with(settings, tuning(), faulty(&faults)).await.unwrap();
+    let content = chunk(0);
+    // These chunks fill the queue of the disk, and the next one is refused.
+    faults.set(Fault::Hangs);
+    let mut number = 0;
+    while store.status().counters.not_kept == 0 {
+        number += 1;
+        store.put(name(number), content.clone(), Keep::Disk);
+    }
+    let refused = name(number);
+    let were_accepted = [name(1), name(number)].map(|name| store.is_accepted(name.as_name()));
+    faults.set(Fault::None);
+    assert_eq!(were_accepted, [true, false]);
+    store.accepted(refused.as_name()).await;
+    for other in 1000..1010 {
+        store.put(name(other), content.clone(), Keep::Memory);
+    }
+    assert!(store.has(refused.as_name()).await);
+}
