@@ -21,7 +21,7 @@ node_budget::atomic_counters! {
         connections_full,
         /// Connections refused after the handshake, because the certificate names no node, or this one.
         connections_misnamed,
-        /// Attempts to connect to a peer that failed at all of its addresses.
+        /// Failed attempts to connect to a peer. An attempt tries all its addresses.
         dials_failed,
         /// Handshakes of others that failed: no certificate, one of an authority not believed, an expired one.
         handshakes_failed,

@@ -110,7 +110,9 @@ impl DigestCheck {
     async fn feed(&self, wanted: Sha256, index: u64, chunks: u64, data: &Bytes) -> Option<Verdict> {
         let is_last = index + 1 == chunks;
         let is_next = || self.next.load(Ordering::Relaxed) == index;
-        (is_last || is_next()).then_some(())?;
+        if !is_last && !is_next() {
+            return None;
+        }
         let mut lock = Arc::clone(&self.check).lock_owned().await;
         let check = lock.get_or_insert_with(|| Check::new(wanted, chunks));
         if is_last {

@@ -31,7 +31,9 @@ pub(super) async fn adopt(cache: &Cache, request: &ClientRequest) -> Option<()> 
     let headers = response.headers();
     let mut record = Record::new(&anonymous, Part::of(status, headers).ok()?.body, status, headers).ok()?;
     record.object = origin::object(file.as_name(), describe(headers, record.body.length)).ok()?;
-    cache.store.has(record.object.chunk(0).ok()?.as_name()).await.then_some(())?;
+    if !cache.store.has(record.object.chunk(0).ok()?.as_name()).await {
+        return None;
+    }
     cache.records.insert(&anonymous, &Arc::new(record), request.began).await;
     Some(())
 }
