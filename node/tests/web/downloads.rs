@@ -1,7 +1,8 @@
 //! A download that would finish directly finishes through the node.
 
 use std::collections::HashSet;
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Instant;
@@ -15,6 +16,7 @@ use crate::support::{DEADLINE, Node, wait, wait_true};
 use crate::{MD5, MIB, pooled, random};
 
 const ALICE: (&str, &str) = ("authorization", "Bearer alice");
+const OTHER_MD5: &str = "00112233445566778899aabbccddeeff";
 
 /// Serves `file` as `/0`, `/1` and so on. Paths below the returned counter get 401, as if their token had expired.
 fn origin_with_expiring_tokens(file: &'static [u8]) -> (Origin, &'static AtomicUsize) {
@@ -88,6 +90,58 @@ fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
     nodes[0].signal(Signal::SIGCONT);
     reader.join().unwrap().assert(200, file);
     end_of_test.set();
+}
+
+#[test]
+fn a_reader_leaves_a_hanging_request_whose_token_has_expired() {
+    let file = random(1, 2 * MIB);
+    let is_hanging = Flag::new();
+    let end_of_test = Flag::new();
+    let origin = Origin::start(move |request| {
+        if request.header("authorization") != ALICE.1 || request.header("range").starts_with("bytes=0-") {
+            return request.file(MD5, file);
+        }
+        if !is_hanging.is_set() {
+            is_hanging.set();
+            wait_true("the end of the test", || end_of_test.is_set());
+        }
+        Reply::new(401, "")
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let url = nodes.url(0, "web/a");
+    get(&url, &[ALICE, ("range", "bytes=0-99999")]).assert(206, &file[..100_000]);
+    let mut alice = TcpStream::connect(listener(&nodes[0], "files").trim_start_matches("http://")).unwrap();
+    alice.write_all(b"GET /web/a HTTP/1.1\r\nHost: node\r\nAuthorization: Bearer alice\r\n\r\n").unwrap();
+    wait_true("the request for the gap", || is_hanging.is_set());
+    get(&url, &[("authorization", "Bearer bob")]).assert(200, file);
+    end_of_test.set();
+}
+
+#[test]
+fn a_reader_at_a_peer_does_not_wait_for_the_stalled_body_of_another_user() {
+    let of_alice = random(1, 3 * MIB);
+    let of_bob = random(2, 3 * MIB);
+    let has_begun = Flag::new();
+    let end_of_test = Flag::new();
+    let origin = Origin::start(move |request| {
+        if request.header("authorization") != ALICE.1 {
+            return request.file(OTHER_MD5, of_bob);
+        }
+        if has_begun.is_set() {
+            return Reply::new(401, "");
+        }
+        request.file(MD5, of_alice).hold(MIB, end_of_test)
+    });
+    let nodes = Nodes::start(&origin.section("web", "trust_peers = true"));
+    let alice = begin("GET", &nodes.url(0, "web/a"), &[ALICE], b"").unwrap();
+    has_begun.set();
+    let range = format!("bytes={}-{}", 2 * MIB, 3 * MIB - 1);
+    let bob = [("authorization", "Bearer bob"), ("range", &range)];
+    let received = get(&nodes.url(1, "web/a"), &bob);
+    received.assert(206, &of_bob[2 * MIB..]);
+    assert!(received.header("x-cache").starts_with("node"), "node 1 has waited until it gave up on its peer");
+    end_of_test.set();
+    Received::read(alice).assert(200, of_alice);
 }
 
 #[test]

@@ -5,16 +5,20 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use naming::NodeId;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Mutex as AsyncMutex, Notify};
-use tokio::time::Instant;
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
+use tokio::time::{Instant, timeout};
 
 use super::fragment::Fragment;
 use super::plan::{Arrival, Coming, Memory, Plan};
 use super::{Upstream, Verifier};
 use crate::{FetchedFrom, Object, OriginError, Stripe};
+
+/// Maximum wait for another reader's request for the same gap. That request may hang, and its hedge fails if its token has expired.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The objects that are being read.
 #[derive(Default)]
@@ -111,6 +115,17 @@ impl Download {
             requests.insert(position, Arc::downgrade(&new));
             new
         })
+    }
+
+    /// Takes the [lock](Self::request_lock) of a gap. If its holder takes too long, a new lock lets one more reader send a request.
+    pub(super) async fn lock_request(&self, position: u64) -> OwnedMutexGuard<()> {
+        loop {
+            let lock = self.request_lock(position);
+            if let Ok(guard) = timeout(LOCK_TIMEOUT, Arc::clone(&lock).lock_owned()).await {
+                return guard;
+            }
+            self.requests.lock().retain(|_, other| other.as_ptr() != Arc::as_ptr(&lock));
+        }
     }
 
     /// Adds a transfer that brings `range`. Readers within its `reach` wait for it.

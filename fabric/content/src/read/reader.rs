@@ -236,8 +236,7 @@ impl Reader {
         if read.is_framed() && began.elapsed() >= FRAME_TIMEOUT {
             return Err(late().into());
         }
-        let lock = read.download.request_lock(read.align(rest.clone()).start);
-        let _alone = lock.lock().await;
+        let _alone = read.download.lock_request(read.align(rest.clone()).start).await;
         let is_coming = self.position.expect();
         *attempts += usize::from(!is_coming || !read.is_framed());
         if *attempts > ATTEMPTS {

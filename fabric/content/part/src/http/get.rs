@@ -31,6 +31,7 @@ use fabric_content::Object;
 use fabric_content::sources::{Remedy, Retries};
 use fabric_web::decision::{self, MAX_UNSHARED_BYTES, Plan, Verdict};
 use fabric_web::{Outcome, Reason, fields, registry};
+use tokio::time::timeout;
 
 use super::cache::Cache;
 use super::cache::gate::{self, Gate, Turn};
@@ -40,13 +41,16 @@ use super::message::response::{holding, respond, retry_after};
 use super::request::{ByName, ClientRequest, Role};
 use adopt::Withheld;
 use authorize::{Authorization, observe};
-use serve::{Answer, Found, Get, Served, not_cached};
+use serve::{Allowed, Answer, Found, Get, Served, not_cached};
 
 /// Maximum number of times that a miss waits for another reader or takes a body by name. Either may bring an outdated version.
 const MAX_SHARED_ATTEMPTS: usize = 2;
 /// How long transient errors are retried after the origin has answered a request, as it does when a revalidation finds a new version.
 /// Direct access would not have met them.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum wait for the first bytes of a body that may be another user's. The origin is then asked, because this client's credentials
+/// could not hedge the transfer of such a body.
+const BY_NAME_TIMEOUT: Duration = Duration::from_secs(8);
 
 type FetchResult = Result<Fetched, UpstreamError>;
 /// The answer, or the next attempt to get one.
@@ -152,13 +156,31 @@ impl Get<'_> {
 
     /// Answers a request for which the cache has a record.
     async fn handle_cached(self, found: &Found) -> Step {
-        match self.authorize(found).await {
+        let authorization = match self.authorize(found).await {
+            Authorization::Allowed(allowed) if self.may_be_of_other_user(&allowed) => {
+                match Box::pin(timeout(BY_NAME_TIMEOUT, self.serve_allowed(found, allowed))).await {
+                    Ok(answer) => return Break(answer),
+                    Err(_) => {
+                        let probe = decision::probe(&self.request.http, &found.cached.selection);
+                        Box::pin(self.ask_origin(found, probe)).await
+                    }
+                }
+            }
+            authorization => authorization,
+        };
+        match authorization {
             Authorization::Allowed(allowed) => Break(self.serve_allowed(found, allowed).await),
             Authorization::Unavailable(failure, reason) if self.request.site.server.is_some() => {
                 Break(Box::pin(self.handle_response(failure, reason)).await)
             }
             other => Box::pin(self.handle_unconfirmed(found, other)).await,
         }
+    }
+
+    /// Whether a peer gets a private body by name that the origin may not have for its client.
+    fn may_be_of_other_user(self, allowed: &Allowed) -> bool {
+        self.request.by_name == ByName::Any
+            && allowed.facts.record.as_ref().is_some_and(|record| !record.is_public)
     }
 
     /// Answers with a body that a peer sends by name.

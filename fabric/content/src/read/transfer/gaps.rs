@@ -144,7 +144,7 @@ async fn open_first_gap(read: &Arc<Read>, range: Range<u64>) -> Result<u64, Read
         if start >= horizon {
             return Ok(start);
         }
-        let alone = read.download.request_lock(start).lock_owned().await;
+        let alone = read.download.lock_request(start).await;
         // Another reader may have requested the gap meanwhile.
         match first_missing(read, start..horizon).await {
             missing if missing == start => break alone,
