@@ -282,8 +282,16 @@ fn a_partly_cached_file_is_no_hit_by_a_permit_or_by_the_lifetime_of_a_peer() {
 fn uncacheable_downloads_outlive_the_other_node() {
     let file = random(1, MIB);
     let release = Flag::new();
+    let targets = Mutex::new(Vec::new());
     let origin = Origin::start(move |request| {
-        request.file("1", file).with("cache-control", "no-store").hold(MIB / 2, release)
+        let mut targets = targets.lock().unwrap();
+        let earlier = targets.iter().filter(|target| **target == request.target).count();
+        targets.push(request.target.clone());
+        match earlier {
+            // The first repetition of a request meets a transient error.
+            1 => Reply::new(503, ""),
+            _ => request.file("1", file).with("cache-control", "no-store").hold(MIB / 2, release),
+        }
     });
     let mut nodes = pooled::start(&origin, "");
     let open = |name| begin("GET", &nodes.url(0, &format!("web/{name}")), &[], b"").unwrap();

@@ -90,14 +90,16 @@ fn remedy(answer: &Answer) -> Remedy {
         Err(UpstreamError::Transport(_)) => Remedy::Retry(None),
         Ok(Served {
             outcome: Outcome::Bypass(Reason::OriginError | Reason::Unreadable), response, ..
-        }) => {
-            match (response.status(), retry_after(response.headers())) {
-                // Docker Hub answers a `HEAD`, but no `GET` for hours.
-                (StatusCode::TOO_MANY_REQUESTS, None) => Remedy::GiveUp,
-                (status, pause) if decision::is_unavailable(status) => Remedy::Retry(pause),
-                _ => Remedy::GiveUp,
-            }
-        }
+        }) => remedy_of_status(response),
+        _ => Remedy::GiveUp,
+    }
+}
+
+fn remedy_of_status(response: &Response) -> Remedy {
+    match (response.status(), retry_after(response.headers())) {
+        // Docker Hub answers a `HEAD`, but no `GET` for hours.
+        (StatusCode::TOO_MANY_REQUESTS, None) => Remedy::GiveUp,
+        (status, pause) if decision::is_unavailable(status) => Remedy::Retry(pause),
         _ => Remedy::GiveUp,
     }
 }

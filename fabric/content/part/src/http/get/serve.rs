@@ -7,13 +7,14 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::read::ReadError;
+use fabric_content::sources::Retries;
 use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
 use tokio::time::timeout;
 
-use super::public;
+use super::{public, remedy_of_status};
 use crate::http::body::reader::BodyReader;
 use crate::http::cache::Cache;
 use crate::http::message::error::UpstreamError;
@@ -29,6 +30,8 @@ const MAX_RELAYED: usize = 128 << 10;
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum wait for the origin while a peer's response is open. Some servers answer one request at a time.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long transient errors are retried while a peer's response is open.
+const DIRECT_RETRY_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(crate) type Answer = Result<Served, UpstreamError>;
 
@@ -257,10 +260,19 @@ impl Get<'_> {
         {
             return relayed;
         }
-        match timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty())).await {
-            Ok(Ok(direct)) if direct.response.status() == status => direct,
-            _ => relayed,
+        let mut retries = Retries::new(DIRECT_RETRY_TIMEOUT);
+        while let Ok(Ok(direct)) = timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty())).await
+        {
+            if direct.response.status() == status {
+                return direct;
+            }
+            let remedy = remedy_of_status(&direct.response);
+            drop(direct);
+            if !retries.wait(remedy).await {
+                break;
+            }
         }
+        relayed
     }
 }
 
