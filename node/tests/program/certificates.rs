@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::support::{DEADLINE, Node, assert_has, fresh_directory, make_authority, write_config};
+use cluster_tests::config::fabric_section;
 use cluster_tests::wait::until_counting_pauses;
 use fabric_quic::{Builder, Config, Files, Identity, Messages, SendError, Services, Unreachable};
 use naming::NodeId;
@@ -12,6 +13,9 @@ use tokio::runtime::Runtime;
 
 /// What the node's peers send with; its number is part of the protocol.
 const REQUEST: Messages = Messages::new(3, "directory-request");
+/// The files of node 1, as its configuration names them.
+const CERTIFICATE: &str = "0000000000000001.crt";
+const KEY: &str = "0000000000000001.key";
 
 /// Makes an authority with certificates for nodes 1 and 2.
 fn authority() -> PathBuf {
@@ -32,7 +36,7 @@ fn files(authority: &Path, node: u64) -> Files {
 /// Puts the node's files where its configuration says they are.
 fn install(authority: &Path, place: &Path) {
     let Files { ca, certificate, key } = files(authority, 1);
-    for (from, to) in [(ca, "ca.crt"), (certificate, "node.crt"), (key, "node.key")] {
+    for (from, to) in [(ca, "ca.crt"), (certificate, CERTIFICATE), (key, KEY)] {
         std::fs::copy(from, place.join(to)).unwrap();
     }
 }
@@ -40,9 +44,9 @@ fn install(authority: &Path, place: &Path) {
 /// The configuration of node 1 with its files in `place`.
 fn configuration(place: &Path) -> String {
     let at = place.display();
+    let fabric = fabric_section(1, "127.0.0.1:0", place);
     format!(
-        "[admin]\nlisten = \"127.0.0.1:0\"\n[node]\nid = \"1\"\ndata = \"{at}/data\"\n[directory]\n\
-         [fabric]\nlisten = \"127.0.0.1:0\"\nca = \"{at}/ca.crt\"\ncertificate = \"{at}/node.crt\"\nkey = \"{at}/node.key\"\n"
+        "[admin]\nlisten = \"127.0.0.1:0\"\n[node]\nid = \"1\"\ndata = \"{at}/data\"\n[directory]\n{fabric}"
     )
 }
 
@@ -80,8 +84,8 @@ fn a_reload_takes_on_what_is_in_the_files_unless_it_is_of_no_use() {
     assert!(why.contains("UnknownIssuer"), "{why}");
 
     // What is half there changes nothing.
-    std::fs::write(place.join("node.crt"), "-----BEGIN CERTIFICATE-----\n").unwrap();
-    assert_has(&node.run("reload", 1), &["node.crt"]);
+    std::fs::write(place.join(CERTIFICATE), "-----BEGIN CERTIFICATE-----\n").unwrap();
+    assert_has(&node.run("reload", 1), &[CERTIFICATE]);
     connect(&old, address).unwrap();
 
     install(&new, &place);

@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use cluster_tests::config::fabric_section;
 use cluster_tests::loopback::free_address;
 use fabric_quic::pki::{Authority, Validity};
 use naming::NodeId;
@@ -20,11 +21,11 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
     let (place, now) = (fresh_directory(), SystemTime::now());
     let until = |until| Validity { from: now - 300 * DAY, until };
     let authority = Authority::create(&place, "test", until(now + 300 * DAY)).unwrap();
-    let fabric_quic::Files { ca, certificate, key } =
-        authority.issue(NodeId::FIRST, &[], until(now - DAY)).unwrap();
+    authority.issue(NodeId::FIRST, &[], until(now - DAY)).unwrap();
+    let fabric = fabric_section(1, "127.0.0.1:0", &place);
     let (file, folder) = (place.join("node.toml"), place.join("models"));
     let text = format!(
-        "{MEMCACHED}[directory]\n[fabric]\nlisten = \"127.0.0.1:0\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n\
+        "{MEMCACHED}[directory]\n{fabric}\
          [content]\nlisten = \"127.0.0.1:0\"\n[[origin]]\nname = \"models\"\npath = {folder:?}\n"
     );
     fs::write(&file, &text).unwrap();
@@ -115,11 +116,12 @@ fn a_pool_is_cached_once_the_fabric_has_its_port() {
     let (place, now) = (fresh_directory(), SystemTime::now());
     let valid = |days| Validity { from: now - DAY, until: now + DAY * days };
     let authority = Authority::create(&place, "test", valid(2)).unwrap();
-    let fabric_quic::Files { ca, certificate, key } = authority.issue(NodeId::FIRST, &[], valid(1)).unwrap();
+    authority.issue(NodeId::FIRST, &[], valid(1)).unwrap();
     let (server, address) = (Node::start_configured("late-fabric-server", "", ""), free_address().unwrap());
     let taken = UdpSocket::bind(address).unwrap();
+    let fabric = fabric_section(1, address, &place);
     let text = format!(
-        "[directory]\n[fabric]\nlisten = \"{address}\"\nca = {ca:?}\ncertificate = {certificate:?}\nkey = {key:?}\n\
+        "[directory]\n{fabric}\
          [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\nserver = [{{ name = \"{}\" }}]\n",
         server.memcached
     );
