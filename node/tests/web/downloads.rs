@@ -256,6 +256,24 @@ fn a_file_that_is_replaced_right_after_its_revalidation_arrives_whole() {
 }
 
 #[test]
+fn a_new_etag_for_the_same_digest_reaches_the_client() {
+    let is_uploaded_again = Flag::new();
+    let origin = Origin::start(move |request| {
+        let tag = if is_uploaded_again.is_set() { "new" } else { "old" };
+        request
+            .file(tag, b"file")
+            .with("repr-digest", "sha-256=:O5w1jzbwoxtq0+FPMJx88ZiskkboMW+c5UPVsZrAK4A=:")
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for tag in ["\"old\"", "\"new\"", "\"new\""] {
+        let received = get(&nodes.url(0, "web/a"), &[]);
+        received.assert(200, b"file");
+        assert_eq!(received.header("etag"), tag);
+        is_uploaded_again.set();
+    }
+}
+
+#[test]
 fn a_partly_cached_file_is_no_hit_by_a_permit_or_by_the_lifetime_of_a_peer() {
     let old = random(1, 2 * MIB);
     let new = random(2, 3 * MIB);

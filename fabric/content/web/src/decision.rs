@@ -305,7 +305,9 @@ pub fn judge(
             return Verdict::Retry(Probe::OneByte);
         }
         let headers = cached.selection.headers(response);
-        let renews = is_touched || probe == Probe::Original;
+        // A client that names the cached `ETag` has these bytes, and gets a 304.
+        let takes_new_tag = record.is_retagged(response) && !record.is_known_to(&request.headers);
+        let renews = is_touched || takes_new_tag || probe == Probe::Original;
         // The headers for this client may be stricter than those that the first client got.
         return if record.has_audience(request, &headers) && !has_directive(response, &["no-store"]) {
             Verdict::Confirmed { headers, renews }

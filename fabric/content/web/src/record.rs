@@ -334,6 +334,13 @@ impl Record {
         times.is_some_and(|(own, told)| own != told)
     }
 
+    /// Whether a response has another `ETag` for the same digest, as it does after the same bytes were uploaded again.
+    pub(crate) fn is_retagged(&self, response: &HeaderMap) -> bool {
+        let tags = self.headers.get(header::ETAG).zip(response.get(header::ETAG));
+        self.body.digest().is_some()
+            && tags.is_some_and(|(own, told)| bare_tag(own.as_bytes()) != bare_tag(told.as_bytes()))
+    }
+
     /// Returns the record that is to replace `known`, or `known` itself if this one has nothing new.
     ///
     /// The same version keeps its object, whose name may come from an earlier release. It also stays public when a client with
@@ -351,6 +358,7 @@ impl Record {
         if known.is_public >= self.is_public
             && known.has_checksums >= self.has_checksums
             && !known.is_touched(&self.headers)
+            && !known.is_retagged(&self.headers)
         {
             return Arc::clone(known);
         }
