@@ -212,6 +212,22 @@ fn a_resumed_download_from_pooled_disks_outlasts_its_token() {
 }
 
 #[test]
+fn a_pooled_download_from_an_origin_without_ranges_outlasts_its_token() {
+    let file = random(1, 40 * MIB);
+    let expired: &AtomicUsize = Box::leak(Box::default());
+    let origin = Origin::start(move |request| match request.target[1..].parse::<usize>().unwrap() {
+        number if number < expired.load(SeqCst) => Reply::new(401, ""),
+        _ => Reply::new(200, file).with("etag", "\"1\""),
+    });
+    let nodes = pooled::start(&origin, "");
+    for number in 0..4 {
+        let running = begin("GET", &nodes.url(0, &format!("web/{number}")), &[ALICE], b"").unwrap();
+        expired.fetch_add(1, SeqCst);
+        Received::read(running).assert(200, file);
+    }
+}
+
+#[test]
 fn the_request_for_the_rest_outlasts_errors_and_other_replicas() {
     let file = random(1, 2 * MIB);
     let requests = AtomicUsize::new(0);

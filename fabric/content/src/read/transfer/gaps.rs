@@ -114,7 +114,8 @@ impl Gaps {
         let read = Arc::clone(read);
         self.opening.spawn(async move {
             let run = read.open(gap.clone(), None, EARLY_RETRY_TIMEOUT).await?;
-            if run.can_seek {
+            // Without range requests, the run must first discard all earlier bytes. Only a token that may expire is worth that.
+            if run.can_seek || has_urgent_slices(&read) {
                 fill_ahead(&read, gap, run, memory, Purpose::LaterGap { _slot: slot });
             }
             drop(alone);
