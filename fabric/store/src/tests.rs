@@ -539,8 +539,25 @@ async fn a_disk_that_hangs_or_fails_is_bypassed_and_taken_back() {
     let limit = Duration::from_millis(300);
     let impatient = Tuning { read_limit: limit, write_limit: limit, sync_limit: limit, ..tuning() };
     let (store, faults) = open(folder.path(), impatient).await;
-    fill(&store, 0..4).await;
     let is_bypassed = |status: &Status| status.disk.as_ref().unwrap().bypassed.is_some();
+    // On a busy machine, the healthy disk may exceed the short limits too. It is then bypassed, and drops new chunks.
+    let fill_and_read = async |number: usize, readable: &[usize]| {
+        let start = Instant::now();
+        loop {
+            until(&store, |status| !is_bypassed(status)).await;
+            fill(&store, [number]).await;
+            let mut is_whole = store.lacks(name(99).as_name()).await;
+            for number in readable {
+                is_whole &= get(&store, *number).await == Some(chunk(*number));
+            }
+            if is_whole {
+                return;
+            }
+            assert!(start.elapsed() < DEADLINE, "{:?}", store.status());
+        }
+    };
+    fill_and_read(0, &[0]).await;
+    fill_and_read(1, &[0, 1]).await;
     for fault in [Fault::Hangs, Fault::Fails] {
         until(&store, |status| !is_bypassed(status)).await;
         faults.set(fault);
@@ -557,10 +574,7 @@ async fn a_disk_that_hangs_or_fails_is_bypassed_and_taken_back() {
         until(&store, |status| !is_bypassed(status)).await;
         until(&store, |_| !store.is_in_memory(name(9).as_name())).await;
     }
-    assert_eq!(get(&store, 1).await, Some(chunk(1)));
-    assert!(store.lacks(name(99).as_name()).await);
-    fill(&store, 4..8).await;
-    assert_eq!(get(&store, 7).await, Some(chunk(7)));
+    fill_and_read(7, &[1, 7]).await;
 
     faults.set(Fault::Hangs);
     store.put(name(10), chunk(10), Keep::Disk);
@@ -619,7 +633,7 @@ async fn what_is_removed_is_gone_at_once() {
     store.remove(name(0).as_name());
     assert_eq!(get(&store, 0).await, None);
     store.put(name(0), chunk(0), Keep::Disk);
-    until(&store, |status| status.counters.written == 3).await;
+    until(&store, |status| status.counters.written == 3 && !store.is_in_memory(name(0).as_name())).await;
     assert_eq!(get(&store, 0).await, Some(chunk(0)));
     store.remove(name(1).as_name());
     store.close().await;
