@@ -152,4 +152,7 @@ fn a_client_with_the_cached_etag_gets_304_although_a_replica_has_another_one() {
     let url = nodes.url(0, &format!("web/{}", sha256(b"file")));
     get(&url, &[]).assert(200, b"file");
     get(&url, &[("if-none-match", "\"first\"")]).assert(304, b"");
+    let resumed = get(&url, &[("range", "bytes=2-"), ("if-range", "\"first\"")]);
+    resumed.assert(206, b"le");
+    assert_eq!(resumed.header("etag"), "\"first\"");
 }

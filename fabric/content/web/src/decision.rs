@@ -305,8 +305,9 @@ pub fn judge(
             return Verdict::Retry(Probe::OneByte);
         }
         let headers = cached.selection.headers(response);
-        // A client that names the cached `ETag` has these bytes, and gets a 304.
-        let takes_new_tag = record.is_retagged(response) && !record.is_known_to(&request.headers);
+        // A client's conditions are judged by the cached `ETag`, so its response must have that one.
+        let has_own_condition = request.headers.keys().any(|name| name.as_str().starts_with("if-"));
+        let takes_new_tag = record.is_retagged(response) && !has_own_condition;
         let renews = is_touched || takes_new_tag || probe == Probe::Original;
         // The headers for this client may be stricter than those that the first client got.
         return if record.has_audience(request, &headers) && !has_directive(response, &["no-store"]) {
