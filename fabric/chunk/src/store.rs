@@ -48,11 +48,11 @@ pub trait Store: Send + Sync {
     fn caught_up(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
-    /// Whether the disk has accepted a chunk that was put for it. The default is for a disk that is never behind.
+    /// Whether a new chunk has got into the disk's write queue. The default is for a queue that is never full.
     fn is_accepted(&self, _name: NameRef<'_>) -> bool {
         true
     }
-    /// Waits until the disk [has accepted](Self::is_accepted) a chunk. Does not wait without a disk that takes writes.
+    /// Waits until a new chunk has got into the disk's write queue. Returns at once if there is no working, writable disk.
     fn accepted<'a>(&'a self, _name: NameRef<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }

@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 
 /// What the node's peers send with; its number is part of the protocol.
 const REQUEST: Messages = Messages::new(3, "directory-request");
-/// The files of node 1, as its configuration names them.
+/// The file names of node 1's certificate and key, which `fabric_section` expects.
 const CERTIFICATE: &str = "0000000000000001.crt";
 const KEY: &str = "0000000000000001.key";
 

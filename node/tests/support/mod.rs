@@ -238,7 +238,7 @@ pub fn wait<T>(what: &str, ask: impl FnMut() -> Option<T>) -> T {
     until_counting_pauses(what, MAX_WAIT, MAX_PAUSE, ask).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Like [`wait`], for a condition without a value.
+/// Waits until `condition` returns `true`, and fails the test at the deadline.
 pub fn wait_true(what: &str, mut condition: impl FnMut() -> bool) {
     wait(what, || condition().then_some(()));
 }

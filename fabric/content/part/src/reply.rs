@@ -43,14 +43,14 @@ pub(crate) fn cache_header(from: FetchedFrom) -> HeaderValue {
     }
 }
 
-/// Marks a reply of an HTTP origin whose body is a copy, or becomes one.
+/// Marks a reply of an HTTP origin whose body is read from the cache or written to it, and sets `X-Cache`.
 pub(crate) fn from_copy(mut reply: Response, from: FetchedFrom) -> Response {
     reply.headers_mut().insert(CACHE, cache_header(from));
     reply.extensions_mut().insert(from);
     reply
 }
 
-/// Whether the body of a reply is a copy, or becomes one.
+/// Whether the body of a reply is read from the cache or written to it.
 pub(crate) fn is_copy(reply: &Response) -> bool {
     match reply.extensions().get::<Outcome>() {
         // An HTTP origin may send an `X-Cache` of its own.

@@ -17,7 +17,8 @@ use super::plan::{Arrival, Coming, Memory, Plan};
 use super::{Upstream, Verifier};
 use crate::{FetchedFrom, Object, OriginError, Stripe};
 
-/// Maximum wait for another reader's request for the same gap. That request may hang, and its hedge fails if its token has expired.
+/// How long a reader waits for another reader's request for the same uncached bytes, before it sends its own.
+/// That request may hang, and cannot be sent again once its token has expired.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The objects that are being read.

@@ -255,7 +255,7 @@ impl Plan {
         self.drop_passed();
     }
 
-    /// Returns the kept chunk that has the byte at `position`.
+    /// Returns the chunk with the byte at `position`, if it is held for a slow reader.
     pub(super) fn kept(&self, position: u64) -> Option<Fragment> {
         self.kept.get(&(position - position % CHUNK_LEN)).map(|(chunk, _)| chunk.clone())
     }

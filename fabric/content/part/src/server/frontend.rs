@@ -111,7 +111,7 @@ impl Frontend {
             return (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response();
         };
         if request.extensions.remove::<Repeated>().is_some() {
-            // The origin has answered the dropped request, so transient errors are retried.
+            // This pipelined request has succeeded once, and the node has dropped that response. So a transient error is now retried.
             relayed.note_answer();
         }
         relayed.spelling = http::Spelling(request.extensions);

@@ -23,9 +23,9 @@ pub struct Repeated;
 
 /// The reason why a request must run again at its turn.
 pub(in crate::http) enum GivenUp {
-    /// It has had no successful response.
+    /// The request was cancelled or refused before it had a successful response.
     Unanswered,
-    /// Its successful response was dropped.
+    /// The request succeeded, but its response could not wait for the earlier ones, and was dropped.
     Dropped,
 }
 
