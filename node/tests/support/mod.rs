@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use cluster_tests::wait::{MAX_PAUSE, until_counting_pauses};
+use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
@@ -185,15 +186,30 @@ pub fn agent() -> ureq::Agent {
     ureq::Agent::config_builder().http_status_as_error(false).build().into()
 }
 
-/// A directory that nobody had before.
+/// Returns a directory that nobody had before. A later test removes it.
 pub fn fresh_directory() -> PathBuf {
     static MADE: AtomicU32 = AtomicU32::new(0);
     let number = MADE.fetch_add(1, Ordering::Relaxed);
+    if number == 0 {
+        remove_leftovers();
+    }
     let name = format!("data-{}-{number}", std::process::id());
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
     _ = std::fs::remove_dir_all(&path);
     std::fs::create_dir_all(&path).unwrap();
     path
+}
+
+/// Removes the directories of tests that have ended. A disk cache among them takes a GiB.
+fn remove_leftovers() {
+    for entry in std::fs::read_dir(env!("CARGO_TARGET_TMPDIR")).unwrap().flatten() {
+        let name = entry.file_name().into_string().unwrap_or_default();
+        let owner = name.strip_prefix("data-").and_then(|rest| rest.split('-').next()?.parse().ok());
+        if owner.is_some_and(|pid| kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH)) {
+            // Another test may be removing it too.
+            _ = std::fs::remove_dir_all(entry.path());
+        }
+    }
 }
 
 pub fn connect(to: SocketAddr) -> TcpStream {
