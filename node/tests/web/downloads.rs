@@ -11,19 +11,21 @@ use nix::sys::signal::Signal;
 
 use crate::client::{Received, Shell, begin, get};
 use crate::nodes::{Nodes, listener};
-use crate::origin::{Flag, Origin, Reply};
+use crate::origin::{Flag, Origin, Reply, Request};
 use crate::support::{DEADLINE, Node, wait, wait_true};
 use crate::{MD5, MIB, pooled, random};
 
 const ALICE: (&str, &str) = ("authorization", "Bearer alice");
 const OTHER_MD5: &str = "00112233445566778899aabbccddeeff";
 
-/// Serves `file` as `/0`, `/1` and so on. Paths below the returned counter get 401, as if their token had expired.
-fn origin_with_expiring_tokens(file: &'static [u8]) -> (Origin, &'static AtomicUsize) {
+/// Serves `/0`, `/1` and so on with `reply`. Paths below the returned counter get 401, as if their token had expired.
+fn origin_with_expiring_tokens(
+    reply: impl Fn(&Request) -> Reply + Send + Sync + 'static,
+) -> (Origin, &'static AtomicUsize) {
     let expired: &AtomicUsize = Box::leak(Box::default());
     let origin = Origin::start(move |request| match request.target[1..].parse::<usize>().unwrap() {
         number if number < expired.load(SeqCst) => Reply::new(401, ""),
-        _ => request.file("1", file),
+        _ => reply(request),
     });
     (origin, expired)
 }
@@ -162,7 +164,7 @@ fn a_wait_for_the_bandwidth_limit_is_no_stall() {
 #[test]
 fn cached_ranges_at_either_node_do_not_cut_a_download_whose_token_expires() {
     let file = random(1, 40 * MIB);
-    let (origin, expired) = origin_with_expiring_tokens(file);
+    let (origin, expired) = origin_with_expiring_tokens(move |request| request.file("1", file));
     let nodes = Nodes::start(&origin.section("web", ""));
     for (number, (node, mebibytes)) in
         [(0, 20..21), (0, 20..30), (0, 0..30), (1, 0..30)].into_iter().enumerate()
@@ -181,7 +183,7 @@ fn cached_ranges_at_either_node_do_not_cut_a_download_whose_token_expires() {
 #[test]
 fn a_slow_reader_whose_token_expires_finishes_behind_a_fast_one_on_a_node_without_a_disk() {
     let file = random(1, 30 * MIB);
-    let (origin, expired) = origin_with_expiring_tokens(file);
+    let (origin, expired) = origin_with_expiring_tokens(move |request| request.file("1", file));
     let shell = Shell::new();
     let sections = "[admin]\nlisten = '127.0.0.1:0'\n[content]\nlisten = '127.0.0.1:0'\nmemory = '64MiB'\n";
     shell.write("node.toml", format!("{sections}{}", origin.section("web", "")));
@@ -200,7 +202,7 @@ fn a_slow_reader_whose_token_expires_finishes_behind_a_fast_one_on_a_node_withou
 #[test]
 fn a_resumed_download_from_pooled_disks_outlasts_its_token() {
     let file = random(1, 40 * MIB);
-    let (origin, expired) = origin_with_expiring_tokens(file);
+    let (origin, expired) = origin_with_expiring_tokens(move |request| request.file("1", file));
     let nodes = pooled::start(&origin, "");
     // A hash of the path decides which node stores each slice, so several paths cover both nodes.
     for number in 0..4 {
@@ -214,11 +216,7 @@ fn a_resumed_download_from_pooled_disks_outlasts_its_token() {
 #[test]
 fn a_pooled_download_from_an_origin_without_ranges_outlasts_its_token() {
     let file = random(1, 40 * MIB);
-    let expired: &AtomicUsize = Box::leak(Box::default());
-    let origin = Origin::start(move |request| match request.target[1..].parse::<usize>().unwrap() {
-        number if number < expired.load(SeqCst) => Reply::new(401, ""),
-        _ => Reply::new(200, file).with("etag", "\"1\""),
-    });
+    let (origin, expired) = origin_with_expiring_tokens(move |_| Reply::new(200, file).with("etag", "\"1\""));
     let nodes = pooled::start(&origin, "");
     for number in 0..4 {
         let running = begin("GET", &nodes.url(0, &format!("web/{number}")), &[ALICE], b"").unwrap();
