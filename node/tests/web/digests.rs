@@ -143,7 +143,7 @@ fn an_unchecked_transfer_reaches_no_reader_of_another_repository() {
 }
 
 #[test]
-fn a_client_with_the_cached_etag_gets_304_although_a_replica_has_another_one() {
+fn a_client_with_the_cached_etag_keeps_it_although_a_replica_has_another_one() {
     let origin = Origin::start(|request| match request.header("if-none-match") {
         "" => request.file("first", b"file"),
         _ => request.file("second", b"file"),
@@ -155,4 +155,31 @@ fn a_client_with_the_cached_etag_gets_304_although_a_replica_has_another_one() {
     let resumed = get(&url, &[("range", "bytes=2-"), ("if-range", "\"first\"")]);
     resumed.assert(206, b"le");
     assert_eq!(resumed.header("etag"), "\"first\"");
+}
+
+#[test]
+fn a_conditional_request_sees_that_the_same_bytes_were_uploaded_again() {
+    const NEW_TIME: &str = "Tue, 02 Jan 2024 00:00:00 GMT";
+    let is_uploaded_again = Flag::new();
+    let origin = Origin::start(move |request| {
+        if is_uploaded_again.is_set() {
+            request.file("new", b"file").with("last-modified", NEW_TIME)
+        } else {
+            request.file("old", b"file").with("last-modified", "Mon, 01 Jan 2024 00:00:00 GMT")
+        }
+    });
+    let nodes = Nodes::start(&origin.section("web", "digest_paths = ['*/{sha256}']"));
+    let revalidating = nodes.url(0, &format!("web/a/{}", sha256(b"file")));
+    let resuming = nodes.url(0, &format!("web/b/{}", sha256(b"file")));
+    get(&revalidating, &[]).assert(200, b"file");
+    get(&resuming, &[]).assert(200, b"file");
+
+    is_uploaded_again.set();
+    let revalidated = get(&revalidating, &[("if-none-match", "\"old\"")]);
+    let resumed = get(&resuming, &[("range", "bytes=2-"), ("if-range", "\"old\"")]);
+    for received in [revalidated, resumed] {
+        received.assert(200, b"file");
+        assert_eq!(received.header("etag"), "\"new\"");
+        assert_eq!(received.header("last-modified"), NEW_TIME);
+    }
 }

@@ -304,11 +304,15 @@ pub fn judge(
             // A 304 does not have the new metadata.
             return Verdict::Retry(Probe::OneByte);
         }
-        let headers = cached.selection.headers(response);
-        // A client's conditions are judged by the cached `ETag`, so its response must have that one.
+        let has_new_metadata = is_touched || probe == Probe::Original;
+        let is_retagged = record.is_retagged(response);
+        // A client's conditions were judged by the cached `ETag`, so a response from the cache must have that one.
         let has_own_condition = request.headers.keys().any(|name| name.as_str().starts_with("if-"));
-        let takes_new_tag = record.is_retagged(response) && !has_own_condition;
-        let renews = is_touched || takes_new_tag || probe == Probe::Original;
+        if has_own_condition && is_retagged && has_new_metadata {
+            return Verdict::Refetch;
+        }
+        let renews = has_new_metadata || is_retagged && !has_own_condition;
+        let headers = cached.selection.headers(response);
         // The headers for this client may be stricter than those that the first client got.
         return if record.has_audience(request, &headers) && !has_directive(response, &["no-store"]) {
             Verdict::Confirmed { headers, renews }
