@@ -95,6 +95,43 @@ fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
 }
 
 #[test]
+fn a_request_that_hangs_is_repeated_if_the_origin_has_answered_it_at_another_node() {
+    let file = random(1, 2 * MIB);
+    let bob = ("authorization", "Bearer bob");
+    // Node 1 revalidates, and node 0 then asks the origin. With pooled disks, the reader revalidates and the owner asks.
+    for (is_pooled, reader) in [(false, 0), (true, 0), (true, 1)] {
+        let requests: &AtomicUsize = Box::leak(Box::default());
+        let end_of_test = Flag::new();
+        let origin = Origin::start(move |request| {
+            if request.header("authorization") != bob.1 {
+                return request.file(MD5, file);
+            }
+            match requests.fetch_add(1, SeqCst) {
+                0 => return Reply::new(304, "").with("etag", format!("\"{OTHER_MD5}\"")),
+                1 => wait_true("the end of the test", || end_of_test.is_set()),
+                _ => {}
+            }
+            request.file(OTHER_MD5, file)
+        });
+        let mut nodes =
+            if is_pooled { pooled::start(&origin, "") } else { Nodes::start(&origin.section("web", "")) };
+        let first_reader = if is_pooled { reader } else { 1 };
+        get(&nodes.url(first_reader, "web/a"), &[ALICE]).assert(200, file);
+        if !is_pooled {
+            // After a restart, node 1 is only a holder, which fetches nothing for its peers.
+            nodes.restart(1);
+            wait_true("node 1", || get(&nodes.url(0, "folder-1/"), &[]).status == 200);
+            wait_true("the copy", || nodes.shell.run(&nodes.command(0, "where web/a")).ends_with("100 %"));
+        }
+        let began = Instant::now();
+        get(&nodes.url(reader, "web/a"), &[bob]).assert(200, file);
+        assert!(began.elapsed() < DEADLINE, "the reader has waited until it gave up on its peer");
+        assert!(requests.load(SeqCst) > 2);
+        end_of_test.set();
+    }
+}
+
+#[test]
 fn a_reader_leaves_a_hanging_request_whose_token_has_expired() {
     let file = random(1, 2 * MIB);
     let is_hanging = Flag::new();

@@ -94,6 +94,8 @@ pub(crate) struct ClientRequest {
     pub(super) sources: OnceLock<Sources>,
     /// The number of times that the origin has answered the request, or may have answered it at a peer. Outages do not count.
     pub(super) answers: AtomicU32,
+    /// Whether the origin had answered the request before a peer sent it here.
+    pub(super) is_answered_elsewhere: bool,
     /// The owner that a peer has named. The response then ends with its first slice.
     pub(super) owner: Option<NodeId>,
     /// Present if the origin is pooled.
@@ -142,6 +144,7 @@ impl ClientRequest {
             hops: Vec::new(),
             sources: OnceLock::new(),
             answers: AtomicU32::new(0),
+            is_answered_elsewhere: false,
             owner: None,
             placement: None,
         })
@@ -163,6 +166,7 @@ impl ClientRequest {
             hops: self.hops.clone(),
             sources: OnceLock::new(),
             answers: AtomicU32::new(0),
+            is_answered_elsewhere: false,
             owner: None,
             placement: None,
             ..*self
@@ -215,8 +219,7 @@ impl ClientRequest {
 
     /// Whether a request that the origin leaves unanswered is sent again. Direct access would not have needed such a request.
     pub(super) fn may_hedge(&self) -> bool {
-        // A peer asks for a specific version only after the origin has answered its client's request.
-        self.is_answered() || matches!(self.by_name, ByName::Version(_))
+        self.is_answered() || self.is_answered_elsewhere
     }
 
     /// Returns the time of day at which the request arrived.

@@ -78,9 +78,12 @@ impl Forwarder {
         let sources = self.sources(request).of_version(version, request.first_byte());
         let can_fetch_alone = request.site.server.is_some();
         let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
-        let send = |attempt| Box::pin(self.send_attempt(tunneled, attempt));
-        let policy = RetryPolicy { hedges: request.may_hedge(), ..RetryPolicy::default() };
-        Box::pin(sources.open(need, policy, send)).await
+        let send = |attempt: Attempt| {
+            // The origin may have answered during an earlier attempt, at a peer whose copy was outdated.
+            let may_hedge = attempt.peer.is_none() && request.may_hedge();
+            Box::pin(hedged(may_hedge, move || self.send_attempt(tunneled, attempt.clone())))
+        };
+        Box::pin(sources.open(need, RetryPolicy::default(), send)).await
     }
 
     /// Sends a request to the source of one attempt.
@@ -293,10 +296,11 @@ impl Forwarder {
         tunneled: &Tunneled<'_>,
         body: Body,
     ) -> Result<PeerResponse, UpstreamError> {
+        let may_hedge = tunneled.request.may_hedge();
         // A peer that dies or is left may have had the origin's response.
         let answers = &tunneled.request.answers;
         answers.fetch_add(1, Ordering::Relaxed);
-        let answer = tunneled.send(&self.neighbours, &self.pipes, node, body).await?;
+        let answer = tunneled.send(&self.neighbours, &self.pipes, node, may_hedge, body).await?;
         if !answer.facts.is_answered {
             answers.fetch_sub(1, Ordering::Relaxed);
         }

@@ -94,6 +94,9 @@ pub(crate) struct RequestHeader {
     pub(crate) last_purge: u64,
     #[prost(bool, tag = "24")]
     pub(crate) wants_original: bool,
+    /// Whether the origin has answered the request already, at the asker or at another of its peers.
+    #[prost(bool, tag = "25")]
+    pub(crate) may_hedge: bool,
 }
 
 /// The header of a response. [`PeerFacts`] describes the fields.
@@ -221,6 +224,7 @@ impl<'a> Tunneled<'a> {
         neighbours: &Neighbours,
         pipes: &Lane,
         node: NodeId,
+        may_hedge: bool,
         body: Body,
     ) -> Result<PeerResponse, UpstreamError> {
         let Self { request, role, method, headers, expected, stripe, by_name, can_fetch_alone, owner } =
@@ -253,6 +257,7 @@ impl<'a> Tunneled<'a> {
             can_fetch_alone,
             owner: owner.map_or(0, NodeId::get),
             wants_original: request.site.server.is_some(),
+            may_hedge,
             last_purge: neighbours.purges.executed(),
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
