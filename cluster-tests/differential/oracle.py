@@ -124,7 +124,7 @@ def find_excuse(problem: Problem, download: Download, history: History) -> Excus
 
     # No cache that shares transfers can finish here: it needs a new request, and has no valid credentials for one.
     is_broken = has_lost_node or bool(origin_faults(download, history) - {Fault.EXPIRE})
-    if is_broken and Fault.EXPIRE in own_faults:
+    if is_broken and is_token_refused(download, history):
         return Excuse.NO_TOKEN_TO_RESUME
     return None
 
@@ -140,6 +140,13 @@ def has_joined_spoiled_response(download: Download, history: History) -> bool:
         if has_version and exchange.fault in (Fault.RESET, Fault.STALL, Fault.TRICKLE):
             return True
     return False
+
+
+def is_token_refused(download: Download, history: History) -> bool:
+    """Returns whether the origin has refused the client's expired token. A node tries it once for all readers that have it."""
+    token = download.request.headers.get("authorization", "")
+    exchanges = history.exchanges_in(download.request.file, download.period)
+    return any(exchange.fault == Fault.EXPIRE and exchange.headers.get("authorization") == token for exchange in exchanges)
 
 
 def own_exchanges(download: Download, history: History) -> list[Exchange]:

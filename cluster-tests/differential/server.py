@@ -112,7 +112,7 @@ class Server:
         exchanges.append(exchange)
         first = next(other for other in exchanges if other.headers.get(REQUEST_ID) == exchange.headers.get(REQUEST_ID))
         choices = self.settings.choices(f"response {len(exchanges)} of {file.path}")
-        fault = self.faults.choose(file, exchange is first, choices)
+        fault = self.faults.choose(file, exchange.headers, exchange is first, choices)
 
         await asyncio.sleep(choices.choice(LATENCIES_S))
         if fault == Fault.ERRORS:

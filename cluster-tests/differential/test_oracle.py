@@ -45,8 +45,8 @@ class Oracle(unittest.TestCase):
         self.assertEqual(finding.problem, Problem.CUT)
         return finding.excuse
 
-    def add_exchange(self, request_id: str, fault: Fault | None) -> None:
-        self.history.exchanges[self.file.path].append(Exchange("node", "GET", {REQUEST_ID: request_id}, fault=fault))
+    def add_exchange(self, request_id: str, fault: Fault | None, **headers: str) -> None:
+        self.history.exchanges[self.file.path].append(Exchange("node", "GET", {REQUEST_ID: request_id, **headers}, fault=fault))
 
     def test_the_direct_response_passes(self) -> None:
         self.request(range="bytes=-10")
@@ -146,11 +146,21 @@ class Oracle(unittest.TestCase):
         self.assertIsNone(self.excuse_for_cut())
 
     def test_an_expired_token_excuses_a_cut_only_with_a_second_fault(self) -> None:
-        self.request()
+        token = Token("alice").header()
+        self.request(authorization=token)
         self.add_exchange("own", None)
-        self.add_exchange("own", Fault.EXPIRE)
+        self.add_exchange("own", Fault.EXPIRE, authorization=token)
         self.assertIsNone(self.excuse_for_cut())
         self.add_exchange("other", Fault.RESET)
+        self.assertEqual(self.excuse_for_cut(), Excuse.NO_TOKEN_TO_RESUME)
+
+    def test_the_refusal_of_another_request_counts_only_if_it_has_the_same_token(self) -> None:
+        token = Token("alice").header()
+        self.request(authorization=token)
+        self.add_exchange("other", Fault.RESET)
+        self.add_exchange("other", Fault.EXPIRE, authorization=Token("bob").header())
+        self.assertIsNone(self.excuse_for_cut())
+        self.add_exchange("other", Fault.EXPIRE, authorization=token)
         self.assertEqual(self.excuse_for_cut(), Excuse.NO_TOKEN_TO_RESUME)
 
 
