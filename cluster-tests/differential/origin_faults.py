@@ -51,7 +51,7 @@ class OriginFaults:
 def is_uncacheable(file: File, headers: dict[str, str]) -> bool:
     if file.uncacheable:
         return True
-    # A 200 that is just as long as the requested range may be that range, or the whole file.
     if file.has_ranges or "range" not in headers:
         return False
+    # A 200 that is just as long as the requested range may be that range, or the whole file.
     return len(parse_range(headers["range"], sys.maxsize)) == file.versions[-1].length

@@ -48,11 +48,11 @@ pub trait Store: Send + Sync {
     fn caught_up(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
-    /// Whether a new chunk has got into the disk's write queue. The default is for a queue that is never full.
+    /// Whether a new chunk has entered the disk's write queue. The default implementation always returns `true`.
     fn is_accepted(&self, _name: NameRef<'_>) -> bool {
         true
     }
-    /// Waits until a new chunk has got into the disk's write queue. Returns at once if there is no working, writable disk.
+    /// Waits until a new chunk has entered the disk's write queue. Returns at once if there is no working, writable disk.
     fn accepted<'a>(&'a self, _name: NameRef<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }

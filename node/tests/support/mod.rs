@@ -186,7 +186,7 @@ pub fn agent() -> ureq::Agent {
     ureq::Agent::config_builder().http_status_as_error(false).build().into()
 }
 
-/// Returns a directory that nobody had before. A later test removes it.
+/// Creates an empty directory. After this process has ended, the next test that calls this function removes it.
 pub fn fresh_directory() -> PathBuf {
     static MADE: AtomicU32 = AtomicU32::new(0);
     let number = MADE.fetch_add(1, Ordering::Relaxed);

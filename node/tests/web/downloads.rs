@@ -18,7 +18,7 @@ use crate::{MD5, MIB, pooled, random};
 const ALICE: (&str, &str) = ("authorization", "Bearer alice");
 const OTHER_MD5: &str = "00112233445566778899aabbccddeeff";
 
-/// Serves `/0`, `/1` and so on with `reply`. Paths below the returned counter get 401, as if their token had expired.
+/// Serves `/0`, `/1` and so on with `reply`. A path gets 401, as for an expired token, if its number is less than the returned counter.
 fn origin_with_expiring_tokens(
     reply: impl Fn(&Request) -> Reply + Send + Sync + 'static,
 ) -> (Origin, &'static AtomicUsize) {
@@ -98,7 +98,8 @@ fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
 fn a_request_that_hangs_is_repeated_if_the_origin_has_answered_it_at_another_node() {
     let file = random(1, 2 * MIB);
     let bob = ("authorization", "Bearer bob");
-    // Node 1 revalidates, and node 0 then asks the origin. With pooled disks, the reader revalidates and the owner asks.
+    // One node finds its copy outdated, and the request for the new version hangs. Without pooled disks, these are node 1 and node 0.
+    // With them, the node that stores the file sends that request. A hash chooses it, so the client tries both nodes.
     for (is_pooled, reader) in [(false, 0), (true, 0), (true, 1)] {
         let requests: &AtomicUsize = Box::leak(Box::default());
         let end_of_test = Flag::new();
@@ -118,7 +119,7 @@ fn a_request_that_hangs_is_repeated_if_the_origin_has_answered_it_at_another_nod
         let first_reader = if is_pooled { reader } else { 1 };
         get(&nodes.url(first_reader, "web/a"), &[ALICE]).assert(200, file);
         if !is_pooled {
-            // After a restart, node 1 is only a holder, which fetches nothing for its peers.
+            // After a restart, node 1 offers only its stored copy, and no longer fetches from the origin for node 0.
             nodes.restart(1);
             wait_true("node 1", || get(&nodes.url(0, "folder-1/"), &[]).status == 200);
             wait_true("the copy", || nodes.shell.run(&nodes.command(0, "where web/a")).ends_with("100 %"));

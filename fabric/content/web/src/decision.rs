@@ -306,7 +306,7 @@ pub fn judge(
         }
         let has_new_metadata = is_touched || probe == Probe::Original;
         let is_retagged = record.is_retagged(response);
-        // A client's conditions were judged by the cached `ETag`, so a response from the cache must have that one.
+        // The client's `If-*` headers were compared with the cached `ETag`. A response from the cache must not carry a different one.
         let has_own_condition = request.headers.keys().any(|name| name.as_str().starts_with("if-"));
         if has_own_condition && is_retagged && has_new_metadata {
             return Verdict::Refetch;

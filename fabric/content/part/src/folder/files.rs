@@ -266,7 +266,7 @@ impl Files {
         self.cut.get(name).is_some_and(|at| at.elapsed() < REFUSE_RESUME)
     }
 
-    /// Fails if no node has the origin of a file any more. The file's length and version stay cached after its origin is removed.
+    /// Fails if the file's origin is no longer configured on any node. Cached metadata alone would not show that.
     pub(crate) fn check_origin(&self, name: NameRef<'_>) -> Result<(), Failure> {
         self.origin(name).map(drop)
     }

@@ -79,7 +79,7 @@ impl Forwarder {
         let can_fetch_alone = request.site.server.is_some();
         let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
         let send = |attempt: Attempt| {
-            // The origin may have answered during an earlier attempt, at a peer whose copy was outdated.
+            // Decided for each attempt: a peer that was asked earlier may have had a response from the origin, and found its copy outdated.
             let may_hedge = attempt.peer.is_none() && request.may_hedge();
             Box::pin(hedged(may_hedge, move || self.send_attempt(tunneled, attempt.clone())))
         };
