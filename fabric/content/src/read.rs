@@ -257,8 +257,8 @@ impl Read {
             Some(stripe) => Need::Stripe(range.clone(), stripe),
             None => Need::Range(range.clone()),
         };
-        let policy =
-            RetryPolicy { timeout, hedges: true, last_resort: self.download.first_peer.get().copied() };
+        let last_resort = self.download.first_peer.get().copied();
+        let policy = RetryPolicy { timeout, hedges_if: Some(&|| true), last_resort };
         let send = |attempt| upstream.open(range.clone(), attempt);
         let run = Box::pin(upstream.sources(range.start).open(need, policy, send)).await?;
         self.download.note_sender(run.from);

@@ -94,11 +94,11 @@ pub enum Need {
 
 /// The measures against a failing origin. By default its first response or error is final, as it is with direct access.
 #[derive(Clone, Copy, Default)]
-pub struct RetryPolicy {
+pub struct RetryPolicy<'a> {
     /// The time for which transient errors are retried.
     pub timeout: Duration,
-    /// Whether a request that the origin does not answer is sent again, while the first one stays open.
-    pub hedges: bool,
+    /// Decides for each attempt whether a request that the origin does not answer is sent again, while the first one stays open.
+    pub hedges_if: Option<&'a (dyn Fn() -> bool + Sync)>,
     /// A peer to ask after all else has failed. It may still have a version that the origin no longer serves.
     pub last_resort: Option<NodeId>,
 }
@@ -170,7 +170,7 @@ impl Sources {
     pub async fn open<T, E, F>(
         &self,
         need: Need,
-        policy: RetryPolicy,
+        policy: RetryPolicy<'_>,
         send: impl Fn(Attempt) -> F,
     ) -> Result<T, E>
     where
@@ -180,7 +180,8 @@ impl Sources {
         let mut retries = Retries::new(policy.timeout);
         let error = loop {
             let attempt = search.next().await;
-            let response = hedged(policy.hedges && attempt.peer.is_none(), || send(attempt.clone()));
+            let may_hedge = attempt.peer.is_none() && policy.hedges_if.is_some_and(|condition| condition());
+            let response = hedged(may_hedge, || send(attempt.clone()));
             let failure = match attempt.watch(search.stripe(), response).await {
                 Some(Ok(opened)) => return Ok(opened),
                 Some(Err(failure)) => failure,

@@ -78,12 +78,11 @@ impl Forwarder {
         let sources = self.sources(request).of_version(version, request.first_byte());
         let can_fetch_alone = request.site.server.is_some();
         let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
-        let send = |attempt: Attempt| {
-            // Decided for each attempt: a peer that was asked earlier may have had a response from the origin, and found its copy outdated.
-            let may_hedge = attempt.peer.is_none() && request.may_hedge();
-            Box::pin(hedged(may_hedge, move || self.send_attempt(tunneled, attempt.clone())))
-        };
-        Box::pin(sources.open(need, RetryPolicy::default(), send)).await
+        let send = |attempt| Box::pin(self.send_attempt(tunneled, attempt));
+        // This can change between attempts: a peer may get a response from the origin, and find its copy outdated.
+        let may_hedge = || request.may_hedge();
+        let policy = RetryPolicy { hedges_if: Some(&may_hedge), ..RetryPolicy::default() };
+        Box::pin(sources.open(need, policy, send)).await
     }
 
     /// Sends a request to the source of one attempt.
