@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
@@ -371,6 +371,43 @@ fn uncacheable_downloads_outlive_the_other_node() {
     for response in running {
         Received::read(response).assert(200, file);
     }
+}
+
+#[test]
+fn a_node_that_was_frozen_still_waits_for_its_own_request_for_an_uncacheable_body() {
+    /// Longer than the node waits for the origin while the peer's response is open.
+    const FREEZE: Duration = Duration::from_secs(5);
+
+    let file = random(1, MIB);
+    let is_repeated = Flag::new();
+    let release = Flag::new();
+    let targets = Mutex::new(HashSet::new());
+    let origin = Origin::start(move |request| {
+        let is_first = targets.lock().unwrap().insert(request.target.clone());
+        if !is_first {
+            is_repeated.set();
+            wait_true("the end of the freeze", || release.is_set());
+        }
+        request.file("1", file).with("cache-control", "no-store").hold(MIB / 2, release)
+    });
+    let mut nodes = pooled::start(&origin, "");
+    // Node 0 repeats only the request for a file that node 1 owns.
+    let reader_of_repeated = |name| {
+        let url = nodes.url(0, &format!("web/{name}"));
+        let reader = std::thread::spawn(move || begin("GET", &url, &[], b"").unwrap());
+        wait_true("a response or a repeated request", || reader.is_finished() || is_repeated.is_set());
+        is_repeated.is_set().then_some(reader)
+    };
+    let reader = (0..64).find_map(reader_of_repeated).unwrap();
+
+    nodes[0].signal(Signal::SIGSTOP);
+    nodes.kill(1);
+    std::thread::sleep(FREEZE);
+    nodes[0].signal(Signal::SIGCONT);
+    // With this answer, the node has handled the timers that expired meanwhile.
+    nodes[0].metric("smartswitch_buffers_bytes");
+    release.set();
+    Received::read(reader.join().unwrap()).assert(200, file);
 }
 
 #[test]

@@ -10,6 +10,7 @@
 //! | `index` | caches a body without a strong validator |
 //! | `public` | asks a registry whether an image is public |
 //! | `earlier` | objects that version 0.1.0 has stored |
+//! | `running_time` | a timeout that a freeze of the node does not use up |
 
 mod admit;
 mod adopt;
@@ -18,6 +19,7 @@ mod earlier;
 mod index;
 pub(super) mod public;
 mod refresh;
+mod running_time;
 pub(super) mod serve;
 
 use std::ops::ControlFlow::{self, Break, Continue};

@@ -12,9 +12,8 @@ use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
-use tokio::time::timeout;
 
-use super::{public, remedy_of_status};
+use super::{public, remedy_of_status, running_time};
 use crate::http::body::reader::BodyReader;
 use crate::http::cache::Cache;
 use crate::http::message::error::UpstreamError;
@@ -261,8 +260,9 @@ impl Get<'_> {
             return relayed;
         }
         let mut retries = Retries::new(DIRECT_RETRY_TIMEOUT);
-        while let Ok(Ok(direct)) = timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty())).await
-        {
+        // The peer may have given up its response while this node was frozen, so a freeze must not end the wait.
+        let repeat = || running_time::timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty()));
+        while let Some(Ok(direct)) = repeat().await {
             if direct.response.status() == status {
                 return direct;
             }
