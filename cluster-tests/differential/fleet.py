@@ -8,7 +8,10 @@ from ..soak.machines import create_switch, mount_tmpfs, run
 from ..soak.nodes import BaseNode, Successor
 from ..soak.origins import HOST
 from ..soak.status import NOTICE_S, wait_until
-from .settings import DRIVES, REMEMBER_S, Origin
+from .settings import REMEMBER_S, Origin
+
+# The number of cache directories of each node. Node 4 caches only in memory, and so owns no slice of the disk pool.
+DRIVES = {1: 1, 2: 2, 3: 1, 4: 0}
 
 
 class CacheNode(BaseNode):

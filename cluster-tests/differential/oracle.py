@@ -10,7 +10,7 @@ from .clock import Period
 from .download import Download, Ending
 from .files import Access
 from .history import REQUEST_ID, Exchange, History
-from .settings import DRIVES, MAX_AGE_S, REMEMBER_S, Fault
+from .settings import MAX_AGE_S, REMEMBER_S, Fault
 from .tokens import LEEWAY_S, parse_token
 
 # Maximum wait for progress. It leaves a node the time to replace two stalled connections in a row.
@@ -119,9 +119,7 @@ def find_excuse(problem: Problem, download: Download, history: History) -> Excus
     if problem != Problem.ERROR and has_joined_spoiled_response(download, history):
         return Excuse.CHANGED
     has_lost_node = any(event.fault != Fault.UPGRADE for event in events)
-    # The memory of a node holds only a few large files, so one without a disk evicts chunks ahead of its readers.
-    may_lose_chunks = has_lost_node or DRIVES[download.node] == 0
-    if problem == Problem.CUT and may_lose_chunks and file.has_changed_in(freshness_period(download)):
+    if problem == Problem.CUT and has_lost_node and file.has_changed_in(freshness_period(download)):
         return Excuse.CHANGED
 
     # No cache that shares transfers can finish here: it needs a new request, and has no valid credentials for one.

@@ -8,8 +8,6 @@ from enum import StrEnum
 MAX_AGE_S = 4
 # The value of `remember_s` for the origins with lifetimes.
 REMEMBER_S = 3
-# The number of cache directories of each node. Node 4 caches only in memory, and so owns no slice of the disk pool.
-DRIVES = {1: 1, 2: 2, 3: 1, 4: 0}
 
 
 class Fault(StrEnum):

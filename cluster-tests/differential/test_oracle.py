@@ -17,7 +17,6 @@ from .tokens import Token
 LENGTH = 1000
 OWN_NODE = 1
 PEER = 2
-NODE_WITHOUT_DISK = 4
 WITH_LIFETIMES = Origin("test", 0, has_lifetimes=True)
 
 
@@ -125,16 +124,6 @@ class Oracle(unittest.TestCase):
         self.request()
         self.assertIsNone(self.excuse_for_cut())
         self.file.change(LENGTH)
-        self.assertEqual(self.excuse_for_cut(), Excuse.CHANGED)
-
-    def test_a_change_within_the_lifetime_excuses_a_cut_at_a_node_without_a_disk(self) -> None:
-        self.file.origin = WITH_LIFETIMES
-        self.request()
-        self.download.node = NODE_WITHOUT_DISK
-        self.assertIsNone(self.excuse_for_cut())
-        self.file.change(LENGTH)
-        self.request()
-        self.download.node = NODE_WITHOUT_DISK
         self.assertEqual(self.excuse_for_cut(), Excuse.CHANGED)
 
     def test_a_change_before_the_request_excuses_a_cut_if_the_running_response_is_spoiled(self) -> None:
