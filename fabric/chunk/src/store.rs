@@ -48,11 +48,11 @@ pub trait Store: Send + Sync {
     fn caught_up(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
-    /// Whether a new chunk has entered the disk's write queue. The default implementation always returns `true`.
+    /// Whether the newly inserted chunk with this name is queued for writing to disk. The default implementation always returns `true`.
     fn is_accepted(&self, _name: NameRef<'_>) -> bool {
         true
     }
-    /// Waits until a new chunk has entered the disk's write queue. Returns at once if there is no working, writable disk.
+    /// Waits until the newly inserted chunk with this name is queued for writing to disk. Returns at once without a working, writable disk.
     fn accepted<'a>(&'a self, _name: NameRef<'a>) -> BoxFuture<'a, ()> {
         Box::pin(async {})
     }

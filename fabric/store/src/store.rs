@@ -193,12 +193,12 @@ impl Store {
         }
     }
 
-    /// Whether a new chunk has entered the disk's write queue. `false` if there is no working, writable disk.
+    /// Whether the newly inserted chunk with this name is queued for writing to disk. Returns `false` without a working, writable disk.
     pub fn is_accepted(&self, name: NameRef<'_>) -> bool {
         self.takes_writes() && self.0.write_if_late(name)
     }
 
-    /// Waits until a new chunk has entered the disk's write queue. Returns at once if there is no working, writable disk.
+    /// Waits until the newly inserted chunk with this name is queued for writing to disk. Returns at once without a working, writable disk.
     pub async fn accepted(&self, name: NameRef<'_>) {
         while self.takes_writes() && !self.0.write_if_late(name) {
             tokio::time::sleep(POLL).await;

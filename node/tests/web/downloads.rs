@@ -98,8 +98,9 @@ fn a_peer_with_the_rest_of_a_file_repeats_a_revalidation_that_hangs() {
 fn a_request_that_hangs_is_repeated_if_the_origin_has_answered_it_at_another_node() {
     let file = random(1, 2 * MIB);
     let bob = ("authorization", "Bearer bob");
-    // One node finds its copy outdated, and the request for the new version hangs. Without pooled disks, these are node 1 and node 0.
-    // With them, the node that stores the file sends that request. A hash chooses it, so the client tries both nodes.
+    // A revalidation shows that the cached file is outdated, and then the request for the new version hangs.
+    // Without pooled disks, node 1 revalidates and node 0 sends the hanging request.
+    // With pooled disks, the file's owner sends the hanging request. A hash chooses the owner, so the test reads through each node.
     for (is_pooled, reader) in [(false, 0), (true, 0), (true, 1)] {
         let requests: &AtomicUsize = Box::leak(Box::default());
         let end_of_test = Flag::new();
@@ -119,7 +120,7 @@ fn a_request_that_hangs_is_repeated_if_the_origin_has_answered_it_at_another_nod
         let first_reader = if is_pooled { reader } else { 1 };
         get(&nodes.url(first_reader, "web/a"), &[ALICE]).assert(200, file);
         if !is_pooled {
-            // After a restart, node 1 offers only its stored copy, and no longer fetches from the origin for node 0.
+            // Restart node 1, so that it only serves its cached file, and node 0 must fetch a new version from the origin itself.
             nodes.restart(1);
             wait_true("node 1", || get(&nodes.url(0, "folder-1/"), &[]).status == 200);
             wait_true("the copy", || nodes.shell.run(&nodes.command(0, "where web/a")).ends_with("100 %"));
@@ -375,7 +376,7 @@ fn uncacheable_downloads_outlive_the_other_node() {
 
 #[test]
 fn a_node_that_was_frozen_still_waits_for_its_own_request_for_an_uncacheable_body() {
-    /// Longer than the node waits for the origin while the peer's response is open.
+    /// The duration of the freeze. It exceeds the node's `DIRECT_TIMEOUT` of 4 s for the repeated request.
     const FREEZE: Duration = Duration::from_secs(5);
 
     let file = random(1, MIB);
@@ -391,7 +392,7 @@ fn a_node_that_was_frozen_still_waits_for_its_own_request_for_an_uncacheable_bod
         request.file("1", file).with("cache-control", "no-store").hold(MIB / 2, release)
     });
     let mut nodes = pooled::start(&origin, "");
-    // Node 0 repeats only the request for a file that node 1 owns.
+    // Find a file that node 1 owns. Node 0 gets its response from node 1, and then repeats the request at the origin.
     let reader_of_repeated = |name| {
         let url = nodes.url(0, &format!("web/{name}"));
         let reader = std::thread::spawn(move || begin("GET", &url, &[], b"").unwrap());
@@ -404,7 +405,7 @@ fn a_node_that_was_frozen_still_waits_for_its_own_request_for_an_uncacheable_bod
     nodes.kill(1);
     std::thread::sleep(FREEZE);
     nodes[0].signal(Signal::SIGCONT);
-    // With this answer, the node has handled the timers that expired meanwhile.
+    // Wait until node 0 serves again, so that its expired timers fire before the origin responds.
     nodes[0].metric("smartswitch_buffers_bytes");
     release.set();
     Received::read(reader.join().unwrap()).assert(200, file);

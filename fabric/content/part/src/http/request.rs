@@ -94,7 +94,7 @@ pub(crate) struct ClientRequest {
     pub(super) sources: OnceLock<Sources>,
     /// The number of times that the origin has answered the request, or may have answered it at a peer. Outages do not count.
     pub(super) answers: AtomicU32,
-    /// Whether the origin had answered the request before a peer sent it here.
+    /// Whether a peer has forwarded this request after the origin had already responded to it at another node.
     pub(super) is_answered_elsewhere: bool,
     /// The owner that a peer has named. The response then ends with its first slice.
     pub(super) owner: Option<NodeId>,

@@ -79,7 +79,7 @@ impl Forwarder {
         let can_fetch_alone = request.site.server.is_some();
         let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
         let send = |attempt| Box::pin(self.send_attempt(tunneled, attempt));
-        // This can change between attempts: a peer may get a response from the origin, and find its copy outdated.
+        // Hedging is allowed once the origin has responded. That may happen during an earlier attempt, when a peer revalidates its copy.
         let may_hedge = || request.may_hedge();
         let policy = RetryPolicy { hedges_if: Some(&may_hedge), ..RetryPolicy::default() };
         Box::pin(sources.open(need, policy, send)).await

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-/// The time is counted in these steps. A freeze of any length counts as one.
+/// The timeout is a series of sleeps of this length. A freeze of the process, however long, uses up only one of them.
 const STEP: Duration = Duration::from_millis(100);
 
-/// Returns the output of `future`, or `None` if the process has run for `limit` without it.
+/// Awaits `future` for at most `limit`, not counting freezes of the process. Returns `None` if the time runs out.
 pub(super) async fn timeout<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
     let expiry = async {
         let mut waited = Duration::ZERO;

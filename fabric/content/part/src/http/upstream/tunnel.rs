@@ -94,7 +94,7 @@ pub(crate) struct RequestHeader {
     pub(crate) last_purge: u64,
     #[prost(bool, tag = "24")]
     pub(crate) wants_original: bool,
-    /// Whether the receiver may repeat its request to the origin if that hangs. It may once the origin has answered this client at any node.
+    /// Whether the receiver may hedge its request to the origin. Set once the origin has responded to the client's request at any node.
     #[prost(bool, tag = "25")]
     pub(crate) may_hedge: bool,
 }
