@@ -119,6 +119,11 @@ impl Replica {
         &self.group
     }
 
+    /// Whether the replica has neither state nor log, and so waits for a leader's snapshot.
+    pub fn is_empty(&self) -> bool {
+        self.state.position().index == 0 && self.group.log().last_index() == 0
+    }
+
     /// Advances the time by a tick. `now` is the time of a monotonic clock with a constant origin.
     pub fn tick(&mut self, now: Duration) {
         self.group.tick();

@@ -7,12 +7,10 @@
 //! A voter counts as dead if no leader and not even this node has heard of it for long, and if its lease has
 //! expired.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use naming_directory::balance::{self, Action, Learner, View};
-use naming_directory_transport::wire::member_change::Kind;
 use node_budget::Counter;
 
 use crate::{Client, Error, ShardId};
@@ -23,7 +21,8 @@ mod survey;
 
 pub use departure::{HandOverError, hand_over};
 pub use naming_directory::balance::Step;
-use observe::Observer;
+pub use observe::{Observer, StepRequest};
+pub use survey::Survey;
 
 /// The pauses between two rounds while replicas move, and while there is nothing to do.
 const BUSY: Duration = Duration::from_millis(500);
@@ -115,20 +114,10 @@ impl Balancer {
 
     async fn take(&self, view: &View, id: ShardId, action: Action) -> Result<(), Error> {
         let members = self.client.members(id);
-        let shard = view.shards.get(&id);
-        let none = BTreeSet::new();
-        let voters = shard.map_or(&none, |shard| &shard.voters);
-        match action {
-            Action::Lead(node) => members.transfer_leader(node).await,
-            Action::Add(node) => members.change_if(voters, &[(Kind::AddLearner, node)]).await,
-            Action::Promote { node, instead_of: None } => {
-                members.change_if(voters, &[(Kind::AddVoter, node)]).await
-            }
-            Action::Promote { node, instead_of: Some(old) } => {
-                members.change_if(voters, &[(Kind::AddVoter, node), (Kind::Remove, old)]).await
-            }
-            Action::Drop(node) => members.change_if(voters, &[(Kind::Remove, node)]).await,
-            Action::Retire(node) => members.retire(node, self.observer.applied(id)).await,
+        match self.observer.request(view, id, action) {
+            StepRequest::TransferLeader(node) => members.transfer_leader(node).await,
+            StepRequest::ChangeMembers(change) => members.request_change(change).await,
+            StepRequest::Retire { node, through } => members.retire(node, through).await,
         }
     }
 }

@@ -33,7 +33,7 @@ mod session;
 mod snapshot;
 
 pub use backup::Backup;
-pub use leases::Liveness;
+pub use leases::{LEASE, Liveness};
 pub use naming_directory::catalog::Copies;
 pub use publish::{Copy, Published, RefusedCopy};
 pub use records::{RecordError, records_in};
@@ -62,6 +62,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The settings of a node's own client. Its requests end in time for a second try within a [`LEASE`].
+    pub fn of_node(servers: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { timeout: LEASE / 2, ..Self::new(servers) }
+    }
+
     /// The default timeouts are 10 s for a request and 200 ms for a try. After 200 ms a failed leader has a
     /// successor.
     pub fn new(servers: impl IntoIterator<Item = NodeId>) -> Self {

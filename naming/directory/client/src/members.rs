@@ -250,22 +250,12 @@ impl Members<'_> {
     }
 
     async fn change(&self, changes: &[(Kind, NodeId)]) -> Result<(), Error> {
-        self.change_if(&BTreeSet::new(), changes).await
+        self.request_change(wire::ChangeMembers::new(&BTreeSet::new(), changes)).await
     }
 
-    /// Changes members in one step. Unless `voters` is empty, the current voters must be exactly these.
-    pub(crate) async fn change_if(
-        &self,
-        voters: &BTreeSet<NodeId>,
-        changes: &[(Kind, NodeId)],
-    ) -> Result<(), Error> {
-        let changes = changes
-            .iter()
-            .map(|(kind, node)| wire::MemberChange { kind: (*kind).into(), node: node.get() })
-            .collect::<Vec<_>>();
-        let voters = voters.iter().map(|voter| voter.get()).collect();
-        self.ask(request::Body::ChangeMembers(wire::ChangeMembers { changes, voters, checks_versions: true }))
-            .await
+    /// Sends a change of members to the leader.
+    pub(crate) async fn request_change(&self, change: wire::ChangeMembers) -> Result<(), Error> {
+        self.ask(request::Body::ChangeMembers(change)).await
     }
 
     async fn ask(&self, body: request::Body) -> Result<(), Error> {

@@ -94,8 +94,6 @@ pub use peers_file::MAX_REMEMBERED_PEERS;
 pub use records::{Record, RecordError, Records};
 pub use shards::Shards;
 
-/// How long a request may take. Electing a leader takes half a second.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long peers may take to hear that the node goes.
 const FAREWELL: Duration = Duration::from_millis(500);
 
@@ -488,7 +486,7 @@ async fn start(
 
 /// Whom a client asks first: this node itself, and who is known beforehand.
 fn client_settings(node: NodeId, fabric: Option<&Fabric>) -> client::Settings {
-    client::Settings { timeout: TIMEOUT, ..client::Settings::new(peers(fabric).into_iter().chain([node])) }
+    client::Settings::of_node(peers(fabric).into_iter().chain([node]))
 }
 
 fn peers(fabric: Option<&Fabric>) -> BTreeSet<NodeId> {

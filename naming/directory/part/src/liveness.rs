@@ -6,14 +6,13 @@ use std::time::{Duration, SystemTime};
 
 use naming::Location;
 use naming_directory::catalog;
+pub(super) use naming_directory_client::client::LEASE;
 use naming_directory_client::client::Liveness;
 use node_budget::unix_time;
 use tokio::time::Instant;
 
 use crate::{Directory, DirectoryId, beginning};
 
-/// Long enough for an election and a restart of this node in between.
-pub(super) const LEASE: Duration = Duration::from_secs(10);
 /// How long the first registration waits for DNS.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 

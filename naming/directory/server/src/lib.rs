@@ -37,7 +37,6 @@
 //! A panic in any thread ends the server for good. [`Server::ended`] reports it.
 
 pub mod backup;
-pub mod beginning;
 mod counters;
 mod driver;
 mod memory;
@@ -53,6 +52,7 @@ pub use beginning::{Refused, Waiting};
 pub use counters::Counters;
 pub use driver::Hints;
 pub use memory::Fill;
+pub use naming_directory_transport::beginning;
 pub use server::Server;
 pub use settings::{Begin, Settings};
 pub use threads::{Ended, Panicked};

@@ -45,8 +45,8 @@ mod tests;
 
 pub use error::StoreError;
 pub(crate) use identity::Identity;
-pub use identity::{Founders, StoreId};
 pub use load::Loaded;
+pub use naming_directory_transport::beginning::{Founders, StoreId};
 pub(crate) use options::MAX_WRITE_BUFFER_BYTES;
 pub(crate) use snapshots::{Generation, Kept};
 

@@ -11,8 +11,8 @@ use naming_directory::group::Config;
 use naming_directory::log::{Base, Log, Members};
 use naming_directory::replica::{Replica, RequestId};
 use naming_directory_transport::forward::{self, Route};
-use naming_directory_transport::wire::{self, Failure, FailureKind, Request, Response, request, response};
-use naming_directory_transport::{Channel, Transport};
+use naming_directory_transport::wire::{self, Failure, Request, Response, request, response};
+use naming_directory_transport::{Channel, Transport, control};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -66,15 +66,13 @@ impl Member {
     }
 
     fn serve(&mut self, client: NodeId, Request { id, body, .. }: Request, forwarder: Option<NodeId>) {
-        let leader = self.replica.group().leader().map_or(0, NodeId::get);
         let body = if let Some(request::Body::Command(command)) = body {
             let proposal = RequestId(self.proposals.len() as u64);
             self.proposals.push((client, id, forwarder));
             let Err(error) = self.replica.propose(proposal, command, self.began.elapsed()) else { return };
-            response::Body::Failure(Failure { leader, ..Failure::new(FailureKind::NotLeader, error) })
+            response::Body::Failure(Failure::not_leader(self.replica.group().leader(), error))
         } else {
-            let voters = self.replica.group().members().voters.iter().map(|voter| voter.get()).collect();
-            let shards = vec![wire::Shard { shard: ShardId::FIRST.0, leader, voters, ..Default::default() }];
+            let shards = Vec::from_iter(control::describe(ShardId::FIRST, &self.replica));
             response::Body::Description(wire::Description { shards, ..Default::default() })
         };
         self.send(client, Channel::Response, &Response { id, body: Some(body) });

@@ -14,9 +14,10 @@ use naming_directory::group::Config;
 use naming_directory::log::{Base, Log, Members};
 use naming_directory::replica::{Replica, RequestId};
 use naming_directory::{Bytes, Position, ShardId};
+use naming_directory_client::client::LEASE;
 use naming_directory_client::{Client, Settings};
 use naming_directory_transport::wire::{self, Request, Response, request, response};
-use naming_directory_transport::{Channel, Receive, Transport};
+use naming_directory_transport::{Channel, Receive, Transport, control};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use serde::Serialize;
@@ -24,9 +25,6 @@ use test_kit::random::Random;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The lease and the timeout of a request, as in the product.
-pub(crate) const LEASE: Duration = Duration::from_secs(10);
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit for the member's queue, as in the product.
 const QUEUE: usize = 1 << 14;
 /// The member's CPU time for a request, normally and while it is starved.
@@ -121,8 +119,7 @@ impl World {
                 self.settle()
             }
             _ => {
-                let (shard, leader) = (ShardId::FIRST.0, member.get());
-                let shards = vec![wire::Shard { shard, leader, voters: vec![leader], ..Default::default() }];
+                let shards = Vec::from_iter(control::describe(ShardId::FIRST, &self.replica));
                 Some(response::Body::Description(wire::Description { shards, ..Default::default() }))
             }
         };
@@ -170,8 +167,7 @@ impl Shared {
     }
 
     fn start(&self, node: NodeId, member: NodeId) {
-        let settings =
-            Settings { timeout: TIMEOUT, seed: self.lock().random.next(), ..Settings::new([member]) };
+        let settings = Settings { seed: self.lock().random.next(), ..Settings::of_node([member]) };
         let client = Client::new(node, Arc::new(Uplink(node, self.clone())), settings);
         self.lock().clients.insert(node, client.clone());
         let location = Location { node, rack: Rack::default(), addresses: Vec::new() };

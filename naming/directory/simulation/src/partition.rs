@@ -13,7 +13,7 @@ use naming::{Location, NodeId, Rack};
 use naming_directory::catalog::{Catalog, NameRange};
 use naming_directory::group::Incoming;
 use naming_directory::{Bytes, Position};
-use naming_directory_client::client::Liveness;
+use naming_directory_client::client::{LEASE, Liveness};
 use naming_directory_client::{Client, Settings};
 use naming_directory_transport::wire::Request;
 use naming_directory_transport::{Channel, Receive, Transport};
@@ -24,7 +24,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::member::{Member, Outcome, RAFT_HEADER, TICK, nodes};
 use crate::network::Network;
-use crate::overload::{LEASE, TIMEOUT};
 
 /// The number of nodes.
 const NODES: u64 = 8;
@@ -78,7 +77,7 @@ impl World {
                 (Arc::new(Port(node, events.clone())), Catalog::new(NameRange::all(), Position::FIRST, 0));
             self.members.insert(node, Member::open(node, port, state, MEMBERS, seed)?);
         }
-        let settings = Settings { timeout: TIMEOUT, seed, ..Settings::new(nodes(MEMBERS)) };
+        let settings = Settings { seed, ..Settings::of_node(nodes(MEMBERS)) };
         let client = Client::new(node, Arc::new(Port(node, events.clone())), settings);
         self.clients.insert(node, client.clone());
         let location = Location { node, rack: Rack::default(), addresses: Vec::new() };

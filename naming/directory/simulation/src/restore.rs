@@ -13,6 +13,7 @@ use naming_directory::catalog::snapshot::SnapshotWriter;
 use naming_directory::catalog::{Catalog, NameRange};
 use naming_directory::group::Incoming;
 use naming_directory::{Bytes, DirectoryId, Position};
+use naming_directory_client::client::LEASE;
 use naming_directory_client::{Client, Settings};
 use naming_directory_transport::identity::{Fence, Membership};
 use naming_directory_transport::wire::Request;
@@ -26,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::host::restore;
 use crate::member::{Member, Outcome, RAFT_HEADER, TICK, nodes};
 use crate::network::Network;
-use crate::overload::{LEASE, TIMEOUT};
 
 /// The number of nodes.
 const NODES: u64 = 7;
@@ -86,7 +86,7 @@ impl World {
         let stored = fence.open_store(Membership { followed: directory, replicas: directory });
         let open = |(_, state, voters)| Member::open(node, fence.server_transport(), state, voters, seed);
         let member = replica.map(open).transpose()?;
-        let settings = Settings { timeout: TIMEOUT, seed, ..Settings::new(nodes(VOTERS)) };
+        let settings = Settings { seed, ..Settings::of_node(nodes(VOTERS)) };
         let client = Client::with_fence(node, Arc::clone(&fence), settings);
         let (mut registration, registrant) = (JoinSet::new(), client.clone());
         let location = Location { node, rack: Rack::default(), addresses: Vec::new() };

@@ -1,8 +1,11 @@
-//! The messages between clients and servers of the name directory, and their transport.
+//! The messages between clients and servers of the name directory, their transport, and the rules for
+//! those messages that servers and simulations share.
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`wire`] | requests and responses |
+//! | [`beginning`] | decides from the answers of other nodes when a node with a new store may take part |
+//! | [`control`] | serves the requests for the status, the members and the leader of a replica |
 //! | [`forward`] | the path of a command whose client cannot reach the leader |
 //! | [`identity`] | keeps different directories apart, and decides which one a node follows |
 //! | [`quic`] | a [`Transport`] over QUIC, for nodes |
@@ -18,6 +21,8 @@ use std::sync::Arc;
 use naming::NodeId;
 use prost::bytes::Bytes;
 
+pub mod beginning;
+pub mod control;
 pub mod forward;
 pub mod identity;
 mod memory;

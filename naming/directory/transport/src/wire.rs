@@ -9,6 +9,7 @@ mod proto {
 pub use naming_directory::catalog::event::{Malformed, digest_of, event_of, event_to};
 pub use proto::*;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use naming::NodeId;
@@ -39,6 +40,22 @@ impl Failure {
     /// A failure of this kind with an explanation.
     pub fn new(kind: FailureKind, text: impl ToString) -> Self {
         Self { kind: kind.into(), text: text.to_string(), leader: 0 }
+    }
+
+    /// The failure of a member that does not lead. It names the leader, if that is known.
+    pub fn not_leader(leader: Option<NodeId>, text: impl ToString) -> Self {
+        Self { leader: leader.map_or(0, NodeId::get), ..Self::new(FailureKind::NotLeader, text) }
+    }
+}
+
+impl ChangeMembers {
+    /// A request to make all `changes` in one step. Unless `voters` is empty, the current voters must be exactly these. The caller
+    /// has checked that new members can read the shard.
+    pub fn new(voters: &BTreeSet<NodeId>, changes: &[(member_change::Kind, NodeId)]) -> Self {
+        let changes =
+            changes.iter().map(|(kind, node)| MemberChange { kind: (*kind).into(), node: node.get() });
+        let voters = voters.iter().map(|voter| voter.get());
+        Self { changes: changes.collect(), voters: voters.collect(), checks_versions: true }
     }
 }
 

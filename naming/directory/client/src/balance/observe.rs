@@ -1,5 +1,5 @@
-//! Turns the status of all nodes into a view of the directory. Remembers since when nodes are silent and how
-//! learners progress. No I/O, no clock.
+//! Turns the status of all nodes into a view of the directory, and a step into its request. Remembers since when nodes are
+//! silent and how learners progress. No I/O, no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use naming::{NodeId, Rack};
 use naming_directory::balance::{Action, Learner, Node, Shard, Standing, Stray, View};
 use naming_directory_transport::wire;
+use naming_directory_transport::wire::member_change::Kind;
 
 use super::survey::Survey;
 use crate::ShardId;
@@ -27,7 +28,7 @@ const TELL_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// The memory of the balancer.
 #[derive(Debug, Default)]
-pub(super) struct Observer {
+pub struct Observer {
     replace_after: Option<Duration>,
     /// The last time that any node heard of each node.
     heard: BTreeMap<NodeId, Duration>,
@@ -43,6 +44,22 @@ pub(super) struct Observer {
     applied: BTreeMap<ShardId, u64>,
 }
 
+/// The request that carries out a step.
+#[derive(Clone, Debug, PartialEq)]
+pub enum StepRequest {
+    /// Asks the leader to make this voter the leader.
+    TransferLeader(NodeId),
+    /// Asks the leader to change the members.
+    ChangeMembers(wire::ChangeMembers),
+    /// Asks a former member to delete its replica.
+    Retire {
+        /// The former member.
+        node: NodeId,
+        /// The last log entry that the leader had applied. The node was no member at that entry.
+        through: u64,
+    },
+}
+
 /// The progress of a learner.
 #[derive(Clone, Copy, Debug)]
 struct Seen {
@@ -54,17 +71,34 @@ struct Seen {
 }
 
 impl Observer {
-    pub(super) fn new(replace_after: Option<Duration>) -> Self {
+    /// Creates an observer for which a voter is dead once it has been silent for `replace_after`; `None`: never.
+    pub fn new(replace_after: Option<Duration>) -> Self {
         Self { replace_after, ..Self::default() }
     }
 
-    /// The last log entry that the shard's leader had applied.
-    pub(super) fn applied(&self, shard: ShardId) -> u64 {
-        self.applied.get(&shard).copied().unwrap_or_default()
+    /// Returns the request for an action that was selected from `view`, the observer's latest view.
+    pub fn request(&self, view: &View, shard: ShardId, action: Action) -> StepRequest {
+        let voters = view.shards.get(&shard).map(|shard| shard.voters.clone()).unwrap_or_default();
+        let change = |changes: &[(Kind, NodeId)]| {
+            StepRequest::ChangeMembers(wire::ChangeMembers::new(&voters, changes))
+        };
+        match action {
+            Action::Lead(node) => StepRequest::TransferLeader(node),
+            Action::Add(node) => change(&[(Kind::AddLearner, node)]),
+            Action::Promote { node, instead_of: None } => change(&[(Kind::AddVoter, node)]),
+            Action::Promote { node, instead_of: Some(old) } => {
+                change(&[(Kind::AddVoter, node), (Kind::Remove, old)])
+            }
+            Action::Drop(node) => change(&[(Kind::Remove, node)]),
+            Action::Retire(node) => {
+                let through = self.applied.get(&shard).copied().unwrap_or_default();
+                StepRequest::Retire { node, through }
+            }
+        }
     }
 
     /// Remembers a step.
-    pub(super) fn note(&mut self, shard: ShardId, action: Action, now: Duration) {
+    pub fn note(&mut self, shard: ShardId, action: Action, now: Duration) {
         match action {
             Action::Add(node) => drop(self.own.insert((shard, node))),
             Action::Promote { node, .. } | Action::Drop(node) => drop(self.own.remove(&(shard, node))),
@@ -74,7 +108,7 @@ impl Observer {
     }
 
     /// The view of the directory at the time `now`. The clock may have any origin.
-    pub(super) fn view(&mut self, survey: &Survey, now: Duration) -> View {
+    pub fn view(&mut self, survey: &Survey, now: Duration) -> View {
         let leaders = leaders(survey);
         self.applied = leaders.iter().map(|(id, leader)| (*id, leader.applied)).collect();
         self.hear(survey, &leaders, now);

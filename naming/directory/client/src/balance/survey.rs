@@ -10,11 +10,11 @@ use crate::{Client, Error};
 
 /// The answers of all nodes.
 #[derive(Debug, Default)]
-pub(super) struct Survey {
+pub struct Survey {
     /// The nodes with a valid lease.
-    pub(super) registered: BTreeMap<NodeId, Rack>,
+    pub registered: BTreeMap<NodeId, Rack>,
     /// The answers of these and other nodes.
-    pub(super) answers: BTreeMap<NodeId, wire::Description>,
+    pub answers: BTreeMap<NodeId, wire::Description>,
 }
 
 /// Asks all registered nodes and all members of shards.

@@ -16,6 +16,9 @@ use tokio::time::{Instant, sleep};
 use super::{Client, Target, unexpected};
 use crate::Error;
 
+/// The lease of a node's registration. It is long enough for an election and a restart of the node.
+pub const LEASE: Duration = Duration::from_secs(10);
+
 /// A node's registration. It must be renewed.
 #[derive(Debug)]
 pub struct Liveness {

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use naming::NodeId;
 use naming_directory::catalog::{Catalog, NameRange};
+use naming_directory::group::Incoming;
 use naming_directory::log::{Base, Log, Members, Record};
 use naming_directory::{DirectoryId, Position, ShardId};
 use naming_directory_transport::wire;
 
 use super::{Driver, End, Shared};
-use crate::beginning::{Beginning, Step, Waiting};
+use crate::beginning::{self, Beginning, Step, Waiting};
 use crate::settings::{Begin, Settings};
-use crate::store::{Founders, Identity, Store, StoreError, StoreId};
+use crate::store::{Founders, Identity, Store, StoreError};
 
 /// Begins a new store, if the settings allow it at once. Returns a `Beginning` if other nodes must be asked
 /// first.
@@ -26,7 +27,7 @@ pub(super) fn begin(store: &Store, shared: &Shared, is_empty: bool) -> Result<Op
         if let Begin::Ask { founders, peers: configured } = &settings.begin {
             peers.extend(founders.union(configured));
         }
-        let mut beginning = Beginning::new(store.identity(), &BTreeSet::new(), &peers);
+        let mut beginning = new_beginning(store, &BTreeSet::new(), &peers);
         beginning.give_up_founding();
         return Ok(Some(beginning));
     }
@@ -39,8 +40,13 @@ pub(super) fn begin(store: &Store, shared: &Shared, is_empty: bool) -> Result<Op
             store.record_directory(if voters.len() == 1 { own } else { DirectoryId::LEGACY })?;
             found(store, voters.iter().copied(), settings).map(|_| None)
         }
-        Begin::Ask { founders, peers } => Ok(Some(Beginning::new(store.identity(), founders, peers))),
+        Begin::Ask { founders, peers } => Ok(Some(new_beginning(store, founders, peers))),
     }
+}
+
+fn new_beginning(store: &Store, founders: &BTreeSet<NodeId>, peers: &BTreeSet<NodeId>) -> Beginning {
+    let identity = store.identity();
+    Beginning::new(identity.node, identity.store, identity.founders, founders, peers)
 }
 
 /// The first log and state of a directory. They are the same on all founders.
@@ -121,20 +127,26 @@ impl Driver {
         self.store.join()
     }
 
-    /// Whether to accept Raft messages from a node. A node that may rely on lost promises of this one is
+    /// Whether to accept a snapshot from a node. A node that may rely on lost promises of this one is
     /// refused.
     pub(super) fn accepts_from(&mut self, from: NodeId) -> bool {
         !self.membership.is_superseded()
             && self.beginning.as_mut().is_none_or(|beginning| beginning.accepts_from(from))
     }
 
+    /// Like [`Self::accepts_from`], but for a Raft message.
+    pub(super) fn admits(&mut self, message: &Incoming) -> bool {
+        !self.membership.is_superseded()
+            && self.beginning.as_mut().is_none_or(|beginning| beginning.admits(message))
+    }
+
     /// The beginning of this store, for other nodes that are about to begin.
     pub(super) fn describe_beginning(&self) -> wire::Beginning {
-        let Identity { store, founders, begun, .. } = self.store.identity();
-        let founder =
-            |(node, store): (&NodeId, &StoreId)| wire::Founder { node: node.get(), store: store.get() };
+        let Identity { store, mut founders, begun, .. } = self.store.identity();
         // The founders of a superseded directory may join its successor with new stores.
-        let founders = founders.iter().filter(|_| !self.membership.is_superseded()).map(founder).collect();
-        wire::Beginning { store: store.get(), begun, founders }
+        if self.membership.is_superseded() {
+            founders.clear();
+        }
+        beginning::describe(store, begun, &founders)
     }
 }

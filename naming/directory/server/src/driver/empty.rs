@@ -18,21 +18,16 @@ const MAX_EMPTY: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Empty(BTreeMap<ShardId, Instant>);
 
-/// Whether a replica has neither state nor log.
-pub(super) fn is_empty(replica: &Replica) -> bool {
-    replica.state().position().index == 0 && replica.group().log().last_index() == 0
-}
-
 impl Driver {
     /// Creates an empty replica. Returns `false` if there are too many.
     pub(super) fn start_empty(&mut self, shard: ShardId) -> bool {
-        let empty = self.replicas.values().filter(|replica| is_empty(replica)).count();
+        let empty = self.replicas.values().filter(|replica| replica.is_empty()).count();
         empty < MAX_EMPTY && self.start(shard, Log::default(), None).is_ok()
     }
 
     /// Notes a message to a replica.
     pub(super) fn heard(&mut self, shard: ShardId) {
-        if self.replicas.get(&shard).is_some_and(is_empty) {
+        if self.replicas.get(&shard).is_some_and(Replica::is_empty) {
             self.empty.0.insert(shard, Instant::now());
         }
     }
@@ -40,7 +35,7 @@ impl Driver {
     /// Removes empty replicas that no leader filled. Keeps those that voted, because they must not vote twice
     /// in a term.
     pub(super) fn forget_empty(&mut self, now: Instant) {
-        let idle = |replica: &Replica| is_empty(replica) && replica.group().log().hard_state().vote == 0;
+        let idle = |replica: &Replica| replica.is_empty() && replica.group().log().hard_state().vote == 0;
         for (shard, _) in self.replicas.iter().filter(|(_, replica)| idle(replica)) {
             self.empty.0.entry(*shard).or_insert(now);
         }

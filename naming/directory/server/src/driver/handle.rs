@@ -48,7 +48,7 @@ impl Driver {
         if self.creating.contains(&shard) || self.failed.contains_key(&shard) {
             return;
         }
-        if !self.accepts_from(message.from()) || (self.beginning.is_some() && message.wants_vote()) {
+        if !self.admits(&message) {
             return count(&self.shared.counters.messages_refused);
         }
         if self.retired.get(&shard).is_some_and(|retired| retired.precludes(&message)) {

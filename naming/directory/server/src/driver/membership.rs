@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use naming_directory::{DirectoryId, ShardId};
 use naming_directory_transport::identity::{Fence, Membership};
 
-use super::empty::is_empty;
 use super::{Driver, End, Shared};
 use crate::store::{Loaded, Store, StoreError, replace};
 
@@ -55,7 +54,7 @@ impl Driver {
     /// Returns [`End::Moved`], which restarts the driver, if the node now follows another directory. Waits for the disk only when it
     /// stores the node's first directory id.
     pub(super) fn check_membership(&mut self) -> Result<(), End> {
-        let has_replicas = self.replicas.values().any(|replica| !is_empty(replica));
+        let has_replicas = self.replicas.values().any(|replica| !replica.is_empty());
         let membership = self.shared.fence.report(has_replicas).ok_or(End::Moved)?;
         if std::mem::replace(&mut self.membership, membership) != membership {
             self.store.record_membership(membership).map_err(End::Failed)?;

@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;
 
 use naming::NodeId;
-use naming_directory::group::{ChangeError, Keeps, MemberChange, ProposeError, ReadId, TransferError};
+use naming_directory::group::{Keeps, ProposeError, ReadId};
 use naming_directory::proto::Command;
 use naming_directory::proto::command::Action;
 use naming_directory::replica::{Replica, RequestId};
 use naming_directory::{ShardId, proto};
-use naming_directory_transport::Channel;
 use naming_directory_transport::forward::{self, Route};
-use naming_directory_transport::wire::member_change::Kind;
 use naming_directory_transport::wire::{self, Failure, FailureKind, Freshness, Request, request, response};
+use naming_directory_transport::{Channel, control};
 use prost::Message;
 
 use super::{Driver, queries};
@@ -161,21 +160,8 @@ impl Driver {
                 return self.entered(request, read.map_err(|error| Failure::new(FailureKind::Busy, error)));
             }
             request::Body::Watch(watch) => return self.watch(from, id, shard, &watch),
-            request::Body::ChangeMembers(change) => match changes_of(&change) {
-                Some(_) if !votes_exactly(replica, &change.voters) => {
-                    Err(Failure::new(FailureKind::Refused, "the voters have changed"))
-                }
-                Some(_) if replica.state().version() > 1 && adds_unchecked(&change) => {
-                    let text = format!("node {from} cannot tell which nodes can read this shard: upgrade it");
-                    Err(Failure::new(FailureKind::Refused, text))
-                }
-                Some(changes) => replica.change_members(&changes).map(drop).map_err(change_failure),
-                None => Err(Failure::new(FailureKind::Refused, "invalid change of members")),
-            },
-            request::Body::TransferLeader(transfer) => match NodeId::new(transfer.to) {
-                Some(to) => replica.transfer_leader(to).map_err(transfer_failure),
-                None => Err(Failure::new(FailureKind::Refused, "invalid node for the leadership")),
-            },
+            request::Body::ChangeMembers(change) => control::change_members(replica, from, &change),
+            request::Body::TransferLeader(transfer) => control::transfer_leader(replica, transfer),
             request::Body::Describe(_)
             | request::Body::Unwatch(_)
             | request::Body::Retire(_)
@@ -284,34 +270,6 @@ fn is_local(body: &request::Body) -> bool {
     }
 }
 
-/// Whether these are the group's voters. An empty list matches any voters.
-fn votes_exactly(replica: &Replica, voters: &[u64]) -> bool {
-    let members = replica.group().members();
-    voters.is_empty() || members.voters.iter().map(|voter| voter.get()).eq(voters.iter().copied())
-}
-
-/// Whether a change adds a member whose release the sender has not checked.
-fn adds_unchecked(change: &wire::ChangeMembers) -> bool {
-    !change.checks_versions && change.changes.iter().any(|change| change.kind() == Kind::AddLearner)
-}
-
-fn changes_of(change: &wire::ChangeMembers) -> Option<Vec<MemberChange>> {
-    let changes = change.changes.iter().map(|change| {
-        let node = NodeId::new(change.node)?;
-        match change.kind() {
-            Kind::Unspecified => None,
-            Kind::AddLearner => Some(MemberChange::AddLearner(node)),
-            Kind::AddVoter => Some(MemberChange::AddVoter(node)),
-            Kind::Remove => Some(MemberChange::Remove(node)),
-        }
-    });
-    changes.collect()
-}
-
-fn not_leader(leader: Option<NodeId>, error: impl ToString) -> Failure {
-    Failure { leader: leader.map_or(0, NodeId::get), ..Failure::new(FailureKind::NotLeader, error) }
-}
-
 /// Whether a node may send a command. It changes only its own registration and copies, but it may retire the
 /// copies of a node that is known to be down.
 fn may_send(from: NodeId, command: &Command, live: Option<&BTreeMap<NodeId, u64>>) -> bool {
@@ -327,26 +285,11 @@ fn may_send(from: NodeId, command: &Command, live: Option<&BTreeMap<NodeId, u64>
 
 fn propose_failure(error: ProposeError) -> Failure {
     match error {
-        ProposeError::NotLeader { leader } => not_leader(leader, error),
+        ProposeError::NotLeader { leader } => Failure::not_leader(leader, error),
         ProposeError::TooLarge { .. } => Failure::new(FailureKind::Refused, error),
         ProposeError::Unknown => Failure::new(FailureKind::Unsupported, error),
         ProposeError::Transferring | ProposeError::Overloaded | ProposeError::LogFull { .. } => {
             Failure::new(FailureKind::Busy, error)
         }
-    }
-}
-
-fn change_failure(error: ChangeError) -> Failure {
-    match error {
-        ChangeError::NotLeader { leader } => not_leader(leader, error),
-        ChangeError::Busy | ChangeError::Overloaded => Failure::new(FailureKind::Busy, error),
-        _ => Failure::new(FailureKind::Refused, error),
-    }
-}
-
-fn transfer_failure(error: TransferError) -> Failure {
-    match error {
-        TransferError::NotLeader { leader } => not_leader(leader, error),
-        TransferError::NotAVoter(_) => Failure::new(FailureKind::Refused, error),
     }
 }

@@ -13,7 +13,6 @@
 //! ```
 //! Unknown lines are ignored.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::Path;
@@ -21,7 +20,7 @@ use std::path::Path;
 use naming::NodeId;
 use naming_directory::DirectoryId;
 
-use super::StoreError;
+use super::{Founders, StoreError, StoreId};
 use crate::random::random;
 
 /// The format of column families, keys and values. A release reads all formats up to its own.
@@ -30,35 +29,6 @@ pub(super) const FORMAT: u32 = 1;
 const FILE: &str = "IDENTITY";
 const ASIDE: &str = "IDENTITY.new";
 const BEGUN: &str = "begun";
-
-/// A random id that distinguishes a store from all others, including earlier stores of the same node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct StoreId(u64);
-
-impl StoreId {
-    /// Converts a number to an id. Returns `None` for 0.
-    pub fn new(number: u64) -> Option<Self> {
-        (number != 0).then_some(Self(number))
-    }
-
-    /// The number of the id.
-    pub fn get(self) -> u64 {
-        self.0
-    }
-
-    pub(super) fn draw() -> Self {
-        Self(random().max(1))
-    }
-}
-
-impl std::fmt::Display for StoreId {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
-
-/// The founders of a directory with their stores.
-pub type Founders = BTreeMap<NodeId, StoreId>;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,7 +60,7 @@ pub(super) fn check(path: &Path, node: NodeId) -> Result<Identity, StoreError> {
     if let Some(found) = find(path, node)? {
         return Ok(found);
     }
-    let new = Identity::new(node, StoreId::draw());
+    let new = Identity::new(node, StoreId::from_random(random()));
     write(path, &new).map(|()| new)
 }
 
@@ -155,7 +125,8 @@ fn read(path: &Path, text: &str, node: NodeId) -> Result<Identity, StoreError> {
         return Ok(Identity { node, store, founders, begun, directory, successor });
     }
     // Earlier releases wrote no id.
-    let drawn = Identity { node, store: StoreId::draw(), founders, begun, directory, successor };
+    let drawn =
+        Identity { node, store: StoreId::from_random(random()), founders, begun, directory, successor };
     write(path, &drawn).map(|()| drawn)
 }
 

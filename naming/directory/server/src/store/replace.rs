@@ -10,7 +10,9 @@ use naming_directory::DirectoryId;
 use node_budget::unix_time;
 
 use super::StoreError;
-use super::identity::{self, Identity, StoreId};
+use super::identity::{self, Identity};
+use crate::beginning::StoreId;
+use crate::random::random;
 
 /// A folder beside a store, for the store's replacement. It is removed unless it takes the store's place.
 pub(crate) struct Draft {
@@ -82,7 +84,7 @@ pub(crate) fn set_aside(
     let draft = Draft::beside(path)?;
     fs::create_dir(draft.path())
         .map_err(|problem| StoreError::Io { path: draft.path().to_owned(), problem })?;
-    let new = Identity { directory: Some(successor), ..Identity::new(node, StoreId::draw()) };
+    let new = Identity { directory: Some(successor), ..Identity::new(node, StoreId::from_random(random())) };
     identity::write(draft.path(), &new)?;
     draft.commit(successor)
 }

@@ -26,14 +26,11 @@ fn other() -> Founders {
 
 /// Node 1.
 fn beginning(founders: &[u64], peers: &[u64], written: Founders) -> Beginning {
-    let identity = Identity { founders: written, ..Identity::new(node(1), store(1)) };
-    Beginning::new(identity, &nodes(founders), &nodes(peers))
+    Beginning::new(node(1), store(1), written, &nodes(founders), &nodes(peers))
 }
 
 fn says(number: u64, begun: bool, written: &Founders, shards: &[wire::Shard]) -> (NodeId, wire::Description) {
-    let founder = |(node, store): (&NodeId, &StoreId)| wire::Founder { node: node.get(), store: store.get() };
-    let founders = written.iter().map(founder).collect();
-    let beginning = Some(wire::Beginning { store: store(number).get(), begun, founders });
+    let beginning = Some(describe(store(number), begun, written));
     (node(number), wire::Description { shards: shards.to_vec(), beginning, ..Default::default() })
 }
 

@@ -1,4 +1,4 @@
-//! The rules for a node with a new store.
+//! The rules for a node with a new store. No I/O, no clock.
 //!
 //! A store is new because the node is new, or because its disk was lost. After a loss, other nodes still rely
 //! on the old promises: that the node has the entries it acknowledged, and that it votes only once per term.
@@ -59,9 +59,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use naming::NodeId;
 use naming_directory::ShardId;
-use naming_directory_transport::wire;
+use naming_directory::group::Incoming;
 
-use crate::store::{Founders, Identity, StoreId};
+use crate::wire;
 
 #[cfg(test)]
 mod tests;
@@ -73,9 +73,45 @@ const MAX_NAMED: usize = 512;
 /// The limit for nodes to ask, including those that sent messages. Messages from further nodes are refused.
 const MAX_ASKED: usize = 1024;
 
+/// A random id that distinguishes a store from all others, including earlier stores of the same node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StoreId(u64);
+
+impl StoreId {
+    /// Converts a number to an id. Returns `None` for 0.
+    pub fn new(number: u64) -> Option<Self> {
+        (number != 0).then_some(Self(number))
+    }
+
+    /// The number of the id.
+    pub fn get(self) -> u64 {
+        self.0
+    }
+
+    /// Makes an id from a random number.
+    pub fn from_random(number: u64) -> Self {
+        Self(number.max(1))
+    }
+}
+
+impl std::fmt::Display for StoreId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// The founders of a directory with their stores.
+pub type Founders = BTreeMap<NodeId, StoreId>;
+
+/// Describes a store for other nodes that are about to begin. `begun` tells whether it ever had a shard.
+pub fn describe(store: StoreId, begun: bool, founders: &Founders) -> wire::Beginning {
+    let founder = |(node, store): (&NodeId, &StoreId)| wire::Founder { node: node.get(), store: store.get() };
+    wire::Beginning { store: store.get(), begun, founders: founders.iter().map(founder).collect() }
+}
+
 /// The next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     /// Ask again.
     Wait,
     /// Record these founders on the disk.
@@ -136,7 +172,7 @@ struct Answer {
 
 /// A node with a new store that does not take part yet.
 #[derive(Debug)]
-pub(crate) struct Beginning {
+pub struct Beginning {
     node: NodeId,
     store: StoreId,
     /// The founders, including this node. Empty: the node waits to be added.
@@ -151,9 +187,15 @@ pub(crate) struct Beginning {
 }
 
 impl Beginning {
-    /// Creates the state for a store without a shard. The record takes precedence over `founders`.
-    pub(crate) fn new(identity: Identity, founders: &BTreeSet<NodeId>, peers: &BTreeSet<NodeId>) -> Self {
-        let Identity { node, store, founders: written, .. } = identity;
+    /// Creates the state for a store without a shard. `written` is its record of the founders, which takes precedence over the
+    /// configured `founders`.
+    pub fn new(
+        node: NodeId,
+        store: StoreId,
+        written: Founders,
+        founders: &BTreeSet<NodeId>,
+        peers: &BTreeSet<NodeId>,
+    ) -> Self {
         let differs = !written.is_empty() && !founders.iter().eq(written.keys());
         let founders = if written.is_empty() { founders.clone() } else { written.keys().copied().collect() };
         let ask = founders.union(peers).copied().filter(|other| *other != node).collect();
@@ -161,7 +203,7 @@ impl Beginning {
     }
 
     /// Handles the answers to a round of questions.
-    pub(crate) fn round(&mut self, answers: &[(NodeId, wire::Description)]) -> Step {
+    pub fn round(&mut self, answers: &[(NodeId, wire::Description)]) -> Step {
         self.rounds = self.rounds.saturating_add(1);
         for (from, description) in answers {
             if self.ask.contains(from) {
@@ -174,24 +216,29 @@ impl Beginning {
     }
 
     /// Makes the node wait to be added, even if it is configured as a founder.
-    pub(crate) fn give_up_founding(&mut self) {
+    pub fn give_up_founding(&mut self) {
         self.founders.clear();
     }
 
     /// Notes that these founders are recorded on the disk.
-    pub(crate) fn recorded(&mut self, founders: Founders) -> Step {
+    pub fn recorded(&mut self, founders: Founders) -> Step {
         self.written = founders;
         self.step()
     }
 
     /// Whether to accept Raft messages from a node. It must have answered first.
-    pub(crate) fn accepts_from(&mut self, from: NodeId) -> bool {
+    pub fn accepts_from(&mut self, from: NodeId) -> bool {
         self.add_contact(from, MAX_ASKED);
         self.joins() && self.answers.contains_key(&from)
     }
 
+    /// Whether to accept a Raft message. A node without a shard never votes.
+    pub fn admits(&mut self, message: &Incoming) -> bool {
+        self.accepts_from(message.from()) && !message.wants_vote()
+    }
+
     /// The state for the caller.
-    pub(crate) fn waiting(&self) -> Waiting {
+    pub fn waiting(&self) -> Waiting {
         let joins = self.joins() && !self.answers.is_empty();
         Waiting { ask: self.ask.clone(), joins, text: self.text(joins) }
     }
