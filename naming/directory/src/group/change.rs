@@ -100,6 +100,11 @@ impl Group {
 
     pub(super) fn check_promotion(&self, node: NodeId) -> Result<(), ChangeError> {
         let matched = self.raw.raft.prs().get(node.get()).map_or(0, |progress| progress.matched);
+        // A young log is shorter than the permitted lag, so the lag does not prove that the learner has a replica. A voter without
+        // one must assume that it has lost its disk.
+        if matched == 0 {
+            return Err(ChangeError::NoReplica(node));
+        }
         let behind = self.raw.raft.raft_log.last_index().saturating_sub(matched);
         if behind > self.config.max_promotion_lag {
             Err(ChangeError::Behind { node, behind })

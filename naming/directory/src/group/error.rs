@@ -56,6 +56,8 @@ pub enum ChangeError {
     LeaderItself(NodeId),
     #[error("node {0} is not a learner: add it as a learner first, so that it has the log when it votes")]
     NotALearner(NodeId),
+    #[error("node {0} has no replica yet: wait until it has received the snapshot")]
+    NoReplica(NodeId),
     #[error("node {node} is {behind} entries behind: wait until it has caught up")]
     Behind { node: NodeId, behind: u64 },
     #[error("node {0} is already a member")]

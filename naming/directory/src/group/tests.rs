@@ -451,6 +451,21 @@ fn a_log_that_waits_for_a_snapshot_takes_no_more() {
 }
 
 #[test]
+fn a_learner_without_a_replica_does_not_become_a_voter() {
+    let mut cluster = Cluster::new(&[1]);
+    cluster.add(2);
+    cluster.cut.push(id(2));
+    cluster.lead().change_members(&[MemberChange::AddLearner(id(2))]).unwrap();
+    cluster.settle();
+    let promotion = [MemberChange::AddVoter(id(2))];
+    assert_eq!(cluster.lead().change_members(&promotion), Err(ChangeError::NoReplica(id(2))));
+
+    cluster.cut.clear();
+    cluster.until(|cluster| cluster.groups[&id(1)].status().progress[0].matched > 0);
+    cluster.lead().change_members(&promotion).unwrap();
+}
+
+#[test]
 fn members_change_by_joint_consensus() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     let leader = cluster.leader().unwrap();

@@ -66,6 +66,13 @@ impl Description {
     }
 }
 
+impl Progress {
+    /// Returns whether the member has acknowledged an entry. A small lag does not prove that, because the log may be short.
+    pub fn has_replica(&self) -> bool {
+        self.matched > 0
+    }
+}
+
 impl Shard {
     /// The voters and learners, and the outgoing voters of a change of members. A node may occur twice.
     pub fn members(&self) -> impl Iterator<Item = NodeId> + '_ {

@@ -165,7 +165,8 @@ impl Observer {
     fn shard(&mut self, survey: &Survey, id: ShardId, told: &wire::Shard, now: Duration) -> Shard {
         let ids = |numbers: &[u64]| numbers.iter().filter_map(|number| NodeId::new(*number)).collect();
         let is_current = |progress: &&wire::Progress| {
-            progress.active && !progress.snapshot && told.last.saturating_sub(progress.matched) <= MAX_LAG
+            let lag = told.last.saturating_sub(progress.matched);
+            progress.active && progress.has_replica() && !progress.snapshot && lag <= MAX_LAG
         };
         let leader = NodeId::new(told.leader).filter(|_| told.leads);
         let current: BTreeSet<NodeId> = told
@@ -350,6 +351,22 @@ mod tests {
         assert_eq!(learner(&mut own, &survey, SECOND), Learner::Ready);
         assert_eq!(learner(&mut observer, &survey, 2 * STUCK_AFTER), Learner::Foreign);
         assert_eq!(learner(&mut observer, &survey, 2 * STUCK_AFTER + ADOPT_AFTER), Learner::Ready);
+    }
+
+    #[test]
+    fn a_learner_without_a_replica_is_not_ready_however_short_the_log_is() {
+        let mut survey = survey();
+        leader(&mut survey).learners = vec![4];
+        leader(&mut survey).progress.push(wire::Progress {
+            node: 4,
+            matched: 0,
+            active: true,
+            snapshot: false,
+        });
+        let mut observer = Observer::new(None);
+        observer.note(ShardId::FIRST, Action::Add(id(4)), SECOND);
+        let view = observer.view(&survey, SECOND);
+        assert_eq!(view.shards[&ShardId::FIRST].learners[&id(4)], Learner::Coming);
     }
 
     #[test]
