@@ -2,6 +2,7 @@
 
 use naming::NodeId;
 
+use super::backoff;
 use super::error::OpenError;
 use super::message::{Incoming, MAX_MESSAGE_LEN};
 use crate::Position;
@@ -34,7 +35,8 @@ pub struct Config {
     /// The state of an earlier replica on this node. The member neither votes nor leads before it has caught
     /// up with it.
     pub retired: Retired,
-    /// The time without a leader before an election begins. The real time is up to twice as long.
+    /// The time without a leader before an election begins. The real time is up to twice as long. It doubles with each
+    /// further election that fails.
     pub election_ticks: u32,
     /// The time between two heartbeats of a leader.
     pub heartbeat_ticks: u32,
@@ -123,7 +125,7 @@ impl Config {
             check_quorum: true,
             pre_vote: true,
             min_election_tick: self.election_ticks as usize,
-            max_election_tick: 2 * self.election_ticks as usize,
+            max_election_tick: 2 * self.election_ticks as usize * backoff::MAX_FACTOR,
             read_only_option: raft::ReadOnlyOption::Safe,
             skip_bcast_commit: false,
             batch_append: true,

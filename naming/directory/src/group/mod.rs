@@ -48,6 +48,7 @@ use raft::{RawNode, StateRole};
 use crate::Position;
 use crate::log::{Base, HardState, Log, Members, Record};
 
+mod backoff;
 mod change;
 mod config;
 mod error;
@@ -67,6 +68,7 @@ pub use reads::ReadId;
 pub use ready::{Actions, Persisted, Unsynced};
 pub use status::{Progress, Role, Status};
 
+use backoff::ElectionBackoff;
 use reads::Reads;
 use store::{Snapshot, Store};
 
@@ -75,6 +77,7 @@ pub struct Group {
     config: Config,
     raw: RawNode<Store>,
     reads: Reads,
+    backoff: ElectionBackoff,
     /// The members from each of these entries on. The first item belongs to the base.
     members: VecDeque<(u64, Members)>,
     /// The last entry of the state at the start.
@@ -126,6 +129,7 @@ impl Group {
         let mut group = Self {
             raw,
             reads: Reads::new(&config),
+            backoff: ElectionBackoff::new(hard_state.term),
             members: VecDeque::from([(base.position.index, base.members)]),
             restored: applied.index,
             applied: base.position.index,
@@ -478,9 +482,10 @@ impl Group {
         }
     }
 
-    /// Restores the election timeout after raft-rs has drawn a new one.
+    /// Sets the election timeout for the current term, in place of the one that raft-rs has drawn.
     fn settle(&mut self) {
-        let timeout = self.config.election_timeout(self.raw.raft.term);
+        self.backoff.observe(self.term(), self.leader().is_some());
+        let timeout = self.config.election_timeout(self.term()) * self.backoff.factor();
         if self.raw.raft.randomized_election_timeout() != timeout {
             self.raw.raft.set_randomized_election_timeout(timeout);
         }
