@@ -29,6 +29,8 @@ pub(crate) enum Failure {
     TooFewCopies,
     #[error("the replicas of this key that are up may have missed a write")]
     InDoubt,
+    #[error("the old pool has refused the delete or the flush")]
+    OlderRefused,
     #[error("this client sends too many requests")]
     ClientRate,
     #[error("the pool gets too many requests")]

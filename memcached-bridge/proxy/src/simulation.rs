@@ -134,6 +134,26 @@ fn without_faults_a_pool_to_fail_over_to_or_to_fill_from_changes_nothing() {
 }
 
 #[test]
+fn nothing_overwritten_stays_when_two_nodes_fill_a_pool() {
+    const ROUNDS: usize = 20;
+    let mut undone = 0;
+    for seed in seeds() {
+        let mut world = World::new(seed, NO_FAULTS, Shape::WarmOnTwoNodes);
+        for _ in 0..ROUNDS {
+            let version = world.stock_old_pool();
+            world.run(EVENTS / ROUNDS);
+            world.heal();
+            if let Err(wrong) = world.check_replies().and_then(|()| world.check_overwritten_is_gone(version))
+            {
+                panic!("PROXY_SEED={seed}: {wrong}");
+            }
+        }
+        undone += world.undone();
+    }
+    assert!(undone > 0, "no write overtook a copy");
+}
+
+#[test]
 fn replies_are_in_order_and_whole_while_servers_of_a_route_come_and_go() {
     // What a pool has that was down is old by design, so values are not checked.
     let all = Shape::Copies { require_all: true, reads: Reads::Nearest };

@@ -570,6 +570,11 @@ impl Coherence {
         self.epochs.void_offers(Target::GATE);
     }
 
+    /// Whether `now` is in the time around a delayed `flush_all`.
+    pub fn is_near_flush(&self, now: Nanos) -> bool {
+        !self.epochs.flushes().is_open(now, || self.bump_pool())
+    }
+
     /// Whether the cache is open at `now`.
     pub fn is_open(&self, now: Nanos) -> bool {
         self.epochs.closed().is_open(now, || self.bump_pool())

@@ -203,12 +203,6 @@ fn destination(config: &Config, to: &Destination, places: &DestinationPlaces, do
     routes::same_servers(config, to, places, document);
     routes::tracked_copies(config, to, places, document);
     deciding_order::warn_if_ambiguous(config, to, &places.pool, document);
-    let has_no_cache = |pool: &&Pool| pool.name == to.pool && pool.cache.is_none();
-    if let (Some(_), Some(pool)) = (&to.warm_from, config.pools.iter().find(has_no_cache)) {
-        let message = format!("pool `{}` has `cache = 0` and is to be warmed up", pool.name);
-        let remedy = "give it a cache: what it knows of writes keeps deleted items from coming back";
-        document.error(&places.pool, message, remedy);
-    }
 }
 
 /// Checks that a route can lead to the pool `name`.

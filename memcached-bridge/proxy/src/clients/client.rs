@@ -13,6 +13,7 @@ use super::long_get::LongGet;
 use super::lookahead::Lookahead;
 use super::queue::Queue;
 use crate::buffer::{Buffer, Spares};
+use crate::failure::Failure;
 use crate::frontend::Frontend;
 use crate::in_flight::Place;
 use crate::limits::{FIRST_REQUEST, Progress};
@@ -66,6 +67,16 @@ pub(crate) enum Wait {
     Turn,
     /// The next request is a write of a key that other nodes have in their caches.
     Leases,
+    /// The next request is a streamed value or a `flush_all`, and an older pool has to be [cleared](Clearing) first.
+    Older,
+}
+
+/// The deletes or flushes in older pools that precede a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Clearing {
+    /// The number of replies that have not come yet.
+    pub(crate) pending: u32,
+    pub(crate) failure: Option<Failure>,
 }
 
 /// A reply in a client's queue.
@@ -148,6 +159,8 @@ pub(crate) struct Client {
     pub(crate) sasl: SaslState,
     /// The request at the front of its input was counted as one.
     pub(crate) is_counted: bool,
+    /// Present once older pools have been sent their part of the request at the front of its input.
+    pub(crate) clearing: Option<Clearing>,
     /// The get whose keys are asked for part by part.
     pub(crate) long_get: Option<Box<LongGet>>,
 }
@@ -212,6 +225,7 @@ impl Client {
             bucket: None,
             sasl: SaslState::default(),
             is_counted: false,
+            clearing: None,
             long_get: None,
         }
     }
@@ -234,6 +248,7 @@ impl Client {
     /// The request at the front of its input is done with.
     pub(crate) fn is_through_with_request(&mut self, now: Nanos) {
         self.is_counted = false;
+        self.clearing = None;
         self.progress = Progress::new(now);
     }
 
@@ -267,6 +282,15 @@ impl Client {
             self.wait = Wait::Turn;
         }
         self.is_apart
+    }
+
+    /// Whether its next request has to wait for replies of older pools.
+    pub(crate) fn waits_for_older(&mut self) -> bool {
+        let waits = self.clearing.is_some_and(|clearing| clearing.pending > 0);
+        if waits {
+            self.wait = Wait::Older;
+        }
+        waits
     }
 
     /// `bytes` more are held for the client.
@@ -494,7 +518,7 @@ impl Client {
         let ready = match self.wait {
             Wait::Replies => room && self.queue.len() < MAX_PIPELINE / 2 && self.keys <= self.window / 2,
             Wait::Turn => self.queue.is_empty(),
-            Wait::No | Wait::Room | Wait::Leases => false,
+            Wait::No | Wait::Room | Wait::Leases | Wait::Older => false,
         };
         if ready {
             self.wait = Wait::No;

@@ -42,8 +42,14 @@ impl Broadcast<'_> {
             None => reply.extend_from_slice(b"OK\r\n"),
         }
         let quiet = Quiet::of(&asked.request);
-        let servers = self.servers_of(asked.client);
-        let (lanes, mut failure) = self.lanes_to(&asked, &servers);
+        let mut servers = self.servers_of(asked.client);
+        let clearing = self.clients[asked.client].clearing;
+        if clearing.is_some() {
+            // Older pools have been flushed already.
+            servers.retain(|server| !self.routes.is_only_older(&self.clients[asked.client], server.pool));
+        }
+        let (lanes, failure) = self.lanes_to(&asked, &servers);
+        let mut failure = failure.or(clearing.and_then(|clearing| clearing.failure));
         let mut in_flight = Vec::with_capacity(lanes.len());
         for lane in lanes {
             match self.servers.begin_flush(lane, flushes) {
@@ -62,6 +68,8 @@ impl Broadcast<'_> {
         }
         if let Some((from, until)) = self.flushed_later(&asked).filter(|_| flushes) {
             for pool in pools {
+                let is_earlier = self.routes.is_only_older(&self.clients[asked.client], pool);
+                let from = if is_earlier { from - FLUSH_MARGIN } else { from };
                 self.servers.pools[usize::from(pool)].shared.coherence().close_for_flush(from, until);
             }
         }
@@ -85,15 +93,8 @@ impl Broadcast<'_> {
 
     /// All servers that a client may reach, but for those that are ejected.
     pub(super) fn servers_of(&self, client: ClientId) -> Vec<ServerId> {
-        let mut servers = Vec::new();
-        for pool in self.routes.pools_of(&self.clients[client]) {
-            let shared = &self.servers.pools[usize::from(pool)].shared;
-            let is_there =
-                |server: &usize| !shared.pool().probing.auto_eject || shared.members().is_alive(*server);
-            let there = (0..shared.pool().servers.len()).filter(is_there);
-            servers.extend(there.map(|server| ServerId { pool, server: server as u16 }));
-        }
-        servers
+        let pools = self.routes.pools_of(&self.clients[client]);
+        pools.into_iter().flat_map(|pool| self.servers.members_of(pool)).collect()
     }
 
     /// The client's connection to each of `servers`, and why there are not more.

@@ -107,17 +107,13 @@ impl Proxy {
         let now = self.servers.now;
         let end = ahead.searched;
         for key in request.keys() {
-            // A reserved key is not fetched from the older pool, so reads would miss it.
-            let is_warmed = self.routes.is_warmed(&self.servers, client, &key);
             for (pool, shared) in shared_pools(&self.routes, &self.servers, client) {
                 if ahead.later.len() >= MAX_RESERVED {
                     return;
                 }
                 let coherence = &shared.tracking().coherence;
                 let hash = shared.hash(&key);
-                if (!is_warmed || coherence.is_leased_out(hash, now))
-                    && let Some(reservation) = coherence.reserve(Some(hash), now)
-                {
+                if let Some(reservation) = coherence.reserve(Some(hash), now) {
                     ahead.later.push_back(ReservedKey { end, pool, hash, _reservation: reservation });
                 }
             }

@@ -215,6 +215,9 @@ impl Proxy {
         match asked.request.verb {
             Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => self.retrieve(asked, sink),
             Verb::FlushAll => {
+                if self.router(sink).must_wait_for_older_flush(&asked) {
+                    return Taken::NotYet;
+                }
                 let client = asked.client;
                 let taken = self.broadcast().ask_all(asked, sink);
                 self.router(sink).flush_has_begun(client);

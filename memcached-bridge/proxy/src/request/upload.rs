@@ -29,6 +29,11 @@ impl Proxy {
         };
         let lead = self.routes.lead_of(&self.servers, &self.clients[asked.client], &key);
         if let Lead::Several(id) = lead {
+            match self.router(sink).clear_for_upload(&asked, id, &key) {
+                None => return 0,
+                Some(Err(failure)) => return self.clients.refuse_value(&asked, len, failure, sink),
+                Some(Ok(())) => {}
+            }
             self.routes.shadow_leaves_out(id, &key);
         }
         let (home, lowered) = match lead {

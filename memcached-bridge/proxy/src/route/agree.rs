@@ -194,9 +194,9 @@ impl Routes {
         }
     }
 
-    /// Begins to hold a write that one copy decides.
+    /// Begins to hold a write that one copy decides, or that may wait for an older pool.
     pub(super) fn hold(&self, servers: &mut Servers, id: DestinationId, key: &[u8]) -> Option<Writes> {
-        if !self.is_tracked(id) {
+        if !self.destination(id).may_reorder() {
             return None;
         }
         let request = Request::new(Verb::MetaSet, Dialect::Meta(MetaFlags::default()));

@@ -55,7 +55,7 @@ pub(crate) struct Attempt {
     pub(super) like: InFlight,
     /// The reply that is being read leads on; it is kept for the case that nothing better comes.
     pub(super) leads_on: bool,
-    /// If it is done, other copies follow.
+    /// If it is done, other copies follow, or the key is deleted in the older pool.
     pub(super) decides: bool,
     pub(super) reply: Vec<u8>,
     pub(super) step: Step,
@@ -153,7 +153,10 @@ impl Router<'_> {
     ) -> AttemptId {
         let lane = self.clients[asked.client].lane;
         let (client, protocol) = (asked.client, asked.protocol());
-        let decides = self.routes.has_legs(destination) && Effect::of(&asked.request) == Effect::Decides;
+        let decides = match self.routes.destination(destination).warm_from {
+            Some(_) => form::only_changes_value(&asked.request),
+            None => self.routes.has_legs(destination) && Effect::of(&asked.request) == Effect::Decides,
+        };
         let key = asked.request.key().filter(|_| decides);
         let held = key.and_then(|key| self.routes.hold(self.servers, destination, &key));
         let new = Attempt::new(destination, like, Step::Ask);
@@ -163,11 +166,12 @@ impl Router<'_> {
     /// The reply that led on is all there.
     pub(crate) fn attempt_goes_on(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
-        if attempt.step.is_warming() {
-            return self.warming_goes_on(id);
-        }
-        if matches!(attempt.step, Step::Refill(_)) {
-            return self.refill_goes_on(id, true);
+        match attempt.step {
+            Step::Warm(_) => return self.warming_goes_on(id, Ok(())),
+            Step::Clear { is_confirmed: true } => return self.cleared(id, Ok(())),
+            Step::Clear { is_confirmed: false } => return self.cleared(id, Err(Failure::OlderRefused)),
+            Step::Refill(_) => return self.refill_goes_on(id, true),
+            Step::Ask | Step::Again | Step::Settle(_) => {}
         }
         if attempt.stale.is_mismatch(&attempt.reply) {
             return self.store_stale(id);
@@ -179,17 +183,15 @@ impl Router<'_> {
             return self.ask_deciding_copy(id);
         }
         let Some(attempt) = self.routes.attempts.get(id) else { return };
+        let is_warmed = self.routes.destination(attempt.destination).warm_from.is_some();
         if attempt.decides && form::is_done(attempt.protocol == Protocol::Binary, &attempt.reply) {
-            return self.follow(id);
+            return if is_warmed { self.clear(id) } else { self.follow(id) };
         }
         if self.routes.destination(attempt.destination).refills() {
             return self.refill_missed(id);
         }
-        if self.routes.destination(attempt.destination).warm_from.is_some() {
-            if !self.routes.fetch(self.servers, id) {
-                self.settle_for_kept(id);
-            }
-            return;
+        if is_warmed {
+            return self.begin_warming(id);
         }
         let (next, destination) = (attempt.at + 1, attempt.destination);
         match self.routes.ask_from(self.servers, id, Some(next)) {
@@ -202,8 +204,8 @@ impl Router<'_> {
     pub(super) fn ask_once_more(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         (attempt.step, attempt.leads_on) = (Step::Again, false);
-        let (to, destination, needs_hold) =
-            (attempt.to, attempt.destination, attempt.decides && attempt.held.is_none());
+        let destination = attempt.destination;
+        let needs_hold = attempt.decides && attempt.held.is_none();
         let Some(key) = attempt.key() else {
             self.routes.forget_attempt(self.servers, id);
             return;
@@ -212,7 +214,7 @@ impl Router<'_> {
             let held = self.routes.hold(self.servers, destination, &key);
             self.routes.attempts[id].held = held;
         }
-        self.begin_attempt(id, to);
+        self.ask_first_pool(id);
     }
 
     /// The reply that was kept is the answer after all.
@@ -245,8 +247,12 @@ impl Router<'_> {
         // After another copy the one that decides is asked.
         let next = if attempt.elsewhere.take().is_some() { None } else { Some(attempt.at + 1) };
         let nobody_waits = !self.clients.table.contains_key(client);
-        if attempt.step.is_warming() {
-            self.warming_failed(id);
+        if matches!(attempt.step, Step::Warm(_)) {
+            self.warming_goes_on(id, Err(failure));
+            return Ok(());
+        }
+        if matches!(attempt.step, Step::Clear { .. }) {
+            self.cleared(id, Err(failure));
             return Ok(());
         }
         if matches!(attempt.step, Step::Refill(_)) {
@@ -464,8 +470,8 @@ impl Routes {
     pub(crate) fn forget_attempt(&mut self, servers: &mut Servers, id: AttemptId) -> Option<Attempt> {
         self.release(servers, id);
         let mut attempt = self.attempts.remove(id)?;
-        self.warming -= usize::from(attempt.step.is_warming());
         match std::mem::take(&mut attempt.step) {
+            Step::Warm(warming) => self.abandon_warming(servers, &attempt, &warming),
             Step::Settle(doubt) => keep_doubt(servers, doubt),
             Step::Refill(_) => self.refills.running -= 1,
             _ => {}

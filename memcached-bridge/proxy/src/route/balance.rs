@@ -22,7 +22,7 @@
 //!
 //! A read may be asked twice, so a later request for the same key could overtake it. Hence a request waits while an earlier one for its
 //! key is at another copy, and a key with a request under way is not read from another copy. A request that may have to wait
-//! for a [refill](super::refill) holds later ones up in the same way.
+//! for a [refill](super::refill) or for an [older pool](super::warm) holds later ones up in the same way.
 
 use std::time::Duration;
 
@@ -92,8 +92,15 @@ struct Outstanding {
     place: Place,
     /// `None` for a request with several keys.
     key: Option<u64>,
-    /// It may be sent again: it went to another copy than the one that decides, or may have to wait for a refill.
-    may_repeat: bool,
+    blocks: Blocks,
+}
+
+/// The client's later requests for the same key that must wait for a request, because it may be sent again or late.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Blocks {
+    Nothing,
+    Writes,
+    All,
 }
 
 impl Outstanding {
@@ -191,12 +198,12 @@ impl Router<'_> {
     }
 
     /// Whether a client's request for `key` has to wait until an earlier one is answered.
-    pub(super) fn must_wait_for_copy(&mut self, client: ClientId, id: DestinationId, key: &[u8]) -> bool {
-        if !self.routes.is_tracked(id) {
+    pub(super) fn must_wait_for_copy(&mut self, asked: &Asked<'_>, id: DestinationId, key: &[u8]) -> bool {
+        if !self.routes.destination(id).may_reorder() {
             return false;
         }
         let key = self.routes.key_number(self.servers, id, key);
-        self.must_wait_for(client, id.route, |other| other.may_be_for(key))
+        self.must_wait_for(asked, id.route, |other| other.may_be_for(key))
     }
 
     /// The same for a request for many keys or all.
@@ -206,12 +213,23 @@ impl Router<'_> {
         if route.is_none() || request.class() != Class::WriteAll && request.keys().nth(1).is_none() {
             return false;
         }
-        let tracked = route.filter(|route| self.routes.table[usize::from(*route)].shared.is_tracked());
-        tracked.is_some_and(|route| self.must_wait_for(client, route, |_| true))
+        let route = route.filter(|route| self.routes.table[usize::from(*route)].shared.may_reorder);
+        route.is_some_and(|route| self.must_wait_for(asked, route, |_| true))
     }
 
-    fn must_wait_for(&mut self, client: ClientId, route: u16, is_for: impl Fn(&Outstanding) -> bool) -> bool {
-        let waits = self.outstanding(client, route).iter().any(|other| other.may_repeat && is_for(other));
+    fn must_wait_for(
+        &mut self,
+        asked: &Asked<'_>,
+        route: u16,
+        is_for: impl Fn(&Outstanding) -> bool,
+    ) -> bool {
+        let client = asked.client;
+        let blocks = |other: &Outstanding| match other.blocks {
+            Blocks::Nothing => false,
+            Blocks::Writes => asked.writes(),
+            Blocks::All => true,
+        };
+        let waits = self.outstanding(client, route).iter().any(|other| blocks(other) && is_for(other));
         if waits {
             self.clients[client].wait = Wait::Turn;
         }
@@ -225,20 +243,25 @@ impl Router<'_> {
         place: Place,
         id: DestinationId,
         key: &[u8],
-        may_repeat: bool,
+        blocks: Blocks,
     ) {
-        if self.routes.is_tracked(id) {
+        if self.routes.destination(id).may_reorder() {
             let key = Some(self.routes.key_number(self.servers, id, key));
-            self.outstanding(client, id.route).push(Outstanding { place, key, may_repeat });
+            self.outstanding(client, id.route).push(Outstanding { place, key, blocks });
         }
     }
 
-    /// The client's latest request has several keys, and one of them may have to wait for a refill.
-    pub(super) fn note_outstanding_keys(&mut self, client: ClientId, id: DestinationId) {
+    /// Notes that `asked`, the client's latest request, has several keys, and one of them goes to this destination.
+    pub(super) fn note_outstanding_keys(&mut self, asked: &Asked<'_>, id: DestinationId) {
+        let blocks = self.routes.blocks(id, asked);
+        if blocks == Blocks::Nothing {
+            return;
+        }
+        let client = asked.client;
         let place = Place(self.clients[client].next_place().0.wrapping_sub(1));
         let outstanding = self.outstanding(client, id.route);
-        if outstanding.last().is_none_or(|last| last.place != place) {
-            outstanding.push(Outstanding { place, key: None, may_repeat: true });
+        if outstanding.last().is_none_or(|last| last.place != place || last.blocks != blocks) {
+            outstanding.push(Outstanding { place, key: None, blocks });
         }
     }
 
@@ -256,6 +279,17 @@ impl Router<'_> {
 }
 
 impl Routes {
+    /// Returns the later requests that must wait for `asked` if it goes to the first pool of a destination.
+    pub(super) fn blocks(&self, id: DestinationId, asked: &Asked<'_>) -> Blocks {
+        let destination = self.destination(id);
+        match destination.warm_from {
+            Some(_) if asked.writes() => Blocks::All,
+            Some(_) => Blocks::Writes,
+            None if destination.refills() => Blocks::All,
+            None => Blocks::Nothing,
+        }
+    }
+
     /// Whether reads of a destination go to the copy that answers fastest.
     fn is_balanced(&self, id: DestinationId) -> bool {
         self.destination(id).reads == Reads::Fastest

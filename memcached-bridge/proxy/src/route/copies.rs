@@ -8,6 +8,7 @@ use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Verb};
 
 use super::attempt::{AttemptId, DestinationId, Leg};
+use super::balance::Blocks;
 use super::form::Effect;
 use super::stale::{self, Stale};
 use super::{Lead, Router, Routes, form};
@@ -20,19 +21,9 @@ use crate::quiet::Quiet;
 use crate::servers::backend::{BackendId, Phase};
 use crate::servers::{Home, Servers};
 
-/// What a copy is sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
-    /// The request.
-    Same,
-    /// A delete of its key, whatever the request is.
-    Delete,
-}
-
 /// A copy that is up.
-pub(super) struct Copy {
+struct Copy {
     pool: u16,
-    what: What,
     backend: BackendId,
     writes: Option<Writes>,
 }
@@ -43,7 +34,6 @@ impl Router<'_> {
         let lane = self.clients[asked.client].lane;
         let (legs, needed) = self.routes.legs(self.servers, id, key, None);
         let mut copies = reach(self.servers, &legs, lane, asked.protocol(), key);
-        let needed = needed + deletes(&copies);
         for copy in &copies {
             if !self.servers.has_room(copy.backend, asked.client) {
                 return self.clients.wait_for_room(asked.client);
@@ -58,7 +48,7 @@ impl Router<'_> {
         self.doubt_without(id, &asked, key, &copies);
         self.shadow(&asked, key, id);
         let place = self.clients[asked.client].ask();
-        self.note_outstanding(asked.client, place, id, key, false);
+        self.note_outstanding(asked.client, place, id, key, Blocks::Nothing);
         let merge = Merge::Acks(Acknowledged::new(needed, copies.len(), None, Quiet::of(&asked.request)));
         let gather = self.clients.gathers.begin(asked.client, place, merge, copies.len(), None);
         let mut like =
@@ -71,7 +61,7 @@ impl Router<'_> {
         bytes.extend_from_slice(asked.block);
         for (part, copy) in (0u16..).zip(copies) {
             let owner = Owner::Part(PartId { gather, part });
-            post_copy(self.servers, &copy, key, &bytes, InFlight { owner, ..like });
+            post_copy(self.servers, &copy, &bytes, InFlight { owner, ..like });
         }
         self.routes.spares.put(bytes);
         Taken::Yes
@@ -91,13 +81,12 @@ impl Router<'_> {
         }
         self.routes.void_repeated(self.servers, id, key);
         let (legs, _) = self.routes.legs(self.servers, id, key, Some(decides.pool));
-        let legs: Vec<(u16, What)> = legs.into_iter().map(|(pool, _)| (pool, What::Delete)).collect();
         let lane = self.clients[asked.client].lane;
-        let mut copies = reach(self.servers, &legs, lane, Protocol::Text, key);
-        begin_copies(self.servers, &mut copies, &asked.request, key);
-        let begun: Vec<u16> = copies.iter().map(|copy| copy.pool).chain([decides.pool]).collect();
+        let mut begun = vec![decides.pool];
+        begun.extend(
+            legs.into_iter().filter(|pool| delete_in(self.servers, *pool, lane, key, None, Owner::Nobody)),
+        );
         self.doubt_others(id, key, decides.pool, &begun, &begun, false);
-        copies.iter().for_each(|copy| post_delete(self.servers, copy, key, Owner::Nobody));
     }
 
     /// A write of `key` is about to leave for these copies.
@@ -130,7 +119,6 @@ impl Router<'_> {
             self.routes.void_repeated(self.servers, destination, &key);
             let (legs, needed) = self.routes.legs(self.servers, destination, &key, decided);
             let mut copies = reach(self.servers, &legs, lane, protocol, &key);
-            let needed = needed + deletes(&copies);
             let all_begun = begin_copies(self.servers, &mut copies, &request, &key);
             self.routes.counters(destination).copies_missing += u64::from(copies.len() < legs.len());
             if let Some(decided) = decided.filter(|_| self.routes.is_tracked(destination)) {
@@ -151,7 +139,7 @@ impl Router<'_> {
                 if is_stale {
                     stale::mark_before(self.servers, copy.backend, &request);
                 }
-                post_copy(self.servers, copy, &key, &followed, InFlight { owner, quiet: Quiet::No, ..like });
+                post_copy(self.servers, copy, &followed, InFlight { owner, quiet: Quiet::No, ..like });
             }
             self.routes.spares.put(followed);
         } else {
@@ -187,15 +175,6 @@ impl Router<'_> {
         };
         move |part| gather.map_or(Owner::Nobody, |gather| Owner::Part(PartId { gather, part }))
     }
-
-    /// The older pool, if there is one and it is up, about to be told to delete `key` since it is written.
-    pub(super) fn reach_older(&mut self, id: DestinationId, asked: &Asked<'_>, key: &[u8]) -> Vec<Copy> {
-        let Some(pool) = self.routes.older_of(self.servers, id, key) else { return Vec::new() };
-        let lane = self.clients[asked.client].lane;
-        let mut older = reach(self.servers, &[(pool, What::Delete)], lane, Protocol::Text, key);
-        begin_copies(self.servers, &mut older, &asked.request, key);
-        older
-    }
 }
 
 impl Routes {
@@ -218,38 +197,28 @@ impl Routes {
 
     /// Whether writes go to more than one pool.
     pub(super) fn has_legs(&self, id: DestinationId) -> bool {
-        let destination = self.destination(id);
-        !destination.replicas.is_empty() || destination.warm_from.is_some()
+        !self.destination(id).replicas.is_empty()
     }
 
-    /// What is to be sent where when a key of the destination is written, but for the pool that has `decided`, and how many
-    /// of them have to acknowledge it.
+    /// Returns the pools that get a write of `key`, except the one that has `decided`, and how many of them have to acknowledge it.
     fn legs(
         &self,
         servers: &Servers,
         id: DestinationId,
         key: &[u8],
         decided: Option<u16>,
-    ) -> (Vec<(u16, What)>, usize) {
+    ) -> (Vec<u16>, usize) {
         let copies = self.copies_of(servers, id, key);
         let needed = self.destination(id).acks_needed(copies.len()) - usize::from(decided.is_some());
         let has_decided =
             |pool| decided.is_some_and(|decided| self.is_same_server(servers, id, key, decided, pool));
-        let same = copies.into_iter().filter(|pool| !has_decided(*pool)).map(|pool| (pool, What::Same));
-        let deletes = self.older_of(servers, id, key).map(|pool| (pool, What::Delete));
-        (same.chain(deletes).collect(), needed)
+        (copies.into_iter().filter(|pool| !has_decided(*pool)).collect(), needed)
     }
 
     /// The pools that have copies of `key`, each on a server of its own.
     pub(super) fn copies_of(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Vec<u16> {
         let copies = self.destination(id).copies().enumerate();
         copies.filter(|(at, _)| !self.is_repeated(servers, id, key, *at)).map(|(_, pool)| pool).collect()
-    }
-
-    /// The older pool in which `key` has to be deleted when it is written, so that it does not come back.
-    fn older_of(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Option<u16> {
-        let destination = self.destination(id);
-        destination.warm_from.filter(|older| !self.is_same_server(servers, id, key, destination.pool, *older))
     }
 
     /// Has others do what an attempt has one pool do, whatever comes of it: a delete in all pools that may have its key, and
@@ -292,11 +261,10 @@ impl Routes {
 }
 
 /// Connections to those that are up.
-fn reach(servers: &mut Servers, legs: &[(u16, What)], lane: u8, protocol: Protocol, key: &[u8]) -> Vec<Copy> {
+fn reach(servers: &mut Servers, legs: &[u16], lane: u8, protocol: Protocol, key: &[u8]) -> Vec<Copy> {
     let mut copies = Vec::with_capacity(legs.len());
-    for &(pool, what) in legs {
+    for &pool in legs {
         let home = servers.home_in(pool, lane);
-        let protocol = if what == What::Delete { Protocol::Text } else { protocol };
         let part = &mut servers.pools[home.index()];
         let server = part.ring.locate(key);
         let open = *part.servers[usize::from(server.0)].lane(protocol, home.lane);
@@ -306,7 +274,7 @@ fn reach(servers: &mut Servers, legs: &[(u16, What)], lane: u8, protocol: Protoc
             continue;
         }
         if let Ok(backend) = servers.lane(home, server, protocol) {
-            copies.push(Copy { pool, what, backend, writes: None });
+            copies.push(Copy { pool, backend, writes: None });
         }
     }
     copies
@@ -317,53 +285,40 @@ fn reach(servers: &mut Servers, legs: &[(u16, What)], lane: u8, protocol: Protoc
 fn begin_copies(servers: &mut Servers, copies: &mut Vec<Copy>, request: &Request<'_>, key: &[u8]) -> bool {
     let up = copies.len();
     copies.retain_mut(|copy| {
-        let pool = usize::from(copy.pool);
-        let begun = match copy.what {
-            What::Same => servers.begin_write(pool, request, key),
-            What::Delete => {
-                let begun = servers.begin_write_anyway(pool, request, key);
-                let shared = &servers.pools[pool].shared;
-                shared.coherence().recall(shared.hash(key), servers.now);
-                begun
-            }
-        };
+        let begun = servers.begin_write(usize::from(copy.pool), request, key);
         begun.map(|writes| copy.writes = writes).is_ok()
     });
     copies.len() == up
 }
 
-fn post_copy(servers: &mut Servers, copy: &Copy, key: &[u8], bytes: &[u8], like: InFlight) {
-    let Some(backend) = servers.backends.get_mut(copy.backend) else { return };
-    let out = backend.outgoing.tail();
-    let mut in_flight = InFlight { writes: copy.writes, sent: servers.now, ..like };
-    match copy.what {
-        What::Same => out.extend_from_slice(bytes),
-        What::Delete => {
-            form::push_delete(out, key, None);
-            (in_flight.shape, in_flight.tag) = (Shape::Meta, None);
-        }
-    }
-    servers.post(copy.backend, in_flight);
+fn post_copy(servers: &mut Servers, copy: &Copy, bytes: &[u8], like: InFlight) {
+    let in_flight = InFlight { writes: copy.writes, sent: servers.now, ..like };
+    servers.send(copy.backend, in_flight, |out| out.extend_from_slice(bytes));
 }
 
-pub(super) fn post_delete(servers: &mut Servers, copy: &Copy, key: &[u8], owner: Owner) {
-    let like = InFlight::new(owner, Verb::MetaDelete, Shape::Meta, servers.now);
-    post_copy(servers, copy, key, &[], like);
-}
-
-/// Deletes `key` in a pool, whatever comes of it: the item with the CAS unique `cas` alone if there is one.
-pub(super) fn delete_in(servers: &mut Servers, pool: u16, lane: u8, key: &[u8], cas: Option<u64>) {
+/// Deletes `key` in a pool, without waiting for other nodes' caches. With `cas`, it deletes only the item with that CAS value. The reply is
+/// for `owner`. Returns `false` if the delete cannot be sent.
+pub(super) fn delete_in(
+    servers: &mut Servers,
+    pool: u16,
+    lane: u8,
+    key: &[u8],
+    cas: Option<u64>,
+    owner: Owner,
+) -> bool {
+    let Some(copy) = reach(servers, &[pool], lane, Protocol::Text, key).pop() else { return false };
     let request = Request::new(Verb::MetaDelete, Dialect::Meta(MetaFlags::default()));
-    let mut copies = reach(servers, &[(pool, What::Delete)], lane, Protocol::Text, key);
-    begin_copies(servers, &mut copies, &request, key);
-    for copy in copies {
-        let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);
-        let in_flight = InFlight { writes: copy.writes, ..like };
-        servers.send(copy.backend, in_flight, |out| form::push_delete(out, key, cas));
-    }
-}
-
-/// How many of `copies` are older pools: what these have is to be gone before the client is told.
-fn deletes(copies: &[Copy]) -> usize {
-    copies.iter().filter(|copy| copy.what == What::Delete).count()
+    // If the write cannot be counted, the key stays out of the cache for a lease instead.
+    let writes = servers.begin_write_anyway(usize::from(pool), &request, key).unwrap_or_else(|_| {
+        servers.void(pool, key);
+        None
+    });
+    let shared = &servers.pools[usize::from(pool)].shared;
+    shared.coherence().recall(shared.hash(key), servers.now);
+    let like = InFlight::new(owner, Verb::MetaDelete, Shape::Meta, servers.now);
+    // A repeated delete could overtake the client's next write, unless that waits for the reply.
+    let repeatable = owner != Owner::Nobody;
+    servers
+        .send(copy.backend, InFlight { writes, repeatable, ..like }, |out| form::push_delete(out, key, cas));
+    true
 }

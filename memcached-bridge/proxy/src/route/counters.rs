@@ -21,7 +21,7 @@ fabric_dataplane::counters! {
         warm_misses,
         /// Items of the older pool that were not kept, since their key was written meanwhile.
         warm_overtaken,
-        /// Misses for which the older pool was not asked: its server is down, the key is being written, or too many are under way.
+        /// Misses for which the older pool was not asked: its server is down, a delayed flush is due, or too many are under way.
         warm_skipped,
         /// Misses for which the older pool did not answer, or the newer one did not take what it had.
         warm_lost,

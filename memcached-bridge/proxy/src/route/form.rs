@@ -59,6 +59,15 @@ pub(super) fn creates_if_missing(request: &Request<'_>) -> bool {
     }
 }
 
+/// Whether a request changes only the value of an existing item. It cannot create the item, remove it or change its TTL.
+pub(super) fn only_changes_value(request: &Request<'_>) -> bool {
+    let changes_value = match (request.verb, request.dialect) {
+        (Verb::MetaArithmetic, Dialect::Meta(flags)) => !flags.has(b'T') && request.unknown.is_none(),
+        (verb, _) => matches!(verb, Verb::Incr | Verb::Decr | Verb::Append | Verb::Prepend),
+    };
+    changes_value && !creates_if_missing(request)
+}
+
 /// Whether a request is an `ms` that stores only if its key is missing.
 pub(super) fn is_addition(request: &Request<'_>) -> bool {
     let Dialect::Meta(flags) = request.dialect else { return false };
@@ -161,7 +170,7 @@ pub(super) fn push_get(out: &mut Vec<u8>, request: &Request<'_>, key: &[u8]) {
 
 /// Appends a delete of `key` in text, of the item with the CAS unique `cas` alone if there is one.
 pub(super) fn push_delete(out: &mut Vec<u8>, key: &[u8], cas: Option<u64>) {
-    push_md(out, key);
+    push_command(out, b"md ", key);
     if let Some(cas) = cas {
         out.extend_from_slice(b" C");
         render::decimal(out, cas);
@@ -171,12 +180,18 @@ pub(super) fn push_delete(out: &mut Vec<u8>, key: &[u8], cas: Option<u64>) {
 
 /// Appends a request that marks the item of `key` stale.
 pub(super) fn push_invalidate(out: &mut Vec<u8>, key: &[u8]) {
-    push_md(out, key);
+    push_command(out, b"md ", key);
     out.extend_from_slice(b" I\r\n");
 }
 
-fn push_md(out: &mut Vec<u8>, key: &[u8]) {
-    out.extend_from_slice(b"md ");
+/// Appends a request for the CAS value of `key`. [`cas_of`] reads its reply.
+pub(super) fn push_get_cas(out: &mut Vec<u8>, key: &[u8]) {
+    push_command(out, b"mg ", key);
+    out.extend_from_slice(b" c\r\n");
+}
+
+fn push_command(out: &mut Vec<u8>, command: &[u8], key: &[u8]) {
+    out.extend_from_slice(command);
     if render::is_plain(key) {
         out.extend_from_slice(key);
     } else {
@@ -207,9 +222,14 @@ pub(super) fn push_add(out: &mut Vec<u8>, key: &[u8], flags: u32, exptime: u64, 
 
 /// Whether an [addition](push_add) was done, and the CAS unique of its item if the server tells it.
 pub(super) fn added(reply: &[u8]) -> Option<Option<u64>> {
+    reply.starts_with(b"HD").then(|| cas_of(reply))
+}
+
+/// Returns the CAS value in a meta reply that begins with `HD`.
+pub(super) fn cas_of(reply: &[u8]) -> Option<u64> {
     let flags = ascii::line_of(reply).strip_prefix(b"HD")?;
-    let unique = flags.split(|byte| *byte == b' ').find_map(|flag| flag.strip_prefix(b"c"));
-    Some(unique.and_then(|unique| std::str::from_utf8(unique).ok()?.parse().ok()))
+    let cas = flags.split(|byte| *byte == b' ').find_map(|flag| flag.strip_prefix(b"c"))?;
+    std::str::from_utf8(cas).ok()?.parse().ok()
 }
 
 /// Whether a binary or text reply that begins so says that what was asked is done.

@@ -18,8 +18,8 @@
 //! clients write a key at the same time. While all copies are up no read returns a value from before an acknowledged write.
 //! With `failover_on_miss`, a replica that lacks a key is refilled from the others; see `refill`.
 //!
-//! A destination may name an older pool to be [filled from](Destination::warm_from); `warm` says how, and why nothing comes back
-//! from it that was overwritten.
+//! A destination may name an older pool to be [filled from](Destination::warm_from); `warm` says how, and why no deleted value
+//! stays.
 //!
 //! Pools may share servers. A server that has a key in several pools of its destination counts as one copy; see `overlap`.
 //!
@@ -38,12 +38,14 @@
 //! | `stale` | writes that store a stale item on all replicas |
 //! | `overlap` | servers that several pools of a destination have |
 //! | `warm` | a pool that is filled from an older one |
+//! | `clear` | writes to such a pool, which delete their key in the older one |
 //! | `shadow` | a sample of requests for another pool |
 //! | `counters` | what is counted |
 
 mod agree;
 mod attempt;
 mod balance;
+mod clear;
 mod copies;
 mod counters;
 mod decider;
@@ -174,6 +176,11 @@ impl Destination {
         self.reads == Reads::Fastest || self.refills()
     }
 
+    /// Whether a request may be sent again or late, so that a later one could overtake it: see `balance`.
+    fn may_reorder(&self) -> bool {
+        self.is_tracked() || self.warm_from.is_some()
+    }
+
     /// How many of so many copies have to acknowledge a write.
     fn acks_needed(&self, copies: usize) -> usize {
         if self.require_all_copies { copies } else { 1 }
@@ -210,6 +217,8 @@ pub struct SharedRoute {
     tracked: Vec<u16>,
     /// The copies of destinations that refill, none twice.
     refilled: Vec<u16>,
+    /// Whether one of its destinations [may reorder](Destination::may_reorder) requests.
+    may_reorder: bool,
     /// How often all threads together have flushed them.
     flushes: AtomicU64,
     frontend: Arc<Frontend>,
@@ -245,6 +254,7 @@ impl SharedRoute {
         Arc::new(Self {
             name,
             prefixes,
+            may_reorder: destinations.iter().any(Destination::may_reorder),
             destinations,
             for_reads,
             pools,
@@ -377,11 +387,6 @@ impl Routes {
             return Lead::One(servers.home_in(destination.pool, lane));
         }
         Lead::Several(DestinationId { route, index: index as u16 })
-    }
-
-    /// Whether a client's `key` is fetched from an older pool after a miss.
-    pub(crate) fn is_warmed(&self, servers: &Servers, client: &Client, key: &[u8]) -> bool {
-        matches!(self.lead_of(servers, client, key), Lead::Several(id) if self.destination(id).warm_from.is_some())
     }
 
     /// All pools that a client may ask.

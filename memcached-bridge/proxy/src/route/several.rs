@@ -4,6 +4,7 @@ use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Class, Verb};
 
 use super::attempt::{AttemptId, DestinationId};
+use super::balance::Blocks;
 use super::form::Effect;
 use super::{Router, Routes, form};
 use crate::asked::{Asked, Taken};
@@ -16,7 +17,7 @@ use crate::servers::{Home, Servers};
 impl Router<'_> {
     /// Has `asked`, which names one key, answered by the pools of a destination.
     pub(crate) fn ask_several(&mut self, asked: Asked<'_>, key: &[u8], destination: DestinationId) -> Taken {
-        if self.must_wait_for_copy(asked.client, destination, key) {
+        if self.must_wait_for_copy(&asked, destination, key) {
             return Taken::NotYet;
         }
         let effect = Effect::of(&asked.request);
@@ -47,11 +48,13 @@ impl Router<'_> {
             return self.clients.wait_for_room(asked.client);
         }
         self.shadow(&asked, key, destination);
+        let blocks = if elsewhere.is_some() { Blocks::All } else { self.routes.blocks(destination, &asked) };
+        // The attempt holds a value until the older pool has replied, so it counts against the same limit as a fetched one.
+        let is_held = asked.writes() && self.routes.destination(destination).warm_from.is_some();
         let client = &mut self.clients[asked.client];
         let place = client.ask();
-        client.fetches(u32::from(asked.request.verb.fetches()));
-        let may_repeat = elsewhere.is_some() || self.routes.destination(destination).refills();
-        self.note_outstanding(asked.client, place, destination, key, may_repeat);
+        client.fetches(u32::from(asked.request.verb.fetches() || is_held));
+        self.note_outstanding(asked.client, place, destination, key, blocks);
         if effect == Effect::Decides {
             self.note_conditional_write(&asked, place, destination, key);
         }
@@ -80,9 +83,7 @@ impl Router<'_> {
         like.repeatable = request.class() == Class::Read;
         let mut bytes = self.routes.spares.take();
         form::push_get(&mut bytes, request, key);
-        if self.routes.destination(destination).refills() {
-            self.note_outstanding_keys(asked.client, destination);
-        }
+        self.note_outstanding_keys(asked, destination);
         self.attempt_of(asked, destination, Owner::Nobody, bytes, like)
     }
 
@@ -90,7 +91,17 @@ impl Router<'_> {
     pub(crate) fn begin_attempt(&mut self, id: AttemptId, to: Owner) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         attempt.to = to;
-        let like = InFlight { owner: to, ..attempt.like };
+        let destination = attempt.destination;
+        if attempt.is_write() && self.routes.destination(destination).warm_from.is_some() {
+            return self.begin_warmed_write(id);
+        }
+        self.ask_first_pool(id);
+    }
+
+    /// Sends the request of an attempt to the first pool that can take it.
+    pub(super) fn ask_first_pool(&mut self, id: AttemptId) {
+        let Some(attempt) = self.routes.attempts.get(id) else { return };
+        let like = attempt.like;
         let (destination, decides) = (attempt.destination, attempt.decides);
         if let Some(copy) = attempt.elsewhere {
             if self.routes.ask_from(self.servers, id, Some(copy.at)).is_ok() {
@@ -118,7 +129,7 @@ impl Router<'_> {
                     self.doubt_attempt(id);
                 }
             }
-            Err(failure) => self.out_of_pools(id, destination, &like, failure),
+            Err(failure) => self.out_of_pools(id, destination, failure),
         }
     }
 
@@ -126,17 +137,23 @@ impl Router<'_> {
     pub(super) fn go_on_with(&mut self, id: AttemptId, to: Owner, next: usize, failure: Failure) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         attempt.to = to;
-        let (like, destination) = (InFlight { owner: to, ..attempt.like }, attempt.destination);
+        let destination = attempt.destination;
         match self.routes.ask_from(self.servers, id, Some(next)) {
             Ok(_) => self.routes.counters(destination).failed_over += 1,
-            Err(_) => self.out_of_pools(id, destination, &like, failure),
+            Err(_) => self.out_of_pools(id, destination, failure),
         }
     }
 
-    fn out_of_pools(&mut self, id: AttemptId, destination: DestinationId, like: &InFlight, failure: Failure) {
+    fn out_of_pools(&mut self, id: AttemptId, destination: DestinationId, failure: Failure) {
         self.routes.counters(destination).out_of_pools += 1;
-        let head = self.routes.attempts.get(id).map_or(&[][..], |attempt| &attempt.bytes);
-        self.clients.tell_failure(like, head, failure, self.sink);
+        self.fail_attempt(id, failure);
+    }
+
+    /// Ends an attempt, and tells its client why.
+    pub(super) fn fail_attempt(&mut self, id: AttemptId, failure: Failure) {
+        let Some(attempt) = self.routes.attempts.get(id) else { return };
+        let like = InFlight { owner: attempt.to, ..attempt.like };
+        self.clients.tell_failure(&like, &attempt.bytes, failure, self.sink);
         self.routes.forget_attempt(self.servers, id);
     }
 }

@@ -3,7 +3,6 @@
 use memcached_bridge::protocol::Request;
 
 use super::attempt::DestinationId;
-use super::copies::post_delete;
 use super::form::Effect;
 use super::{Router, Routes};
 use crate::asked::{Asked, shape};
@@ -54,8 +53,7 @@ impl Router<'_> {
         client.reading = Reading::Value { backend: copies[0].backend, left: len };
         client.copies = copies[1..].iter().map(|copy| copy.backend).collect();
         let quiet = Quiet::of(&asked.request);
-        let deletes = self.reach_older(id, asked, key);
-        let (needed, parts) = (needed + deletes.len(), copies.len() + deletes.len());
+        let parts = copies.len();
         let merge = Merge::Acks(Acknowledged::new(needed, parts, None, quiet));
         let gather = self.clients.gathers.begin(asked.client, place, merge, parts, None);
         for (part, copy) in (0u16..).zip(&copies) {
@@ -64,9 +62,6 @@ impl Router<'_> {
                 InFlight::new(owner, asked.request.verb, shape(&asked.request), self.servers.now);
             (in_flight.tag, in_flight.writes) = (asked.tag(), copy.writes);
             self.servers.post_upload(copy.backend, asked, in_flight);
-        }
-        for (part, delete) in (copies.len() as u16..).zip(&deletes) {
-            post_delete(self.servers, delete, key, Owner::Part(PartId { gather, part }));
         }
         asked.head.len()
     }

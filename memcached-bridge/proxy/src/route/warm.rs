@@ -1,28 +1,29 @@
-//! A pool that is filled from an older one as its keys are asked for.
+//! Fills a pool from an older one as its keys are requested (`warm_from`).
 //!
-//! A request that finds its key missing is held, and the older pool asked for the item. What it has is added to the newer pool
-//! with the life that it has left, and then the request is asked again there: whatever it was, it is answered as if the key had
-//! been there all along. Writes delete the key in the older pool, so that nothing comes back from it that was overwritten. A key that
-//! both pools have on the same server is neither fetched nor deleted.
+//! A request that misses is held. The node fetches the item from the older pool, adds it to the newer pool with its remaining TTL, and
+//! sends the request again. A key that both pools have on the same server is not fetched.
 //!
-//! # An item must not come back to life
+//! # No deleted value stays
 //!
-//! Between the look into the older pool and the addition to the newer one, somebody may delete the key in both. So nothing is
-//! added unless no write of the key is in flight in either pool when the older one is asked, and none has begun when its
-//! answer is here ([`coherence`](memcached_bridge::coherence) counts them for the pool's cache, in all threads). If one begins while the
-//! addition is on its way, the added item is deleted again, but none that was stored since: the delete names its CAS unique. Until
-//! that delete arrives a client may see the item, for a round trip. Of other nodes that serve the pool nothing is known: what these delete at that moment may come back.
+//! Any node may delete the key between the fetch and the addition, so the servers decide whether the copy is valid:
+//!
+//! 1. A write that can remove the item [deletes it in the older pool](super::clear) first, and goes to the newer pool after that reply.
+//! 2. After its addition, the node reads the older pool again. Unless the same item is still there, it deletes the copy. That delete
+//!    names the copy's CAS value, so a value that was stored since stays.
+//!
+//! Either the second read sees the writer's delete, or the write reaches the newer pool after the addition. An invalid copy is visible
+//! to other requests for two round trips. If one of them changes it, as `incr` does, the result stays.
 
-use memcached_bridge::coherence::Stamp;
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::reply::{MetaGetReply, parse_meta_get_reply};
 use memcached_bridge::protocol::{MAX_TTL_SECONDS, Protocol, Verb, render};
 
 use super::agree::Doubt;
-use super::attempt::{AttemptId, DestinationId};
+use super::attempt::{Attempt, AttemptId, DestinationId};
 use super::copies::delete_in;
 use super::refill::Refill;
 use super::{Router, Routes, form};
+use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
 
@@ -37,10 +38,10 @@ pub(super) enum Step {
     /// Its pools are asked.
     #[default]
     Ask,
-    /// The older pool is asked for the item.
-    Fetch(Warming),
-    /// The item is being added.
-    Add(Warming),
+    /// The item is being copied from the older pool.
+    Warm(Warming),
+    /// The key is being deleted in the older pool, or that pool is being flushed.
+    Clear { is_confirmed: bool },
     /// The pool is asked again, whatever it says.
     Again,
     /// A key that is in doubt is being deleted.
@@ -49,24 +50,39 @@ pub(super) enum Step {
     Refill(Box<Refill>),
 }
 
-/// An item on its way.
+/// The copying of one item.
 #[derive(Debug)]
 pub(super) struct Warming {
-    hash: u64,
-    /// The epochs before the older pool was asked.
-    stamp: Stamp,
-    /// What is there of the reply that is read.
+    stage: Stage,
+    /// The part of the awaited reply that has arrived.
     reply: Vec<u8>,
+}
+
+/// The request that a [`Warming`] waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Reads the item in the older pool.
+    Fetch,
+    /// Adds the copy to the newer pool.
+    Add { original_cas: u64 },
+    /// Reads the item's CAS value in the older pool again.
+    Verify { original_cas: u64, copy_cas: Option<u64> },
+    /// Deletes the copy.
+    Undo,
 }
 
 impl Step {
     /// Keeps more of a reply that is for the node. `false` if this is none.
     pub(super) fn keep(&mut self, bytes: &[u8]) -> bool {
         let reply = match self {
-            Step::Fetch(warming) | Step::Add(warming) => &mut warming.reply,
+            Step::Warm(warming) => &mut warming.reply,
             Step::Refill(refill) => &mut refill.reply,
             Step::Settle(doubt) => {
                 doubt.answered(bytes);
+                return true;
+            }
+            Step::Clear { is_confirmed } => {
+                *is_confirmed = [b"HD", b"NF", b"OK"].iter().any(|code| bytes.starts_with(*code));
                 return true;
             }
             Step::Ask | Step::Again => return false,
@@ -80,140 +96,171 @@ impl Step {
         }
         true
     }
-
-    pub(super) fn is_warming(&self) -> bool {
-        matches!(self, Step::Fetch(_) | Step::Add(_))
-    }
 }
 
 impl Router<'_> {
-    /// A reply that an attempt waited for on its way has come.
-    pub(super) fn warming_goes_on(&mut self, id: AttemptId) {
-        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
-        let destination = attempt.destination;
-        match std::mem::take(&mut attempt.step) {
-            Step::Fetch(warming) => match self.routes.add(self.servers, id, destination, warming) {
-                Added::OnItsWay => {}
-                Added::No => self.settle_for_kept(id),
-                Added::Overtaken => self.ask_again_here(id),
-            },
-            Step::Add(warming) => {
-                self.routes.warming -= 1;
-                if let Some(unique) = form::added(&warming.reply)
-                    && !self.routes.is_unwritten(self.servers, destination, &warming)
-                {
-                    self.routes.undo(self.servers, id, destination, unique);
-                }
-                self.routes.spares.put(warming.reply);
-                self.ask_again_here(id);
+    /// Asks the older pool for the key of an attempt.
+    pub(super) fn begin_warming(&mut self, id: AttemptId) {
+        let Some((destination, key)) = self.routes.subject_of(id) else { return };
+        let Some(older) = self.routes.older_of(self.servers, destination, &key) else {
+            self.routes.counters(destination).warm_misses += 1;
+            return self.settle_for_kept(id);
+        };
+        // A server of both pools keeps only the later of two delayed flushes, so the older pool may not be the first to be emptied.
+        let newer = &self.servers.pools[usize::from(self.routes.destination(destination).pool)];
+        let may_fetch = self.routes.warming < MAX_WARMING
+            && !self.servers.is_down(older, &key)
+            && !newer.shared.coherence().is_near_flush(self.servers.now);
+        if !may_fetch || self.send_stage(id, Stage::Fetch, &key, |out| render::meta_get(out, &key)).is_err() {
+            self.routes.counters(destination).warm_skipped += 1;
+            self.end_without_copy(id);
+        }
+    }
+
+    /// Handles the reply that a [`Warming`] has waited for, or its loss.
+    pub(super) fn warming_goes_on(&mut self, id: AttemptId, answered: Result<(), Failure>) {
+        let Some((destination, key)) = self.routes.subject_of(id) else { return };
+        let Step::Warm(Warming { stage, reply }) = std::mem::take(&mut self.routes.attempts[id].step) else {
+            return;
+        };
+        self.routes.warming -= 1;
+        match (answered, stage) {
+            (Err(failure), _) => self.warming_failed(id, stage, failure),
+            (Ok(()), Stage::Fetch) => self.original_fetched(id, destination, &key, &reply),
+            (Ok(()), Stage::Add { original_cas }) => self.verify(id, &key, original_cas, &reply),
+            (Ok(()), Stage::Verify { original_cas, copy_cas })
+                if form::cas_of(&reply) != Some(original_cas) =>
+            {
+                self.undo(id, destination, &key, copy_cas);
             }
-            Step::Ask | Step::Again | Step::Settle(_) | Step::Refill(_) => {}
+            (Ok(()), Stage::Verify { .. } | Stage::Undo) => self.end_warming(id),
+        }
+        self.routes.spares.put(reply);
+    }
+
+    /// Adds the item in the older pool's `reply` to the newer pool.
+    fn original_fetched(&mut self, id: AttemptId, destination: DestinationId, key: &[u8], reply: &[u8]) {
+        let reply = parse_meta_get_reply(reply);
+        let attempt = &self.routes.attempts[id];
+        let is_write = attempt.is_write();
+        let has_missed = !attempt.clears_first();
+        let MetaGetReply::Hit { value, flags, cas, ttl, stale: false, .. } = reply else {
+            self.routes.counters(destination).warm_misses += u64::from(has_missed);
+            // Nothing has to be deleted. Another write may have moved the item to the newer pool meanwhile.
+            if is_write && reply == MetaGetReply::Miss {
+                return self.ask_once_more(id);
+            }
+            return self.end_without_copy(id);
+        };
+        self.routes.counters(destination).warm_hits += 1;
+        // With no time left, it is gone before it could be answered.
+        if ttl == Some(0) {
+            return self.end_without_copy(id);
+        }
+        let exptime = self.routes.exptime(self.servers, destination, ttl);
+        let stage = Stage::Add { original_cas: cas };
+        if self.send_stage(id, stage, key, |out| form::push_add(out, key, flags, exptime, value)).is_err() {
+            self.end_without_copy(id);
         }
     }
 
-    fn ask_again_here(&mut self, id: AttemptId) {
-        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
-        attempt.step = Step::Again;
-        attempt.leads_on = false;
-        let at = attempt.at;
-        if self.routes.ask_from(self.servers, id, Some(at)).is_err() {
-            self.settle_for_kept(id);
+    /// Reads the older pool again if the newer pool's `reply` says that the copy was added.
+    fn verify(&mut self, id: AttemptId, key: &[u8], original_cas: u64, reply: &[u8]) {
+        let Some(copy_cas) = form::added(reply) else { return self.end_warming(id) };
+        let stage = Stage::Verify { original_cas, copy_cas };
+        if let Err(failure) = self.send_stage(id, stage, key, |out| form::push_get_cas(out, key)) {
+            self.warming_failed(id, stage, failure);
         }
     }
 
-    /// A reply that an attempt waits for on its way will not come: the client has its miss.
-    pub(super) fn warming_failed(&mut self, id: AttemptId) {
-        let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
+    /// Deletes an invalid copy. The request waits for the reply, because a binary one would overtake the delete on its own connection.
+    fn undo(&mut self, id: AttemptId, destination: DestinationId, key: &[u8], copy_cas: Option<u64>) {
+        self.routes.counters(destination).warm_overtaken += 1;
+        let pool = self.routes.destination(destination).pool;
+        if !delete_in(self.servers, pool, self.routes.attempts[id].lane, key, copy_cas, Owner::Attempt(id)) {
+            return self.warming_failed(id, Stage::Undo, Failure::Unreachable);
+        }
+        self.routes.await_stage(id, Stage::Undo);
+    }
+
+    /// Sends the request of `stage`, which `write` appends.
+    fn send_stage(
+        &mut self,
+        id: AttemptId,
+        stage: Stage,
+        key: &[u8],
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), Failure> {
+        let attempt = &self.routes.attempts[id];
+        let destination = self.routes.destination(attempt.destination);
+        let (pool, verb) = match (stage, destination.warm_from) {
+            (Stage::Fetch | Stage::Verify { .. }, Some(older)) => (older, Verb::MetaGet),
+            // No cache has a missing key, so an addition is not counted as a write.
+            _ => (destination.pool, Verb::MetaSet),
+        };
+        let home = self.servers.home_in(pool, attempt.lane);
+        let backend = self.servers.lane_of(home, key, Protocol::Text)?;
+        let in_flight = InFlight::new(Owner::Attempt(id), verb, Shape::Meta, self.servers.now);
+        self.servers.send(backend, InFlight { repeatable: verb.fetches(), ..in_flight }, write);
+        self.routes.await_stage(id, stage);
+        Ok(())
+    }
+
+    /// Goes on with a request whose key the newer pool may have now.
+    fn end_warming(&mut self, id: AttemptId) {
+        if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.ask_once_more(id) }
+    }
+
+    /// Goes on with a request for which nothing was copied. If it has missed, that miss stands.
+    fn end_without_copy(&mut self, id: AttemptId) {
+        if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.settle_for_kept(id) }
+    }
+
+    fn warming_failed(&mut self, id: AttemptId, stage: Stage, failure: Failure) {
+        let attempt = &self.routes.attempts[id];
         let destination = attempt.destination;
-        if let Step::Fetch(warming) | Step::Add(warming) = std::mem::take(&mut attempt.step) {
-            self.routes.warming -= 1;
-            self.routes.spares.put(warming.reply);
-        }
+        let is_down = stage == Stage::Fetch && failure == Failure::Unreachable;
+        let is_refused = attempt.clears_first() && !is_down;
+        self.routes.delete_unverified(self.servers, attempt, stage);
         self.routes.counters(destination).warm_lost += 1;
-        self.settle_for_kept(id);
+        if is_refused { self.fail_attempt(id, failure) } else { self.end_without_copy(id) }
     }
 }
 
 impl Routes {
-    /// Asks the older pool for the key that an attempt missed. `false` if that cannot be.
-    pub(super) fn fetch(&mut self, servers: &mut Servers, id: AttemptId) -> bool {
-        let Some(attempt) = self.attempts.get(id) else { return false };
-        let Some(from) = self.destination(attempt.destination).warm_from else { return false };
-        let (destination, lane) = (attempt.destination, attempt.lane);
-        let Some(key) = attempt.key() else { return false };
-        let pool = usize::from(self.destination(destination).pool);
-        if self.is_same_server(servers, destination, &key, from, pool as u16) {
-            self.counters(destination).warm_misses += 1;
-            return false;
-        }
-        let shared = &servers.pools[pool].shared;
-        let (hash, coherence) = (shared.hash(&key), shared.coherence());
-        let stamp = coherence.stamp(&coherence.snapshot(servers.now), hash);
-        let older = &servers.pools[usize::from(from)].shared;
-        let is_written_there = older.coherence().writes_under_way(older.hash(&key)) > 0;
-        let may_fetch = self.warming < MAX_WARMING && !is_written_there && !servers.is_down(from, &key);
-        let (Some(stamp), true) = (stamp, may_fetch) else {
-            self.counters(destination).warm_skipped += 1;
-            return false;
-        };
-        let home = servers.home_in(from, lane);
-        let Ok(backend) = servers.lane_of(home, &key, Protocol::Text) else { return false };
-        let mut in_flight = InFlight::new(Owner::Attempt(id), Verb::MetaGet, Shape::Meta, servers.now);
-        in_flight.repeatable = true;
-        servers.send(backend, in_flight, |out| render::meta_get(out, &key));
+    /// Returns the destination and the key of an attempt.
+    pub(super) fn subject_of(&self, id: AttemptId) -> Option<(DestinationId, Vec<u8>)> {
+        let attempt = self.attempts.get(id)?;
+        Some((attempt.destination, attempt.key()?))
+    }
+
+    fn await_stage(&mut self, id: AttemptId, stage: Stage) {
+        self.attempts[id].step = Step::Warm(Warming { stage, reply: self.spares.take() });
         self.warming += 1;
-        let reply = self.spares.take();
-        if let Some(attempt) = self.attempts.get_mut(id) {
-            attempt.step = Step::Fetch(Warming { hash, stamp, reply });
-        }
-        true
     }
 
-    /// Whether no write of the key has begun since the older pool was asked.
-    fn is_unwritten(&self, servers: &Servers, id: DestinationId, warming: &Warming) -> bool {
-        let coherence = servers.pools[usize::from(self.destination(id).pool)].shared.coherence();
-        coherence.is_current(&coherence.snapshot(servers.now), warming.hash, warming.stamp)
-    }
-
-    /// Adds what the older pool has said to the newer one.
-    fn add(
-        &mut self,
-        servers: &mut Servers,
-        id: AttemptId,
-        destination: DestinationId,
-        warming: Warming,
-    ) -> Added {
+    /// Ends the warming of an attempt that is dropped before its reply has come.
+    pub(super) fn abandon_warming(&mut self, servers: &mut Servers, attempt: &Attempt, warming: &Warming) {
         self.warming -= 1;
-        let MetaGetReply::Hit { value, flags, ttl, stale: false, .. } = parse_meta_get_reply(&warming.reply)
-        else {
-            self.counters(destination).warm_misses += 1;
-            self.spares.put(warming.reply);
-            return Added::No;
+        self.delete_unverified(servers, attempt, warming.stage);
+    }
+
+    /// Deletes the copy that a warming may have left if it ends at `stage`.
+    fn delete_unverified(&self, servers: &mut Servers, attempt: &Attempt, stage: Stage) {
+        let cas = match stage {
+            Stage::Fetch | Stage::Undo => return,
+            Stage::Add { .. } => None,
+            Stage::Verify { copy_cas, .. } => copy_cas,
         };
-        self.counters(destination).warm_hits += 1;
-        let is_unwritten = self.is_unwritten(servers, destination, &warming);
-        if !is_unwritten {
-            self.counters(destination).warm_overtaken += 1;
-        }
-        // With no time left, it is gone before it could be answered.
-        let left = (ttl != Some(0)).then(|| self.exptime(servers, destination, ttl));
-        let (Some(attempt), Some(left), true) = (self.attempts.get(id), left, is_unwritten) else {
-            self.spares.put(warming.reply);
-            return if is_unwritten { Added::No } else { Added::Overtaken };
-        };
-        let (lane, Some(key)) = (attempt.lane, attempt.key()) else { return Added::No };
-        let home = servers.home_in(self.destination(destination).pool, lane);
-        let Ok(backend) = servers.lane_of(home, &key, Protocol::Text) else { return Added::No };
-        // No cache has what is not there: an addition voids nothing.
-        let in_flight = InFlight::new(Owner::Attempt(id), Verb::MetaSet, Shape::Meta, servers.now);
-        servers.send(backend, in_flight, |out| form::push_add(out, &key, flags, left, value));
-        self.warming += 1;
-        let Warming { hash, stamp, mut reply } = warming;
-        reply.clear();
-        if let Some(attempt) = self.attempts.get_mut(id) {
-            attempt.step = Step::Add(Warming { hash, stamp, reply });
-        }
-        Added::OnItsWay
+        let Some(key) = attempt.key() else { return };
+        delete_in(
+            servers,
+            self.destination(attempt.destination).pool,
+            attempt.lane,
+            &key,
+            cas,
+            Owner::Nobody,
+        );
     }
 
     /// Returns the expiry time to store with an item that has `ttl` seconds left.
@@ -226,27 +273,4 @@ impl Routes {
             Some(ttl) => limits.unix(servers.now) + u64::from(ttl),
         }
     }
-
-    /// Deletes the item that was added while somebody wrote the key, and no later one.
-    fn undo(
-        &mut self,
-        servers: &mut Servers,
-        id: AttemptId,
-        destination: DestinationId,
-        unique: Option<u64>,
-    ) {
-        self.counters(destination).warm_overtaken += 1;
-        let Some(attempt) = self.attempts.get(id) else { return };
-        let (lane, Some(key)) = (attempt.lane, attempt.key()) else { return };
-        delete_in(servers, self.destination(destination).pool, lane, &key, unique);
-    }
-}
-
-/// What became of an addition.
-enum Added {
-    OnItsWay,
-    /// There is nothing to be added.
-    No,
-    /// Somebody has written the key meanwhile.
-    Overtaken,
 }

@@ -92,6 +92,15 @@ impl Servers {
         Home { pool, lane: lane % self.pools[usize::from(pool)].shared.pool().lanes }
     }
 
+    /// Returns the servers of `pool` that are not ejected.
+    pub(crate) fn members_of(&self, pool: u16) -> Vec<ServerId> {
+        let shared = &self.pools[usize::from(pool)].shared;
+        let is_there =
+            |server: &usize| !shared.pool().probing.auto_eject || shared.members().is_alive(*server);
+        let there = (0..shared.pool().servers.len()).filter(is_there);
+        there.map(|server| ServerId { pool, server: server as u16 }).collect()
+    }
+
     /// Whether the server of `key` in `pool` is known to be down.
     pub(crate) fn is_down(&self, pool: u16, key: &[u8]) -> bool {
         let part = &self.pools[usize::from(pool)];

@@ -61,6 +61,11 @@ impl History {
         }
     }
 
+    /// Whether a write of `key` that began after the one of `version` has been acknowledged.
+    pub(super) fn is_overwritten(&self, key: usize, version: u64) -> bool {
+        self.keys[&key].range(version + 1..).any(|(_, later)| later.written.1 != Moment::MAX)
+    }
+
     /// A request was answered with an error of the node.
     pub(super) fn refuse(&mut self) {
         self.refused += 1;

@@ -1,5 +1,7 @@
 //! The world: clients, network, servers, time.
 
+mod warming;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +49,8 @@ pub(super) enum Shape {
     Failover,
     /// A route to a pool that is filled from another one.
     Warm,
+    /// Like `Warm`, but each thread is a node of its own. The pools have no caches, because these nodes exchange no leases.
+    WarmOnTwoNodes,
 }
 
 impl Shape {
@@ -77,7 +81,7 @@ impl Shape {
                 Destination { replicas: vec![1], reads, failover_on_miss: true, ..home }
             }
             Shape::Failover => Destination { failover: vec![1], failover_on_miss: true, ..home },
-            Shape::Warm => Destination { warm_from: Some(1), ..home },
+            Shape::Warm | Shape::WarmOnTwoNodes => Destination { warm_from: Some(1), ..home },
         };
         Some(Route { name: "test".to_owned(), default, prefixes: Vec::new(), limits, credentials: None })
     }
@@ -165,7 +169,9 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64, faults: Faults, shape: Shape) -> Self {
-        let mut limits = rig::pool(SERVERS, true);
+        let has_two_nodes = shape == Shape::WarmOnTwoNodes;
+        let threads_per_node = if has_two_nodes { 1 } else { THREADS };
+        let mut limits = rig::pool(SERVERS, !has_two_nodes);
         limits.probing.auto_eject = faults.ejection;
         // Without faults, no failure may hide behind a miss.
         if !faults.network || seed.is_multiple_of(3) {
@@ -186,16 +192,20 @@ impl World {
                 let never = Duration::from_secs(3600);
                 limits.deadlines = Deadlines { connect: never, reply: never };
             }
-            SharedPool::new(limits, THREADS, seed).unwrap()
+            SharedPool::new(limits, threads_per_node, seed).unwrap()
         };
-        let shared: Vec<Arc<SharedPool>> = (seed..).zip(&places).map(pool).collect();
-        let route = shape.route(limits.limits).map(|route| SharedRoute::new(route, THREADS));
+        let node = |_| {
+            let pools: Vec<Arc<SharedPool>> = (seed..).zip(&places).map(&pool).collect();
+            let route = shape.route(limits.limits).map(|route| SharedRoute::new(route, threads_per_node));
+            (pools, route)
+        };
+        let nodes: Vec<_> = (0..THREADS / threads_per_node).map(node).collect();
         let servers = places.iter().flatten().max().map_or(0, |last| last + 1);
-        let thread = |index: usize| Thread {
-            proxy: Proxy::new(shared.clone(), index as u16, seed)
-                .with_routes(route.iter().cloned().collect()),
-            wires: Wires::default(),
-            links: BTreeMap::new(),
+        let thread = |index: usize| {
+            let (pools, route) = &nodes[index / threads_per_node];
+            let proxy = Proxy::new(pools.clone(), (index % threads_per_node) as u16, seed)
+                .with_routes(route.iter().cloned().collect());
+            Thread { proxy, wires: Wires::default(), links: BTreeMap::new() }
         };
         let client = |index: usize| Client {
             thread: index % THREADS,
@@ -348,6 +358,7 @@ impl World {
         let (request, expected) = match self.below(100) {
             // More deletes, because a refill may undo them.
             0..6 if is_refilled => self.delete(key),
+            0..20 if self.shape == Shape::WarmOnTwoNodes => self.delete(key),
             0..78 => self.read(vec![key]),
             78..86 => {
                 let keys = (0..2 + self.below(4)).map(|_| self.below(KEYS)).collect();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::rig::{Rig, binary};
+use super::rig::{Rig, TIMED_OUT, binary, never_ejecting};
 use super::routes::{named, route};
 use crate::ClientId;
 use crate::route::Destination;
@@ -50,6 +50,8 @@ fn every_request_that_needs_its_key_finds_it() {
         ("ms a 1 MR q\r\nx\r\nmn\r\n", "MN\r\n", "x"),
         ("ms a 1 MA\r\nx\r\n", "HD\r\n", "7x"),
         ("set a 0 0 1\r\nx\r\n", "STORED\r\n", "x"),
+        ("add a 0 0 1\r\nx\r\n", "NOT_STORED\r\n", "7"),
+        ("ma a N0 v\r\n", "VA 1\r\n8\r\n", "8"),
     ] {
         let (mut rig, client, warm) = warming();
         assert_eq!(rig.ask(warm, "set a 3 0 1\r\n7\r\n"), "STORED\r\n");
@@ -62,7 +64,7 @@ fn every_request_that_needs_its_key_finds_it() {
 
 #[test]
 fn nothing_comes_back_that_was_written() {
-    for write in ["delete a\r\n", "set a 0 1 1\r\n2\r\n", "incr a 1\r\n", "md a q\r\nmn\r\n"] {
+    for write in ["delete a\r\n", "set a 0 1 1\r\n2\r\n", "incr a 1\r\n", "md a q\r\nmn\r\n", "gat 1 a\r\n"] {
         let (mut rig, client, warm) = warming();
         assert_eq!(rig.ask(warm, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
         rig.ask(client, write);
@@ -80,46 +82,204 @@ fn nothing_comes_back_that_was_written() {
     assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
 }
 
-#[test]
-fn a_key_that_is_deleted_while_it_is_fetched_stays_deleted() {
-    let (mut rig, client, warm) = warming();
-    let other = rig.open();
-    assert_eq!(rig.ask(warm, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
-    // The warm pool has answered, and its answer is on its way.
-    rig.send(client, b"get a\r\n");
-    for _ in 0..100 {
-        if rig.proxy.routes.warming == 1 {
-            rig.send(other, b"delete a\r\n");
-            while rig.act() {}
+/// Returns a node without caches. Server 0 is of the new pool, and server 1 of the old one.
+fn node() -> (Rig, ClientId) {
+    let to = Destination { warm_from: Some(1), ..Destination::of(0) };
+    let pools = ["new", "old"].map(|name| never_ejecting(named(name, 1, false)));
+    Rig::routed(pools.into(), route(to, vec![])).with_client()
+}
+
+/// Has two nodes execute one request each, in every order of their first round trips. At first, only the old pool has the key `a`, with
+/// the value 7. `check` gets the two replies, and the reply to a later `get a`.
+fn in_every_order(requests: [&[u8]; 2], check: impl Fn([String; 2], String) -> bool) {
+    const ROUND_TRIPS: u32 = 8;
+    let mut nodes = [node(), node()];
+    let mut servers = std::mem::take(&mut nodes[0].0.servers);
+    for order in 0..1u32 << ROUND_TRIPS {
+        let mut on_node = |index: usize, act: &mut dyn FnMut(&mut Rig, ClientId)| {
+            let (rig, client) = &mut nodes[index];
+            std::mem::swap(&mut rig.servers, &mut servers);
+            act(rig, *client);
+            std::mem::swap(&mut rig.servers, &mut servers);
+        };
+        on_node(0, &mut |rig, _| {
+            rig.ask_server(0, "delete a\r\n");
+            assert_eq!(rig.ask_server(1, "set a 0 0 1\r\n7\r\n"), "STORED\r\n");
+        });
+        let mut unsent = requests;
+        for index in (0..ROUND_TRIPS).map(|bit| (order >> bit & 1) as usize) {
+            on_node(index, &mut |rig, client| {
+                unsent[index] = rig.send(client, unsent[index]);
+                rig.act();
+                rig.serve_once();
+            });
         }
-        rig.act();
-        rig.serve_once();
+        let mut replies = [String::new(), String::new()];
+        for index in [0, 1] {
+            on_node(index, &mut |rig, client| {
+                rig.run();
+                replies[index] = rig.ask(client, unsent[index]);
+                assert!(rig.proxy.routes.attempts.is_empty() && rig.proxy.routes.warming == 0);
+            });
+        }
+        let mut later = String::new();
+        on_node(0, &mut |rig, _| {
+            let client = rig.open();
+            later = rig.ask(client, "get a\r\n");
+        });
+        let requests = requests.map(|request| String::from_utf8_lossy(&request[..request.len().min(40)]));
+        let about = format!("{requests:?} in order {order:#b}: {replies:?}, then {later:?}");
+        assert!(check(replies, later), "{about}");
     }
-    rig.run();
-    rig.take(other);
-    rig.take(client);
-    assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
-    assert!(rig.route_counters().warm_overtaken > 0);
 }
 
 #[test]
-fn a_key_is_not_fetched_from_a_pool_that_a_flush_has_yet_to_reach() {
-    const WARM_SERVER: usize = 2;
+fn a_key_that_another_node_removes_while_it_is_fetched_stays_removed() {
+    let large = format!("set a 0 -1 70000\r\n{}\r\n", "v".repeat(70_000));
+    let text = [
+        "delete a\r\n",
+        "delete a noreply\r\n",
+        "md a q\r\n",
+        "set a 0 -1 1\r\n2\r\n",
+        "ms a 1 T-1 q\r\n2\r\n",
+        "replace a 0 -1 1\r\n2\r\n",
+        "touch a -1\r\n",
+        "gat -1 a\r\n",
+        "gat -1 b a\r\n",
+        "mg a T-1\r\n",
+        "ma a T-1\r\n",
+        "flush_all\r\n",
+        "flush_all noreply\r\n",
+        &large,
+    ];
+    let binaries = [binary(0x04, b"", b"a", b""), binary(0x14, b"", b"a", b""), binary(0x18, b"", b"", b"")];
+    for write in text.map(str::as_bytes).into_iter().chain(binaries.iter().map(Vec::as_slice)) {
+        in_every_order([b"get a\r\n", write], |_, later| later == "END\r\n");
+    }
+}
+
+#[test]
+fn a_value_that_another_node_stores_while_its_key_is_fetched_stays() {
+    in_every_order([b"get a\r\n", b"set a 0 0 1\r\n2\r\n"], |_, later| {
+        later == "VALUE a 0 1\r\n2\r\nEND\r\n"
+    });
+}
+
+#[test]
+fn two_nodes_count_on_from_the_old_pools_value() {
+    in_every_order([b"incr a 1\r\n"; 2], |mut replies, later| {
+        replies.sort();
+        replies == ["8\r\n", "9\r\n"] && later == "VALUE a 0 1\r\n9\r\nEND\r\n"
+    });
+}
+
+#[test]
+fn a_clients_requests_for_a_key_keep_their_order() {
+    let requests = [
+        "get a\r\n",
+        "get b a\r\n",
+        "gat 0 b a\r\n",
+        "incr a 1\r\n",
+        "append a 0 0 1\r\n1\r\n",
+        "replace a 0 0 1\r\n3\r\n",
+        "set a 0 0 1 noreply\r\n5\r\n",
+        "delete a noreply\r\n",
+        "flush_all\r\n",
+    ];
     let (mut rig, client, warm) = warming();
-    let flusher = rig.open();
-    assert_eq!(rig.ask(warm, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
-    // A binary client has connections of its own, so a fetch can overtake its flush.
-    let for_text = rig.connections_of(WARM_SERVER);
-    rig.send(flusher, &binary(0x08, b"", b"", b""));
+    let (mut one, reference) = Rig::new(1).with_client();
+    for first in requests {
+        for second in requests {
+            rig.ask(client, "delete a\r\n");
+            rig.ask(warm, "set a 0 0 1\r\n7\r\n");
+            one.ask(reference, "set a 0 0 1\r\n7\r\n");
+            let pipeline = format!("{first}{second}get a\r\n");
+            assert_eq!(rig.ask(client, &pipeline), one.ask(reference, &pipeline), "{pipeline}");
+        }
+    }
+}
+
+#[test]
+fn writes_of_different_keys_share_their_round_trips() {
+    let (mut rig, client) = node();
+    rig.send(client, b"set a 0 0 1\r\n1\r\ndelete b\r\nset c 0 0 1\r\n1\r\n");
+    for _ in 0..2 {
+        rig.act();
+        rig.serve_once();
+    }
     rig.act();
-    rig.deaf_connections = rig.connections_of(WARM_SERVER);
-    rig.deaf_connections.retain(|connection| !for_text.contains(connection));
+    assert_eq!(rig.take(client), "STORED\r\nNOT_FOUND\r\nSTORED\r\n");
+}
+
+#[test]
+fn a_delayed_flush_empties_the_old_pool_first() {
+    let (mut rig, client) = node();
+    rig.ask_server(0, "set b 0 0 1\r\n1\r\n");
+    rig.ask_server(1, "set a 0 0 1\r\n1\r\n");
+    assert_eq!(rig.ask(client, "flush_all 10\r\n"), "OK\r\n");
+    rig.pass(Duration::from_secs(5));
+    assert_eq!(rig.ask_server(1, "mg a\r\n"), "HD\r\n");
+    while rig.ask_server(1, "mg a\r\n") == "HD\r\n" {
+        rig.pass(Duration::from_millis(100));
+    }
+    // The clocks of two servers may tick a second apart.
+    rig.pass(Duration::from_secs(1));
+    assert_eq!(rig.ask_server(0, "mg b\r\n"), "HD\r\n");
+    rig.pass(Duration::from_secs(3));
+    assert_eq!(rig.ask(client, "get a b\r\n"), "END\r\n");
+}
+
+#[test]
+fn a_copy_that_the_old_pool_does_not_confirm_is_deleted() {
+    let (mut rig, client) = node();
+    rig.ask_server(1, "set a 0 0 1\r\n1\r\n");
+    rig.send(client, b"get a\r\n");
+    while rig.ask_server(0, "mg a\r\n") == "EN\r\n" {
+        rig.act();
+        rig.serve_once();
+    }
+    rig.kill(1);
     rig.run();
-    rig.ask(client, "get a\r\n");
-    rig.deaf_connections.clear();
-    rig.run();
-    assert!(!rig.take_bytes(flusher).is_empty());
-    assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
+    assert_eq!(rig.take(client), "END\r\n");
+    assert_eq!(rig.ask_server(0, "mg a\r\n"), "EN\r\n");
+}
+
+#[test]
+fn a_write_that_the_old_pool_does_not_confirm_fails_and_leaves_no_outdated_value() {
+    let large = format!("set a 0 0 70000\r\n{}\r\n", "v".repeat(70_000));
+    for (write, left) in [
+        ("set a 0 0 1\r\n2\r\n", "EN\r\n"),
+        ("delete a\r\n", "EN\r\n"),
+        ("flush_all\r\n", "EN\r\n"),
+        (&large, "EN\r\n"),
+        ("add a 0 0 1\r\n2\r\n", "HD\r\n"),
+    ] {
+        let (mut rig, client) = node();
+        assert_eq!(rig.ask(client, "set a 0 0 1\r\n1\r\n"), "STORED\r\n");
+        rig.silent = vec![1];
+        let unsent = rig.send(client, write.as_bytes());
+        rig.pass(Duration::from_millis(1100));
+        assert_eq!(rig.ask(client, unsent), TIMED_OUT, "{write:.20}");
+        assert_eq!(rig.ask_server(0, "mg a\r\n"), left, "{write:.20}");
+    }
+}
+
+#[test]
+fn with_flush_on_return_a_key_that_is_deleted_while_the_old_pool_is_down_stays_deleted() {
+    let mut old = named("old", 1, true);
+    old.probing.flush_on_return = true;
+    let to = Destination { warm_from: Some(1), ..Destination::of(0) };
+    let (mut rig, client) = Rig::routed(vec![named("new", 1, true), old], route(to, vec![])).with_client();
+    rig.ask_server(1, "set a 0 0 1\r\n1\r\n");
+    rig.kill(1);
+    rig.pass(Duration::from_secs(1));
+    assert_eq!(rig.ask(client, "delete a\r\n"), "NOT_FOUND\r\n");
+    rig.refusing.clear();
+    for _ in 0..30 {
+        assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
+        rig.pass(Duration::from_millis(100));
+    }
+    assert_eq!(rig.ask_server(1, "mg a\r\n"), "EN\r\n");
 }
 
 #[test]

@@ -1,0 +1,243 @@
+//! Writes to a pool that is [filled from an older one](super::warm). Each deletes its key in the older pool.
+//!
+//! | write | order |
+//! |---|---|
+//! | `set`, `delete`, and values that are streamed | delete in the older pool; write |
+//! | `incr`, `decr`, `append`, `prepend` | write, after a miss with a copy of the item; delete in the older pool |
+//! | others, which need the item and may remove it or shorten its TTL | copy the item; delete in the older pool; write |
+//! | `flush_all` | flush the older pool; flush the others |
+//!
+//! The second row cannot remove the item. With the delete first, a node that is copying a counter would take its copy for invalid, and
+//! the counter would be lost.
+//!
+//! An [attempt](super::attempt) holds a write meanwhile, so the client's requests for other keys go on. A streamed value and a
+//! `flush_all` stay in the client's input, and are read again when the older pool has replied.
+//!
+//! A write goes on without the delete if the older server is down. It fails if that server is up and does not confirm the delete.
+
+use memcached_bridge::hashing::MemberIndex;
+use memcached_bridge::protocol::delimit::Shape;
+use memcached_bridge::protocol::{FLUSH_MARGIN, Head, MAX_TTL_SECONDS, Protocol, Verb, render};
+
+use super::attempt::{Attempt, AttemptId, DestinationId};
+use super::copies::delete_in;
+use super::form::Effect;
+use super::warm::Step;
+use super::{Router, Routes};
+use crate::asked::Asked;
+use crate::clients::client::{Clearing, Client, ClientId, Wait};
+use crate::failure::Failure;
+use crate::in_flight::{InFlight, Owner};
+use crate::servers::Servers;
+use crate::servers::backend::ServerId;
+
+impl Attempt {
+    pub(super) fn is_write(&self) -> bool {
+        !self.like.repeatable
+    }
+
+    /// Whether it is a write that goes to the newer pool only after the delete in the older one.
+    pub(super) fn clears_first(&self) -> bool {
+        self.is_write() && !self.decides
+    }
+
+    /// Whether it is a write that does not depend on the item.
+    fn sets(&self) -> bool {
+        let head = self.protocol.parse_head(&self.bytes);
+        matches!(head, Head::Complete { request, .. } if Effect::of(&request) == Effect::Sets)
+    }
+}
+
+impl Router<'_> {
+    /// Begins a write to a pool that is being filled.
+    pub(super) fn begin_warmed_write(&mut self, id: AttemptId) {
+        let Some((destination, key)) = self.routes.subject_of(id) else { return };
+        self.routes.void_repeated(self.servers, destination, &key);
+        if self.routes.older_of(self.servers, destination, &key).is_none() || self.routes.attempts[id].decides
+        {
+            return self.ask_first_pool(id);
+        }
+        // No other node may get a lease for the key before the write has left.
+        self.routes.attempts[id].held = self.routes.hold(self.servers, destination, &key);
+        if self.routes.attempts[id].sets() { self.clear(id) } else { self.begin_warming(id) }
+    }
+
+    /// Deletes the key of an attempt in the older pool.
+    pub(super) fn clear(&mut self, id: AttemptId) {
+        let Some((destination, key)) = self.routes.subject_of(id) else { return };
+        if !self.routes.send_clear(self.servers, id, destination, &key) {
+            self.cleared(id, Ok(()));
+        }
+    }
+
+    /// Handles the older pool's reply to a delete or a flush, or its loss.
+    pub(super) fn cleared(&mut self, id: AttemptId, result: Result<(), Failure>) {
+        let attempt = &self.routes.attempts[id];
+        if attempt.to == Owner::Nobody {
+            let client = attempt.client;
+            self.routes.forget_attempt(self.servers, id);
+            return self.cleared_for(client, result);
+        }
+        match result {
+            Ok(()) | Err(Failure::Unreachable) if attempt.decides => self.settle_for_kept(id),
+            Ok(()) | Err(Failure::Unreachable) => self.ask_once_more(id),
+            Err(failure) => {
+                if let Some(key) = attempt.key().filter(|_| attempt.sets()) {
+                    self.routes.delete_outdated(self.servers, attempt.destination, attempt.lane, &key);
+                }
+                self.fail_attempt(id, failure);
+            }
+        }
+    }
+
+    /// Deletes the key of a streamed value in the older pool, if there is one. Returns `None` while the client waits for that.
+    pub(crate) fn clear_for_upload(
+        &mut self,
+        asked: &Asked<'_>,
+        destination: DestinationId,
+        key: &[u8],
+    ) -> Option<Result<(), Failure>> {
+        if self.routes.destination(destination).warm_from.is_none() {
+            return Some(Ok(()));
+        }
+        if self.clients[asked.client].clearing.is_none() {
+            let id = self.attempt_for_waiting(asked.client, destination);
+            let is_sent = self.routes.send_clear(self.servers, id, destination, key);
+            if !is_sent {
+                self.routes.forget_attempt(self.servers, id);
+            }
+            self.clients[asked.client].clearing = Some(Clearing { pending: is_sent.into(), failure: None });
+        }
+        if self.clients[asked.client].waits_for_older() {
+            return None;
+        }
+        let client = &self.clients[asked.client];
+        match client.clearing.and_then(|clearing| clearing.failure) {
+            None | Some(Failure::Unreachable) => {
+                self.routes.void_repeated(self.servers, destination, key);
+                Some(Ok(()))
+            }
+            Some(failure) => {
+                if Effect::of(&asked.request) == Effect::Sets {
+                    self.routes.delete_outdated(self.servers, destination, client.lane, key);
+                }
+                Some(Err(failure))
+            }
+        }
+    }
+
+    /// Sends a `flush_all` to the older pools of its client's route. Returns `true` while the client waits for their replies.
+    pub(crate) fn must_wait_for_older_flush(&mut self, asked: &Asked<'_>) -> bool {
+        if self.clients[asked.client].clearing.is_none() {
+            let mut clearing = Clearing::default();
+            for (destination, pool) in self.routes.older_pools(&self.clients[asked.client]) {
+                for server in self.servers.members_of(pool) {
+                    match self.send_flush(asked, destination, server) {
+                        Ok(()) => clearing.pending += 1,
+                        Err(failure) => clearing.failure = Some(failure),
+                    }
+                }
+            }
+            self.clients[asked.client].clearing = Some(clearing);
+        }
+        self.clients[asked.client].waits_for_older()
+    }
+
+    fn send_flush(
+        &mut self,
+        asked: &Asked<'_>,
+        destination: DestinationId,
+        to: ServerId,
+    ) -> Result<(), Failure> {
+        let home = self.servers.home_in(to.pool, self.clients[asked.client].lane);
+        let backend = self.servers.lane(home, MemberIndex(to.server), Protocol::Text)?;
+        let writes = self.servers.begin_flush(backend, true)?;
+        let id = self.attempt_for_waiting(asked.client, destination);
+        let in_flight = InFlight::new(Owner::Attempt(id), Verb::FlushAll, Shape::Line, self.servers.now);
+        self.servers.send(backend, InFlight { writes, ..in_flight }, |out| {
+            out.extend_from_slice(b"flush_all ");
+            render::decimal(out, older_flush_time(asked.request.exptime));
+            out.extend_from_slice(b"\r\n");
+        });
+        Ok(())
+    }
+
+    /// Returns an attempt for a delete or a flush that `client` waits for.
+    fn attempt_for_waiting(&mut self, client: ClientId, destination: DestinationId) -> AttemptId {
+        let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, self.servers.now);
+        let new = Attempt::new(destination, like, Step::Clear { is_confirmed: false });
+        self.routes.attempts.insert(Attempt { client, lane: self.clients[client].lane, ..new })
+    }
+
+    /// Notes one of the replies that a client waits for, and wakes the client after the last.
+    fn cleared_for(&mut self, id: ClientId, result: Result<(), Failure>) {
+        let Some(clearing) = self.clients.get_mut(id).and_then(|client| client.clearing.as_mut()) else {
+            return;
+        };
+        clearing.pending -= 1;
+        clearing.failure = clearing.failure.or(result.err());
+        if clearing.pending == 0 {
+            self.clients.wake(id, Wait::Older);
+        }
+    }
+}
+
+impl Routes {
+    /// Returns the older pool, unless it has `key` on the same server as the newer one.
+    pub(super) fn older_of(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Option<u16> {
+        let destination = self.destination(id);
+        destination.warm_from.filter(|older| !self.is_same_server(servers, id, key, destination.pool, *older))
+    }
+
+    /// Whether a client's route uses `pool` only to fill other pools from.
+    pub(crate) fn is_only_older(&self, client: &Client, pool: u16) -> bool {
+        let Some(route) = client.route else { return false };
+        !self.table[usize::from(route)].shared.destinations.iter().any(|to| to.chain().any(|own| own == pool))
+    }
+
+    /// Returns each older pool of a client's route once, with a destination that is filled from it.
+    fn older_pools(&self, client: &Client) -> Vec<(DestinationId, u16)> {
+        let Some(route) = client.route else { return Vec::new() };
+        let destinations = (0..).zip(&self.table[usize::from(route)].shared.destinations);
+        let mut pools: Vec<(DestinationId, u16)> = destinations
+            .filter_map(|(index, to)| Some((DestinationId { route, index }, to.warm_from?)))
+            .collect();
+        pools.sort_by_key(|(_, pool)| *pool);
+        pools.dedup_by_key(|(_, pool)| *pool);
+        pools
+    }
+
+    /// Sends the delete of `key` to the older pool. Returns `false` if none is needed, or if its server is down.
+    fn send_clear(
+        &mut self,
+        servers: &mut Servers,
+        id: AttemptId,
+        destination: DestinationId,
+        key: &[u8],
+    ) -> bool {
+        let Some(older) = self.older_of(servers, destination, key) else { return false };
+        let attempt = &mut self.attempts[id];
+        let is_sent = delete_in(servers, older, attempt.lane, key, None, Owner::Attempt(id));
+        if is_sent {
+            attempt.step = Step::Clear { is_confirmed: false };
+        } else {
+            self.counters(destination).copies_missing += 1;
+        }
+        is_sent
+    }
+
+    /// Deletes the item that a failed write was to replace. The write itself is not sent, because its client may have given up and
+    /// stored a newer value. A late delete does no harm.
+    fn delete_outdated(&self, servers: &mut Servers, destination: DestinationId, lane: u8, key: &[u8]) {
+        delete_in(servers, self.destination(destination).pool, lane, key, None, Owner::Nobody);
+    }
+}
+
+/// Returns the delay or Unix time for the older pool's flush. It is earlier than `exptime`, because the servers' clocks tick at different
+/// moments. If the newer pool were emptied first, it would be filled with the flushed items.
+fn older_flush_time(exptime: i64) -> u64 {
+    let exptime = u64::try_from(exptime).unwrap_or(0);
+    let first_unix_time = u64::from(MAX_TTL_SECONDS) + 1;
+    let earliest = if exptime >= first_unix_time { first_unix_time } else { 0 };
+    exptime.saturating_sub(FLUSH_MARGIN.as_secs()).max(earliest)
+}
