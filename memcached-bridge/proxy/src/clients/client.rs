@@ -161,6 +161,8 @@ pub(crate) struct Client {
     pub(crate) is_counted: bool,
     /// Present once older pools have been sent their part of the request at the front of its input.
     pub(crate) clearing: Option<Clearing>,
+    /// Bytes that it gets instead of the reply at this place, when that reply is complete.
+    pub(crate) substitute: Option<Box<(Place, Vec<u8>)>>,
     /// The get whose keys are asked for part by part.
     pub(crate) long_get: Option<Box<LongGet>>,
 }
@@ -226,6 +228,7 @@ impl Client {
             sasl: SaslState::default(),
             is_counted: false,
             clearing: None,
+            substitute: None,
             long_get: None,
         }
     }
@@ -387,6 +390,10 @@ impl Client {
         sink: &mut dyn Transmit,
     ) -> Flow {
         let behind = place.behind(self.front);
+        if self.substitute.as_ref().is_some_and(|substitute| substitute.0 == place) {
+            let Some(substitute) = self.substitute.take_if(|_| done) else { return Flow::Go };
+            return self.deliver(id, place, &[&substitute.1], true, commons, sink);
+        }
         let Some(reply) = self.queue.get_mut(behind) else { return Flow::Gone };
         reply.done |= done;
         commons.tracer.delivered(id, place, parts, done);

@@ -7,7 +7,9 @@
 //! |---|---|
 //! | `ttl` | requests with a shorter life for their item |
 //! | `progress` | who stands still |
+//! | `oversized` | the delete that takes the place of a value that is too large |
 
+pub(crate) mod oversized;
 mod progress;
 mod ttl;
 
@@ -65,15 +67,13 @@ impl Client {
         request: &Request<'_>,
         value_len: usize,
     ) -> Option<Failure> {
-        if std::mem::replace(&mut self.is_counted, true) {
-            return None;
-        }
+        let is_counted = std::mem::replace(&mut self.is_counted, true);
         let (frontend, counters) = (&self.frontend, &mut servers.pools[usize::from(self.pool)].counters);
         if frontend.limits.max_value.is_some_and(|most| value_len > most) {
-            counters.refused_too_large += 1;
+            counters.refused_too_large += u64::from(!is_counted);
             return Some(Failure::TooLarge);
         }
-        if self.bucket.is_none() && frontend.bucket.is_none() {
+        if is_counted || self.bucket.is_none() && frontend.bucket.is_none() {
             return None;
         }
         let tokens = tokens(request);

@@ -20,7 +20,8 @@ use crate::clients::lookahead::take_permit;
 use crate::clients::sasl::Checked;
 use crate::failure::Failure;
 use crate::in_flight::Owner;
-use crate::limits::Progress;
+use crate::limits::{Progress, oversized};
+use crate::quiet::Quiet;
 use crate::route::Lead;
 use crate::{Action, MAX_HELD_VALUE, Proxy, binary};
 use broadcast::Broadcast;
@@ -150,6 +151,11 @@ impl Proxy {
             &request,
             block.map_or(0, |block| block.value_len),
         ) {
+            if failure == Failure::TooLarge
+                && let Some(delete) = oversized::delete_for(&request)
+            {
+                return self.delete_and_refuse(&asked, value, &delete, sink);
+            }
             return self.clients.refuse_value(&asked, value, failure, sink);
         }
         let respelled = respelled(&request, asked.head, block);
@@ -193,6 +199,36 @@ impl Proxy {
         };
         self.announced.retract(&self.servers, done > 0);
         done
+    }
+
+    /// Executes `delete` in place of a request whose data block of `len` bytes is too large. The client gets the refusal in place of the
+    /// delete's reply. Returns the length of the request's head, 0 if the delete has to wait.
+    #[cold]
+    fn delete_and_refuse(
+        &mut self,
+        asked: &Asked<'_>,
+        len: usize,
+        delete: &[u8],
+        sink: &mut dyn Transmit,
+    ) -> usize {
+        let id = asked.client;
+        let place = self.clients[id].next_place();
+        let is_silent = Quiet::of(&asked.request) == Quiet::Always;
+        let refusal = if is_silent { Vec::new() } else { Failure::TooLarge.reply(asked.tag()) };
+        self.clients[id].substitute = Some(Box::new((place, refusal)));
+        if self.read_request(id, delete, sink) == 0 {
+            self.clients[id].substitute = None;
+            if self.clients[id].wait == Wait::Leases {
+                // The search for later writes must begin behind the value.
+                self.reserve_waiting(asked, asked.head.len() + len);
+            }
+            return 0;
+        }
+        self.clients.count_failed(asked, place, Failure::TooLarge.outcome());
+        // A client has only one substitute, so its next request waits for this reply.
+        self.clients[id].is_apart = true;
+        self.clients[id].swallow(len);
+        asked.head.len()
     }
 
     /// Returns whether a large value is held for further replicas. If no permit is free, it is streamed, and they get a delete.

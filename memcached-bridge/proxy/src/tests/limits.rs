@@ -6,8 +6,10 @@ use std::time::Duration;
 use node_part::limits::{Rate, TokenBucket};
 
 use super::rig::{Rig, binary, pool};
+use super::routes::{items, named, route};
 use crate::limits::{ClientLimits, ENOUGH_BYTES, MaxTtl};
 use crate::pool::Pool;
+use crate::route::Destination;
 
 fn limited(limits: ClientLimits) -> Rig {
     Rig::with(Pool { limits, ..pool(2, false) })
@@ -77,6 +79,70 @@ fn a_value_that_is_too_large_is_refused_and_swallowed() {
         assert_eq!(rig.ask(client, set), format!("{reply}MN\r\n"));
     }
     assert_eq!(rig.published("refused_too_large"), 1);
+}
+
+const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
+
+/// The expected values are those of memcached 1.6.
+#[test]
+fn a_value_that_is_too_large_deletes_the_item_where_memcached_does() {
+    let (mut rig, client) =
+        limited(ClientLimits { max_value: Some(3), ..ClientLimits::default() }).with_client();
+    for (line, reply, left) in [
+        ("set a 0 0 4", TOO_LARGE, "EN"),
+        ("set a 0 0 4 noreply", "", "EN"),
+        ("ms a 4", TOO_LARGE, "EN"),
+        ("ms a 4 q", TOO_LARGE, "EN"),
+        ("ms YQ== 4 b", TOO_LARGE, "EN"),
+        ("ms a 4 ME", TOO_LARGE, "EN"),
+        ("ms a 4 MA", TOO_LARGE, "EN"),
+        ("ms a 4 C999", TOO_LARGE, "EN"),
+        ("add a 0 0 4", TOO_LARGE, "HD"),
+        ("replace a 0 0 4", TOO_LARGE, "HD"),
+        ("append a 0 0 4", TOO_LARGE, "HD"),
+        ("prepend a 0 0 4", TOO_LARGE, "HD"),
+        ("cas a 0 0 4 999", TOO_LARGE, "HD"),
+    ] {
+        let pipeline = format!("set a 0 0 1\r\n1\r\n{line}\r\nlong\r\nmg a\r\n");
+        assert_eq!(rig.ask(client, pipeline), format!("STORED\r\n{reply}{left}\r\n"), "{line}");
+    }
+    assert_eq!(rig.published("refused_too_large"), 13);
+    let client = rig.open();
+    for (opcode, status_of_get) in [(0x01, 1), (0x11, 1), (0x02, 0), (0x03, 0)] {
+        let set = binary(0x01, &[0; 8], b"a b", b"1");
+        let pipeline = [set, binary(opcode, &[0; 8], b"a b", b"long"), binary(0x00, b"", b"a b", b"")];
+        let replies = rig.ask_binary(client, &pipeline);
+        let replies = Vec::from_iter(replies.iter().map(|reply| (reply.opcode, reply.status)));
+        assert_eq!(replies, [(0x01, 0), (opcode, 3), (0x00, status_of_get)]);
+    }
+}
+
+#[test]
+fn a_value_that_is_too_large_deletes_the_item_in_all_pools_and_caches_before_it_is_refused() {
+    let plain = Destination::of(0);
+    for to in [
+        Destination { replicas: vec![1], ..plain.clone() },
+        Destination { replicas: vec![1], failover_on_miss: true, ..plain.clone() },
+        Destination { failover: vec![1], ..plain.clone() },
+        Destination { warm_from: Some(1), ..plain.clone() },
+    ] {
+        let mut route = route(to.clone(), vec![]);
+        route.limits.max_value = Some(3);
+        let pools = vec![named("first", 1, true), named("second", 1, true)];
+        let (mut rig, client) = Rig::routed(pools, route).with_client();
+        for server in [0, 1] {
+            rig.ask_server(server, "set a 0 0 1\r\n1\r\n");
+        }
+        while rig.published("hits") == 0 {
+            rig.ask(client, "get a\r\n");
+        }
+        rig.silent = vec![0];
+        assert_eq!(rig.ask(client, "set a 0 0 4\r\nlong\r\n"), "", "{to:?}");
+        rig.silent.clear();
+        assert_eq!(rig.ask(client, ""), TOO_LARGE, "{to:?}");
+        assert_eq!(items(&rig), [0, 0], "{to:?}");
+        assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n", "{to:?}");
+    }
 }
 
 #[test]

@@ -9,6 +9,8 @@ use naming::NodeId;
 use super::rig::{Rig, binary};
 use super::routes::{items, named, route};
 use crate::clients::lookahead::{MAX_LONG_READERS, MAX_READ_AHEAD};
+use crate::frontend::Frontend;
+use crate::limits::ClientLimits;
 use crate::request::lookahead::MAX_RESERVED;
 use crate::route::Destination;
 use crate::{ClientId, Pool, READ_BYTES};
@@ -116,6 +118,18 @@ fn a_pipeline_waits_for_one_recall() {
             assert!(leased.rig.proxy.clients[client].lookahead.is_none());
         }
     }
+}
+
+#[test]
+fn a_value_that_is_too_large_is_refused_after_the_recall_of_its_key() {
+    let (mut leased, client) = Leased::new(None);
+    let limits = ClientLimits { max_value: Some(3), ..ClientLimits::default() };
+    leased.rig.proxy.clients[client].frontend = Frontend::new(limits, None);
+    assert_eq!(leased.rig.ask(client, "set a 0 0 18\r\n123456\r\ndelete b\r\n\r\ndelete c\r\n"), "");
+    assert_eq!(["a", "b", "c"].map(|key| leased.is_reserved(key)), [true, false, true]);
+    leased.round_trip();
+    assert_eq!(leased.rig.take(client), "SERVER_ERROR object too large for cache\r\nNOT_FOUND\r\n");
+    assert_eq!(leased.rig.published("refused_too_large"), 1);
 }
 
 #[test]
