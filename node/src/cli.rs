@@ -14,7 +14,7 @@ use node_part::admin::AdminOption;
 use node_part::config::ByteSize;
 use node_part::config::size::NotASize;
 use node_part::kind::Commands;
-use node_part::terminal::{Escaped, say_lines};
+use node_part::terminal::{Escaped, note_output_error, say_lines};
 
 use crate::check::{CheckOptions, check};
 use crate::demo::{DemoOptions, demo};
@@ -197,13 +197,13 @@ fn or_variable<T: FromStr<Err = String>>(option: Option<T>, name: &str) -> Resul
     }
 }
 
-/// Parses the command line, or ends the process with the help or an error.
-fn parse(version: &'static str) -> ArgMatches {
-    command_line().version(version).try_get_matches().unwrap_or_else(|error| {
+/// Parses the command line. clap also returns the help and the version as errors.
+fn parse(version: &'static str) -> Result<ArgMatches, clap::Error> {
+    command_line().version(version).try_get_matches().map_err(|error| {
         // clap repeats a wrong argument as it is, and the shell may have made it from the name of a file.
         let escaped =
             std::env::args_os().map(hide_credentials).map(|argument| Escaped(argument.display()).to_string());
-        command_line().version(version).try_get_matches_from(escaped).err().unwrap_or(error).exit()
+        command_line().version(version).try_get_matches_from(escaped).err().unwrap_or(error)
     })
 }
 
@@ -212,7 +212,14 @@ fn parse(version: &'static str) -> ArgMatches {
 /// # Errors
 /// If the command fails. The message says what to do.
 pub fn execute(version: &'static str) -> Result<ExitCode, Box<dyn Error>> {
-    let matches = parse(version);
+    let matches = match parse(version) {
+        Ok(matches) => matches,
+        Err(error) if error.use_stderr() => error.exit(),
+        Err(help) => {
+            help.print().unwrap_or_else(note_output_error);
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
     let cli = Cli::from_arg_matches(&matches)?;
     let refuse = |kind, message: &str| -> ! { command_line().error(kind, message).exit() };
     let filter = or_variable(cli.log, "SMARTSWITCH_LOG")

@@ -2,10 +2,11 @@
 
 use std::error::Error;
 use std::fs;
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use clap_complete::Shell;
+use clap_complete::{Generator as _, Shell};
 
 use crate::cli::command_line;
 
@@ -29,13 +30,21 @@ pub struct GenerateOptions {
 /// # Errors
 /// If one cannot be written.
 pub fn generate(options: &GenerateOptions) -> Result<(), Box<dyn Error>> {
-    let man = options.dir.join("man/man1");
+    let dir = &options.dir;
+    Ok(write_files(dir).map_err(|error| format!("cannot write to {}: {error}", dir.display()))?)
+}
+
+fn write_files(dir: &Path) -> io::Result<()> {
+    let man = dir.join("man/man1");
     fs::create_dir_all(&man)?;
     clap_mangen::generate_to(command_line(), man)?;
     for (shell, folder) in COMPLETIONS {
-        let folder = options.dir.join(folder);
+        // `clap_complete` panics if a write fails, so it writes to memory.
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut command_line(), "smartswitch", &mut script);
+        let folder = dir.join(folder);
         fs::create_dir_all(&folder)?;
-        clap_complete::generate_to(shell, &mut command_line(), "smartswitch", folder)?;
+        fs::write(folder.join(shell.file_name("smartswitch")), script)?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use node_part::terminal::say_error;
+use node_part::terminal::{output_error, say_error};
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
@@ -20,8 +20,12 @@ fn version() -> String {
 }
 
 fn main() -> ExitCode {
-    node::cli::execute(version().leak()).unwrap_or_else(|error| {
+    let code = node::cli::execute(version().leak()).unwrap_or_else(|error| {
         say_error(format_args!("smartswitch: {error}"));
         ExitCode::FAILURE
-    })
+    });
+    let Some(error) = output_error() else { return code };
+    say_error(format_args!("smartswitch: cannot write to standard output: {error}"));
+    // The codes of a command's own failures tell more.
+    if code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code }
 }

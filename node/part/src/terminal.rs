@@ -4,11 +4,29 @@
 //! The escapes are those of JSON, such as `\n` and `\u001b`. So escaped JSON has the same value as before.
 
 use std::fmt::{self, Display, Write as _};
-use std::io::{self, Write as _};
+use std::io::{self, ErrorKind, Write as _};
+use std::sync::OnceLock;
 
-/// Writes one line to standard output. Ignores that the reader has gone, as `head` does.
+/// The first error of standard output.
+static OUTPUT_ERROR: OnceLock<io::Error> = OnceLock::new();
+
+/// Writes one line to standard output. An error does not interrupt the command; [`output_error`] returns it.
 pub fn say(line: fmt::Arguments<'_>) {
-    _ = writeln!(io::stdout(), "{}", Escaped(line));
+    if let Err(error) = writeln!(io::stdout(), "{}", Escaped(line)) {
+        note_output_error(error);
+    }
+}
+
+/// Records a failed write to standard output. A closed pipe is no error: its reader has all that it wants, as `head` has.
+pub fn note_output_error(error: io::Error) {
+    if error.kind() != ErrorKind::BrokenPipe {
+        OUTPUT_ERROR.get_or_init(|| error);
+    }
+}
+
+/// Returns the reason why output was lost, if any was. `main` then exits with 1.
+pub fn output_error() -> Option<&'static io::Error> {
+    OUTPUT_ERROR.get()
 }
 
 /// Writes a text of several lines to standard output. The line breaks must be the program's own.

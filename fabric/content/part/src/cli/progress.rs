@@ -86,7 +86,8 @@ impl Progress {
         let message = format!("{} of {} files on {nodes} nodes", self.files_done, self.files);
         if self.files > 0 && self.bar.is_hidden() && self.logged.elapsed() >= LOG_INTERVAL {
             self.logged = Instant::now();
-            eprintln!("{} of {}, {message}", HumanBytes(average), HumanBytes(self.bar.length().unwrap_or(0)));
+            let length = self.bar.length().unwrap_or(0);
+            say_error(format_args!("{} of {}, {message}", HumanBytes(average), HumanBytes(length)));
         }
         self.bar.set_position(average);
         self.bar.set_message(message);

@@ -13,6 +13,7 @@ use naming_directory_server::recovery::{self, Recovered};
 use node_part::admin::say;
 use node_part::config;
 use node_part::node::{ID_FILE, Node};
+use node_part::terminal::say_error;
 use serde_json::json;
 
 use super::{RecoverOptions, RestoreOptions, StoreOptions, print, show};
@@ -138,6 +139,9 @@ fn give_to_owner(store: &Path) {
     // `chown -R` follows no symbolic link, even one that appears while it runs.
     match Command::new("chown").args(["-R", "--", &owner.uid().to_string()]).arg(store).status() {
         Ok(status) if status.success() => {}
-        _ => eprintln!("warning: make sure that the node's user may write to {}", store.display()),
+        _ => say_error(format_args!(
+            "warning: make sure that the node's user may write to {}",
+            store.display()
+        )),
     }
 }
