@@ -1,5 +1,7 @@
 //! The client of a node's admin server, for the commands of `smartswitch`.
 
+mod node_names;
+
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read};
 use std::time::Duration;
@@ -10,6 +12,7 @@ use reqwest::{Method, StatusCode, Url};
 use serde::de::DeserializeOwned;
 
 pub use crate::terminal::say;
+pub use node_names::NodeNames;
 
 /// The default of the option `--admin` of all commands.
 const DEFAULT_URL: &str = "http://127.0.0.1:9311";
@@ -38,6 +41,14 @@ impl AdminOption {
     }
 }
 
+/// A response whose status is not 200.
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
+struct Refusal {
+    status: StatusCode,
+    text: String,
+}
+
 /// A node's admin server.
 pub struct Admin {
     url: String,
@@ -60,6 +71,21 @@ impl Admin {
         query: &[(&str, String)],
     ) -> Result<T, Box<dyn Error>> {
         json(self.ask(Method::GET, path, query, None, Some(TIMEOUT))?)
+    }
+
+    /// Like [`get`](Self::get), but returns `None` if the node lacks the route, as an earlier release may.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub fn get_optional<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+    ) -> Result<Option<T>, Box<dyn Error>> {
+        self.get(path, query).or_else(|error| match error.downcast_ref() {
+            Some(Refusal { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            _ => Err(error),
+        })
     }
 
     /// Asks for a change, and returns the answer.
@@ -159,7 +185,7 @@ impl Admin {
         let response = request.send().map_err(|error| silent(&error))?;
         match response.status() {
             StatusCode::OK => Ok(response),
-            _ => Err(response.text()?.trim().into()),
+            status => Err(Refusal { status, text: response.text()?.trim().to_owned() }.into()),
         }
     }
 }

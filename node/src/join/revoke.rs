@@ -2,7 +2,7 @@
 
 use naming::NodeId;
 use naming_directory_part::revocation::Enforcement;
-use node_part::admin::{Admin, say};
+use node_part::admin::{Admin, NodeNames, say};
 use node_part::kind::Outcome;
 use node_part::terminal::say_error;
 
@@ -10,9 +10,12 @@ use super::tokens::Listing;
 use crate::upgrade::ask::UNKNOWN_ROUTE;
 
 /// Succeeds once the revocation is saved, as scripts for release 0.3.0 expect. With `strict`, it must also be in force.
-pub(super) fn revoke(admin: &Admin, node: NodeId, force: bool, strict: bool) -> Outcome {
+pub(super) fn revoke(admin: &Admin, id_or_name: &str, force: bool, strict: bool) -> Outcome {
     // Only the issuer has a ledger. It also knows nodes that have never run, or were removed.
     let ledger: Option<Listing> = admin.get("/api/join/tokens", &[]).ok();
+    let mut names = NodeNames::fetch(admin)?;
+    ledger.iter().flat_map(Listing::names).for_each(|(node, name)| names.add(node, name));
+    let node = names.resolve(id_or_name)?;
     let has_joined = ledger.as_ref().is_some_and(|ledger| ledger.has_node(node));
     if has_joined {
         admin.post::<()>("/api/join/revoke", &[("node", node.to_string())])?;

@@ -73,9 +73,9 @@ enum TokenCommand {
         /// The token, or its id. Nodes that have joined with it stay.
         #[arg(value_name = "TOKEN", required_unless_present = "node", conflicts_with = "node")]
         token: Option<String>,
-        /// The node. This cannot be undone.
+        /// The node's id or name. This cannot be undone.
         #[arg(long, value_name = "ID")]
-        node: Option<NodeId>,
+        node: Option<String>,
         /// Revoke the node although the fleet does not list it.
         #[arg(long, conflicts_with = "token")]
         force: bool,
@@ -94,6 +94,11 @@ pub(super) struct Listing {
 impl Listing {
     pub(super) fn has_node(&self, node: NodeId) -> bool {
         self.nodes.iter().any(|row| row.id == node.to_string())
+    }
+
+    /// Returns the nodes that have joined, with their names.
+    pub(super) fn names(&self) -> impl Iterator<Item = (NodeId, Option<String>)> {
+        self.nodes.iter().filter_map(|row| Some((row.id.parse().ok()?, row.name.clone())))
     }
 
     /// Returns the id of the token with which a node has joined, if that token is still valid.
@@ -153,7 +158,7 @@ pub(super) fn token(options: &TokenOptions) -> Outcome {
             }
         }
         TokenCommand::Revoke { node: Some(node), force, strict, .. } => {
-            super::revoke::revoke(&admin, *node, *force, *strict)?
+            super::revoke::revoke(&admin, node, *force, *strict)?
         }
         TokenCommand::Revoke { token, .. } => {
             // A secret must not go into a URL.

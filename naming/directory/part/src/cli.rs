@@ -9,8 +9,9 @@ use std::error::Error;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueHint};
-use naming::{Name, NodeId};
-use node_part::admin::{Admin, AdminOption, say};
+use naming::Name;
+use node_part::admin::{Admin, AdminOption, NodeNames, say};
+use node_part::terminal::output_error;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -91,19 +92,22 @@ pub enum DirectoryCommand {
     },
     /// Make a running node a member of all shards. Ends once it has caught up and votes.
     AddNode {
-        /// The node, in hexadecimal digits. It has to run, with a member among its [[fabric.peer]].
+        /// The node's id or name. It has to run, with a member among its [[fabric.peer]].
         #[arg(value_name = "ID")]
-        node: NodeId,
+        node: String,
         /// A member whose place it takes, in one step: at no time do fewer members decide. That one may be dead.
         #[arg(long, value_name = "ID")]
-        replace: Option<NodeId>,
+        replace: Option<String>,
     },
     /// Remove a member from all shards. A node that is stopped also leaves the node list, with its copies and origins. Stop it
     /// before, or let it have `accept_shards = false`, since it gets shards again otherwise. For a running node, use `smartswitch leave`.
     RemoveNode {
-        /// The node, in hexadecimal digits. It may be dead.
+        /// The node's id or name. It may be dead.
         #[arg(value_name = "ID")]
-        node: NodeId,
+        node: String,
+        /// Accept an id that the directory does not list. Releases before 0.3.0 left the cached objects of removed nodes behind.
+        #[arg(long)]
+        force: bool,
     },
     /// For debugging: split a shard by hand. Shards that grow split by themselves.
     ///
@@ -201,8 +205,8 @@ pub fn directory(options: &DirectoryOptions) -> Result<(), Box<dyn Error>> {
             output(json, &entries, |entries| entries.iter().for_each(|entry| show::entry("", entry)))
         }
         DirectoryCommand::Watch { prefix } => watch(&admin, prefix, json),
-        DirectoryCommand::AddNode { node, replace } => add(&admin, *node, *replace, json),
-        DirectoryCommand::RemoveNode { node } => remove(&admin, *node, json),
+        DirectoryCommand::AddNode { node, replace } => add(&admin, node, replace.as_deref(), json),
+        DirectoryCommand::RemoveNode { node, force } => remove(&admin, node, *force, json),
         DirectoryCommand::Split { at } => {
             let split: Split = admin.post("/api/directory/split", &[("prefix", at.to_string())])?;
             output(json, &split, show::split)
@@ -233,12 +237,18 @@ fn watch(admin: &Admin, prefix: &Name, json: bool) -> Result<(), Box<dyn Error>>
         } else {
             show::told(&serde_json::from_str::<Told>(line)?);
         }
+        if output_error().is_some() {
+            return Err("the watch ended, because its output is lost".into());
+        }
         Ok(())
     })?;
     Err("the watch ended: the node stops, or tells changes faster than they are read".into())
 }
 
-fn add(admin: &Admin, node: NodeId, replace: Option<NodeId>, json: bool) -> Result<(), Box<dyn Error>> {
+fn add(admin: &Admin, node: &str, replace: Option<&str>, json: bool) -> Result<(), Box<dyn Error>> {
+    let names = NodeNames::fetch(admin)?;
+    let node = names.resolve(node)?;
+    let replace = replace.map(|replaced| names.resolve(replaced)).transpose()?;
     let mut query = vec![("node", node.to_string())];
     query.extend(replace.map(|replaced| ("replace", replaced.to_string())));
     let shards: Vec<String> = admin.post("/api/directory/add-node", &query)?;
@@ -250,8 +260,10 @@ fn add(admin: &Admin, node: NodeId, replace: Option<NodeId>, json: bool) -> Resu
     Ok(())
 }
 
-fn remove(admin: &Admin, node: NodeId, json: bool) -> Result<(), Box<dyn Error>> {
-    let shards: Vec<String> = admin.post("/api/directory/remove-node", &[("node", node.to_string())])?;
+fn remove(admin: &Admin, node: &str, force: bool, json: bool) -> Result<(), Box<dyn Error>> {
+    let node = NodeNames::fetch(admin)?.resolve(node)?;
+    let query = [("node", node.to_string()), ("force", force.to_string())];
+    let shards: Vec<String> = admin.post("/api/directory/remove-node", &query)?;
     if json {
         return print(&json!({ "node": node.to_string(), "shards": shards }));
     }

@@ -8,7 +8,7 @@
 //! | `/api/directory/watch?prefix=PREFIX` | [`Told`](view::Told) as JSON, one a line, without end |
 //! | `/api/directory/backup` | all of it, from all shards, for [`restore`](naming_directory_server::backup::restore) |
 //! | `POST /api/directory/add-node?node=ID` | the shards; with `replace=ID` in the place of another node |
-//! | `POST /api/directory/remove-node?node=ID` | the shards |
+//! | `POST /api/directory/remove-node?node=ID` | the shards; with `force=true` the node may be unknown |
 //! | `POST /api/directory/leave` | the node's id and warnings as JSON; the node then stops |
 //! | `POST /api/directory/revoke-node?node=ID` | [`Enforcement`](crate::revocation::Enforcement) as JSON; with `force=true` the node may be unknown |
 //! | `POST /api/directory/split?prefix=PREFIX` | [`Split`](split::Split) as JSON |
@@ -208,11 +208,25 @@ struct Change {
 async fn add_node(directory: Shared, Query(change): Query<Change>) -> Result<Response, Failed> {
     let node = node_id(&change.node)?;
     let replaced = change.replace.as_deref().map(node_id).transpose()?;
+    if let Some(replaced) = replaced {
+        members::check_known(&directory, replaced).await?;
+    }
     Ok(shards(&members::add(&directory.client, node, replaced).await?))
 }
 
-async fn remove_node(directory: Shared, Query(change): Query<Change>) -> Result<Response, Failed> {
-    let node = node_id(&change.node)?;
+#[derive(Deserialize)]
+struct Removal {
+    node: String,
+    /// Whether the node may be unknown.
+    #[serde(default)]
+    force: bool,
+}
+
+async fn remove_node(directory: Shared, Query(removal): Query<Removal>) -> Result<Response, Failed> {
+    let node = node_id(&removal.node)?;
+    if !removal.force {
+        members::check_known(&directory, node).await?;
+    }
     Ok(shards(&members::remove(&directory.client, node).await?))
 }
 
@@ -225,14 +239,7 @@ async fn leave(State(directory): Shared) -> Result<Response, Failed> {
     }
 }
 
-#[derive(Deserialize)]
-struct Revoke {
-    node: String,
-    #[serde(default)]
-    force: bool,
-}
-
-async fn revoke_node(directory: Shared, Query(revoke): Query<Revoke>) -> Result<Response, Failed> {
+async fn revoke_node(directory: Shared, Query(revoke): Query<Removal>) -> Result<Response, Failed> {
     let enforcement = directory.revoke(node_id(&revoke.node)?, revoke.force).await;
     Ok(Json(enforcement.map_err(|error| Failed(StatusCode::CONFLICT, error.to_string()))?).into_response())
 }

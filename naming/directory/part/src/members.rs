@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use naming::{NodeId, space};
+use naming::{Component, Name, NodeId, space};
 use naming_directory::balance::departure::Obstacle;
 use naming_directory::catalog::{Change, Event};
 use naming_directory::proto::refused::Reason;
@@ -11,6 +11,7 @@ use naming_directory_client::{Client, Error, ShardId};
 use naming_directory_transport::wire::Freshness;
 use tokio::time::{Instant, sleep};
 
+use crate::Directory;
 use crate::liveness::LEASE;
 
 /// How long a shard may take to change its members: a new one gets a snapshot of all the shard knows.
@@ -26,6 +27,10 @@ const LOOK: Duration = Duration::from_millis(500);
 pub enum MembersError {
     #[error(
         "node {node} is not registered in the directory: start it with this node among its [[fabric.peer]], and look at its log"
+    )]
+    Unregistered { node: NodeId },
+    #[error(
+        "the directory does not know node {node}: the id is wrong, or the node was removed already; `smartswitch directory members` lists the nodes"
     )]
     Unknown { node: NodeId },
     #[error(
@@ -59,7 +64,7 @@ pub async fn add(
     }
     let nodes = client.nodes().await?;
     match registered(&nodes, node) {
-        None => return Err(MembersError::Unknown { node }),
+        None => return Err(MembersError::Unregistered { node }),
         Some(0) => return Err(MembersError::Alone { node }),
         Some(_) => {}
     }
@@ -88,6 +93,42 @@ pub async fn remove(client: &Client, node: NodeId) -> Result<Vec<ShardId>, Membe
     Ok(shards)
 }
 
+/// Fails unless the node is a member, is registered or revoked, or has left names behind, as after an interrupted removal.
+pub(super) async fn check_known(directory: &Directory, node: NodeId) -> Result<(), MembersError> {
+    let client = &directory.client;
+    let is_known = directory.is_revoked(node)
+        || registered(&client.registrations(Freshness::Linearizable).await?, node).is_some()
+        || is_member(client, node).await?
+        || has_names(client, node).await?;
+    if is_known { Ok(()) } else { Err(MembersError::Unknown { node }) }
+}
+
+async fn is_member(client: &Client, node: NodeId) -> Result<bool, Error> {
+    for shard in client.all_shards().await? {
+        if client.members(shard).status().await?.members().any(|member| member == node) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether a node has published an origin, its own name, or the marker of its cached objects. The objects themselves are too
+/// many to search.
+async fn has_names(client: &Client, node: NodeId) -> Result<bool, Error> {
+    let id = node.to_string();
+    let is_own = |event: &Event| matches!(event.change, Change::Copy { node: holder, .. } if holder == node);
+    for parts in [&["origin"][..], &["node-name", &id], &["published", &id]] {
+        // These names are never too long.
+        let prefix =
+            Name::of(parts.iter().map(|part| Component::generic(part.as_bytes()))).unwrap_or_default();
+        let (events, _) = client.list(prefix.as_name(), Freshness::Linearizable).await?;
+        if events.iter().any(is_own) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Checks that a majority of a shard's other voters runs. Otherwise the removal of `node` could never be committed or undone.
 async fn check_quorum_without(client: &Client, shard: ShardId, node: NodeId) -> Result<(), MembersError> {
     let status = client.members(shard).status().await?;
@@ -112,7 +153,7 @@ async fn check_quorum_without(client: &Client, shard: ShardId, node: NodeId) -> 
     }
 }
 
-/// How many addresses a node has, if it is registered and lives.
+/// Returns the number of a node's addresses, if `nodes` has its registration.
 fn registered(nodes: &[Event], node: NodeId) -> Option<usize> {
     nodes.iter().find_map(|event| match &event.change {
         Change::NodeUp { location, .. } if location.node == node => Some(location.addresses.len()),

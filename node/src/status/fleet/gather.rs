@@ -15,6 +15,7 @@ use naming_directory_part::kind::{services, watch_directory};
 use naming_directory_part::registry::{self, Registered};
 use naming_directory_part::{Directory, NoReply};
 use node_part::kind::Wiring;
+use node_part::node::Node;
 use node_part::report::{self, Report};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinError;
@@ -76,6 +77,19 @@ impl Gatherer {
             json
         });
         gathering.await
+    }
+
+    /// Returns the name of each node by its id, dead nodes included. Unlike a view, this needs no call to each node.
+    pub(crate) async fn names(&self, reloader: &Reloader) -> BTreeMap<String, Option<String>> {
+        let directory = self.directory.borrow().clone();
+        let mut names = BTreeMap::new();
+        if let Some(directory) = directory {
+            let nodes = registry::lookup(directory.client()).await;
+            names.extend(nodes.into_iter().map(|(node, registered)| (node.to_string(), registered.name)));
+        }
+        let name = &reloader.registry.name;
+        names.insert(self.node.to_string(), (*name != Node::default().name).then(|| name.clone()));
+        names
     }
 
     /// Looks the nodes up in the directory, but only if one of them has not answered.
