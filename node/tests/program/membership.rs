@@ -75,6 +75,7 @@ fn a_removed_node_leaves_no_origins_and_fails_no_jobs_and_may_return() {
     assert_eq!(first.run("directory ls /origin/folder-2 --json", 0).trim(), "[]");
     first.run("get folder-1/a --nodes all", 0);
     first.run("forget folder-1/a", 0);
+    assert_has(&first.run("directory remove-node 2", 1), &["removed already"]);
     let _second = site.start(2);
     wait_for_origin(&first, 2, true);
 }
@@ -93,6 +94,33 @@ fn a_replaced_node_fails_no_jobs() {
         });
         wait_for_origin(node, 2, false);
     }
+}
+
+#[test]
+fn commands_take_the_names_of_nodes_and_refuse_unknown_nodes() {
+    let site = Site::new();
+    let (first, _second, _third) = (site.start(1), site.start(2), site.start(3));
+    for name in ["cache-2", "cache-3"] {
+        wait(name, || first.run("directory members", 0).contains(name).then_some(()));
+    }
+    for command in ["directory remove-node 77", "directory add-node 2 --replace 77"] {
+        assert_has(&first.run(command, 1), &["does not know node 0000000000000077"]);
+    }
+    for command in ["directory remove-node", "directory add-node", "token revoke --force --node"] {
+        assert_has(&first.run(&format!("{command} cache-7"), 1), &["no node has the id or name `cache-7`"]);
+    }
+    first.run("directory remove-node 77 --force", 0);
+    assert!(!first.run("directory status", 0).contains("0000000000000002"));
+
+    wait_for_origin(&first, 2, true);
+    assert_has(&first.run("get folder-1/a --nodes cache-1", 0), &["node 0000000000000001 has it"]);
+    assert_has(&first.run("forget folder-2 --nodes 1,cache-2", 0), &["node 0000000000000002"]);
+    first.run("directory add-node cache-2", 0);
+    let replaced = first.run("directory add-node cache-3 --replace cache-2", 0);
+    assert_has(&replaced, &["node 0000000000000003", "in place of 0000000000000002"]);
+    first.run("directory remove-node cache-3", 0);
+    assert!(!first.run("directory status", 0).contains("0000000000000003"));
+    assert_has(&first.run("token revoke --node cache-3", 0), &["node 0000000000000003 is locked out"]);
 }
 
 #[test]
@@ -202,4 +230,8 @@ fn long_a_voter_that_the_quorum_needs_neither_leaves_nor_is_removed() {
     second.stop(Signal::SIGKILL);
     assert_has(&first.run("leave", 1), &["has not left", "majority"]);
     assert!(!site.home.join("data-1/left").exists());
+    wait("a status without a count of leases", || {
+        let status = first.command("status").output().unwrap().stdout;
+        (!String::from_utf8_lossy(&status).contains("peers:")).then_some(())
+    });
 }

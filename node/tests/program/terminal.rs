@@ -1,11 +1,13 @@
-//! Text of others stays text in the output of commands and in the log.
+//! The output of commands and the log: text of others stays text, and lost output is an error.
 
 use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::support::{Node, assert_has, fresh_directory, said, smartswitch, wait};
+use crate::support::{Node, SMARTSWITCH, assert_has, fresh_directory, said, smartswitch, wait};
 
 /// Sets a color, clears the screen, reverses the line, and begins another.
 const ODD: &str = "a\x1b[31m\u{9b}2J\u{202e}\r\nforged";
@@ -69,4 +71,38 @@ fn the_log_has_one_line_of_text_for_each_event() {
             "{log}"
         );
     }
+}
+
+#[test]
+fn a_command_fails_if_its_output_is_lost_but_not_for_a_closed_pipe() {
+    let place = fresh_directory();
+    let file = place.join("node.toml");
+    let text = format!(
+        "node.data = {:?}\nadmin.listen = '127.0.0.1:0'\ncontent.listen = '127.0.0.1:0'\ndirectory = {{}}\n\
+         origin = [{{ name = 'here', path = {place:?} }}]",
+        place.join("data")
+    );
+    fs::write(&file, text).unwrap();
+    let full = || fs::File::options().write(true).open("/dev/full").unwrap();
+    // The node's log is lost too, which must not end it.
+    let node = Node::start_logging(&["--config", file.to_str().unwrap()], full().into());
+    node.wait_metric("smartswitch_directory_leads", 1.0);
+    let offline = ["--help", "--version", "help get", "config"].map(|words| {
+        let mut command = Command::new(SMARTSWITCH);
+        command.args(words.split(' '));
+        command
+    });
+    let online = ["status --json", "directory members", "ls here", "get here/node.toml -o -"];
+    for mut command in offline.into_iter().chain(online.map(|words| node.command(words))) {
+        assert_has(&said(command.stdout(full()), 1), &["cannot write to standard output: No space left"]);
+        let (_, closed_pipe) = std::io::pipe().unwrap();
+        said(command.stdout(closed_pipe), 0);
+    }
+    said(node.command("directory watch /node").stdout(full()), 1);
+    assert_has(&node.run("get here/node.toml -o /dev/full", 1), &["cannot write /dev/full"]);
+
+    let completions = place.join("bash-completion/completions");
+    fs::create_dir_all(&completions).unwrap();
+    symlink("/dev/full", completions.join("smartswitch.bash")).unwrap();
+    assert_has(&smartswitch(&["generate", place.to_str().unwrap()], 1), &["No space left"]);
 }

@@ -10,6 +10,7 @@ mod support;
 
 // Real clients.
 mod analytics;
+mod arguments;
 mod hub;
 mod images;
 mod lfs;

@@ -4,6 +4,7 @@ mod client;
 mod collections;
 mod jobs;
 mod list;
+mod location;
 mod progress;
 mod whereabouts;
 
@@ -18,7 +19,7 @@ use axum::http::{HeaderName, HeaderValue};
 use clap::{Args, ValueHint};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use node_part::admin::AdminOption;
-use node_part::terminal::{Escaped, say_error};
+use node_part::terminal::{Escaped, note_output_error, say_error};
 use percent_encoding::{AsciiSet, utf8_percent_encode};
 use serde_json::Value;
 
@@ -30,6 +31,7 @@ use crate::UNRESERVED;
 use crate::jobs::describe::Description;
 use crate::reply::{SOURCES, refusal};
 use client::{Client, Headers};
+use location::Location;
 
 /// Characters of a path that stay as they are in a name.
 const NAMED: &AsciiSet = &UNRESERVED.remove(b'/').remove(b'%');
@@ -57,13 +59,13 @@ curl and wget read the same files from the address in [content].";
 #[derive(Debug, Args)]
 #[command(after_help = GET_EXAMPLES)]
 pub struct GetOptions {
-    /// The origin and the path of the file, such as models/llama/weights.bin.
+    /// The origin and the path of the file, such as models/llama/weights.bin, or its URL at a node or at the origin.
     #[arg(value_name = "PATH")]
     pub path: String,
     /// The file to write. Default: the last part of PATH, in this folder. `-` is standard output.
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub output: Option<PathBuf>,
-    /// Prefetch to these nodes, and write no file: `all`, a zone such as zone:fra/row1, or ids such as 1,2a.
+    /// Prefetch to these nodes, and write no file: `all`, a zone such as zone:fra/row1, or ids or names such as 1,2a,cache-3.
     #[arg(long, value_name = "NODES", conflicts_with = "output")]
     pub nodes: Option<String>,
     /// Keep it from being evicted for this time, such as 90m, 24h or 7d. Pins may take half of a node's disk.
@@ -82,7 +84,7 @@ pub struct GetOptions {
 /// Options of `ls` and `where`.
 #[derive(Debug, Args)]
 pub struct PathOptions {
-    /// The origin and the path, such as models/llama. Without it, `ls` lists the origins.
+    /// The origin and the path, such as models/llama, or its URL at a node or at the origin. Without it, `ls` lists the origins.
     #[arg(value_name = "PATH", default_value = "")]
     pub path: String,
     #[command(flatten)]
@@ -106,9 +108,9 @@ impl GetOptions {
 }
 
 impl NodeOptions {
-    /// Asks the node what a path stands for. `None` if it does not tell, as nodes of earlier releases do not.
-    fn describe(&self, path: &str) -> Option<Description> {
-        self.admin.client().get("/api/content/describe", &[("path", encode(path))]).ok()
+    /// Asks the node what a path stands for. Returns `None` if its release is too old to tell.
+    fn describe(&self, path: &str) -> Result<Option<Description>, Box<dyn Error>> {
+        self.admin.client().get_optional("/api/content/describe", &[("path", encode(path))])
     }
 
     /// Returns a client of the node's HTTP server.
@@ -169,44 +171,76 @@ fn field(text: &str) -> Result<(HeaderName, String), node_part::BoxError> {
 /// # Errors
 /// If the node does not give the file, or it cannot be written.
 pub fn get(options: &GetOptions) -> Result<(), Box<dyn Error>> {
+    let location = Location::find(&options.node.admin.client(), &options.path)?;
     if let Some(nodes) = &options.nodes {
-        return jobs::prefetch(options, nodes);
+        return jobs::prefetch(options, &location, nodes);
     }
+    let path = &location.path;
     let mut headers = options.given_headers();
     headers.push((SOURCES.to_string(), "1".to_owned()));
-    let response = options.node.client()?.get(&encode(&options.path), &headers)?;
+    let response = options.node.client()?.get(&location.target(), &headers)?;
     let length = response.headers().get(SOURCES).and_then(|length| length.to_str().ok()?.parse().ok());
     let length: u64 = length.ok_or_else(|| {
-        format!("{} is a folder: `smartswitch ls` lists it; a page without a length needs curl", options.path)
+        format!("{path} is a folder: `smartswitch ls` lists it; a page without a length needs curl")
     })?;
     let progress = ProgressBar::new(length).with_style(ProgressStyle::with_template(PROGRESS)?);
-    let name = options.path.rsplit('/').find(|part| !part.is_empty()).unwrap_or("index");
+    let name = path.rsplit('/').find(|part| !part.is_empty()).unwrap_or("index");
     let output = options.output.as_deref().unwrap_or(Path::new(name));
-    let from = if output == Path::new("-") {
-        copy(response, io::stdout().lock(), length, &progress)?
+    let copied = if output == Path::new("-") {
+        copy(response, io::stdout().lock(), length, &progress)
     } else {
-        let failed = |error| format!("cannot write {}: {error}", output.display());
-        let part = part_of(output);
-        let from = copy(response, File::create(&part).map_err(failed)?, length, &progress);
-        if from.is_err() && part != output {
-            _ = std::fs::remove_file(&part);
-        }
-        let from = from?;
-        std::fs::rename(&part, output).map_err(failed)?;
-        from
+        save(response, output, length, &progress)
     };
     progress.finish_and_clear();
-    say_error(format_args!("{}: {} ({})", Escaped(&options.path), HumanBytes(length), summary(&from)));
+    match copied {
+        Ok(from) => say_error(format_args!("{}: {} ({})", Escaped(path), HumanBytes(length), summary(&from))),
+        Err(CopyError::Read { done, error }) => {
+            return Err(
+                format!("the node ended the file early, after {done} of {length} bytes: {error}").into()
+            );
+        }
+        Err(CopyError::Write(error)) if output == Path::new("-") => note_output_error(error),
+        Err(CopyError::Write(error)) => {
+            return Err(format!("cannot write {}: {error}", output.display()).into());
+        }
+    }
     Ok(())
+}
+
+/// The number of bytes from each source.
+type Sources = BTreeMap<String, u64>;
+
+/// The side on which a download has failed.
+enum CopyError {
+    /// The response has ended after `done` bytes of the file.
+    Read {
+        done: u64,
+        error: io::Error,
+    },
+    Write(io::Error),
+}
+
+/// Like [`copy`], but writes to a file, which gets its name only once it is complete.
+fn save(body: impl Read, output: &Path, length: u64, progress: &ProgressBar) -> Result<Sources, CopyError> {
+    let part = part_of(output);
+    let from = copy(body, File::create(&part).map_err(CopyError::Write)?, length, progress);
+    if from.is_err() && part != output {
+        _ = std::fs::remove_file(&part);
+    }
+    let from = from?;
+    std::fs::rename(&part, output).map_err(CopyError::Write)?;
+    Ok(from)
 }
 
 /// Returns where a file is written until it is complete, so that nobody finds half of it under its name. Devices and pipes, such as
 /// `/dev/null`, are written directly: a file must not take their place.
 fn part_of(output: &Path) -> PathBuf {
-    match output.metadata() {
-        Ok(known) if !known.is_file() => output.to_owned(),
-        _ => output.with_added_extension("part"),
+    // `/dev/stdout` and `/proc/self/fd/1` are links, which may lead to a regular file.
+    let is_descriptor = output.is_symlink() && (output.starts_with("/dev") || output.starts_with("/proc"));
+    if is_descriptor || output.metadata().is_ok_and(|known| !known.is_file()) {
+        return output.to_owned();
     }
+    output.with_added_extension("part")
 }
 
 /// Copies the data of all frames. Returns the bytes by where they came from.
@@ -215,11 +249,13 @@ fn copy(
     mut output: impl Write,
     length: u64,
     progress: &ProgressBar,
-) -> Result<BTreeMap<String, u64>, Box<dyn Error>> {
-    let (mut from, mut done) = (BTreeMap::<String, u64>::new(), 0);
+) -> Result<Sources, CopyError> {
+    let mut from = Sources::new();
+    let mut done = 0;
+    let mut data = Vec::new();
     while done < length {
         let mut head = [0; 13];
-        let cut = |error| format!("the node ended the file early, after {done} of {length} bytes: {error}");
+        let cut = move |error| CopyError::Read { done, error };
         body.read_exact(&mut head).map_err(cut)?;
         let [kind, node @ .., a, b, c, d] = head;
         let source = match kind {
@@ -229,20 +265,21 @@ fn copy(
             _ => "origin".to_owned(),
         };
         let len = u64::from(u32::from_be_bytes([a, b, c, d]));
-        let copied = io::copy(&mut (&mut body).take(len), &mut output)?;
-        if copied < len {
-            return Err(cut(io::ErrorKind::UnexpectedEof.into()).into());
+        data.clear();
+        if body.by_ref().take(len).read_to_end(&mut data).map_err(cut)? as u64 != len {
+            return Err(cut(io::ErrorKind::UnexpectedEof.into()));
         }
+        output.write_all(&data).map_err(CopyError::Write)?;
         done += len;
         *from.entry(source).or_default() += len;
         progress.set_position(done);
         progress.set_message(summary(&from));
     }
-    output.flush()?;
+    output.flush().map_err(CopyError::Write)?;
     Ok(from)
 }
 
-fn summary(from: &BTreeMap<String, u64>) -> String {
+fn summary(from: &Sources) -> String {
     let total = from.values().sum::<u64>().max(1);
     let parts = from.iter().map(|(source, bytes)| format!("{source} {} %", bytes * 100 / total));
     parts.collect::<Vec<_>>().join(", ")
@@ -255,6 +292,7 @@ mod tests {
     #[test]
     fn no_file_takes_the_place_of_a_device() {
         assert_eq!(part_of(Path::new("/dev/null")), Path::new("/dev/null"));
+        assert_eq!(part_of(Path::new("/proc/self/exe")), Path::new("/proc/self/exe"));
         assert_eq!(part_of(Path::new("/no/such/file.bin")), Path::new("/no/such/file.bin.part"));
     }
 }

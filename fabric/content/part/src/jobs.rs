@@ -6,12 +6,14 @@
 //! | module | contents |
 //! |---|---|
 //! | `nodes` | the nodes that an order is for |
+//! | `describe`, `locate` | tell commands what a path or a URL stands for |
 //! | `prefetch`, `pin`, `purge` | the work of one node |
 //! | `log` | logs purges and pins in the directory, for nodes that miss the order |
 //! | `replay` | executes what this node has missed |
 
 pub(crate) mod census;
 pub(crate) mod describe;
+pub(crate) mod locate;
 mod log;
 mod nodes;
 mod pin;
@@ -128,30 +130,42 @@ pub(crate) async fn pin(
 
 /// `POST /api/content/forget`
 pub(crate) async fn forget(State(part): State<Arc<ContentPart>>, Query(order): Query<Order>) -> Response {
-    spread(&part, &Order { forgets: true, purge_id: fastrand::u64(1..), ..order }).await
+    // A purge covers all queries. A query may also contain a signature, which must not reach the log.
+    let path = order.path.split('?').next().unwrap_or_default().to_owned();
+    if let Err(error) = purge::name_of(&path) {
+        return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response();
+    }
+    spread(&part, &Order { path, forgets: true, purge_id: fastrand::u64(1..), ..order }).await
 }
 
 async fn spread(part: &Arc<ContentPart>, order: &Order) -> Response {
     if let Err(text) = part.await_list_of_nodes(&order.nodes).await {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("{text}\n")).into_response();
     }
-    let Selection { mut nodes, is_by_id } = match Selection::of(&order.nodes, &part.racks()) {
+    let mut selection = match Selection::of(&order.nodes, &part.racks()) {
         Ok(selection) => selection,
         Err(text) => return (StatusCode::BAD_REQUEST, format!("{text}\n")).into_response(),
     };
-    nodes.extend(part.pools.owners_for(order.path.split('/').nth(1).unwrap_or_default(), &nodes));
+    let origin = order.path.split('/').nth(1).unwrap_or_default();
+    selection.nodes.extend(part.pools.owners_for(origin, &selection.nodes));
+    let is_for_all = order.nodes == "all";
+    // The other nodes need no list of ids.
+    let order = Order { nodes: String::new(), ..order.clone() };
     let mut logged = None;
     if order.forgets {
+        if let Some(mistake) = part.likely_mistake(&order.path)
+            && !part.try_purge(&selection, &order).await
+        {
+            return (StatusCode::NOT_FOUND, format!("{mistake}\n")).into_response();
+        }
         let ids =
-            if order.nodes == "all" { Vec::new() } else { nodes.iter().map(|node| node.get()).collect() };
-        logged = Some(part.log_purge(order, ids).await);
+            if is_for_all { Vec::new() } else { selection.nodes.iter().map(|node| node.get()).collect() };
+        logged = Some(part.log_purge(&order, ids).await);
     }
     let warning =
         logged.clone().and_then(Result::err).map(|why| format!("absent nodes will miss this purge: {why}"));
-    let (reports, mut all) = mpsc::channel(nodes.len());
-    // The other nodes need no list of ids.
-    let order = Order { nodes: String::new(), ..order.clone() };
-    tokio::spawn(Arc::clone(part).deliver(Selection { nodes, is_by_id }, order, logged, reports));
+    let (reports, mut all) = mpsc::channel(selection.nodes.len());
+    tokio::spawn(Arc::clone(part).deliver(selection, order, logged, reports));
     let line = move |report| {
         serde_json::to_string(&Report { warning: warning.clone(), ..report }).map(|line| line + "\n")
     };
@@ -174,6 +188,19 @@ pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, part: Arc
 }
 
 impl ContentPart {
+    /// Gives a purge to the nodes that answer, without logging it. Returns whether it has removed anything. If the order is then sent
+    /// again, each node repeats its report.
+    async fn try_purge(self: &Arc<Self>, selection: &Selection, order: &Order) -> bool {
+        let (reports, mut all) = mpsc::channel(selection.nodes.len());
+        tokio::spawn(Arc::clone(self).deliver(selection.clone(), order.clone(), None, reports));
+        while let Some(report) = all.recv().await {
+            if report.done > 0 {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Gives an order to its nodes, and reports those that miss it. `logged` is the result of logging a purge.
     async fn deliver(
         self: Arc<Self>,

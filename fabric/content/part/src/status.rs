@@ -75,6 +75,8 @@ pub(crate) struct Whereabouts {
 #[derive(Deserialize)]
 struct Asked {
     name: String,
+    /// The query of the URL, for an HTTP origin.
+    query: Option<String>,
 }
 
 pub(crate) fn router(part: Arc<ContentPart>) -> Router {
@@ -83,13 +85,14 @@ pub(crate) fn router(part: Arc<ContentPart>) -> Router {
         .route("/api/content/get", post(jobs::get))
         .route("/api/content/pin", post(jobs::pin))
         .route("/api/content/describe", get(describe))
+        .route("/api/content/locate", get(jobs::locate::locate))
         .route("/api/content/cached", get(cached).post(cached))
         .route("/api/content/forget", post(jobs::forget))
         .with_state(part)
 }
 
 async fn whereabouts(State(part): State<Arc<ContentPart>>, Query(asked): Query<Asked>) -> Response {
-    match part.whereabouts(&asked.name).await {
+    match part.whereabouts(&asked).await {
         Ok(found) => Json(found).into_response(),
         Err(text) => (StatusCode::NOT_FOUND, format!("{text}\n")).into_response(),
     }
@@ -223,13 +226,14 @@ impl ContentPart {
         self.web.fills().into_iter().chain([self.files.fill()]).chain(trees).chain(index)
     }
 
-    /// Returns the object under whose name nodes cache a file.
-    async fn object_of(&self, name: NameRef<'_>) -> Result<Object, String> {
-        let path: String = name
+    /// Returns the object under whose name nodes cache a file. `suffix` is the end of its URL that a name cannot hold.
+    async fn object_of(&self, name: NameRef<'_>, suffix: &str) -> Result<Object, String> {
+        let mut path: String = name
             .components()
             .skip(1)
             .map(|part| format!("/{}", percent_encode(part.value(), UNRESERVED)))
             .collect();
+        path += suffix;
         if let Some(request) = self.frontend.web_request(&path)
             && let Some(cacheable) = self.web.object(&request).await
         {
@@ -254,13 +258,15 @@ impl ContentPart {
         object(name, file).map_err(|error| error.to_string())
     }
 
-    async fn whereabouts(&self, name: &str) -> Result<Whereabouts, String> {
+    async fn whereabouts(&self, Asked { name, query }: &Asked) -> Result<Whereabouts, String> {
+        let slash = if name.ends_with('/') { "/" } else { "" };
+        let suffix = query.as_ref().map_or_else(|| slash.to_owned(), |query| format!("{slash}?{query}"));
         let name: Name = name.parse().map_err(|error| format!("`{name}` is no name: {error}"))?;
         let name = name.as_name();
         if !name.starts_with(self.files.root().as_name()) {
             return Err(format!("{name} is no file: names of files begin with {}", self.files.root()));
         }
-        let object = self.object_of(name).await?;
+        let object = self.object_of(name, &suffix).await?;
         let holdings = self.census(&object.name).await;
         let copies = holdings.iter().map(|(node, holding)| (node.to_string(), holding.chunks)).collect();
         let in_memory = holdings.iter().filter(|(_, holding)| holding.is_in_memory);

@@ -14,10 +14,11 @@ use std::time::Duration;
 use axum::http::{HeaderMap, Method, StatusCode};
 use fabric_web::Place;
 use node_part::BoxError;
+use node_part::terminal::say_error;
 use percent_encoding::utf8_percent_encode;
 
 use super::client::{Client, Headers};
-use super::{GetOptions, encode, refusal};
+use super::{GetOptions, Location, encode, refusal};
 use crate::UNRESERVED;
 use crate::jobs::describe::Description;
 
@@ -129,11 +130,17 @@ impl OriginClient {
 }
 
 /// Returns the files that the path of a command stands for.
-pub(super) fn expand(options: &GetOptions, description: Option<Description>) -> Result<Collection, BoxError> {
-    let (name, path) = split(&options.path);
+pub(super) fn expand(
+    options: &GetOptions,
+    location: &Location,
+    description: Option<Description>,
+) -> Result<Collection, BoxError> {
+    let (name, path) = split(&location.path);
     let origin = || OriginClient::new(options, name);
     let collection = match description {
         Some(Description::Folder) => Some(folder::expand(&origin()?, path)?),
+        // A URL with a query stands for one response.
+        Some(Description::Http(_)) if location.query.is_some() => None,
         Some(Description::Http(server)) => match server.kind.as_str() {
             "registry" if image::is_image(path) => {
                 Some(image::expand(origin()?, server.url.parse::<Place>()?, path, &options.platforms)?)
@@ -144,10 +151,10 @@ pub(super) fn expand(options: &GetOptions, description: Option<Description>) -> 
         },
         Some(Description::File) | None => None,
     };
-    let files = vec![File { path: encode(&options.path), length: None }];
+    let files = vec![File { path: location.target(), length: None }];
     let collection = collection.unwrap_or_else(|| Collection::new(files, options.given_headers()));
     if collection.files.is_empty() {
-        return Err(format!("{} has no files", options.path).into());
+        return Err(format!("{} has no files", location.path).into());
     }
     Ok(collection)
 }
@@ -158,8 +165,8 @@ pub(super) fn prefixes(whole: &str, description: Option<Description>) -> Result<
         return Ok(vec![whole.to_owned()]);
     };
     if server.url.is_empty() {
-        eprintln!(
-            "warning: no node tells the kind of this origin, so the path is not read as an image or a model"
+        say_error(
+            "warning: no node tells the kind of this origin, so the path is not read as an image or a model",
         );
     }
     let more = match server.kind.as_str() {

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::HumanBytes;
+use node_part::admin::{Admin, NodeNames};
 use parking_lot::Mutex;
 
 use super::collections::{self, Collection, File};
 use super::progress::Progress;
-use super::{GetOptions, NodeOptions, encode};
+use super::{GetOptions, Location, NodeOptions, encode};
+use crate::jobs::describe::Description;
 use crate::jobs::{Report, UNCACHEABLE};
 
 /// Files that are ordered at a time. All nodes work on the same few, so that each spreads from node to node.
@@ -24,9 +26,10 @@ const MAX_PIN_S: u64 = 365 * 24 * 3600;
 #[derive(Debug, Args)]
 pub struct ForgetOptions {
     /// A file such as models/llama/weights.bin, a folder, a model, the repository of an image, or a whole origin.
+    /// A URL at a node or at the origin works too.
     #[arg(value_name = "PATH")]
     pub path: String,
-    /// The nodes that forget it: `all`, a zone such as zone:fra/row1, or ids such as 1,2a.
+    /// The nodes that forget it: `all`, a zone such as zone:fra/row1, or ids or names such as 1,2a,cache-3.
     #[arg(long, value_name = "NODES", default_value = "all")]
     pub nodes: String,
     #[command(flatten)]
@@ -43,13 +46,18 @@ pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
 /// Removes the copies of files from nodes.
 ///
 /// # Errors
-/// If a node may still have a copy.
+/// If the origin is unknown, or a node may still have a copy.
 pub fn forget(options: &ForgetOptions) -> Result<(), Box<dyn Error>> {
     let admin = options.node.admin.client();
+    let nodes = resolve_nodes(&admin, &options.nodes)?;
+    let mut paths = Vec::new();
+    for location in Location::find_all(&admin, &options.path)? {
+        paths.extend(paths_to_purge(&options.node, &location.path)?);
+    }
     let mut progress = Progress::hidden();
-    for path in collections::prefixes(&options.path, options.node.describe(&options.path))? {
+    for path in paths {
         let file = File { path: encode(&path), length: None };
-        let query = [("path", file.path.clone()), ("nodes", options.nodes.clone())];
+        let query = [("path", file.path.clone()), ("nodes", nodes.clone())];
         admin.post_lines("/api/content/forget", &query, |line| {
             progress.finish(&file, serde_json::from_str(line)?);
             Ok(())
@@ -62,18 +70,44 @@ pub fn forget(options: &ForgetOptions) -> Result<(), Box<dyn Error>> {
     })
 }
 
+/// Returns the paths that `forget` purges for `ORIGIN/PATH`.
+fn paths_to_purge(node: &NodeOptions, whole: &str) -> Result<Vec<String>, Box<dyn Error>> {
+    // A purge covers all queries of a path.
+    let (path, query) = whole.split_once('?').unwrap_or((whole, ""));
+    let description = node.describe(path)?;
+    // The `?` may also belong to the name of a file. But parameters may be credentials, which must not reach the log of purges.
+    let has_parameters = query.contains('=') && matches!(description, Some(Description::Http(_)));
+    let mut paths = collections::prefixes(path, description)?;
+    if path != whole && !has_parameters {
+        paths.push(whole.to_owned());
+    }
+    Ok(paths)
+}
+
+/// Replaces the names in the value of `--nodes` with ids.
+fn resolve_nodes(admin: &Admin, nodes: &str) -> Result<String, Box<dyn Error>> {
+    if nodes == "all" || nodes.starts_with("zone:") {
+        return Ok(nodes.to_owned());
+    }
+    let names = NodeNames::fetch(admin)?;
+    let ids = nodes.split(',').map(|node| names.resolve(node.trim()).map(|id| id.to_string()));
+    Ok(ids.collect::<Result<Vec<_>, _>>()?.join(","))
+}
+
 /// Brings a file, or all files of a collection, to `nodes`.
-pub(super) fn prefetch(options: &GetOptions, nodes: &str) -> Result<(), Box<dyn Error>> {
-    let description = options.node.describe(&options.path);
+pub(super) fn prefetch(options: &GetOptions, location: &Location, nodes: &str) -> Result<(), Box<dyn Error>> {
+    let nodes = &resolve_nodes(&options.node.admin.client(), nodes)?;
+    let description = options.node.describe(&location.path)?;
     if description.is_none() && (options.pin.is_some() || !options.headers.is_empty()) {
-        // Tells if the node does not answer at all.
+        // Tells if the node has no [content].
         options.node.listener()?;
         return Err(
             "the node at --admin is of an earlier release: ask a newer node, or use that release's binary"
                 .into(),
         );
     }
-    let collection = collections::expand(options, description).map_err(|error| error.to_string())?;
+    let collection =
+        collections::expand(options, location, description).map_err(|error| error.to_string())?;
     let progress = Mutex::new(Progress::new(&collection.files)?);
     let job = Job { options, nodes, collection: &collection, progress };
     let files = Mutex::new(collection.files.iter());

@@ -8,7 +8,7 @@ use httpdate::fmt_http_date;
 use indicatif::HumanBytes;
 use node_part::terminal::{say, say_error};
 
-use super::{PathOptions, encode};
+use super::{Location, PathOptions, encode};
 use crate::http::CachedEntry;
 use crate::jobs::describe::Description;
 use crate::server::frontend::Listed;
@@ -18,16 +18,16 @@ use crate::server::frontend::Listed;
 /// # Errors
 /// If the node does not list it.
 pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
-    if let Some(Description::Http(_)) = options.node.describe(&options.path) {
-        return list_cached(options);
+    let path = Location::find(&options.node.admin.client(), &options.path)?.path;
+    if let Some(Description::Http(_)) = options.node.describe(&path)? {
+        return list_cached(options, &path);
     }
-    let folder = format!("{}/", encode(&options.path).trim_end_matches('/'));
+    let folder = format!("{}/", encode(&path).trim_end_matches('/'));
     let accept = vec![("accept".to_owned(), "application/json".to_owned())];
     let response = options.node.client()?.get(&folder, &accept)?;
     let url = response.url().clone();
-    let entries: Vec<Listed> = serde_json::from_reader(BufReader::new(response)).map_err(|_| {
-        format!("{} belongs to an HTTP server, whose lists are for browsers: open {url}", options.path)
-    })?;
+    let entries: Vec<Listed> = serde_json::from_reader(BufReader::new(response))
+        .map_err(|_| format!("{path} belongs to an HTTP server, whose lists are for browsers: open {url}"))?;
     if options.json {
         say(format_args!("{}", serde_json::to_string(&entries)?));
         return Ok(());
@@ -39,9 +39,9 @@ pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn list_cached(options: &PathOptions) -> Result<(), Box<dyn Error>> {
+fn list_cached(options: &PathOptions, path: &str) -> Result<(), Box<dyn Error>> {
     let admin = options.node.admin.client();
-    let query = [("path", encode(&options.path))];
+    let query = [("path", encode(path))];
     let entries: Vec<CachedEntry> = admin.post("/api/content/cached", &query).or_else(|refusal| {
         admin
             .get("/api/content/cached", &query)

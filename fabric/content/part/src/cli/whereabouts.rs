@@ -6,10 +6,11 @@ use std::error::Error;
 use indicatif::HumanBytes;
 use node_part::admin::Admin;
 use node_part::terminal::say;
-use percent_encoding::{percent_decode_str, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::location::{Location, parse_url};
 use super::{NAMED, PathOptions};
 use crate::status::Whereabouts;
 
@@ -31,15 +32,18 @@ struct Member {
 /// # Errors
 /// If there is no such file.
 pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
-    let path = utf8_percent_encode(options.path.trim_start_matches('/'), NAMED).to_string();
-    let as_path = || copies_of_file(options, format!("/files/{path}"));
-    let as_name = match path.split_once('/') {
-        Some(("mc", _)) => server_of_key,
-        Some(("files", _)) => copies_of_file,
-        _ => return as_path(),
-    };
+    let location = Location::find(&options.node.admin.client(), &options.path)?;
+    let as_path = || copies_of_file(options, &location);
+    let path = location.path.trim_start_matches('/');
+    let Some((root @ ("mc" | "files"), rest)) = path.split_once('/') else { return as_path() };
+    if parse_url(&options.path).is_some() {
+        return as_path();
+    }
     // An origin may be called `files` or `mc`, as the roots of names are. Names begin with a slash, so that decides which is tried first.
-    let as_name = || as_name(options, format!("/{path}"));
+    let as_name = || match root {
+        "mc" => server_of_key(options, format!("/{}", utf8_percent_encode(path, NAMED))),
+        _ => copies_of_file(options, &Location { path: rest.to_owned(), query: None }),
+    };
     if options.path.starts_with('/') {
         as_name().or_else(|error| as_path().map_err(|_| error))
     } else {
@@ -52,18 +56,19 @@ pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     }
 }
 
-fn copies_of_file(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
+fn copies_of_file(options: &PathOptions, location: &Location) -> Result<(), Box<dyn Error>> {
     let admin = options.node.admin.client();
-    let path =
-        percent_decode_str(name.strip_prefix("/files").unwrap_or(&name)).decode_utf8_lossy().into_owned();
-    let found: Whereabouts = admin.get("/api/content/where", &[("name", name)])?;
+    let name = format!("/files/{}", utf8_percent_encode(location.path.trim_start_matches('/'), NAMED));
+    let mut parameters = vec![("name", name)];
+    parameters.extend(location.query.clone().map(|query| ("query", query)));
+    let found: Whereabouts = admin.get("/api/content/where", &parameters)?;
     if options.json {
         say(format_args!("{}", serde_json::to_string(&found)?));
         return Ok(());
     }
     let (listen, has_tls) = options.node.listener()?;
     let scheme = if has_tls { "https" } else { "http" };
-    say(format_args!("{scheme}://{listen}{path}  {}", HumanBytes(found.length)));
+    say(format_args!("{scheme}://{listen}{}  {}", location.target(), HumanBytes(found.length)));
     let names = node_names(&admin);
     let name_of = |node: &String| names.get(node).unwrap_or(node).clone();
     for node in &found.origins {

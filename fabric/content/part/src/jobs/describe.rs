@@ -65,7 +65,8 @@ impl ContentPart {
         })
     }
 
-    async fn find_server(&self, origin: NameRef<'_>) -> Option<Server> {
+    /// Returns the settings of the HTTP origin `/files/ORIGIN`, from this node or from one that has it.
+    pub(super) async fn find_server(&self, origin: NameRef<'_>) -> Option<Server> {
         match self.own_server(origin) {
             Some(server) => Some(server),
             None => self.ask_for_server(origin).await,

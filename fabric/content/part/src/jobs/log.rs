@@ -50,10 +50,7 @@ impl ContentPart {
         if self.neighbours.endpoint().is_err() && self.racks().len() == 1 {
             return Ok(());
         }
-        // A purge covers all queries, and a query may contain a signature.
-        let path = order.path.split('?').next().unwrap_or_default().to_owned();
-        super::purge::name_of(&path).map_err(|error| error.to_string())?;
-        let purge = Purge { id: order.purge_id, path, nodes };
+        let purge = Purge { id: order.purge_id, path: order.path.clone(), nodes };
         self.update_log(|log| log.append(purge.clone())).await.map_err(|error| error.to_string())
     }
 

@@ -11,7 +11,7 @@ use crate::ContentPart;
 /// How long a job waits for the list of nodes after a start.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) struct Selection {
     /// Never empty.
     pub(super) nodes: BTreeSet<NodeId>,
@@ -36,12 +36,21 @@ impl Selection {
                 false => Ok(Self { nodes, is_by_id: false }),
             };
         }
-        let nodes = text.split(',').map(|id| id.trim().parse()).collect::<Result<_, _>>().map_err(|_| {
-            format!(
-                "`{}` names no nodes: give `all`, a zone such as `zone:fra/row1`, or ids such as `1,2a`",
-                text.escape_debug()
-            )
-        })?;
+        let nodes = text
+            .split(',')
+            .map(|id| id.trim().parse())
+            .collect::<Result<BTreeSet<NodeId>, _>>()
+            .map_err(|_| {
+                format!(
+                    "`{}` names no nodes: give `all`, a zone such as `zone:fra/row1`, or ids such as `1,2a`",
+                    text.escape_debug()
+                )
+            })?;
+        if let Some(node) = nodes.iter().find(|node| !racks.contains_key(node)) {
+            return Err(format!(
+                "the directory does not know node {node}; `smartswitch status --all` lists the nodes"
+            ));
+        }
         Ok(Self { nodes, is_by_id: true })
     }
 }
@@ -50,7 +59,7 @@ impl ContentPart {
     /// Waits for the list of nodes if `selection` needs it. Without the list, a job for all nodes would succeed on this one alone.
     pub(super) async fn await_list_of_nodes(&self, selection: &str) -> Result<(), String> {
         let Some(directory) = &self.directory else { return Ok(()) };
-        let needs_list = selection == "all" || selection.starts_with("zone:");
+        let needs_list = selection.parse() != Ok(self.node);
         if !needs_list || directory.knows_fleet() {
             return Ok(());
         }
@@ -88,7 +97,8 @@ mod tests {
             ("zone:fra", Some(vec![1, 2])),
             ("zone:/fra/1/", Some(vec![1])),
             ("zone:frankfurt", Some(vec![3])),
-            ("2, a,2", Some(vec![2, 10])),
+            ("2, 03,2", Some(vec![2, 3])),
+            ("2,a", None),
             ("zone:fr", None),
             ("zone:", None),
             ("", None),

@@ -24,6 +24,29 @@ pub(super) fn name_of(path: &str) -> Result<Name, BoxError> {
 }
 
 impl ContentPart {
+    /// Returns an error message if a path has an unknown origin, or looks like a pattern. Such a purge must find a cached file to succeed:
+    /// an origin may have been removed, and a name may contain `*`.
+    pub(super) fn likely_mistake(&self, path: &str) -> Option<String> {
+        let name = origin::name(path).ok()?;
+        let name = name.as_name();
+        let origin = name.components().nth(1)?.value();
+        if self.frontend.web_request(path).is_none() && !self.files.origins().contains(origin) {
+            let origin = String::from_utf8_lossy(origin);
+            if self.neighbours.is_waiting() {
+                return Some(format!(
+                    "this node has no origin `{origin}`, and has not reached the directory"
+                ));
+            }
+            return Some(format!("no node has an origin `{origin}`; `smartswitch ls` lists the origins"));
+        }
+        if name.components().any(|part| part.value().contains(&b'*')) {
+            return Some(
+                "no cached file has this path, and `*` is no wildcard: give a file or a folder".to_owned(),
+            );
+        }
+        None
+    }
+
     /// Executes a purge unless that is done already, because it comes both as an order and from the log. The id 0 is always executed.
     pub(super) async fn purge_once(&self, id: u64, path: &str) -> Result<u64, BoxError> {
         if id == 0 {

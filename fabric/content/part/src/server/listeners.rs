@@ -127,6 +127,11 @@ impl Listeners {
         self.open.values().find(|open| open.settings.borrow().origin.is_none()).map(|open| open.address)
     }
 
+    /// Returns the origin that has an address with this port for itself.
+    pub(crate) fn origin_at(&self, port: u16) -> Option<Arc<str>> {
+        self.open.values().find(|open| open.address.port() == port)?.settings.borrow().origin.clone()
+    }
+
     /// Whether the address for all origins has TLS.
     pub(crate) fn shared_has_tls(&self) -> bool {
         self.open
