@@ -1,140 +1,109 @@
-//! A balancer as another client. It observes the directory and acts some time later, when the observation may
-//! be outdated. Several may be active at the same time.
+//! Runs the product's balancer on each node that believes that it leads the first shard. Its requests arrive some time after its
+//! survey, which may be outdated by then. Several balancers may be active at the same time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use naming::NodeId;
-use naming_directory::ShardId;
-use naming_directory::balance::{self, Action, Learner, Node, Standing, Step, Stray, View};
-use naming_directory::group::{MemberChange, Status};
+use naming_directory::balance::{self, Step};
+use naming_directory_client::balance::{Observer, StepRequest, Survey};
+use naming_directory_transport::{control, wire};
 
-use crate::faults;
+use crate::host::Host;
 use crate::world::{Event, Micros, Shard, World};
+use crate::{faults, start};
 
 /// The number of racks.
 const RACKS: u64 = 3;
-/// The lag in entries up to which a member counts as current.
-const MAX_LAG: u64 = 20;
-/// The longest time between an observation and its action.
+/// The longest time between a survey and its request.
 const MAX_DELAY_MICROS: usize = 300_000;
+/// A balancer's clock runs so many times faster than its node's, so that its timeouts fit into a run.
+const CLOCK_SPEEDUP: u32 = 30;
+/// The time on that clock after which a silent voter is replaced. The guess is always wrong, because each node returns.
+const REPLACE_AFTER: Duration = Duration::from_secs(5);
 
-/// A decision with the state that it was based on.
+/// A balancer's decision.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
+    balancer: NodeId,
     step: Step,
-    voters: BTreeSet<NodeId>,
-    /// The last entry that the leader had applied.
-    applied: u64,
+    request: StepRequest,
 }
 
-/// Observes the directory and decides.
+/// Lets each balancer survey the nodes and decide.
 pub(crate) fn look(world: &mut World) {
-    let mut shards = BTreeMap::new();
-    let mut applied = BTreeMap::new();
-    for shard in [Shard(0), Shard(1)] {
-        let Some(leader) = faults::leader(world, shard) else { continue };
-        let Some(status) = status(world, leader, shard) else { continue };
-        applied.insert(id_of(shard), status.applied);
-        shards.insert(id_of(shard), view_of(world, shard, &status));
+    for node in world.ctx.settings.nodes.clone() {
+        let Some(host) = world.hosts.get_mut(&node) else { continue };
+        if host.live(Shard(0)).is_some_and(|live| live.replica.group().term_led().is_some()) {
+            decide(world, node);
+        } else {
+            host.observer = None;
+        }
     }
-    let replicas = *world.ctx.random.pick(&[3, 3, 5]);
-    let Some(step) = balance::next_step(&View { nodes: nodes(world), shards: shards.clone() }, replicas)
-    else {
-        return;
-    };
-    let voters = shards.remove(&step.shard).unwrap_or_default().voters;
-    let plan = Plan { step, voters, applied: applied.get(&step.shard).copied().unwrap_or_default() };
-    let delay = world.ctx.random.below(MAX_DELAY_MICROS) as Micros;
-    world.ctx.after(delay, Event::Balance(plan));
 }
 
-/// Acts on a decision.
-pub(crate) fn act(world: &mut World, plan: &Plan) -> Result<(), String> {
-    let Step { shard, action, reason } = plan.step;
-    let shard = Shard(shard.0 as usize - 1);
-    if let Action::Retire(node) = action {
-        let Some(host) = world.hosts.get_mut(&node).filter(|host| host.up) else { return Ok(()) };
-        if host.retire(shard, plan.applied, &mut world.ctx) {
-            world.ctx.tally.retired += 1;
+fn decide(world: &mut World, balancer: NodeId) {
+    let survey = survey(world, balancer);
+    let replicas = *world.ctx.random.pick(&[3, 3, 5]);
+    let Some(host) = world.hosts.get_mut(&balancer) else { return };
+    let now = clock(host, world.ctx.now);
+    let observer = host.observer.get_or_insert_with(|| Observer::new(Some(REPLACE_AFTER)));
+    let view = observer.view(&survey, now);
+    let Some(step) = balance::next_step(&view, replicas) else { return };
+    let request = observer.request(&view, step.shard, step.action);
+    let delay = world.ctx.random.below(MAX_DELAY_MICROS) as Micros;
+    world.ctx.after(delay, Event::Balance(Plan { balancer, step, request }));
+}
+
+fn survey(world: &mut World, balancer: NodeId) -> Survey {
+    let nodes = world.ctx.settings.nodes.clone();
+    let answers = start::describe_all(world, balancer, nodes);
+    let mut survey = Survey { answers, ..Survey::default() };
+    // A node registers once it takes part in the directory or may be added to it.
+    for host in world.hosts.values().filter(|host| host.up) {
+        if host.beginning.as_ref().is_none_or(|beginning| beginning.waiting().joins) {
+            let rack = format!("r{}", host.id.get() % RACKS).parse().unwrap_or_default();
+            survey.registered.insert(host.id, rack);
         }
+    }
+    survey
+}
+
+/// Delivers the request of a decision.
+pub(crate) fn act(world: &mut World, plan: &Plan) -> Result<(), String> {
+    let Step { shard: id, action, reason } = plan.step;
+    let shard = Shard::of(id);
+    let receiver = match plan.request {
+        StepRequest::Retire { node, .. } => Some(node),
+        _ => faults::leader(world, shard),
+    };
+    let Some(host) = receiver.and_then(|node| world.hosts.get_mut(&node)) else { return Ok(()) };
+    let Some(live) = host.live(shard) else { return Ok(()) };
+    let is_done = match &plan.request {
+        StepRequest::TransferLeader(to) => {
+            control::transfer_leader(&mut live.replica, wire::TransferLeader { to: to.get() }).is_ok()
+        }
+        StepRequest::ChangeMembers(change) => {
+            control::change_members(&mut live.replica, plan.balancer, change).is_ok()
+        }
+        StepRequest::Retire { through, .. } => host.retire(shard, *through, &mut world.ctx),
+    };
+    host.drive(shard, &mut world.ctx)?;
+    if !is_done {
         return Ok(());
     }
-    let Some(leader) = faults::leader(world, shard) else { return Ok(()) };
-    let Some(host) = world.hosts.get_mut(&leader) else { return Ok(()) };
-    let Some(live) = host.live(shard) else { return Ok(()) };
-    let taken = match action {
-        Action::Lead(node) => live.replica.transfer_leader(node).is_ok(),
-        _ if live.replica.group().members().voters != plan.voters => false,
-        action => live.replica.change_members(&changes_of(action)).is_ok(),
-    };
-    if taken {
-        world.ctx.tally.balanced += 1;
-        world.ctx.note(|| format!("shard {}: {action}: {reason}", shard.0));
+    match plan.request {
+        StepRequest::Retire { .. } => world.ctx.tally.retired += 1,
+        _ => world.ctx.tally.balanced += 1,
     }
-    host.drive(shard, &mut world.ctx)
-}
-
-fn changes_of(action: Action) -> Vec<MemberChange> {
-    match action {
-        Action::Add(node) => vec![MemberChange::AddLearner(node)],
-        Action::Promote { node, instead_of } => {
-            let old = instead_of.map(MemberChange::Remove);
-            [MemberChange::AddVoter(node)].into_iter().chain(old).collect()
-        }
-        Action::Drop(node) => vec![MemberChange::Remove(node)],
-        Action::Lead(_) | Action::Retire(_) => Vec::new(),
+    world.ctx.note(|| format!("shard {}: {action}: {reason}", shard.0));
+    let Some(host) = world.hosts.get_mut(&plan.balancer) else { return Ok(()) };
+    let now = clock(host, world.ctx.now);
+    if let Some(observer) = &mut host.observer {
+        observer.note(id, action, now);
     }
+    Ok(())
 }
 
-fn id_of(shard: Shard) -> ShardId {
-    ShardId(shard.0 as u64 + 1)
-}
-
-fn status(world: &mut World, node: NodeId, shard: Shard) -> Option<Status> {
-    let host = world.hosts.get_mut(&node).filter(|host| host.up)?;
-    Some(host.live(shard)?.replica.group().status())
-}
-
-fn nodes(world: &mut World) -> BTreeMap<NodeId, Node> {
-    let ids = world.ctx.settings.nodes.clone();
-    let node = |id: NodeId| {
-        let standing = match world.hosts.get(&id).is_some_and(|host| host.up) {
-            true => Standing::Here,
-            // A wrong guess: the node will return.
-            false if world.ctx.random.one_in(2) => Standing::Gone,
-            false => Standing::Silent,
-        };
-        let rack = format!("r{}", id.get() % RACKS).parse().ok();
-        (id, Node { rack, standing, accepts: true })
-    };
-    ids.into_iter().map(node).collect()
-}
-
-fn view_of(world: &mut World, shard: Shard, leader: &Status) -> balance::Shard {
-    let near = |matched: u64| leader.last_index.saturating_sub(matched) <= MAX_LAG;
-    let current = leader
-        .progress
-        .iter()
-        .filter(|progress| progress.active && !progress.snapshot && near(progress.matched));
-    let current: BTreeSet<NodeId> = current.map(|progress| progress.node).chain([leader.id]).collect();
-    let learner = |node: &NodeId| if current.contains(node) { Learner::Ready } else { Learner::Coming };
-    let members = leader.members.all();
-    let ids = world.ctx.settings.nodes.clone();
-    let is_stray = |id: &NodeId| {
-        let status = status(world, *id, shard).filter(|_| !members.contains(id));
-        status.is_some_and(|status| {
-            status.last_index > 0 && status.term <= leader.term && status.last_index <= leader.applied
-        })
-    };
-    let strays: Vec<NodeId> = ids.into_iter().filter(is_stray).collect();
-    balance::Shard {
-        names: 1,
-        leader: Some(leader.id),
-        voters: leader.members.voters.clone(),
-        learners: leader.members.learners.iter().map(|node| (*node, learner(node))).collect(),
-        joint: leader.members.is_joint(),
-        strays: strays.into_iter().map(|node| (node, Stray::Due)).collect(),
-        too_old: Default::default(),
-        current,
-    }
+fn clock(host: &Host, now: Micros) -> Duration {
+    host.clock(now) * CLOCK_SPEEDUP
 }

@@ -19,7 +19,7 @@ pub(crate) const NAMES: usize = 6;
 const SHARED: usize = 2;
 /// The number of nodes that clients publish for.
 const HOLDERS: usize = 3;
-/// The time after which a client tries another node.
+/// The time after which a client tries another node. It waits for four syncs more.
 const TIMEOUT_MICROS: u64 = 250_000;
 /// The number of tries after which a client gives up. The outcome stays unknown.
 const MAX_TRIES: u32 = 40;
@@ -176,7 +176,8 @@ impl Client {
         };
         let request = Request { client: self.id, attempt: self.attempt, shard: work.shard, body };
         ctx.request(self.target, request);
-        ctx.after(TIMEOUT_MICROS, Event::ClientTimeout { client: self.id, attempt: self.attempt });
+        let timeout = TIMEOUT_MICROS + 4 * ctx.min_sync_micros();
+        ctx.after(timeout, Event::ClientTimeout { client: self.id, attempt: self.attempt });
     }
 
     pub(crate) fn timeout(&mut self, attempt: u64, ctx: &mut Context) {

@@ -12,12 +12,16 @@ use naming_directory::group::{
 use naming_directory::log::{Base, HardState, Log, Members, Record};
 use naming_directory::replica::{Output, Replica, RequestId, SplitOff};
 use naming_directory::{Position, proto};
+use naming_directory_client::balance::Observer;
+use naming_directory_transport::beginning::{Beginning, StoreId};
+use naming_directory_transport::wire;
 
 use crate::broken::Broken;
 use crate::clients::{Answer, Body, Request, read};
 use crate::disk::Disk;
 use crate::invariants::Seen;
 use crate::network::Micros;
+use crate::start::Identity;
 use crate::world::{Context, Event, Shard, TICK_MICROS};
 
 /// The length of the changes that each state remembers.
@@ -57,6 +61,8 @@ pub(crate) enum HostEvent {
         chunks: Vec<Vec<u8>>,
     },
     Request(Request),
+    /// The answers to a round of questions of a node with a new store.
+    Answers(Vec<(NodeId, wire::Description)>),
 }
 
 pub(crate) struct Host {
@@ -70,6 +76,11 @@ pub(crate) struct Host {
     clock_rate: u64,
     /// The longest duration of a sync.
     pub(crate) sync_micros: Micros,
+    pub(crate) identity: Identity,
+    /// Set while the node runs with a store that never had a shard.
+    pub(crate) beginning: Option<Beginning>,
+    /// The memory of the node's balancer, while the node leads the first shard.
+    pub(crate) observer: Option<Observer>,
     pub(crate) shards: BTreeMap<Shard, Slot>,
     requests: BTreeMap<u64, Request>,
     next_request: u64,
@@ -93,7 +104,7 @@ pub(crate) struct Live {
 }
 
 impl Host {
-    pub(crate) fn new(id: NodeId, clock_rate: u64) -> Self {
+    pub(crate) fn new(id: NodeId, store: StoreId, clock_rate: u64) -> Self {
         Self {
             id,
             life: 0,
@@ -101,6 +112,9 @@ impl Host {
             clock_offset: 0,
             clock_rate,
             sync_micros: 1_000,
+            identity: Identity::new(store),
+            beginning: None,
+            observer: None,
             shards: BTreeMap::new(),
             requests: BTreeMap::new(),
             next_request: 0,
@@ -145,6 +159,7 @@ impl Host {
                 if let Some(slot) = self.shards.get_mut(&shard) {
                     slot.disk.keep_snapshot(state.position(), chunks);
                 }
+                self.joined(ctx);
                 message.map_or(Ok(()), |message| self.step(shard, message, Some(state), ctx))
             }
             HostEvent::Synced { shard, batches } => self.synced(shard, batches, ctx),
@@ -157,6 +172,7 @@ impl Host {
                 self.drive(shard, ctx)
             }
             HostEvent::Request(request) => self.serve(request, ctx),
+            HostEvent::Answers(answers) => self.take_answers(&answers, ctx),
         }
     }
 
@@ -164,12 +180,13 @@ impl Host {
         self.life += 1;
         self.up = true;
         self.after(0, HostEvent::Tick, ctx);
+        self.begin(ctx);
         let shards: Vec<Shard> = self.shards.keys().copied().collect();
         shards.into_iter().try_for_each(|shard| self.open(shard, ctx))
     }
 
     /// Opens the replica on the shard's disk. An empty disk makes an empty replica.
-    fn open(&mut self, shard: Shard, ctx: &mut Context) -> Result<(), String> {
+    pub(crate) fn open(&mut self, shard: Shard, ctx: &mut Context) -> Result<(), String> {
         let (id, life) = (self.id, self.life);
         let fail = |problem: String| format!("node {id} cannot start: {problem}");
         let slot = self.shards.entry(shard).or_default();
@@ -198,6 +215,8 @@ impl Host {
     pub(crate) fn crash(&mut self, ctx: &mut Context) {
         ctx.note(|| format!("node {} crashes", self.id));
         self.up = false;
+        self.beginning = None;
+        self.observer = None;
         self.requests.clear();
         for slot in self.shards.values_mut() {
             slot.live = None;
@@ -231,6 +250,9 @@ impl Host {
         ctx: &mut Context,
     ) -> Result<(), String> {
         let message = Incoming::decode(bytes).map_err(|error| error.to_string())?;
+        if self.beginning.as_mut().is_some_and(|beginning| !beginning.admits(&message)) {
+            return Ok(());
+        }
         if self.retired.get(&shard).is_some_and(|retired| retired.precludes(&message)) {
             return Ok(());
         }
@@ -246,7 +268,7 @@ impl Host {
             ctx.deliver(1_000, message.from(), HostEvent::Report { shard, peer: self.id, delivered: false });
             return Ok(());
         };
-        let delay = ctx.random.below(200_000) as Micros;
+        let delay = ctx.snapshot_delay();
         let early = ctx.settings.broken == Broken::InstallsBeforeSync;
         if early {
             self.step(shard, message.clone(), Some(state), ctx)?;
@@ -374,7 +396,8 @@ impl Host {
             if ctx.settings.broken == Broken::SnapshotsBeforeSync {
                 live.replica.snapshot_taken(position);
             }
-            let (delay, chunks) = (ctx.random.below(200_000) as Micros, snapshot.collect());
+            let delay = ctx.snapshot_delay();
+            let chunks = snapshot.collect();
             self.after(delay, HostEvent::SnapshotDurable { shard, position, chunks }, ctx);
         }
         for (request, reply) in output.replies {
@@ -406,7 +429,7 @@ impl Host {
         if let Some((_, batches)) = live.unsynced.back().filter(|_| !live.syncing) {
             let batches = *batches;
             live.syncing = true;
-            let delay = 50 + ctx.random.below(self.sync_micros as usize) as Micros;
+            let delay = ctx.min_sync_micros() + ctx.random.below(self.sync_micros as usize) as Micros;
             self.after(delay, HostEvent::Synced { shard, batches }, ctx);
         }
         Ok(())

@@ -11,7 +11,8 @@
 //! | `disk` | a disk that loses records without a sync |
 //! | `network` | a network that loses, repeats, delays and reorders messages |
 //! | `faults` | injects faults |
-//! | `balancer` | moves replicas and leaders, based on outdated observations |
+//! | `start` | runs the product's rules for a node with a new store |
+//! | `balancer` | runs the product's balancer on outdated observations |
 //! | `clients` | clients that retry |
 //! | `invariants` | checks at every step |
 //! | [`broken`] | rules that can be broken on purpose |
@@ -33,6 +34,7 @@ mod network;
 pub mod overload;
 pub mod partition;
 pub mod restore;
+mod start;
 pub mod world;
 
 pub use broken::Broken;

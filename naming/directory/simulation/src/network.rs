@@ -36,7 +36,8 @@ impl Network {
         (0..copies).map(|_| self.delay(random)).collect()
     }
 
-    fn delay(&self, random: &mut Random) -> Micros {
+    /// The delay of a message that arrives.
+    pub(crate) fn delay(&self, random: &mut Random) -> Micros {
         let most = if random.below(1000) < self.late { 400_000 } else { 4_000 };
         100 + random.below(most) as Micros
     }

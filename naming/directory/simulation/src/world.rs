@@ -1,12 +1,14 @@
 //! A run of the simulation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use naming::NodeId;
+use naming_directory::ShardId;
 use naming_directory::group::{Config, Incoming, Outgoing, Role};
 use naming_directory::log::Members;
 use naming_directory::replica::Replica;
+use naming_directory_transport::beginning::StoreId;
 use serde::Serialize;
 use test_kit::copies::History;
 use test_kit::random::Random;
@@ -19,6 +21,7 @@ use crate::host::{Host, HostEvent};
 use crate::invariants::{Invariants, Seen};
 pub(crate) use crate::network::Micros;
 use crate::network::Network;
+use crate::start;
 
 /// The time at which the faults end.
 const TROUBLE_MICROS: Micros = 8_000_000;
@@ -28,6 +31,10 @@ const END_MICROS: Micros = 60_000_000;
 const CLIENTS: usize = 5;
 /// The duration of a tick.
 pub(crate) const TICK_MICROS: Micros = 15_000;
+/// The shortest sync of a fast disk.
+const FAST_SYNC_MICROS: Micros = 50;
+/// The shortest sync once all disks are slow. It is longer than the least election timeout, which is six ticks.
+const SLOW_SYNC_MICROS: Micros = 12 * TICK_MICROS;
 /// The number of nodes. A group begins with some of them.
 const NODES: u64 = 6;
 
@@ -40,6 +47,16 @@ impl Shard {
     pub(crate) fn next(self) -> Self {
         Self(self.0 + 1)
     }
+
+    /// The id of the shard in the balancer's view.
+    pub(crate) fn id(self) -> ShardId {
+        ShardId(ShardId::FIRST.0 + self.0 as u64)
+    }
+
+    /// The reverse of [`Self::id`].
+    pub(crate) fn of(id: ShardId) -> Self {
+        Self((id.0 - ShardId::FIRST.0) as usize)
+    }
 }
 
 /// An event.
@@ -49,6 +66,8 @@ pub(crate) enum Event {
     Start { host: NodeId },
     // An event for a running node. If `life` is set, a restart of the node cancels it.
     Host { host: NodeId, life: Option<u64>, event: HostEvent },
+    // A node with a new store asks other nodes, unless it has restarted.
+    Ask { host: NodeId, life: u64 },
     Answer { client: usize, attempt: u64, answer: Answer },
     ClientAct { client: usize },
     ClientTimeout { client: usize, attempt: u64 },
@@ -65,6 +84,12 @@ pub(crate) struct Settings {
     pub(crate) broken: Broken,
     trace: bool,
     pub(crate) nodes: Vec<NodeId>,
+    pub(crate) founders: BTreeSet<NodeId>,
+    /// The longest time that a disk takes for a snapshot.
+    max_snapshot_micros: usize,
+    /// The time from which all disks are slow, also after the end of the other faults.
+    slow_disks_from: Option<Micros>,
+    max_promotion_lag: u64,
     snapshot_entries: u64,
     retained_entries: u64,
     max_committed_bytes: u64,
@@ -73,11 +98,20 @@ pub(crate) struct Settings {
 
 impl Settings {
     fn new(seed: u64, broken: Broken, trace: bool, random: &mut Random) -> Self {
+        let nodes: Vec<NodeId> = (1..=NODES).filter_map(NodeId::new).collect();
+        // A group begins with one, three or five nodes.
+        let founders = nodes[..*random.pick(&[1, 3, 3, 5])].iter().copied().collect();
+        let slow_disks_from = random.one_in(5).then(|| random.below(TROUBLE_MICROS as usize) as Micros);
         Self {
             seed,
             broken,
             trace,
-            nodes: (1..=NODES).filter_map(NodeId::new).collect(),
+            nodes,
+            founders,
+            max_snapshot_micros: *random.pick(&[200_000, 200_000, 1_500_000]),
+            slow_disks_from,
+            // With the product's limit, the whole log of a young directory is within the lag.
+            max_promotion_lag: *random.pick(&[20, Config::new(NodeId::FIRST, 0).max_promotion_lag]),
             snapshot_entries: *random.pick(&[5, 40, 200]),
             retained_entries: *random.pick(&[0, 10, 100]),
             max_committed_bytes: *random.pick(&[1, 500, 1 << 20]),
@@ -93,7 +127,7 @@ impl Settings {
             max_append_bytes: self.max_append_bytes,
             max_inflight: 8,
             max_uncommitted_bytes: 64 << 10,
-            max_promotion_lag: 20,
+            max_promotion_lag: self.max_promotion_lag,
             read_timeout_ticks: 40,
             ..Config::new(id, 0)
         }
@@ -116,6 +150,8 @@ pub struct Report {
     pub member_changes: u64,
     pub balanced: u64,
     pub retired: u64,
+    pub joined: u64,
+    pub runs_with_slow_disks: u64,
     pub splits: u64,
     pub snapshots_taken: u64,
     pub snapshots_installed: u64,
@@ -136,6 +172,8 @@ impl std::ops::AddAssign for Report {
         self.member_changes += other.member_changes;
         self.balanced += other.balanced;
         self.retired += other.retired;
+        self.joined += other.joined;
+        self.runs_with_slow_disks += other.runs_with_slow_disks;
         self.splits += other.splits;
         self.snapshots_taken += other.snapshots_taken;
         self.snapshots_installed += other.snapshots_installed;
@@ -185,6 +223,19 @@ impl Context {
     /// Sends a node an event from outside. It also arrives after a restart.
     pub(crate) fn deliver(&mut self, delay: Micros, host: NodeId, event: HostEvent) {
         self.after(delay, Event::Host { host, life: None, event });
+    }
+
+    /// The shortest duration of a sync at this time.
+    pub(crate) fn min_sync_micros(&self) -> Micros {
+        match self.settings.slow_disks_from {
+            Some(from) if self.now >= from => SLOW_SYNC_MICROS,
+            _ => FAST_SYNC_MICROS,
+        }
+    }
+
+    /// Draws the time that it takes to make a snapshot durable.
+    pub(crate) fn snapshot_delay(&mut self) -> Micros {
+        self.min_sync_micros() + self.random.below(self.settings.max_snapshot_micros) as Micros
     }
 
     /// Prints an event if the run is traced.
@@ -248,7 +299,7 @@ impl Context {
                 | HostEvent::Staged { shard, .. }
                 | HostEvent::Synced { shard, .. }
                 | HostEvent::SnapshotDurable { shard, .. } => (*host, *shard) != (node, of),
-                HostEvent::Tick | HostEvent::Request(_) => true,
+                HostEvent::Tick | HostEvent::Request(_) | HostEvent::Answers(_) => true,
             }
         });
     }
@@ -307,14 +358,11 @@ impl World {
     fn new(seed: u64, broken: Broken, trace: bool) -> Self {
         let mut random = Random::new(seed);
         let settings = Settings::new(seed, broken, trace, &mut random);
-        // A group begins with one, three or five nodes.
-        let founders: Vec<NodeId> = settings.nodes[..*random.pick(&[1, 3, 3, 5])].to_vec();
-        let mut hosts: BTreeMap<NodeId, Host> =
-            settings.nodes.iter().map(|id| (*id, Host::new(*id, 950 + random.below(101) as u64))).collect();
-        for id in &founders {
-            if let Some(host) = hosts.get_mut(id) {
-                host.found(Members::of_voters(founders.iter().copied()));
-            }
+        let mut hosts = BTreeMap::new();
+        for id in settings.nodes.iter().copied() {
+            let store = StoreId::from_random(random.next());
+            let clock_rate = 950 + random.below(101) as u64;
+            hosts.insert(id, Host::new(id, store, clock_rate));
         }
         let clients = (0..CLIENTS).map(|client| Client::new(client, *random.pick(&settings.nodes))).collect();
         let ctx = Context {
@@ -334,13 +382,14 @@ impl World {
 
     fn run(&mut self) -> Result<Report, String> {
         for id in self.ctx.settings.nodes.clone() {
-            self.ctx.after(0, Event::Start { host: id });
+            let delay = self.ctx.random.below(100_000) as Micros;
+            self.ctx.after(delay, Event::Start { host: id });
         }
         for client in 0..CLIENTS {
             self.ctx.after(200_000, Event::ClientAct { client });
         }
         self.ctx.after(500_000, Event::Fault);
-        self.ctx.after(600_000, Event::Look);
+        self.ctx.after(200_000, Event::Look);
         while !self.is_over()? {
             let Some(((at, _), event)) = self.ctx.events.pop_first() else { break };
             self.ctx.now = at;
@@ -350,6 +399,7 @@ impl World {
         self.ctx.history.check()?;
         self.ctx.tally.answered = self.ctx.history.answered() as u64;
         self.ctx.tally.committed = self.ctx.invariants[0].last_committed();
+        self.ctx.tally.runs_with_slow_disks = self.ctx.settings.slow_disks_from.is_some().into();
         Ok(self.ctx.tally)
     }
 
@@ -367,6 +417,7 @@ impl World {
                     host.handle(event, ctx)?;
                 }
             }
+            Event::Ask { host, life } => start::ask(self, host, life),
             Event::Answer { client, attempt, answer } => {
                 self.clients[client].answered(attempt, answer, ctx)?
             }
@@ -383,12 +434,11 @@ impl World {
                 ctx.after(pause, Event::Fault);
                 faults::strike(self)?;
             }
-            Event::Look if ctx.now < TROUBLE_MICROS => {
-                let pause = 50_000 + ctx.random.below(200_000) as Micros;
+            Event::Look => {
+                let pause = 20_000 + ctx.random.below(120_000) as Micros;
                 ctx.after(pause, Event::Look);
                 balancer::look(self);
             }
-            Event::Look => {}
             Event::Balance(plan) => balancer::act(self, &plan)?,
             Event::Fault => {
                 ctx.calm = true;

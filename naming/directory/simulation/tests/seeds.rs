@@ -16,6 +16,7 @@ fn everything_holds() {
         ("crashes", report.crashes, 5),
         ("snapshots", report.snapshots_taken, 10),
         ("installed snapshots", report.snapshots_installed, 1),
+        ("nodes that joined", report.joined, 1),
         ("steps of the balancer", report.balanced, 3),
     ] {
         assert!(count >= least * seeds, "{what}: {count} in {seeds} runs");
@@ -27,6 +28,7 @@ fn everything_holds() {
         ("expired sessions", report.sessions_lost),
         ("transfers", report.transfers),
         ("changes of members", report.member_changes),
+        ("runs with slow disks", report.runs_with_slow_disks),
         ("splits", report.splits),
         ("replicas given up", report.retired),
     ] {
