@@ -74,6 +74,12 @@ pub(crate) fn retention_costs_no_later_match() {
 pub(crate) fn a_topic_with_records_is_not_hidden() {
     assert_eq!(read(NODE, "occupied"), ["own"]);
     assert!(smartswitch(&["stream", "status"]).contains("rename the view"));
+    let status =
+        std::process::Command::new(crate::smartswitch_binary().unwrap()).arg("status").output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&status.stdout).contains("FAULT: `occupied` is not served"),
+        "{status:?}"
+    );
 }
 
 pub(crate) fn consumers_wait_for_a_registry_that_is_away() {

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 use fabric_dataplane::io::PortId;
 use fabric_dpdk::{KernelError, KernelProgram, PortSpec, Ports, TrafficCounters};
+use node_part::retries::Retries;
 
 use crate::config::{Config, KernelPath};
 use crate::external;
@@ -22,6 +23,9 @@ pub(crate) struct Kernel {
     refused: Vec<String>,
     /// The stations that are always at one port, with their VLANs.
     pins: Pinned,
+    /// The reason why the program lacks some of `pins`.
+    pin_fault: Option<String>,
+    retries: Retries,
 }
 
 /// Runs `program` on the ports that can run it. Returns `None` if it fails, and workers can do its work.
@@ -62,8 +66,16 @@ impl Kernel {
         let (traffic, rules) = (program.traffic()?, program.memory("rules")?);
         external::kernel::write(rules, config.functions.iter().map(|function| &function.policy));
         let is_required = config.kernel_path == KernelPath::Require;
-        let mut kernel =
-            Self { program, traffic, rules, is_required, refused: Vec::new(), pins: pins.clone() };
+        let mut kernel = Self {
+            program,
+            traffic,
+            rules,
+            is_required,
+            refused: Vec::new(),
+            pins: pins.clone(),
+            pin_fault: None,
+            retries: Retries::default(),
+        };
         // If the map is too small, this fails while all ports still have the program of DPDK.
         kernel.pin_stations(names)?;
         Ok(kernel)
@@ -111,9 +123,18 @@ impl Kernel {
             .keys()
             .filter(|station| !pins.contains_key(station))
             .for_each(|(vlan, mac)| _ = self.program.unpin(*vlan, *mac));
-        if let Err(error) = self.pin_stations(names) {
-            tracing::warn!(%error, "the XDP program does not bind all servers to their ports; restart the node");
+        let fault = |error| {
+            format!("the XDP program does not bind all servers to their ports: {error}; restart the node")
+        };
+        self.pin_fault = self.pin_stations(names).err().map(fault);
+        if let Some(fault) = &self.pin_fault {
+            tracing::warn!("{fault}");
         }
+    }
+
+    /// Returns the changes that the program could not be given, each with a remedy.
+    pub(crate) fn faults(&self) -> impl Iterator<Item = String> {
+        self.pin_fault.clone().into_iter().chain(self.retries.faults())
     }
 
     fn pin_stations(&mut self, names: &[(String, PortSpec)]) -> Result<(), KernelError> {
@@ -124,8 +145,13 @@ impl Kernel {
 
     /// Tells the program which interfaces take its frames now.
     pub(crate) fn maintain(&mut self) {
-        if let Err(error) = self.check_interfaces() {
-            tracing::warn!(%error, "the program in the kernel cannot be told about its ports");
+        match self.check_interfaces() {
+            Ok(()) => self.retries.succeed("interfaces"),
+            Err(error) => {
+                let fault =
+                    format!("the XDP program cannot be told about its ports: {error}; restart the node");
+                self.retries.fail("interfaces", fault);
+            }
         }
     }
 

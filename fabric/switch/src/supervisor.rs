@@ -120,7 +120,8 @@ impl Watched {
         }
         let unpinned = self.pins.apply(&self.stations).err().map(|error| error.to_string());
         self.kernel.iter_mut().for_each(|kernel| kernel.set_pins(&self.pins.current, &self.names));
-        self.links.iter().flat_map(Link::faults).chain(unpinned).collect()
+        let of_kernel = self.kernel.iter().flat_map(Kernel::faults);
+        self.links.iter().flat_map(Link::faults).chain(unpinned).chain(of_kernel).collect()
     }
 
     /// Repairs the ports, and returns the troubles that remain.

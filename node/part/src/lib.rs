@@ -16,6 +16,7 @@
 //! | [`barrier`] | holds clients back after a start, until the node knows the fleet's records |
 //! | [`status`] | the state of all parts as JSON |
 //! | [`report`] | the node's summary for the view of the fleet |
+//! | [`retries`] | turns a background task that keeps failing into a fault |
 //! | [`metrics`] | counters and gauges for Prometheus |
 //! | [`limits`] | connections and requests for each client |
 //! | [`footprint`] | the most memory that a part can take |
@@ -23,7 +24,7 @@
 //! | [`http`] | HTTP servers: who may connect, how many, and for how long |
 //! | [`tls`] | TLS to clients and to servers |
 //! | [`systemd`] | the service manager: the state of the node, and sockets that outlive a restart |
-//! | [`watchdog`] | has systemd restart a node with a stuck thread |
+//! | [`watchdog`] | finds stuck threads, for the status and for systemd |
 //! | [`sampling`] | which requests are traced |
 //!
 //! Nothing here knows a protocol or another part.
@@ -40,6 +41,7 @@ pub mod listen;
 pub mod metrics;
 pub mod node;
 pub mod report;
+pub mod retries;
 pub mod sampling;
 pub mod secret_url;
 pub mod status;
@@ -159,6 +161,7 @@ pub trait Part: Send + Sync {
     /// [`grace`](Self::grace).
     ///
     /// # Errors
-    /// If the part ends by itself. The node then stops, because it would look healthy without this part.
+    /// If the part ends by itself. The node then shows the error as a fault until it is restarted, and the other parts go on.
+    /// So a part should rather try again, and name the cause in its [`troubles`](Self::troubles).
     fn run(self: Arc<Self>, draining: Draining) -> BoxFuture<'static, Result<(), BoxError>>;
 }

@@ -55,7 +55,8 @@ pub(crate) struct Flow {
     bytes_out: Count,
     /// By partition: records between a reader and the end, and when that was.
     lags: Mutex<HashMap<i32, (i64, Instant)>>,
-    failure: Mutex<Option<String>>,
+    /// The reason why consumers get no records, and when a consumer last met it.
+    failure: Mutex<Option<(String, Instant)>>,
     /// By partition: the record at which the view stops, and when a consumer last met it.
     stops: Mutex<BTreeMap<i32, (String, Instant)>>,
     records_failed: Count,
@@ -98,9 +99,13 @@ impl Counts {
 
     /// Notes why consumers of a topic or view get no records, or that they do. Views of other nodes have no name.
     pub(crate) fn note_failure(&self, topic: &str, failure: Option<String>) {
-        if !topic.is_empty()
-            && std::mem::replace(&mut *self.topic(topic).failure.lock(), failure.clone()) != failure
-            && let Some(error) = failure
+        if topic.is_empty() {
+            return;
+        }
+        let new = failure.clone().map(|failure| (failure, Instant::now()));
+        let old = std::mem::replace(&mut *self.topic(topic).failure.lock(), new);
+        if let Some(error) = failure
+            && old.is_none_or(|(old, _)| old != error)
         {
             tracing::error!(topic, error, "consumers get no records");
         }
@@ -121,6 +126,12 @@ impl Counts {
     pub(crate) fn served(&self) -> (u64, u64) {
         let add = |(reads, bytes), flow: &Arc<Flow>| (reads + flow.reads.get(), bytes + flow.bytes_out.get());
         self.topics.lock().values().fold((0, 0), add)
+    }
+
+    /// Returns the topics and views at which consumers are stuck now, each with the reason.
+    pub(crate) fn obstacles(&self) -> BTreeMap<String, String> {
+        let topics = self.topics.lock();
+        topics.iter().filter_map(|(topic, flow)| Some((topic.clone(), flow.obstacle()?))).collect()
     }
 
     pub(crate) fn topics(&self) -> Vec<TopicStatus> {
@@ -169,9 +180,16 @@ impl Flow {
         }
     }
 
+    /// Returns the failure or the stop that a consumer has met recently.
+    fn obstacle(&self) -> Option<String> {
+        let failure = self.failure.lock().clone();
+        let stops = self.stops.lock();
+        let recent = failure.iter().chain(stops.values()).find(|(_, met)| met.elapsed() < RECENT);
+        recent.map(|(reason, _)| reason.clone())
+    }
+
     fn status(&self, topic: &str) -> TopicStatus {
-        let stop =
-            self.stops.lock().values().find(|(_, met)| met.elapsed() < RECENT).map(|(stop, _)| stop.clone());
+        let failure = self.failure.lock().clone();
         TopicStatus {
             topic: topic.to_owned(),
             source: None,
@@ -180,7 +198,7 @@ impl Flow {
             records_out: self.records_out.get(),
             bytes_out: self.bytes_out.get(),
             lag: self.lags.lock().values().map(|(lag, _)| lag.max(&0)).sum(),
-            failure: self.failure.lock().clone().or(stop),
+            failure: failure.map(|(reason, _)| reason).or_else(|| self.obstacle()),
             records_failed: self.records_failed.get(),
             undecodable: self.reason.lock().as_ref().map(|(reason, _)| reason.to_string()),
         }
@@ -198,6 +216,18 @@ mod tests {
             counts.topic(topic).add(amount(9), amount(bytes));
         }
         assert_eq!(counts.served(), (2, 7));
+    }
+
+    #[test]
+    fn a_failure_is_an_obstacle_while_consumers_meet_it() {
+        let counts = Counts::default();
+        for topic in ["read", "abandoned", "stuck"] {
+            counts.note_failure(topic, Some("no schema".to_owned()));
+        }
+        let amount = Amount { records: 1, bytes: 1 };
+        counts.topic("read").add(amount, amount);
+        counts.topic("abandoned").failure.lock().as_mut().unwrap().1 -= RECENT;
+        assert_eq!(Vec::from_iter(counts.obstacles().into_keys()), ["stuck"]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kafka_protocol::messages::ApiVersionsRequest;
+use node_part::retries::Retries;
 
 use crate::cluster::Cluster;
 
@@ -24,5 +25,20 @@ impl Cluster {
             }
         };
         join_all(expected.into_iter().map(probe)).await;
+    }
+
+    /// Records the last probe of each broker that the cluster lists as alive. A broker that has stopped is no fault of the node.
+    pub(crate) fn note_silent_brokers(&self, retries: &Retries) {
+        let listed: Vec<String> = self.brokers().into_iter().filter_map(|id| self.broker(id)).collect();
+        for (broker, failure) in self.health.lock().iter() {
+            let task = format!("broker {broker}");
+            match failure {
+                Some(reason) if listed.contains(broker) => {
+                    let remedy = "check the network to it, and its `advertised.listeners`";
+                    retries.fail(&task, format!("broker {broker} does not answer: {reason}; {remedy}"));
+                }
+                _ => retries.succeed(&task),
+            }
+        }
     }
 }

@@ -73,6 +73,7 @@ use node_part::limits::{Admission, Connections};
 use node_part::metrics::Metrics;
 use node_part::node::Node;
 use node_part::report::Report;
+use node_part::retries::Retries;
 use node_part::status::Status;
 use node_part::tls::Acceptor;
 use node_part::{BoxError, Draining, GRACE, Part};
@@ -120,6 +121,10 @@ pub struct Opened {
 pub struct KafkaPart {
     config: Config,
     ports: Mutex<Ports>,
+    /// A fault for each broker that has no port. `ports` may be locked for long.
+    port_faults: Mutex<Vec<String>>,
+    /// The background tasks that fail.
+    retries: Arc<Retries>,
     tls: Mutex<Option<Arc<Acceptor>>>,
     relay: Arc<Relay>,
     admission: Admission,
@@ -156,13 +161,12 @@ impl KafkaPart {
         channels: Channels,
         datagrams: Vec<(String, Arc<Mailbox>)>,
     ) -> Self {
-        let Opened { config, mut ports, registry, tls, access, views } = opened;
+        let Opened { config, ports, registry, tls, access, views } = opened;
         let cluster = Arc::new(Cluster::new(config.brokers.clone(), access));
         wait_briefly(async {
             _ = cluster.refresh().await;
             cluster.probe().await;
         });
-        ports.open_for(cluster.brokers());
         let neighbours = Neighbours::new(directory, identity.rack.clone(), registry.is_some());
         let reads =
             Reads::new(Fetches::new(Arc::clone(&cluster), neighbours, config.memory, registry), budget);
@@ -183,8 +187,20 @@ impl KafkaPart {
             stall: STALL,
         };
         let admission = Admission::new(config.clients.clone(), limits);
-        let (ports, tls, channels) = (Mutex::new(ports), Mutex::new(tls), Mutex::new(Some(channels)));
-        Self { config, ports, tls, relay, admission, reloaded: Notify::new(), datagrams, channels }
+        let part = Self {
+            config,
+            ports: Mutex::new(ports),
+            port_faults: Mutex::default(),
+            retries: Arc::default(),
+            tls: Mutex::new(tls),
+            relay,
+            admission,
+            reloaded: Notify::new(),
+            datagrams,
+            channels: Mutex::new(Some(channels)),
+        };
+        part.open_ports();
+        part
     }
 
     async fn serve(self: Arc<Self>, mut draining: Draining) -> Result<(), BoxError> {
@@ -197,7 +213,14 @@ impl KafkaPart {
         background.spawn(async move { part.relay.peers.meet(&part.relay.cluster, || part.group()).await });
         let mut writers = JoinSet::new();
         for (topic, mailbox) in self.datagrams.clone() {
-            writers.spawn(records::write(Arc::clone(&self.relay.cluster), topic, mailbox, draining.clone()));
+            let cluster = Arc::clone(&self.relay.cluster);
+            writers.spawn(records::write(
+                cluster,
+                topic,
+                mailbox,
+                Arc::clone(&self.retries),
+                draining.clone(),
+            ));
         }
         let mut listeners = JoinSet::new();
         tokio::select! {
@@ -215,11 +238,18 @@ impl KafkaPart {
     /// Keeps views, access rules and ports in step with the cluster. Never ends.
     async fn follow_cluster(self: &Arc<Self>, listeners: &mut JoinSet<()>, draining: Draining) {
         loop {
-            if let Err(error) = self.refresh().await {
-                tracing::warn!(%error, "no Kafka broker answers; trying again");
+            match self.refresh().await {
+                Ok(()) => self.retries.succeed("refresh"),
+                Err(error) => {
+                    let remedy = "check `brokers` and the node's login in [kafka]";
+                    let fault = format!(
+                        "no Kafka broker answers the node's requests for topics and access rules: {error}; {remedy}"
+                    );
+                    self.retries.fail("refresh", fault);
+                }
             }
             // Clients have waited until the views exist. Some of them ask for an unknown topic only once in five minutes.
-            self.ports.lock().open_for(self.relay.cluster.brokers());
+            self.open_ports();
             for (listener, broker) in self.ports.lock().waiting.drain(..) {
                 listeners.spawn(Arc::clone(self).accept(listener, broker, draining.clone()));
             }
@@ -233,7 +263,11 @@ impl KafkaPart {
         cluster.refresh().await?;
         topics::inspect(cluster, &reads.views.configured(), &reads.views).await;
         for view in reads.views.served().values() {
-            topics::make(cluster, view).await;
+            let task = format!("view {}", view.topic);
+            match topics::make(cluster, view).await {
+                Ok(()) => self.retries.succeed(&task),
+                Err(fault) => self.retries.fail(&task, fault),
+            }
         }
         rules.refresh(cluster).await
     }
@@ -241,6 +275,7 @@ impl KafkaPart {
     async fn watch_brokers(self: Arc<Self>) {
         loop {
             self.relay.cluster.probe().await;
+            self.relay.cluster.note_silent_brokers(&self.retries);
             self.relay.cluster.access().close_idle();
             sleep(REFRESH).await;
         }
@@ -299,6 +334,13 @@ impl Part for KafkaPart {
             health.iter().map(|(broker, why)| Some(format!("{broker}: {}", why.as_ref()?))).collect();
         let first = away.and_then(|away| away.into_iter().next());
         Vec::from_iter(first.map(|why| format!("no broker answers: {why}; check `brokers` in [kafka]")))
+    }
+
+    fn faults(&self) -> Vec<String> {
+        let mut faults = self.port_faults.lock().clone();
+        faults.extend(self.retries.faults());
+        faults.extend(self.topic_faults());
+        faults
     }
 
     fn routes(self: Arc<Self>) -> Router {

@@ -30,24 +30,40 @@ impl Ports {
         Ok(Self { listen, brokers: BTreeSet::new(), waiting: vec![(open(listen)?, None)] })
     }
 
-    /// Opens the ports of those brokers that have none.
-    pub(crate) fn open_for(&mut self, mut brokers: Vec<i32>) {
+    /// Opens the ports of those brokers that have none. Returns a fault for each broker that is left without one.
+    fn open_for(&mut self, mut brokers: Vec<i32>) -> Vec<String> {
         brokers.retain(|broker| !self.brokers.contains(broker));
+        let mut faults = Vec::new();
         for broker in brokers {
-            let port = Address::from(self.listen).port_of(broker);
-            match port.map(|port| open(SocketAddr::new(self.listen.ip(), port))) {
-                Some(Ok(listener)) => {
+            match self.open_port_of(broker) {
+                Ok(listener) => {
                     self.brokers.insert(broker);
                     self.waiting.push((listener, Some(broker)));
                 }
-                Some(Err(error)) => tracing::error!(%error, broker, "clients cannot reach a broker"),
-                None => tracing::error!(broker, "the id of this broker is too high for a port"),
+                Err(error) => faults.push(format!("clients cannot reach broker {broker}: {error}")),
             }
         }
+        faults
+    }
+
+    fn open_port_of(&self, broker: i32) -> Result<TcpListener, BoxError> {
+        let port = Address::from(self.listen).port_of(broker).ok_or(
+            "its port at the node, that of `listen` + 1 + its id, is above 65535; lower the port of `listen` in [kafka], or the broker's id",
+        )?;
+        Ok(open(SocketAddr::new(self.listen.ip(), port))?)
     }
 }
 
 impl KafkaPart {
+    /// Opens a port for each new broker, and tries those again that have failed.
+    pub(crate) fn open_ports(&self) {
+        let faults = self.ports.lock().open_for(self.relay.cluster.brokers());
+        let before = std::mem::replace(&mut *self.port_faults.lock(), faults.clone());
+        for fault in faults.iter().filter(|fault| !before.contains(fault)) {
+            tracing::error!("{fault}");
+        }
+    }
+
     /// Accepts clients that want to talk to a broker, or to any of them, until the node drains.
     pub(crate) async fn accept(
         self: Arc<Self>,
@@ -135,4 +151,24 @@ impl KafkaPart {
 fn open(address: SocketAddr) -> Result<TcpListener, ListenError> {
     let failed = |source| ListenError::new("Kafka", address, "tcp", "`listen` in [kafka]", source);
     listen::open(address).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_broker_without_its_port_is_a_fault_until_the_port_is_free() {
+        // No other test uses this address, so none can take the port in between.
+        let taken = std::net::TcpListener::bind("127.0.92.1:0").unwrap();
+        let address = taken.local_addr().unwrap();
+        let listen = SocketAddr::new(address.ip(), address.port() - 8);
+        let mut ports = Ports { listen, brokers: BTreeSet::new(), waiting: Vec::new() };
+        let faults = ports.open_for(vec![7, 70_000]);
+        assert!(faults[0].contains(&format!("broker 7: cannot listen on {address}")), "{faults:?}");
+        assert!(faults[1].contains("above 65535"), "{faults:?}");
+        drop(taken);
+        assert!(ports.open_for(vec![7]).is_empty());
+        assert_eq!(ports.waiting.len(), 1);
+    }
 }

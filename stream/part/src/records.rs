@@ -10,6 +10,7 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
 use node_budget::unix_time;
 use node_part::Draining;
+use node_part::retries::Retries;
 use stream::datagram::Mailbox;
 use tokio::time::{sleep, timeout};
 
@@ -30,7 +31,14 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// Writes datagrams until the node drains and none is left. While Kafka does not take them, they wait, and further ones are lost and
 /// counted.
-pub(crate) async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mailbox>, draining: Draining) {
+pub(crate) async fn write(
+    cluster: Arc<Cluster>,
+    topic: String,
+    mailbox: Arc<Mailbox>,
+    retries: Arc<Retries>,
+    draining: Draining,
+) {
+    let task = format!("datagrams for {topic}");
     // Each batch goes to the next partition, so that one without a leader does not hold up the others.
     let mut turn = 0;
     loop {
@@ -50,7 +58,10 @@ pub(crate) async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mai
             turn += 1;
             let sent = timeout(SEND, send(&cluster, &topic, turn, &records)).await;
             let error: BoxError = match sent {
-                Ok(Ok(0)) => continue,
+                Ok(Ok(0)) => {
+                    retries.succeed(&task);
+                    continue;
+                }
                 Ok(Ok(TOO_LARGE)) if records.len() > 1 => {
                     let second = records.split_off(records.len() / 2);
                     waiting.extend([second, records]);
@@ -69,7 +80,9 @@ pub(crate) async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mai
                 tracing::error!(%error, topic, count, "datagrams are lost: Kafka does not take them, and the node ends");
                 return;
             }
-            tracing::warn!(%error, topic, "Kafka does not take datagrams yet");
+            let remedy = "check that the topic exists, and allow the node `Write` on it";
+            retries
+                .fail(&task, format!("Kafka does not take datagrams yet for `{topic}`: {error}; {remedy}"));
             waiting.push(records);
             sleep(RETRY).await;
             _ = cluster.refresh().await;

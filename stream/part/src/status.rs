@@ -91,6 +91,16 @@ impl KafkaPart {
         Traffic { requests, served_bytes, peer_bytes, origin_bytes, ..Traffic::default() }
     }
 
+    /// Returns a fault for each view that is off, and for each topic or view at which consumers are stuck.
+    pub(crate) fn topic_faults(&self) -> Vec<String> {
+        let reads = &self.relay.reads;
+        let mut reasons = reads.fetches.counts.obstacles();
+        for view in reads.views.configured() {
+            reasons.extend(reads.views.failure(&view).map(|reason| (view.topic.clone(), reason)));
+        }
+        reasons.iter().map(|(topic, reason)| format!("`{topic}` is not served: {reason}")).collect()
+    }
+
     fn problems(&self) -> Vec<String> {
         let refusing = self.relay.reads.fetches.brokers_without_sessions().into_iter().map(|broker| {
             format!(

@@ -88,20 +88,18 @@ async fn read_policies(cluster: &Cluster, sources: BTreeSet<String>, views: &Vie
     }
 }
 
-/// Makes the topic of a view, with as many partitions as its source.
-pub(crate) async fn make(cluster: &Cluster, view: &View) {
+/// Makes the topic of a view, with as many partitions as its source. The error is a fault with its remedy.
+pub(crate) async fn make(cluster: &Cluster, view: &View) -> Result<(), String> {
     cluster.follow([view.source.as_str(), &view.topic]).await;
     let Some(source) = cluster.topic(&view.source) else {
-        tracing::warn!(
-            view = view.topic,
-            source = view.source,
-            "the source of a view is no topic yet, or the node may not read it"
-        );
-        return;
+        return Err(format!(
+            "`{}`, the source of view `{}`, is no topic yet, or the node may not read it; create it, or allow the node `Describe` and `Read` on it",
+            view.source, view.topic
+        ));
     };
     let (name, count) = (topic_name(&view.topic), source.partitions.len());
     let made = match cluster.topic(&view.topic) {
-        Some(topic) if topic.partitions.len() >= count => return,
+        Some(topic) if topic.partitions.len() >= count => return Ok(()),
         Some(_) => {
             let topic = CreatePartitionsTopic::default().with_name(name).with_count(count as i32);
             let request = CreatePartitionsRequest::default().with_topics(vec![topic.with_assignments(None)]);
@@ -130,8 +128,10 @@ pub(crate) async fn make(cluster: &Cluster, view: &View) {
         }
     });
     if let Err(error) = refused {
-        tracing::error!(%error, view = view.topic, "cannot make the topic of a view; allow the node `Create` and `Alter` on it, or make it yourself: empty, with {count} partitions");
-        return;
+        return Err(format!(
+            "cannot make the topic of view `{}`: {error}; allow the node `Create` and `Alter` on it, or make it yourself: empty, with {count} partitions",
+            view.topic
+        ));
     }
     // The brokers know the topic a moment later.
     let until = Instant::now() + CREATE;
@@ -142,6 +142,7 @@ pub(crate) async fn make(cluster: &Cluster, view: &View) {
         cluster.follow([view.topic.as_str()]).await;
         _ = cluster.refresh().await;
     }
+    Ok(())
 }
 
 /// Asks the controller.

@@ -50,8 +50,8 @@ mod status;
 mod tables;
 mod trace;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -139,6 +139,8 @@ pub struct ContentPart {
     directory: Option<Arc<Directory>>,
     /// What workers of the packet path answer, if there are any.
     interests: Option<Arc<Interests>>,
+    /// The reason why the part no longer answers these workers.
+    interests_fault: OnceLock<String>,
     /// Taken when the part begins to run.
     channels: Mutex<Option<Channels>>,
 }
@@ -199,6 +201,7 @@ impl ContentPart {
             rack: identity.rack.clone(),
             directory,
             interests,
+            interests_fault: OnceLock::new(),
             channels: Mutex::new(Some(channels)),
         };
         part.apply(&part.config, own, bound);
@@ -317,7 +320,8 @@ impl ContentPart {
     async fn answer_interests(&self) {
         let Some(interests) = &self.interests else { return };
         if let Err(error) = interests.serve(Arc::clone(&self.frontend), Arc::clone(&self.neighbours)).await {
-            tracing::error!(%error, "Interests are answered no more");
+            let fault = format!("NDN Interests are no longer answered: {error}; restart the node");
+            tracing::error!("{}", self.interests_fault.get_or_init(|| fault));
         }
     }
 }
@@ -363,6 +367,7 @@ impl Part for ContentPart {
             .chain(self.files.own().values().filter_map(|own| own.fault.borrow().clone()))
             .chain(self.web.sites.faults())
             .chain(self.replay.faults())
+            .chain(self.interests_fault.get().cloned())
             .collect()
     }
 

@@ -41,6 +41,7 @@ use fabric_dataplane::intercept::nftables::Bridge;
 use ipnet::{IpNet, Ipv4Net};
 use node_part::Draining;
 use node_part::listen::Backlog;
+use node_part::retries::Retries;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -85,6 +86,7 @@ struct Shared {
     bridges: Mutex<Vec<Bridge>>,
     outcomes: Mutex<Outcomes>,
     health: Mutex<Health>,
+    retries: Retries,
     diverted: watch::Sender<Diverted>,
     /// Turns true when the node is told to stop. The rules then stay until the parts have drained.
     draining: OnceLock<Draining>,

@@ -189,7 +189,7 @@ impl Part for Interceptor {
     }
 
     fn faults(&self) -> Vec<String> {
-        self.problems(Why::is_fault)
+        [self.problems(Why::is_fault), self.0.retries.faults()].concat()
     }
 
     /// Ending the interception resets its connections, so the other parts drain first.

@@ -163,9 +163,17 @@ impl Interceptor {
     /// Collects the sightings of the kernel and the workers, and returns the clients that bypass the node.
     fn review(&self, rules: &Rules, has_tables: bool) -> Bypass {
         let of_kernel = if has_tables { queries::sightings() } else { Ok(Vec::new()) };
-        let mut sightings = of_kernel
-            .inspect_err(|error| tracing::warn!(%error, "the sets of nftables cannot be read"))
-            .unwrap_or_default();
+        match &of_kernel {
+            Ok(_) => self.0.retries.succeed("sightings"),
+            Err(error) => {
+                let effect = "so clients whose intercepted connections fail get no bypass";
+                let fault = format!(
+                    "the sets of nftables cannot be read, {effect}: {error}; check that `nft list ruleset` works"
+                );
+                self.0.retries.fail("sightings", fault);
+            }
+        }
+        let mut sightings = of_kernel.unwrap_or_default();
         sightings.extend(
             self.0.workers.get().into_iter().flat_map(|workers| &workers.inboxes).flat_map(Inbox::sightings),
         );
