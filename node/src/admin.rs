@@ -4,10 +4,11 @@
 //! |---|---|
 //! | `/` | a page that shows the status live, with `/page.css`, `/page.js` and `/icon.svg` |
 //! | `/healthz` | `ok` |
-//! | `/healthz/PART` | the same, and 503 while the part waits for something |
+//! | `/healthz/PART` | the same, and 503 while the part waits for something, or after it has ended |
 //! | `/metrics` | Prometheus text |
 //! | `/api/status` | the state of the node and its parts as JSON |
 //! | `/api/fleet` | the [view of all nodes](crate::status::fleet) as JSON |
+//! | `/api/fleet/names` | the name of each node by its id, or `null`, as JSON |
 //! | `/api/config`, `POST /api/config/apply`, `POST /api/config/rollback` | the shared configuration: see `sharing/api.rs` |
 //! | `/api/PART/...` | routes of the parts |
 //! | `POST /api/reload`, `POST /api/reload?dry_run=true` | [`Report`](crate::reload::Report) as JSON |
@@ -135,6 +136,7 @@ fn router(admin: Admin) -> Router {
         .route("/metrics", get(metrics))
         .route("/api/status", get(status))
         .route("/api/fleet", get(fleet))
+        .route("/api/fleet/names", get(node_names))
         .route(RELOAD, post(reload))
         .route("/api/upgrade", post(upgrade))
         .merge(sharing::api::routes(Arc::clone(&admin.reloader)))
@@ -223,7 +225,7 @@ async fn health_of_part(State(admin): State<Admin>, Path(name): Path<String>) ->
     match admin.reloader.registry.describe().iter().find(|part| part.name == name) {
         None => (StatusCode::NOT_FOUND, "this node has no such part; `smartswitch status` lists them\n")
             .into_response(),
-        Some(part) if part.troubles.is_empty() => health().await,
+        Some(part) if part.runs && part.troubles.is_empty() => health().await,
         Some(part) => unavailable(part),
     }
 }
@@ -256,6 +258,10 @@ async fn upgrade(State(admin): State<Admin>) -> Response {
 
 async fn status(State(admin): State<Admin>) -> Response {
     ([(header::CACHE_CONTROL, "no-store")], Json(admin.reloader.registry.status())).into_response()
+}
+
+async fn node_names(State(admin): State<Admin>) -> Response {
+    Json(admin.gatherer.names(&admin.reloader).await).into_response()
 }
 
 async fn fleet(State(admin): State<Admin>) -> Response {

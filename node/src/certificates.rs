@@ -1,4 +1,4 @@
-//! The ends of all certificates that a configuration names, for `check`, the log and the metrics.
+//! The ends of all certificates that a configuration names, for `check`, the log, the status and the metrics.
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -122,6 +122,15 @@ impl Certificate {
         };
         let Source { path, key, section, .. } = &self.file;
         Some(format!("{}, the `{key}` in {section}, {verb} at {}", path.display(), date(self.ends)))
+    }
+
+    /// Returns a fault if the certificate has expired. The parts that renew a certificate by themselves report their own failures.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let now = SystemTime::now();
+        if self.renewal != Renewal::Reload || now <= self.ends {
+            return None;
+        }
+        Some(format!("{}; {}", self.warning(now)?, self.remedy()))
     }
 
     /// Logs a warning if the certificate ends soon.

@@ -18,7 +18,8 @@ use node_part::config::{File, Problem};
 use node_part::kind::{Shared, Wiring};
 use node_part::node::Node;
 use node_part::terminal::Escaped;
-use node_part::{BoxError, GRACE, listen, systemd, tls, watchdog};
+use node_part::watchdog::{self, Heartbeat, Scope};
+use node_part::{BoxError, GRACE, listen, systemd, tls};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -41,7 +42,7 @@ pub(crate) use running::Running;
 /// Runs a node until it is told to stop.
 ///
 /// # Errors
-/// If the node cannot start, or a part ends by itself. The message says what to do.
+/// If the node cannot start, or an upgrade leaves no process that serves. The message says what to do.
 pub fn run(options: &RunOptions, telemetry: Telemetry, version: &'static str) -> Result<(), BoxError> {
     match options.take_over {
         None => run_after(None, options, telemetry, version),
@@ -94,13 +95,14 @@ fn run_after(
         shared: Shared::default(),
     };
     let (gatherer, calls) = Gatherer::prepare(&mut wiring);
+    let is_switch = fabric_switch::Config::read(&file.document()).is_some();
     let starter = Starter::prepare(&file, wiring, sender)?;
     let reloader =
         Arc::new(Reloader::new(options.config.clone(), file, problems, starter, registry, telemetry.log()));
 
     let runtime = Builder::new_multi_thread().worker_threads(default_threads()).enable_all().build()?;
-    runtime.spawn(watchdog::watch_runtime("main runtime"));
-    watchdog::start()?;
+    runtime.spawn(Heartbeat::new("main runtime").beat_forever());
+    watchdog::start(if is_switch { Scope::Vital } else { Scope::All })?;
     runtime.spawn(gather::serve(calls, Arc::clone(&reloader)));
     let explain =
         |serves: &[String]| mirrors.iter().for_each(|mirrors| mirrors.explain(serves, telemetry.format));
@@ -149,7 +151,6 @@ fn configure(
 /// The reason why a process stops serving.
 enum End {
     Signal,
-    Failure(BoxError),
     /// This process has taken the node over, and serves worse than the old one did.
     Regression(BoxError),
     Upgrade(Box<Prepared>),
@@ -168,7 +169,7 @@ impl StopSignals {
     }
 }
 
-/// Runs the parts and the admin server until a stop signal, a failure or an upgrade. Calls `explain` with the list of services just
+/// Runs the parts and the admin server until a stop signal or an upgrade. Calls `explain` with the list of services just
 /// before the `ready:` line is printed.
 async fn serve(
     reloader: &Arc<Reloader>,
@@ -187,7 +188,7 @@ async fn serve(
     let mut upkeep = upkeep::Upkeep::begin(Arc::clone(reloader));
     while let Ok((name, part)) = opened.try_recv() {
         upkeep.watch(name, &part);
-        running.spawn(part);
+        running.spawn(name, part);
     }
     let socket = reload::socket::Socket::open()
         .inspect_err(|error| tracing::warn!(%error, "there is no socket for `systemctl reload`"));
@@ -217,14 +218,11 @@ async fn serve(
             _ = hangup.recv() => Arc::clone(reloader).log_reload().await,
             Some((name, part)) = opened.recv() => {
                 upkeep.watch(name, &part);
-                running.spawn(part);
+                running.spawn(name, part);
             }
             Some(prepared) = upgrades.recv() => break End::Upgrade(prepared.into()),
             Err(error) = &mut probation => break End::Regression(error),
-            Some(error) = running.failure() => {
-                predecessor.inspect(|old| old.report_failure(&error));
-                break End::Failure(error);
-            }
+            Some((name, error)) = running.failure() => reloader.registry.set_ended(name, &error),
         }
     };
     drop((upkeep, upgrades));
@@ -250,11 +248,11 @@ async fn open_parts(
     let started = started.and_then(|()| predecessor.map_or(Ok(()), |old| old.check_parts(registry)));
     if started.is_err() {
         // These parts have threads that must be stopped in order.
-        registry
-            .parts()
-            .into_iter()
-            .filter(|part| part.outlives_others())
-            .for_each(|part| running.spawn(part));
+        for (name, part) in registry.named_parts() {
+            if part.outlives_others() {
+                running.spawn(name, part);
+            }
+        }
         running.stop(Duration::ZERO).await;
     }
     started
@@ -272,10 +270,6 @@ async fn drain(
         End::Signal => {
             tracing::info!("told to stop: requests in flight are finished");
             Ok(())
-        }
-        End::Failure(error) => {
-            tracing::error!(%error, "a part of the node has ended: requests in flight are finished");
-            Err(error)
         }
         End::Regression(error) => {
             tracing::error!(%error, "this process gives the node back: requests in flight are finished");

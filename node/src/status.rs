@@ -8,10 +8,10 @@ use std::time::Instant;
 
 use axum::Router;
 use node_budget::Budget;
-use node_part::Part;
 use node_part::metrics::Metrics;
 use node_part::report::{Report, Setting};
 use node_part::status::Status;
+use node_part::{BoxError, Part, watchdog};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,29 @@ struct Entry {
     part: Option<Arc<dyn Part>>,
     routes: Router,
     troubles: Vec<String>,
+    /// The fault of a part that has ended by itself.
+    end: Option<String>,
+}
+
+impl Entry {
+    fn describe(self) -> PartStatus {
+        let Self { name, part, mut troubles, end, .. } = self;
+        let name = name.to_owned();
+        if let Some(fault) = end {
+            return PartStatus { name, faults: vec![fault], ..PartStatus::default() };
+        }
+        let Some(part) = part else { return PartStatus { name, troubles, ..PartStatus::default() } };
+        troubles.extend(watchdog::trouble(&name));
+        PartStatus {
+            name,
+            runs: true,
+            serves: part.serves(),
+            troubles,
+            notes: part.notes(),
+            faults: part.faults(),
+            details: part.details(),
+        }
+    }
 }
 
 /// A part, as `/api/status` has it under `parts`.
@@ -42,7 +65,7 @@ struct Entry {
 pub struct PartStatus {
     /// The part's name, such as `kafka`.
     pub name: String,
-    /// Whether the part has started.
+    /// Whether the part has started, and has not ended.
     pub runs: bool,
     /// What the part serves, and where.
     pub serves: Vec<String>,
@@ -62,7 +85,11 @@ pub struct PartStatus {
 impl PartStatus {
     /// Describes the part for people: one line, and one more for each trouble, fault, note and detail.
     pub fn lines(&self) -> Vec<String> {
-        let state = if self.runs { self.serves.join(", ") } else { "not started".to_owned() };
+        let state = match (self.runs, self.faults.is_empty()) {
+            (true, _) => self.serves.join(", "),
+            (false, true) => "not started".to_owned(),
+            (false, false) => "not running".to_owned(),
+        };
         let troubles = self.troubles.iter().map(|trouble| format!("  WAITS: {trouble}"));
         let notes = self.notes.iter().map(|note| format!("  NOTE: {note}"));
         let faults = self.faults.iter().map(|fault| format!("  FAULT: {fault}"));
@@ -101,7 +128,7 @@ impl Registry {
     fn change<T>(&self, name: &'static str, change: impl FnOnce(&mut Entry) -> T) -> T {
         let mut entries = self.entries();
         let index = entries.iter().position(|entry| entry.name == name).unwrap_or_else(|| {
-            entries.push(Entry { name, part: None, routes: Router::new(), troubles: Vec::new() });
+            entries.push(Entry { name, part: None, routes: Router::new(), troubles: Vec::new(), end: None });
             entries.len() - 1
         });
         change(&mut entries[index])
@@ -111,6 +138,12 @@ impl Registry {
     pub(crate) fn add(&self, name: &'static str, part: &Arc<dyn Part>) {
         let routes = Arc::clone(part).routes();
         self.change(name, |entry| (entry.part, entry.routes) = (Some(Arc::clone(part)), routes));
+    }
+
+    /// Notes that a part has ended by itself.
+    pub(crate) fn set_ended(&self, part: &'static str, error: &BoxError) {
+        tracing::error!(part, %error, "a part has ended; the others go on");
+        self.change(part, |entry| entry.end = Some(format!("it has ended: {error}; restart the node")));
     }
 
     /// Forgets a part that the configuration does not have.
@@ -151,29 +184,21 @@ impl Registry {
         self.entries().iter().map(|entry| entry.routes.clone()).fold(Router::new(), Router::merge)
     }
 
-    /// Describes the parts that serve something or wait for something.
+    /// Describes the parts that serve something, wait for something, or have a fault.
     pub(crate) fn describe(&self) -> Vec<PartStatus> {
         let entries = self.entries().clone();
-        let describe = |Entry { name, part, troubles, .. }: Entry| {
-            let serves = part.iter().flat_map(|part| part.serves()).collect();
-            let notes = part.iter().flat_map(|part| part.notes()).collect();
-            let faults = part.iter().flat_map(|part| part.faults()).collect();
-            let details = part.iter().flat_map(|part| part.details()).collect();
-            PartStatus {
-                name: name.to_owned(),
-                runs: part.is_some(),
-                serves,
-                troubles,
-                notes,
-                faults,
-                details,
-            }
-        };
         entries
             .into_iter()
-            .map(describe)
+            .map(Entry::describe)
+            .chain([self.describe_certificates()])
             .filter(|part| [&part.serves, &part.troubles, &part.faults].iter().any(|lines| !lines.is_empty()))
             .collect()
+    }
+
+    /// Describes the expired certificates as the faults of a part `tls`, because several parts may use one file.
+    fn describe_certificates(&self) -> PartStatus {
+        let faults = self.certificates().iter().filter_map(Certificate::fault).collect();
+        PartStatus { name: "tls".to_owned(), runs: true, faults, ..PartStatus::default() }
     }
 
     /// Returns the state of everything.

@@ -110,6 +110,14 @@ groups:
           summary: "Another machine has the identity of node {{ $labels.instance }}."
           action: "`smartswitch status` on the host names both addresses. Stop the clone, and join it as a new node."
 
+      - alert: SmartSwitchReplicasStopped
+        expr: smartswitch_directory_fault{cause=~"barred|store"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Node {{ $labels.instance }} runs no replica of the directory, because its store is new or cannot be opened."
+          action: "`smartswitch status` on the host gives the remedy. See docs/recovery.md."
+
       - alert: SmartSwitchNodeNotRegistered
         expr: smartswitch_directory_fault{cause=~"refused|unregistered"} == 1
         for: 1m
@@ -184,7 +192,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Hot keys of pool {{ $labels.pool }} are not cached, because of node {{ $labels.member }}."
-          action: "`smartswitch status --all` says whether it is unreachable, too distant, or configured differently."
+          action: "`smartswitch status --all` says whether it is unreachable, too distant, or configured differently. For node `unknown`, `get smartswitch:writer` on a server names it."
 
       - alert: SmartSwitchKafkaBrokerDown
         expr: min by (broker) (smartswitch_kafka_broker_alive) == 0

@@ -45,6 +45,8 @@ tests:
       - {series: 'smartswitch_directory_fault{instance="d",cause="cloned"}', values: "1x20"}
       - {series: 'smartswitch_directory_fault{instance="e",cause="refused"}', values: "1x20"}
       - {series: 'smartswitch_directory_fault{instance="f",cause="unregistered"}', values: "1x20"}
+      - {series: 'smartswitch_directory_fault{instance="i",cause="barred"}', values: "1x20"}
+      - {series: 'smartswitch_directory_fault{instance="j",cause="store"}', values: "1x20"}
       - {series: 'smartswitch_part_troubles{instance="a",part="directory"}', values: "1x20"}
       - {series: 'smartswitch_directory_waits{instance="a"}', values: "1x20"}
       - {series: 'smartswitch_directory_fault{instance="g",cause="gone"}', values: "0x20"}
@@ -68,6 +70,8 @@ tests:
           - {labels: '{alertname="SmartSwitchNoQuorum",instance="b"}', value: 1}
           - {labels: '{alertname="SmartSwitchDirectoryGone",instance="c"}', value: 1}
           - {labels: '{alertname="SmartSwitchNodeCloned",instance="d"}', value: 1}
+          - {labels: '{alertname="SmartSwitchReplicasStopped",instance="i"}', value: 1}
+          - {labels: '{alertname="SmartSwitchReplicasStopped",instance="j"}', value: 1}
           - {labels: '{alertname="SmartSwitchNodeNotRegistered",instance="e"}', value: 1}
           - {labels: '{alertname="SmartSwitchNodeNotRegistered",instance="f"}', value: 1}
           - {labels: '{alertname="SmartSwitchPartWaits",instance="g"}', value: 1}

@@ -45,7 +45,7 @@ pub trait Kind: Send {
     /// node goes on, and calls this again with the newest configuration.
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening;
 
-    /// Returns whether an error of [`open`](Self::open) ends the node, because waiting would not be safe.
+    /// Returns whether an error of [`open`](Self::open) ends the node, because the node must not run at all.
     fn is_strict(&self) -> bool {
         false
     }

@@ -1,5 +1,6 @@
 //! The parts that run, and the order in which they stop.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use node_part::{BoxError, Draining, GRACE, Part};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{self, JoinSet};
 use tokio::time::timeout;
 
 /// The time that a part gets beyond its deadline, to end by itself.
@@ -22,6 +23,8 @@ pub(crate) struct Running {
     /// The parts that others need until they have stopped.
     last: Vec<Member>,
     tasks: JoinSet<Result<(), BoxError>>,
+    /// The name of each task's part.
+    names: HashMap<task::Id, &'static str>,
 }
 
 struct Member {
@@ -52,21 +55,22 @@ impl Running {
         self.draining.subscribe()
     }
 
-    pub(super) fn spawn(&mut self, part: Arc<dyn Part>) {
+    pub(super) fn spawn(&mut self, name: &'static str, part: Arc<dyn Part>) {
         let group = if part.outlives_others() { &mut self.last } else { &mut self.first };
         let (alive, receiver) = watch::channel(());
         let (drain, draining) = watch::channel(false);
-        self.tasks.spawn(Arc::clone(&part).run(draining).inspect(move |_| drop(receiver)));
+        let task = self.tasks.spawn(Arc::clone(&part).run(draining).inspect(move |_| drop(receiver)));
+        self.names.insert(task.id(), name);
         group.push(Member { part, drain, alive });
     }
 
-    /// Waits until a part fails, and returns why. `None` if no part runs. Cancel safe.
-    pub(super) async fn failure(&mut self) -> Option<BoxError> {
+    /// Waits until a part fails, and returns its name and the reason. `None` if no part runs. Cancel safe.
+    pub(super) async fn failure(&mut self) -> Option<(&'static str, BoxError)> {
         loop {
-            match self.tasks.join_next().await? {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => return Some(error),
-                Err(panic) => return Some(panic.into()),
+            match self.tasks.join_next_with_id().await? {
+                Ok((_, Ok(()))) => {}
+                Ok((task, Err(error))) => return Some((self.names[&task], error)),
+                Err(panic) => return Some((self.names[&panic.id()], panic.into())),
             }
         }
     }
@@ -111,5 +115,60 @@ impl Running {
                 );
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use node_budget::Budget;
+    use node_part::metrics::Metrics;
+    use node_part::status::Status;
+
+    use super::*;
+    use crate::status::Registry;
+
+    /// A part that ends at once, with the result of its function.
+    struct Ending(fn() -> Result<(), BoxError>);
+
+    impl Part for Ending {
+        fn serves(&self) -> Vec<String> {
+            vec!["nothing".to_owned()]
+        }
+
+        fn status(&self, _: &mut Status) {}
+
+        fn metrics(&self, _: &mut Metrics) {}
+
+        fn run(self: Arc<Self>, _: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
+            async move { self.0() }.boxed()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_part_that_fails_or_panics_is_a_fault_of_that_part_alone() {
+        let registry = Registry::new("node".to_owned(), "0", Instant::now(), Budget::new(1 << 20));
+        let mut running = Running::default();
+        let parts = [
+            ("a", Ending(|| Err("no disk".into()))),
+            ("b", Ending(|| panic!("bug"))),
+            ("c", Ending(|| Ok(()))),
+        ];
+        for (name, part) in parts {
+            let part: Arc<dyn Part> = Arc::new(part);
+            registry.add(name, &part);
+            running.spawn(name, part);
+        }
+        while let Some((name, error)) = running.failure().await {
+            registry.set_ended(name, &error);
+        }
+        let parts = registry.describe();
+        assert_eq!(Vec::from_iter(parts.iter().map(|part| part.runs)), [false, false, true]);
+        assert_eq!(
+            parts[0].lines(),
+            ["a          not running", "  FAULT: it has ended: no disk; restart the node"]
+        );
+        assert!(parts[1].faults[0].contains("bug"), "{parts:?}");
     }
 }

@@ -66,6 +66,10 @@ impl Offer {
 
     /// Names the first thing that worked in the old process, and does not work in this one. Blocks.
     pub(super) fn regression(&self, node: &Reloader) -> Option<String> {
+        let mut stopped = node.registry.describe().into_iter().filter(|part| !part.runs);
+        if let Some(part) = stopped.find(|part| self.running_parts.contains(&part.name)) {
+            return Some(part.lines().join("\n"));
+        }
         for name in self.running_parts.iter().filter(|name| *name != INTERCEPT && self.is_sound(name)) {
             let Some(part) = node.registry.part(name) else { continue };
             let mut problems = part.troubles();

@@ -4,9 +4,8 @@ use std::io::BufReader;
 use std::path::Path;
 use std::process::Stdio;
 
-use crate::support::{
-    Node, assert_has, fresh_directory, line, refusal, said, smartswitch, wait, write_config,
-};
+use crate::support::{Node, assert_has, fresh_directory, line, said, smartswitch, wait, write_config};
+use crate::troubles::wait_for_fault;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
@@ -119,25 +118,25 @@ fn data_that_cannot_be_used_is_told_with_a_remedy() {
     let data = fresh_directory();
     let node = restarted(&data);
     registered(&node);
-    let start = |id: &str| {
+    let assert_waits = |id: &str, remedy: &str| {
         let text = format!(
             "[node]\nid = \"{id}\"\ndata = {data:?}\n[admin]\nlisten = \"127.0.0.1:0\"\n[directory]\n"
         );
-        refusal(&write_config(&format!("directory-{id}"), &text))
+        wait_for_fault(&Node::start_file(&write_config(&format!("directory-{id}"), &text)), "store", remedy);
     };
-    assert_has(&start("1"), &["stop that one first"]);
+    assert_waits("1", "stop that one first");
     // Who did not ask for a directory does without.
     let other = restarted(&data);
     assert_has(&directory(&other, &["status"], 1), &["has no part in a directory"]);
     assert!(!other.ready.contains("directory"));
 
     drop(node);
-    assert_has(&start("2"), &["give each node a place of its own"]);
+    assert_waits("2", "give each node a place of its own");
     let identity = data.join("directory/IDENTITY");
     std::fs::write(&identity, "smartswitch directory\nformat 9\nnode 0000000000000001\n").unwrap();
-    assert_has(&start("1"), &["upgrade this node"]);
+    assert_waits("1", "upgrade this node");
     std::fs::write(&identity, "nonsense").unwrap();
-    assert_has(&start("1"), &["delete only `directory`"]);
+    assert_waits("1", "delete only `directory`");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::{TcpListener, TcpStream, UdpSocket};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use cluster_tests::config::fabric_section;
@@ -11,6 +11,7 @@ use fabric_quic::pki::{Authority, Validity};
 use naming::NodeId;
 use serde_json::Value;
 
+use crate::health::wait_for;
 use crate::support::{Node, SMARTSWITCH, assert_has, fresh_directory, said, wait};
 
 const MEMCACHED: &str = "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\n";
@@ -145,16 +146,95 @@ fn a_node_without_a_file_goes_on_without_a_place_for_its_directory() {
 }
 
 #[test]
-fn a_damaged_store_of_the_directory_ends_the_node() {
+fn a_damaged_store_stops_only_the_directory_and_only_until_it_is_mended() {
     let place = fresh_directory();
     let file = place.join("node.toml");
     fs::write(&file, format!("{MEMCACHED}[directory]\n[node]\ndata = {place:?}\n")).unwrap();
-    let options = ["--config", file.to_str().unwrap()];
-    drop(Node::start_with(&options));
+    drop(Node::start_file(&file));
     // RocksDB's file with the name of its manifest.
     let current = said(Command::new("find").arg(&place).args(["-name", "CURRENT"]), 0);
+    let intact = fs::read(current.trim()).unwrap();
     fs::write(current.trim(), "damaged").unwrap();
-    assert_has(&said(Command::new("timeout").args(["20", SMARTSWITCH]).args(options), 1), &["Corruption"]);
+
+    let node = Node::start_file(&file);
+    assert_eq!(node.ask("get a\r\n"), "END\r\n");
+    wait_for_fault(&node, "store", "Corruption");
+    fs::write(current.trim(), intact).unwrap();
+    wait_for(&node, "status", 0, "directory");
+    node.wait_metric("smartswitch_directory_leads", 1.0);
+}
+
+#[test]
+fn root_pools_serve_although_the_built_in_server_cannot_begin() {
+    let place = fresh_directory();
+    let server = Node::start_configured("no-begin-server", "", "");
+    let text = format!(
+        "{MEMCACHED}disk = {place:?}\ncapacity = '128MiB'\n\
+         [[pool]]\nname = 'web'\nlisten = '127.0.0.1:0'\nserver = [{{ name = '{}' }}]\n",
+        server.memcached
+    );
+    let file = place.join("node.toml");
+    fs::write(&file, text).unwrap();
+    // The server cannot delete the index of its saved items while that is a mount point.
+    let index = place.join("smartswitch-keys-index");
+    let script = format!("touch {index:?} && mount --bind {index:?} {index:?} && exec \"$0\" \"$@\"");
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", &script, SMARTSWITCH]);
+    let node = Node::start_by(command, &["--config", file.to_str().unwrap()], Stdio::inherit());
+    wait_for(&node, "status", 1, "the built-in server has not started");
+    assert_eq!(node.ask("get a\r\n"), "END\r\n");
+    assert!(TcpStream::connect(node.address("memcached ")).is_err(), "its clients must not hang");
+}
+
+#[test]
+#[cfg(feature = "dpdk")]
+fn root_a_switch_starts_without_its_memcached_port_and_its_store() {
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).expect("this test needs root");
+    said(Command::new("ip").args(["link", "set", "lo", "up"]), 0);
+    let _taken = TcpListener::bind("127.0.0.1:11211").unwrap();
+    let place = fresh_directory();
+    fs::create_dir(place.join("directory")).unwrap();
+    fs::write(place.join("directory/IDENTITY"), "nonsense").unwrap();
+    let file = place.join("node.toml");
+    let core = nix::sched::sched_getcpu().unwrap();
+    let text = format!(
+        "[admin]\nlisten = '127.0.0.1:0'\n[node]\ndata = {place:?}\naddress = '192.0.2.254/24'\n[directory]\n\
+         [embedded]\nlisten = '127.0.0.1:11211'\n\
+         [[pool]]\nname = 'rack'\nvip = '192.0.2.100'\nclients = ['192.0.2.0/24']\n\
+         server = [{{ name = '192.0.2.1', mac = '02:00:00:00:01:01' }}]\n\
+         [dataplane]\ncores = [{core}]\nhuge_pages = 'never'\nport = [{{ name = 'clients', device = 'net_ring0' }}]\n"
+    );
+    fs::write(&file, &text).unwrap();
+    let node = Node::start_file(&file);
+    wait_for_fault(&node, "store", "no valid identity");
+    assert_eq!(["dataplane", "memcached"].map(|part| node.http(&format!("/healthz/{part}")).0), [200, 503]);
+
+    fs::write(&file, text.replace("11211", "11212")).unwrap();
+    node.run("reload", 0);
+    assert_eq!(crate::support::ask("127.0.0.1:11212".parse().unwrap(), "get a\r\n"), "END\r\n");
+}
+
+#[test]
+fn an_expired_certificate_for_clients_is_a_fault_until_it_is_renewed() {
+    let place = fresh_directory();
+    let now = SystemTime::now();
+    let until = |until| Validity { from: now - 300 * DAY, until };
+    let authority = Authority::create(&place, "test", until(now + 300 * DAY)).unwrap();
+    authority.issue(NodeId::FIRST, &[], until(now - DAY)).unwrap();
+    let files = place.join(NodeId::FIRST.to_string());
+    let tls = format!("[embedded.tls]\ncertificate = '{0}.crt'\nkey = '{0}.key'\n", files.display());
+    let node = Node::start_configured("expired", "", &tls);
+    assert_has(&node.run("status", 1), &["FAULT", "[embedded.tls], expired at", "renew it"]);
+    authority.renew(NodeId::FIRST, &[], until(now + 200 * DAY)).unwrap();
+    node.run("reload", 0);
+    node.run("status", 0);
+}
+
+/// Waits until the directory has a fault, in the status, in its health check and in the metrics.
+pub(crate) fn wait_for_fault(node: &Node, cause: &str, words: &str) {
+    wait_for(node, "status", 1, words);
+    assert_has(&node.http("/metrics").1, &[&format!("smartswitch_directory_fault{{cause=\"{cause}\"}} 1")]);
+    assert_eq!(["/healthz/directory", "/healthz"].map(|path| node.http(path).0), [503, 200]);
 }
 
 #[test]

@@ -103,7 +103,7 @@ pub(super) fn run(
             }
         };
         _ = started.send(Ok(()));
-        spawn_local(node_part::watchdog::watch_runtime("memcached proxy"));
+        spawn_local(node_part::watchdog::Heartbeat::of_part("memcached", "memcached proxy").beat_forever());
         let shell = Shell::start(index, first.serving, listeners, clock, spans, returned);
         serve(index, shell, reloads, &barrier, draining).await;
     });

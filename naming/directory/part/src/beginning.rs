@@ -10,7 +10,7 @@ use naming::NodeId;
 use naming_directory_server::{Begin, Waiting};
 
 use crate::config::Config;
-use crate::{Directory, peers};
+use crate::{Directory, members, peers};
 
 /// Between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -45,7 +45,7 @@ pub(super) async fn keep(directory: Arc<Directory>) {
     }
 }
 
-/// Asks until the node takes part. If it must not, its server ends.
+/// Asks until the node takes part. A refused node keeps asking too, because the refusal may be lifted.
 async fn ask(directory: &Directory) {
     let (mut said, mut answered) = (None, VecDeque::new());
     loop {
@@ -87,11 +87,22 @@ fn in_turn(mut ask: BTreeSet<NodeId>, answered: &mut VecDeque<NodeId>) -> BTreeS
     ask
 }
 
-/// Waits until the node takes part, or may be added: before that, others are not to take it for one that lives.
+/// Waits until the node may register. Others must not take it for a live node before it takes part, may be added, or is refused.
 pub(super) async fn known(directory: &Directory) {
-    let known = |waiting: &Option<Waiting>| waiting.as_ref().is_none_or(|waiting| waiting.joins);
-    // The sender lives as long as the directory.
-    _ = directory.waiting.subscribe().wait_for(known).await;
+    let mut waiting = directory.waiting.subscribe();
+    tokio::select! {
+        // The sender lives as long as the directory.
+        _ = waiting.wait_for(|waiting| waiting.as_ref().is_none_or(|waiting| waiting.joins)) => {}
+        () = refused_and_unique(directory) => {}
+    }
+}
+
+/// Waits until the node is refused, and no process has a lease with its id. A clone must not take the registration of its original.
+async fn refused_and_unique(directory: &Directory) {
+    directory.server.ended().await;
+    while !matches!(members::down_at(&directory.client, directory.node).await, Ok(Some(_))) {
+        tokio::time::sleep(JOINING).await;
+    }
 }
 
 #[cfg(test)]

@@ -68,10 +68,14 @@ pub(super) async fn keep(directory: Arc<Directory>, after: Duration) {
                 continue;
             }
             if let Err(error) = members::remove(&directory.client, node).await {
-                tracing::warn!(%error, %node, "removing an expired node failed; trying again");
+                let remedy = format!("mend that, or try `smartswitch directory remove-node {node}`");
+                directory
+                    .retries
+                    .fail("expiry", format!("cannot remove the expired node {node}: {error}; {remedy}"));
                 unfinished = Some(node);
                 break;
             }
+            directory.retries.succeed("expiry");
             tracing::info!(%node, "removed a node that was down for longer than `forget_after_s`");
         }
     }

@@ -6,10 +6,12 @@
 //! | module | contents |
 //! |---|---|
 //! | `diagnosis` | derives the cause and the remedy from the evidence, without I/O |
+//! | `replicas` | finds out why this node's own replicas do not work |
 //! | `clones` | finds another machine with this node's identity |
 
 pub(crate) mod clones;
 mod diagnosis;
+pub(crate) mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,20 +53,6 @@ impl Health {
         Self { is_founder, ..Self::default() }
     }
 
-    /// Returns each fault with its remedy.
-    pub(crate) fn troubles(&self) -> Vec<String> {
-        self.faults().into_iter().map(|fault| fault.text).collect()
-    }
-
-    pub(crate) fn collect(&self, metrics: &mut Metrics) {
-        let help = "1 while the directory does not work for this node for this cause; `smartswitch status` has the remedy.";
-        let faults = self.faults();
-        for (label, cause) in Cause::ALL {
-            let applies = faults.iter().any(|fault| fault.cause == cause);
-            metrics.gauge("smartswitch_directory_fault", help, &[("cause", label)], f64::from(applies));
-        }
-    }
-
     /// A clone receives this node's replies. That looks like other faults, so those are left out.
     fn faults(&self) -> Vec<Fault> {
         self.cloned.borrow().clone().map_or_else(|| self.faults.borrow().clone(), |fault| vec![fault])
@@ -92,6 +80,28 @@ pub(super) async fn keep(directory: Arc<Directory>) {
 }
 
 impl Directory {
+    /// Returns each fault with its remedy.
+    pub(super) fn health_troubles(&self) -> Vec<String> {
+        self.health_faults().into_iter().map(|fault| fault.text).collect()
+    }
+
+    pub(super) fn collect_health(&self, metrics: &mut Metrics) {
+        let help = "1 while the directory does not work for this node for this cause; `smartswitch status` has the remedy.";
+        let faults = self.health_faults();
+        for (label, cause) in Cause::ALL {
+            let applies = faults.iter().any(|fault| fault.cause == cause);
+            metrics.gauge("smartswitch_directory_fault", help, &[("cause", label)], f64::from(applies));
+        }
+    }
+
+    /// A node whose own server is down may have no lease for that reason. Its advice to read the log is left out then.
+    fn health_faults(&self) -> Vec<Fault> {
+        let faults = self.health.faults();
+        let Some(own) = self.server_fault() else { return faults };
+        let others = faults.into_iter().filter(|fault| fault.cause != Cause::Unregistered);
+        std::iter::once(own).chain(others).collect()
+    }
+
     /// Returns whether [`nodes`](Self::nodes) is the directory's current list. A node that has never heard of another one needs no list.
     pub fn knows_fleet(&self) -> bool {
         let is_listed = self.nodes.borrow().contains_key(&self.node);
@@ -181,13 +191,17 @@ impl Directory {
         let probes = join_all(self.health_contacts(shard).into_iter().map(probe)).await;
         let reach: BTreeMap<NodeId, Reach> = probes.into_iter().flatten().collect();
         let connected = reach.iter().filter(|(_, reach)| **reach == Reach::Connected).map(|(node, _)| *node);
-        let answers = self.client.describe_all(connected.collect()).await;
-        let empty = answers.iter().filter(|(_, answer)| answer.shards.is_empty());
+        let mut without_replicas: BTreeSet<NodeId> = connected.collect();
+        for (node, answer) in self.client.describe_all(without_replicas.clone()).await {
+            if !answer.shards.is_empty() {
+                without_replicas.remove(&node);
+            }
+        }
         Evidence {
             node: self.node,
             shard: shard.map(|shard| ShardId(shard.shard)),
             voters: shard.iter().flat_map(|shard| &shard.voters).copied().filter_map(NodeId::new).collect(),
-            without_replicas: empty.map(|(node, _)| *node).collect(),
+            without_replicas,
             founding: self.waits().filter(|_| self.health.is_founder),
             reach,
         }

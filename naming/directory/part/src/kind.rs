@@ -89,7 +89,7 @@ impl Kind for Names {
         Ok(Some(part))
     }
 
-    /// The part itself waits for its disk and its certificate. It fails only with data that it must not vote with.
+    /// The part itself waits for its store and its certificate. It fails to open if the operator has taken the node out with `leave`.
     fn is_strict(&self) -> bool {
         true
     }

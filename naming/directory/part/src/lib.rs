@@ -78,7 +78,9 @@ use node_part::config::Document;
 use node_part::listen::ListenError;
 use node_part::metrics::Metrics;
 use node_part::node::Node;
+use node_part::retries::Retries;
 use node_part::status::Status;
+use node_part::watchdog::Heartbeat;
 use node_part::{BoxError, Draining, GRACE, Part};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -170,6 +172,8 @@ pub struct Directory {
     waiting: watch::Sender<Option<Waiting>>,
     shards: Shards,
     health: health::Health,
+    /// The background tasks that fail.
+    retries: Retries,
     /// What it moved.
     balanced: Arc<Counters>,
     /// Whether this process may be a founder of the directory.
@@ -183,8 +187,8 @@ impl Directory {
     /// called on a tokio runtime.
     ///
     /// # Errors
-    /// If the data is damaged or another node's. A certificate or an address that fails is tried again while the part runs,
-    /// and so is the disk if `waits_for_disk`.
+    /// If the node has left its fleet. A certificate or an address that fails is tried again while the part runs, and so is a
+    /// store that cannot be opened, if `waits_for_disk`.
     pub async fn open(
         config: Config,
         identity: &Node,
@@ -197,13 +201,12 @@ impl Directory {
         let path = store(data.clone());
         let begin = beginning::begin(node, &config);
         let is_store_new = !path.read_dir().is_ok_and(|mut files| files.next().is_some());
-        let may_found = is_store_new && config.found(node).is_some();
         let health = health::Health::new(config.found(node).is_some());
         health::clones::serve_as_witness(&mut services);
         let (fabric, shards) = (config.fabric, config.shards);
 
         let thread = Thread::spawn().map_err(OpenError::Thread)?;
-        thread.runtime().spawn(node_part::watchdog::watch_runtime("fabric"));
+        thread.runtime().spawn(Heartbeat::of_part("directory", "fabric").beat_forever());
         let revocations = revocation::Revocations::open(&data);
         let link = {
             let _on = thread.enter();
@@ -219,6 +222,8 @@ impl Directory {
         let (split_names, accepts) = (shards.split_names, shards.accept);
         let settings = Settings { split_names, accepts, waits_for_disk, ..Settings::new(node, path, begin) };
         let (server, waiting) = start(thread.runtime().clone(), settings, link.transport()).await?;
+        // The operator may replace a store that cannot be opened by an empty one.
+        let may_found = health.is_founder && (is_store_new || server.disk_failure().is_some());
         let (server, waiting) = (Arc::new(server), watch::Sender::new(waiting));
         let client =
             Client::with_fence(node, Arc::clone(server.fence()), client_settings(node, fabric.as_ref()));
@@ -253,6 +258,7 @@ impl Directory {
             registration: watch::Sender::default(),
             waiting,
             health,
+            retries: Retries::default(),
             shards,
             balanced: Arc::default(),
             may_found,
@@ -339,6 +345,7 @@ impl Directory {
         tasks.spawn(nodes::report_to_server(Arc::clone(&self)));
         tasks.spawn(peers_file::keep(Arc::clone(&self)));
         tasks.spawn(health::keep(Arc::clone(&self)));
+        tasks.spawn(health::replicas::keep(Arc::clone(&self)));
         tasks.spawn(health::clones::keep(Arc::clone(&self)));
         tasks.spawn(status::publish(Arc::clone(&self)));
         tasks.spawn(records::keep(Arc::clone(&self)));
@@ -348,10 +355,7 @@ impl Directory {
         if self.shards.rebalance {
             tasks.spawn(balance::keep(Arc::clone(&self)));
         }
-        tokio::select! {
-            _ = draining.wait_for(|draining| *draining) => {}
-            ended = self.server.ended() => return Err(ended.into()),
-        }
+        _ = draining.wait_for(|draining| *draining).await;
         let server = Arc::clone(&self.server);
         let drained = tokio::task::spawn_blocking(move || server.drain(GRACE)).await;
         if !drained.is_ok_and(|drained| drained) {
@@ -405,6 +409,10 @@ impl Part for Directory {
     }
 
     fn details(&self) -> Vec<String> {
+        // Without a quorum no lease expires, so dead peers would count as up.
+        if !self.has_lease() {
+            return Vec::new();
+        }
         Vec::from_iter(nodes::describe_peers(&self.nodes.borrow(), self.node))
     }
 
@@ -415,19 +423,22 @@ impl Part for Directory {
         faults.extend(self.identity_fault());
         faults.extend(self.outdated_peers_fault());
         faults.extend(self.records.faults());
+        faults.extend(self.failed_replica_fault());
+        faults.extend(self.retries.faults());
         faults
     }
 
     fn notes(&self) -> Vec<String> {
         let mut notes = self.addresses.borrow().notes.clone();
         notes.extend(self.kept_store_note());
+        notes.extend(self.slow_disk_note());
         notes
     }
 
     fn troubles(&self) -> Vec<String> {
         let unconnected =
             self.unconnected().as_ref().map(|(_, why)| format!("other nodes cannot be reached: {why}"));
-        unconnected.into_iter().chain(self.server.disk_failure()).chain(self.health.troubles()).collect()
+        unconnected.into_iter().chain(self.health_troubles()).collect()
     }
 
     fn routes(self: Arc<Self>) -> Router {

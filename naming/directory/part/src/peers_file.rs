@@ -70,10 +70,16 @@ pub(super) async fn keep(directory: Arc<Directory>) {
                 files::directory(file.parent().unwrap_or(&file))?;
                 files::replace(&file, &text, Readers::All)
             };
-            match tokio::task::spawn_blocking(write).await {
-                Ok(Err(error)) => tracing::warn!(%error, "the peers are not saved for the next start"),
-                _ => written = Some((path, peers)),
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+                let fault = format!(
+                    "the peers are not saved for the next start: {error}; check `peers_file` in [fabric], and its disk"
+                );
+                directory.retries.fail("peers file", fault);
+                tokio::time::sleep(PAUSE).await;
+                continue;
             }
+            directory.retries.succeed("peers file");
+            written = Some((path, peers));
         }
         tokio::time::sleep(PAUSE).await;
         // The sender lives as long as the directory.

@@ -89,7 +89,7 @@ impl Directory {
             let help = "Unix time at which the node's certificate expires.";
             metrics.gauge("smartswitch_fabric_certificate_expires_seconds", help, &[], expires.as_secs_f64());
         }
-        self.health.collect(metrics);
+        self.collect_health(metrics);
         let (waits, help) = (self.waits().is_some(), "1 while the node has no part in a directory yet.");
         metrics.gauge("smartswitch_directory_waits", help, &[], f64::from(u8::from(waits)));
         let help = "The newest version of the directory's commands that this node knows.";

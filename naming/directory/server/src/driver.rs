@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use naming::NodeId;
 use naming_directory::catalog::{Catalog, NameRange};
@@ -95,6 +95,8 @@ pub(crate) struct Shared {
     pub(crate) is_leaving: tokio::sync::watch::Sender<bool>,
     /// The reason why the store is not open.
     pub(crate) disk_failure: tokio::sync::watch::Sender<Option<String>>,
+    /// The duration of the last sync, while syncs are slow.
+    pub(crate) slow_sync: tokio::sync::watch::Sender<Option<Duration>>,
     /// The new path of the last store that was set aside, because its replicas were superseded.
     pub(crate) kept_store: tokio::sync::watch::Sender<Option<PathBuf>>,
     /// The tables' memory at the last request for the status.
@@ -276,6 +278,11 @@ impl Driver {
                 yield_now().await;
             }
         }
+    }
+
+    /// Takes the state of a store that has not begun, after the end of a life.
+    pub(crate) fn take_beginning(&mut self) -> Option<Beginning> {
+        self.beginning.take()
     }
 
     /// Opens a replica with the log and the state from the disk. Without a state it is empty.

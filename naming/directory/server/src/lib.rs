@@ -6,6 +6,7 @@
 //! | [`server`] | [`Server`]: start, stop, drain, status |
 //! | [`settings`] | settings of a server |
 //! | [`beginning`] | decides when a node with a new store may take part |
+//! | `refusal` | keeps a refused node out until the other nodes let it begin |
 //! | [`backup`] | checks and restores backups |
 //! | [`recovery`] | starts over from the replicas of one node |
 //! | [`store`] | the disk: one RocksDB for all groups of the node |
@@ -42,6 +43,7 @@ mod driver;
 mod memory;
 mod random;
 pub mod recovery;
+mod refusal;
 pub mod server;
 pub mod settings;
 mod snapshots;

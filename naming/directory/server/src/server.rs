@@ -23,6 +23,7 @@ use crate::beginning::Waiting;
 use crate::counters::{Counters, count};
 use crate::driver::{self, Driver, End, Event, Events, Hints, Limit, Shared};
 use crate::memory::Fill;
+use crate::refusal;
 use crate::settings::Settings;
 use crate::store::StoreError;
 use crate::threads::{EndSignal, Ended};
@@ -52,7 +53,7 @@ impl Server {
     /// [`stop`](Self::stop) wait for the task, so they must not be called from the runtime.
     ///
     /// # Errors
-    /// If the store cannot be used.
+    /// If the store cannot be used, unless the server [waits for it](Settings::waits_for_disk).
     pub fn start(
         runtime: &Handle,
         settings: Settings,
@@ -73,11 +74,12 @@ impl Server {
             end: EndSignal::default(),
             is_leaving: Default::default(),
             disk_failure: Default::default(),
+            slow_sync: Default::default(),
             kept_store: Default::default(),
             memory: Default::default(),
         });
         let driver = match Driver::open(&shared, 0) {
-            Err(error) if shared.settings.waits_for_disk && error.is_of_disk() => {
+            Err(error) if shared.settings.waits_for_disk => {
                 shared.disk_failure.send_replace(Some(error.to_string()));
                 None
             }
@@ -150,9 +152,20 @@ impl Server {
     }
 
     /// Waits until the server ends by itself, because a thread has panicked or because the node must not take
-    /// part. The store is closed then, and the process should end.
+    /// part. The store is closed then, and the server is silent.
     pub async fn ended(&self) -> Ended {
         self.shared.end.wait().await
+    }
+
+    /// The reason why the server has [ended](Self::ended), if it has. A refused server goes on taking
+    /// [answers](Self::take_answers), and begins anew once they no longer refuse it.
+    pub fn end(&self) -> Option<Ended> {
+        self.shared.end.get()
+    }
+
+    /// The duration of the last sync, while syncs are so slow that they delay elections.
+    pub fn slow_sync(&self) -> Option<Duration> {
+        *self.shared.slow_sync.borrow()
     }
 
     /// The reason why the store is not open, while the server tries to open it.
@@ -267,6 +280,7 @@ async fn live(shared: Arc<Shared>, mut first: Option<Driver>, mut events: Events
         let Some(mut driver) = opened else { return };
         shared.disk_failure.send_replace(None);
         let end = driver.run(&mut events).await;
+        let beginning = driver.take_beginning();
         // Closing the store may wait for the disk, so it must not block the network. A panic counts as a
         // panic of this task.
         spawn_blocking(move || drop(driver)).await.unwrap_or_else(rethrow);
@@ -274,8 +288,11 @@ async fn live(shared: Arc<Shared>, mut first: Option<Driver>, mut events: Events
             End::Stopped => return,
             End::Moved => continue,
             End::Refused(refused) => {
-                tracing::error!(error = %refused, "this node must not take part in the directory");
-                return shared.end.set(refused.into());
+                let Some(beginning) = beginning else { return };
+                if refusal::wait_until_lifted(&shared, beginning, refused, &mut events).await.is_break() {
+                    return;
+                }
+                continue;
             }
             End::Failed(error) => {
                 tracing::error!(%error, "the directory's disk failed; opening the store again")
@@ -299,8 +316,9 @@ async fn reopen(shared: &Arc<Shared>, life: u64, events: &mut Events) -> Option<
         match spawn_blocking(move || Driver::open(&own, life)).await {
             Ok(Ok(driver)) => return Some(driver),
             Ok(Err(error)) => {
-                tracing::error!(%error, "cannot open the directory's store; trying again");
-                shared.disk_failure.send_replace(Some(error.to_string()));
+                if shared.disk_failure.send_replace(Some(error.to_string())).is_none() {
+                    tracing::error!(%error, "cannot open the directory's store; trying again");
+                }
             }
             Err(failed) => {
                 rethrow(failed);

@@ -1,10 +1,10 @@
 //! Starts the server's task and threads, and ends the server if one of them panics. The server also ends if
-//! the node [must not begin](crate::beginning).
+//! the node [must not begin](crate::beginning), but only until that refusal is lifted.
 //!
 //! A failed write is a problem of the disk, and the server tries again. A panic is a problem of the program.
 //! Its memory may be wrong, and executing the log again may lead to the same panic. So the server closes the
-//! store and reports the panic, and the node exits with an error. The disk has everything that was
-//! acknowledged, so the node can be started again.
+//! store and reports the panic. The disk has everything that was acknowledged, so the node can be started
+//! again.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -50,6 +50,10 @@ impl EndSignal {
         self.0.borrow().is_some()
     }
 
+    pub(crate) fn get(&self) -> Option<Ended> {
+        self.0.borrow().clone()
+    }
+
     /// Waits for the reason. Never returns if the server does not end by itself.
     pub(crate) async fn wait(&self) -> Ended {
         let mut end = self.0.subscribe();
@@ -61,6 +65,11 @@ impl EndSignal {
 
     pub(crate) fn set(&self, ended: Ended) {
         self.0.send_if_modified(|end| end.is_none() && end.replace(ended).is_none());
+    }
+
+    /// Withdraws a refusal. A panic stays.
+    pub(crate) fn lift_refusal(&self) {
+        self.0.send_if_modified(|end| end.take_if(|ended| matches!(ended, Ended::Refused(_))).is_some());
     }
 }
 

@@ -126,7 +126,12 @@ pub enum Step {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum Refused {
-    #[error("this node's store is new, but node {by} has node {node} as a voter of shard {shard}: {REMEDY}")]
+    #[error(
+        "this node's store is new, but node {by} has node {node} as a voter of shard {shard}, so it does not vote. If it has just \
+         joined and never had a replica, run `smartswitch directory remove-node {node}` on that node, or `directory recover` if the \
+         quorum is lost. Otherwise its disk was lost or another machine has its id, and it needs a new id. See \
+         docs/recovery.md#a-voter-has-a-new-store"
+    )]
     Voter { node: NodeId, by: NodeId, shard: ShardId },
     #[error(
         "this node's store is new, but node {by} has a directory that node {node} founded with another store: {REMEDY}"

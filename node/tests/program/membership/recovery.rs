@@ -7,7 +7,9 @@ use cluster_tests::config::peer_section;
 use nix::sys::signal::Signal;
 
 use super::{Site, three_voters, wait_for_origin};
+use crate::health::wait_for;
 use crate::support::{Node, SMARTSWITCH, assert_has, smartswitch, wait};
+use crate::troubles::wait_for_fault;
 
 impl Site {
     /// Runs `smartswitch directory` with the configuration of node `id`.
@@ -59,6 +61,41 @@ fn add_voter(leader: &Node, id: usize) {
     wait("the old voter's return", || {
         leader.command(&command).output().unwrap().status.success().then_some(())
     });
+}
+
+/// Restarts a voter with an empty store, and waits until it is barred.
+fn bar(site: &Site, mut voter: Node, id: usize) -> Node {
+    voter.stop(Signal::SIGKILL);
+    site.delete_directory(id);
+    let barred = site.start(id);
+    wait_for_fault(&barred, "barred", "docs/recovery.md#a-voter-has-a-new-store");
+    assert_has(&barred.run(&format!("get folder-{id}/a -o -"), 0), &["content"]);
+    assert_eq!(barred.status()["directory"]["replicas"], serde_json::json!([]));
+    barred
+}
+
+#[test]
+fn a_barred_voter_serves_and_may_be_added_again_after_its_removal() {
+    let site = Site::new();
+    let [first, _second, third] = three_voters(&site);
+    let third = bar(&site, third, 3);
+    first.run("directory remove-node 3", 0);
+    add_voter(&first, 3);
+    wait_for(&third, "status", 0, "directory");
+}
+
+#[test]
+fn a_barred_second_voter_follows_the_recovery_of_the_first() {
+    let site = Site::new();
+    let mut first = site.start(1);
+    let second = site.start(2);
+    add_voter(&first, 2);
+    let second = bar(&site, second, 2);
+    first.stop(Signal::SIGKILL);
+    site.offline(1, &["recover"], 0);
+    let first = site.start(1);
+    add_voter(&first, 2);
+    wait_for(&second, "status", 0, "directory");
 }
 
 #[test]

@@ -19,17 +19,21 @@ pub(super) enum Cause {
     Gone,
     Cloned,
     Unregistered,
+    Barred,
+    Store,
 }
 
 impl Cause {
     /// All causes, with their labels in the metric.
-    pub(super) const ALL: [(&str, Self); 6] = [
+    pub(super) const ALL: [(&str, Self); 8] = [
         ("udp_blocked", Self::UdpBlocked),
         ("refused", Self::Refused),
         ("no_quorum", Self::NoQuorum),
         ("gone", Self::Gone),
         ("cloned", Self::Cloned),
         ("unregistered", Self::Unregistered),
+        ("barred", Self::Barred),
+        ("store", Self::Store),
     ];
 
     pub(super) fn fault(self, text: String) -> Fault {
@@ -52,7 +56,7 @@ pub(super) struct Evidence {
     pub(super) shard: Option<ShardId>,
     pub(super) voters: BTreeSet<NodeId>,
     pub(super) reach: BTreeMap<NodeId, Reach>,
-    /// The nodes that have answered that they have no replica.
+    /// The connected nodes that report no replica. The server of a barred node, or of one without its store, does not answer at all.
     pub(super) without_replicas: BTreeSet<NodeId>,
     /// The reason why a founder has not founded its directory yet.
     pub(super) founding: Option<String>,
@@ -146,7 +150,9 @@ impl Evidence {
     fn name_missing(&self) -> String {
         let name = |node| match self.reach.get(&node) {
             Some(Reach::Silent(Some(address))) => format!("{node} ({address})"),
-            Some(Reach::Connected) => format!("{node} (has no replica)"),
+            Some(Reach::Connected) => {
+                format!("{node} (has no replica that answers; see its `smartswitch status`)")
+            }
             _ => node.to_string(),
         };
         let named = self.missing().take(MAX_NAMED).map(name).collect::<Vec<_>>().join(", ");

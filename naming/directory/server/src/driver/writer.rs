@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use naming::NodeId;
 use naming_directory::ShardId;
@@ -10,8 +11,12 @@ use naming_directory::group::{Retired, Unsynced};
 
 use super::Shared;
 use super::event::Done;
-use super::queue::Queue;
 use crate::store::{Store, StoreError, Written};
+
+/// A sync is slow from this duration on. A vote needs two syncs in a row, which then outlast the first election timeout.
+const SLOW_SYNC: Duration = Duration::from_millis(150);
+/// The number of slow syncs in a row from which the disk counts as slow.
+const SLOW_SYNCS: u32 = 3;
 
 /// A node and the id of its request.
 pub(crate) type Asker = (NodeId, u64);
@@ -37,8 +42,8 @@ impl Writer {
     pub(crate) fn spawn(shared: &Arc<Shared>, store: Arc<Store>, life: u64) -> std::io::Result<Self> {
         // One batch is written while the next one is collected.
         let (batches, receiver) = sync_channel(1);
-        let queue = shared.queue.clone();
-        let thread = shared.spawn("directory-write", move || run(&store, life, &receiver, &queue))?;
+        let own = Arc::clone(shared);
+        let thread = shared.spawn("directory-write", move || run(&store, life, &receiver, &own))?;
         Ok(Self { waiting: Batch::default(), busy: false, batches: Some(batches), thread: Some(thread) })
     }
 
@@ -84,11 +89,18 @@ impl Drop for Writer {
     }
 }
 
-fn run(store: &Store, life: u64, batches: &Receiver<Batch>, queue: &Queue) {
+fn run(store: &Store, life: u64, batches: &Receiver<Batch>, shared: &Shared) {
+    let mut slow_syncs = 0_u32;
     while let Ok(batch) = batches.recv() {
+        let began = Instant::now();
         let result = write(store, &batch);
+        if result.as_ref().is_ok_and(|written| written.synced) {
+            let duration = began.elapsed();
+            slow_syncs = if duration < SLOW_SYNC { 0 } else { slow_syncs.saturating_add(1) };
+            shared.slow_sync.send_replace((slow_syncs >= SLOW_SYNCS).then_some(duration));
+        }
         let forgotten = batch.forget.into_iter().map(|(_, _, asker)| asker).collect();
-        queue.done(life, Done::Written { result, batch: batch.records, forgotten });
+        shared.queue.done(life, Done::Written { result, batch: batch.records, forgotten });
     }
 }
 
