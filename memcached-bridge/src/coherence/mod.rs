@@ -454,7 +454,7 @@ impl Coherence {
         if let Some(bucket) = target.index()
             && !leases.is_alone(now)
         {
-            leases.payoff.add_own_write(bucket, now);
+            leases.payoff.add_own_write(bucket);
         }
         Ok(())
     }

@@ -30,7 +30,6 @@ struct Request {
 struct Interest {
     wanted: Wanted,
     number: u64,
-    sent: Nanos,
     /// The time after which a write no longer repeats the request.
     ends: Nanos,
 }
@@ -100,8 +99,7 @@ impl Reader {
         let number = self.numbers.take();
         cx.tracking.cache.defer_fill(&wanted, cx.now + cx.timeout());
         cx.send(home, Message::Request { number, name: self.name_of(&wanted) });
-        self.interests
-            .insert((bucket, wanted.id()), Interest { wanted: wanted.clone(), number, sent: cx.now, ends });
+        self.interests.insert((bucket, wanted.id()), Interest { wanted: wanted.clone(), number, ends });
         self.requests.insert(number, Request { wanted, bucket, home, sent: cx.now });
     }
 
@@ -178,12 +176,11 @@ impl Reader {
         let had_lease = self.leases.remove(&bucket).is_some();
         if had_lease {
             cx.leases().hold(bucket, Nanos(0));
-            let age = interests.iter().map(|(_, interest)| cx.now.since(interest.sent)).max();
-            payoff.add_revocation(bucket as usize, age.unwrap_or(cx.lease()));
+            payoff.add_revocation(bucket as usize);
         }
         cx.coherence().epochs.bump(Target::bucket(bucket as usize));
         writer.note_revocation(bucket);
-        for (_, Interest { wanted, number, ends, .. }) in interests {
+        for (_, Interest { wanted, number, ends }) in interests {
             self.requests.remove(&number);
             cx.tracking.cache.defer_fill(&wanted, cx.now);
             if cx.now < ends && !payoff.is_suspended(bucket as usize) {
