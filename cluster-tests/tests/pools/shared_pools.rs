@@ -100,9 +100,16 @@ fn count(fleet: &Fleet, node: u64, counter: &str) -> u64 {
     fleet.admin(node).status().unwrap()["pools"][0]["counters"][counter].as_u64().unwrap()
 }
 
+/// Stores a value. A node that has just started refuses the writes that have waited too long for the others.
 fn set(node: u64, key: &str, value: &str) {
     let request = format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
-    assert_eq!(TcpClient::connect(at(node)).unwrap().ask_text(&request, "\r\n").unwrap(), "STORED\r\n");
+    let mut client = TcpClient::connect(at(node)).unwrap();
+    let deadline = Instant::now() + PATIENCE;
+    let mut reply = client.ask_text(&request, "\r\n").unwrap();
+    while reply.contains("cut off") && Instant::now() < deadline {
+        reply = client.ask_text(&request, "\r\n").unwrap();
+    }
+    assert_eq!(reply, "STORED\r\n");
 }
 
 fn get(node: u64, key: &str) -> String {
@@ -112,6 +119,7 @@ fn get(node: u64, key: &str) -> String {
 
 /// Overwrites the key `a` repeatedly through one node, and reads it often enough through another to keep it hot.
 fn assert_writes_are_seen(writer: u64, reader: u64, writes: u32) {
+    set(writer, "ready", "");
     let [mut writer, mut reader] = [writer, reader].map(|node| {
         let stream = TcpStream::connect(at(node)).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();

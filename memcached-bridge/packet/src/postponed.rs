@@ -17,8 +17,8 @@ use super::wire::Client;
 
 /// Packets of these requests on one worker at most.
 pub(super) const MAX_HELD: usize = 64;
-/// How long a request waits at most.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Maximum wait of a request, whatever the lease. The node cannot see a UDP client give up.
+const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// A request that waits, with its packets.
 pub(super) struct Postponed<P> {
@@ -78,9 +78,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
     /// Goes on with the requests that need not wait any longer.
     pub(super) fn resume(&mut self, view: &PoolView, context: &mut dyn Context<P>) {
+        let max_wait = self.state.coherence().max_hold().min(MAX_WAIT);
         for _ in 0..self.postponed.len() {
             let Some(mut postponed) = self.postponed.pop_front() else { return };
-            if context.now().since(postponed.since) > PATIENCE {
+            if context.now().since(postponed.since) > max_wait {
                 self.counters.drop_postponed += 1;
                 continue;
             }

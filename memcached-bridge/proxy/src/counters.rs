@@ -63,6 +63,8 @@ fabric_dataplane::counters! {
         waits_for_room,
         /// Times a write waited for other nodes that had its key in their caches.
         waits_for_nodes,
+        /// Writes refused because they waited too long for other nodes, or because their client gave up meanwhile.
+        refused_late_writes,
         /// Times a server's connection was not read since a client did not take its reply.
         waits_for_clients,
         /// Times a server's connection was set apart for one client with large replies.

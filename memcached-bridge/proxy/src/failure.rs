@@ -23,6 +23,8 @@ pub(crate) enum Failure {
     LeasedOut,
     #[error("this node is cut off from the other nodes of the pool")]
     CutOff,
+    #[error("the client closed its connection while the write waited")]
+    Abandoned,
     #[error("the servers' statistics are too long")]
     StatsTooLong,
     #[error("too few copies of this key can be written")]

@@ -13,6 +13,7 @@ use node_part::limits::TokenBucket;
 
 use crate::Proxy;
 use crate::clients::client::{ClientId, Transmit};
+use crate::clients::hold::Hold;
 use crate::frontend::FrontendId;
 use crate::servers::server::PoolPart;
 
@@ -23,6 +24,8 @@ pub struct Handover {
     protocol: Option<Protocol>,
     /// What it has sent and nobody has read.
     input: Vec<u8>,
+    /// The wait of the requests in `input`.
+    hold: Hold,
     /// Who it has shown to be.
     sasl: SaslState,
     bucket: Option<Arc<TokenBucket>>,
@@ -54,7 +57,7 @@ impl Proxy {
         let sasl = std::mem::take(&mut client.sasl);
         let frontend = client.route.map_or(FrontendId::Pool(client.pool), FrontendId::Route);
         let (protocol, bucket) = (client.protocol, client.bucket.take());
-        let handover = Handover { frontend, protocol, input, sasl, bucket };
+        let handover = Handover { frontend, protocol, input, hold: client.hold, sasl, bucket };
         self.clients.commons.tracer.forget(id);
         self.clients.remove(id, None);
         self.count_departed();
@@ -74,6 +77,7 @@ impl Proxy {
         let client = &mut self.clients[id];
         client.protocol = handover.protocol;
         client.input = handover.input;
+        client.hold = handover.hold;
         (client.sasl, client.bucket) = (handover.sasl, handover.bucket);
         if !client.input.is_empty() {
             self.read_kept(id, sink);

@@ -87,6 +87,8 @@
 //!
 //! Requests of a [`route`] whose key several pools may have are asked of the next one before their client is told.
 //!
+//! A write that has waited in the node is refused if its client may have gone on without it: see `clients::hold`.
+//!
 //! A connection that was given up with writes on it stays open, unused, until they are answered or the server
 //! closes it: as long as one of them may still be carried out its key is not cached.
 
@@ -136,6 +138,7 @@ use servers::Servers;
 use servers::backend::Phase;
 
 pub use clients::client::{ClientId, MAX_PARTS, Transmit};
+pub use clients::hold::MIN_CLIENT_TIMEOUT;
 pub use counters::{Outcome, ProxyCounters, RequestCounts};
 pub use frontend::FrontendId;
 pub use latency::{Latencies, Latency};
@@ -265,10 +268,7 @@ impl Proxy {
     pub fn client_wants(&self, id: ClientId) -> usize {
         match self.clients.get(id) {
             Some(client) if client.ending || self.clients.leaves_requests(client.reading) => 0,
-            Some(Client { wait: Wait::Leases, lookahead: Some(ahead), input, input_start, .. }) => {
-                ahead.wants(input.len() - input_start).min(READ_VALUE_BYTES)
-            }
-            Some(client) if client.wait != Wait::No => 0,
+            Some(client) if client.wait != Wait::No => client.read_ahead().min(READ_VALUE_BYTES),
             Some(client) => match client.reading {
                 Reading::Requests if client.awaited == 0 => READ_BYTES,
                 _ => READ_VALUE_BYTES,
@@ -299,6 +299,21 @@ impl Proxy {
             self.clients.commons.finished.push(id);
         }
         self.settle(sink);
+    }
+
+    /// Call this when a read from the client fails or finds the end of the stream. Returns `true` if earlier requests still wait.
+    /// The shell must then ignore the result, and read again after [`Action::ReadClient`].
+    pub fn postpone_end(&mut self, id: ClientId, now: Nanos) -> bool {
+        let Some(client) = self.clients.get_mut(id) else { return false };
+        client.hold.note_end(now);
+        client.wait != Wait::No
+    }
+
+    /// Notes that a new client gave up before it was accepted: it closed at least [`MIN_CLIENT_TIMEOUT`] after its last request.
+    pub fn client_gave_up(&mut self, id: ClientId) {
+        if let Some(client) = self.clients.get_mut(id) {
+            client.hold.has_given_up = true;
+        }
     }
 
     /// The client will send nothing more. What it asked for is answered, then its connection is closed.

@@ -5,6 +5,7 @@
 //! `PROXY_SEED` repeats a run, `PROXY_SEEDS` runs so many.
 
 mod history;
+mod impatient;
 mod world;
 
 use test_kit::size::sized;

@@ -27,6 +27,8 @@ const MIN_TTL: Duration = Duration::from_secs(2);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time within which one of those requests reaches each server that is up.
 const DELIVERY_TIME: Duration = Duration::from_millis(300);
+/// Minimum time for which a write may wait for other nodes. A node takes no less time to join a pool with a short lease.
+const MIN_HOLD: Duration = Duration::from_secs(1);
 
 /// This node's marker, and its last sight of any node's marker.
 #[derive(Debug, Default)]
@@ -72,6 +74,11 @@ impl Marker {
 }
 
 impl Coherence {
+    /// Returns how long a write may wait for other nodes before it is refused. That outlasts a lease, and the beginning of the marker.
+    pub fn max_hold(&self) -> Duration {
+        with_drift(self.lease().max(MIN_HOLD)) + 2 * DELIVERY_TIME
+    }
+
     /// Returns `true` if the caller is to send [`STORE`] to all servers now. Each thread and worker calls this in its tick.
     pub fn take_marker_renewal(&self, now: Nanos) -> bool {
         let Some(marker) = self.marker() else { return false };

@@ -15,6 +15,7 @@
 //! has to say of requests that are traced (`spans`).
 
 mod backend;
+mod backlog;
 mod client;
 mod coalescing;
 mod generation;

@@ -9,6 +9,7 @@ use memcached_bridge::login::sasl::SaslState;
 use memcached_bridge::protocol::Protocol;
 use node_part::limits::TokenBucket;
 
+use super::hold::Hold;
 use super::long_get::LongGet;
 use super::lookahead::Lookahead;
 use super::queue::Queue;
@@ -19,7 +20,7 @@ use crate::in_flight::Place;
 use crate::limits::{FIRST_REQUEST, Progress};
 use crate::servers::backend::BackendId;
 use crate::trace::Tracer;
-use crate::{Action, FIRST_KEYS, MAX_KEYS, MAX_PIPELINE, MAX_UNSENT};
+use crate::{Action, FIRST_KEYS, MAX_KEYS, MAX_PIPELINE, MAX_UNSENT, READ_BYTES};
 
 slotmap::new_key_type! {
     /// A client's connection. Never names another one later.
@@ -129,6 +130,7 @@ pub(crate) struct Client {
     pub(crate) input_start: usize,
     /// The reservations of its writes, if one of them has had to wait for other nodes.
     pub(crate) lookahead: Option<Box<Lookahead>>,
+    pub(crate) hold: Hold,
     queue: Queue<Reply>,
     /// The place of its last conditional write to replicas, by the hash of the key. Empty while `queue` is empty.
     pub(crate) conditional_writes: BTreeMap<u64, Place>,
@@ -211,6 +213,7 @@ impl Client {
             awaited: 0,
             input_start: 0,
             lookahead: None,
+            hold: Hold::default(),
             queue: Queue::default(),
             conditional_writes: BTreeMap::new(),
             value_permit: None,
@@ -235,11 +238,24 @@ impl Client {
 
     /// `len` bytes came: of what it had begun, or of something new.
     pub(crate) fn received(&mut self, len: usize, now: Nanos) {
+        self.hold.note_input(now);
         if self.input.is_empty() && self.reading == Reading::Requests {
             self.progress = Progress::new(now);
         } else {
             self.progress.moved(len, now);
         }
+    }
+
+    /// Returns how many more bytes to read while the client waits. The node reads on, so that it sees the client give up.
+    pub(crate) fn read_ahead(&self) -> usize {
+        let limit = match &self.lookahead {
+            _ if self.hold.is_at_end => 0,
+            Some(ahead) if self.wait == Wait::Leases => ahead.max_buffered(),
+            // A client that closes with unread replies resets its connection, which the next send finds.
+            _ if self.is_full() => 0,
+            _ => READ_BYTES,
+        };
+        limit.saturating_sub(self.input.len() - self.input_start)
     }
 
     /// The next `len` bytes are the data block of a request that was refused.
@@ -512,6 +528,10 @@ impl Client {
 
     /// `len` bytes were sent.
     pub(crate) fn sent(&mut self, id: ClientId, len: usize, now: Nanos, commons: &mut Commons) {
+        if self.is_full() {
+            // The client has not been read meanwhile.
+            self.hold.note_input(now);
+        }
         self.out.advance(len, &mut commons.spares);
         self.paid(len, commons);
         self.blocked = false;

@@ -41,8 +41,6 @@ pub(crate) struct Lookahead {
     pub(crate) later: VecDeque<ReservedKey>,
     pub(crate) last_wait: Nanos,
     pub(crate) last_recall: Nanos,
-    /// Whether the shell has reached the end of the client's stream.
-    pub(crate) is_at_end: bool,
     /// The permit to buffer [`MAX_READ_AHEAD`] bytes.
     pub(crate) permit: Option<Arc<()>>,
 }
@@ -53,10 +51,9 @@ pub(crate) fn take_permit(permits: &Arc<()>) -> Option<Arc<()>> {
 }
 
 impl Lookahead {
-    /// Returns how many more bytes to read from the client.
-    pub(crate) fn wants(&self, buffered: usize) -> usize {
-        let limit = if self.permit.is_some() { MAX_READ_AHEAD } else { READ_BYTES };
-        if self.is_at_end { 0 } else { limit.saturating_sub(buffered) }
+    /// Returns the maximum number of bytes that are buffered for the client.
+    pub(crate) fn max_buffered(&self) -> usize {
+        if self.permit.is_some() { MAX_READ_AHEAD } else { READ_BYTES }
     }
 
     /// Takes a permit if the client needs one and one is free.

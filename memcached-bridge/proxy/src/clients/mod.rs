@@ -4,6 +4,7 @@
 
 pub(crate) mod client;
 pub(crate) mod gather;
+pub(crate) mod hold;
 pub(crate) mod long_get;
 pub(crate) mod lookahead;
 pub(crate) mod misses;

@@ -4,6 +4,7 @@ use fabric_dataplane::time::Nanos;
 
 use crate::Proxy;
 use crate::clients::client::Transmit;
+use crate::clients::hold::{MIN_CLIENT_TIMEOUT, must_be_timely};
 use crate::counters::Outcome;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, MAX_REPEATS, Owner};
@@ -130,7 +131,9 @@ impl Proxy {
         match entry.owner {
             Owner::Client { .. } | Owner::Part(_) => self.clients.tell_failure(entry, head, told, sink),
             Owner::Attempt(attempt) => {
-                if let Err(owner) = self.router(sink).attempt_failed(attempt, entry, failure) {
+                // Like a request whose reply has begun, an abandoned write does not fail over.
+                let failed = InFlight { begun: entry.begun || self.is_abandoned(entry), ..*entry };
+                if let Err(owner) = self.router(sink).attempt_failed(attempt, &failed, failure) {
                     self.clients.tell_failure(&InFlight { owner, ..*entry }, head, told, sink);
                 }
             }
@@ -139,6 +142,44 @@ impl Proxy {
                 self.servers.pools[pool].counters.fills_lost += 1;
             }
             Owner::Probe | Owner::Marker | Owner::Token | Owner::Nobody => {}
+        }
+    }
+
+    /// Returns whether a request is a write that expects a reply, and whose client has [given up](crate::clients::hold).
+    fn is_abandoned(&self, entry: &InFlight) -> bool {
+        if entry.repeatable || entry.is_quiet() || !must_be_timely(entry.verb) {
+            return false;
+        }
+        let owner = match entry.owner {
+            Owner::Attempt(attempt) => self.routes.attempt_owner(attempt),
+            owner => Some(owner),
+        };
+        let client = match owner {
+            Some(Owner::Client { client, .. }) => client,
+            Some(Owner::Part(part)) => match self.clients.gathers.get(part.gather) {
+                Some(gather) if gather.is_loud_write() => gather.client,
+                _ => return false,
+            },
+            _ => return false,
+        };
+        match self.clients.get(client) {
+            Some(client) => client.hold.has_given_up,
+            // The client has reset its connection.
+            None => self.servers.now.since(entry.sent) >= MIN_CLIENT_TIMEOUT,
+        }
+    }
+
+    /// Fails the abandoned writes that wait for a connection to be made.
+    fn withdraw_abandoned(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+        let Some(backend) = self.servers.backends.get(id) else { return };
+        if backend.phase == Phase::Up || backend.uploader.is_some() {
+            return;
+        }
+        let is_abandoned = Vec::from_iter(backend.in_flight.iter().map(|entry| self.is_abandoned(entry)));
+        if is_abandoned.contains(&true)
+            && let Some(withdrawn) = self.servers.withdraw(id, &is_abandoned)
+        {
+            self.settle_requests(id, withdrawn, Failure::Abandoned, sink);
         }
     }
 
@@ -154,6 +195,7 @@ impl Proxy {
         let ids: Vec<BackendId> = self.servers.backends.keys().collect();
         for id in ids {
             self.leave_if_emptied(id, sink);
+            self.withdraw_abandoned(id, sink);
             let Some(backend) = self.servers.backends.get_mut(id) else { continue };
             backend.wasted = 0;
             let Some(backend) = self.servers.backends.get(id) else { continue };

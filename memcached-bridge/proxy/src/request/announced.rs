@@ -44,6 +44,7 @@ impl Announcements {
     }
 
     /// Announces what `asked` writes, until [`retract`](Self::retract). If other nodes have it in their caches, its client waits.
+    /// A write that has [waited too long](crate::clients::hold) is refused.
     pub(super) fn announce(
         &mut self,
         routes: &Routes,
@@ -51,10 +52,17 @@ impl Announcements {
         clients: &mut Clients,
         asked: &Asked<'_>,
     ) -> Result<(), Held> {
-        if !self.shares_pools || !asked.writes() {
+        if !asked.writes() {
             return Ok(());
         }
         let client = &clients[asked.client];
+        if let Some(failure) = client.hold.refusal(&asked.request) {
+            servers.pools[usize::from(client.pool)].counters.refused_late_writes += 1;
+            return Err(Held::Refused(failure));
+        }
+        if !self.shares_pools {
+            return Ok(());
+        }
         let followers = asked
             .request
             .key()
@@ -69,7 +77,7 @@ impl Announcements {
             }));
         }
         // All of them, so that all are recalled at once.
-        let mut result = Ok(());
+        let mut max_hold = None;
         for write in announced {
             let coherence = servers.pools[usize::from(write.pool)].shared.coherence();
             match coherence.announce(write.hash, servers.now) {
@@ -78,17 +86,17 @@ impl Announcements {
                     self.retract(servers, false);
                     return Err(Held::Refused(Failure::CutOff));
                 }
-                Err(_) => result = Err(Held::Waits),
+                Err(_) => max_hold = max_hold.max(Some(coherence.max_hold())),
             }
         }
-        if result.is_err() {
-            self.retract(servers, false);
-            clients[asked.client].wait = Wait::Leases;
-            clients.commons.announcing.push(asked.client);
-            let pool = usize::from(clients[asked.client].pool);
-            servers.pools[pool].counters.waits_for_nodes += 1;
-        }
-        result
+        let Some(max_hold) = max_hold else { return Ok(()) };
+        self.retract(servers, false);
+        let client = &mut clients[asked.client];
+        client.wait = Wait::Leases;
+        client.hold.limit(servers.now + max_hold);
+        servers.pools[usize::from(client.pool)].counters.waits_for_nodes += 1;
+        clients.commons.announcing.push(asked.client);
+        Err(Held::Waits)
     }
 
     /// The request that was [announced](Self::announce) is on its way if it `left`, or else does not leave now.

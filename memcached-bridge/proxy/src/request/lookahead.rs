@@ -22,15 +22,6 @@ pub(crate) const MAX_RESERVED: usize = 1024;
 const RECALL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Proxy {
-    /// Call this when a read from the client fails or finds the end of the stream. Returns `true` if earlier requests still wait for
-    /// other nodes. The shell must then ignore the result, and read again after [`ReadClient`](crate::Action::ReadClient).
-    pub fn postpone_end(&mut self, id: ClientId) -> bool {
-        let client = self.clients.get_mut(id).filter(|client| client.wait == Wait::Leases);
-        let Some(ahead) = client.and_then(|client| client.lookahead.as_mut()) else { return false };
-        ahead.is_at_end = true;
-        true
-    }
-
     /// Reserves the keys of a write that has to wait. The next request begins `len` bytes later.
     pub(super) fn reserve_waiting(&mut self, asked: &Asked<'_>, len: usize) {
         let now = self.servers.now;

@@ -23,7 +23,7 @@ use crate::in_flight::Owner;
 use crate::limits::{Progress, oversized};
 use crate::quiet::Quiet;
 use crate::route::Lead;
-use crate::{Action, MAX_HELD_VALUE, Proxy, binary};
+use crate::{Action, MAX_HELD_VALUE, Proxy, READ_BYTES, binary};
 use broadcast::Broadcast;
 use long_get::MAX_HELD_GAT;
 use spelling::respelled;
@@ -75,8 +75,9 @@ impl Proxy {
                 return at;
             }
             at += done;
-            if let Some(ahead) = self.clients.get_mut(id).and_then(|client| client.lookahead.as_mut()) {
-                ahead.advance(done);
+            if let Some(client) = self.clients.get_mut(id) {
+                client.hold.advance(done);
+                client.lookahead.iter_mut().for_each(|ahead| ahead.advance(done));
             }
         }
     }
@@ -86,10 +87,16 @@ impl Proxy {
         let Some(client) = self.clients.table.get_mut(id) else { return };
         let mut input = std::mem::take(&mut client.input);
         let start = std::mem::take(&mut client.input_start);
+        let buffered = input.len() - start;
+        client.hold.expire(buffered, self.servers.now);
         let done = start + self.read_requests(id, &input[start..], sink);
         let Some(client) = self.clients.table.get_mut(id) else {
             return self.clients.commons.spares.put(input);
         };
+        if done > start && buffered >= READ_BYTES {
+            // The buffer may have been full, so an end of the stream that the shell finds now may be much older.
+            client.hold.note_input(self.servers.now);
+        }
         // Moving a long remainder after each request would take quadratic time.
         if done >= input.len() / 2 {
             input.drain(..done);
@@ -154,9 +161,20 @@ impl Proxy {
             if failure == Failure::TooLarge
                 && let Some(delete) = oversized::delete_for(&request)
             {
-                return self.delete_and_refuse(&asked, value, &delete, sink);
+                return self.delete_and_refuse(&asked, value, &delete, failure, sink);
             }
             return self.clients.refuse_value(&asked, value, failure, sink);
+        }
+        // The client of a quiet write may never see a refusal, so the old value must not stay.
+        if request.quiet
+            && let Some(failure) = self.clients[id].hold.refusal(&request)
+            && let Some(delete) = oversized::delete_for(&request)
+        {
+            let pool = usize::from(self.clients[id].pool);
+            self.clients[id].awaited = 0;
+            let done = self.delete_and_refuse(&asked, value, &delete, failure, sink);
+            self.servers.pools[pool].counters.refused_late_writes += u64::from(done > 0);
+            return done;
         }
         let respelled = respelled(&request, asked.head, block);
         let asked = match respelled.as_deref().map(|line| (line, protocol.parse_head(line))) {
@@ -201,7 +219,7 @@ impl Proxy {
         done
     }
 
-    /// Executes `delete` in place of a request whose data block of `len` bytes is too large. The client gets the refusal in place of the
+    /// Executes `delete` in place of a refused request with a data block of `len` bytes. The client gets the refusal in place of the
     /// delete's reply. Returns the length of the request's head, 0 if the delete has to wait.
     #[cold]
     fn delete_and_refuse(
@@ -209,12 +227,13 @@ impl Proxy {
         asked: &Asked<'_>,
         len: usize,
         delete: &[u8],
+        failure: Failure,
         sink: &mut dyn Transmit,
     ) -> usize {
         let id = asked.client;
         let place = self.clients[id].next_place();
         let is_silent = Quiet::of(&asked.request) == Quiet::Always;
-        let refusal = if is_silent { Vec::new() } else { Failure::TooLarge.reply(asked.tag()) };
+        let refusal = if is_silent { Vec::new() } else { failure.reply(asked.tag()) };
         self.clients[id].substitute = Some(Box::new((place, refusal)));
         if self.read_request(id, delete, sink) == 0 {
             self.clients[id].substitute = None;
@@ -224,7 +243,7 @@ impl Proxy {
             }
             return 0;
         }
-        self.clients.count_failed(asked, place, Failure::TooLarge.outcome());
+        self.clients.count_failed(asked, place, failure.outcome());
         // A client has only one substitute, so its next request waits for this reply.
         self.clients[id].is_apart = true;
         self.clients[id].swallow(len);

@@ -124,6 +124,20 @@ impl Backend {
         self.in_flight.iter().any(|entry| !entry.begun && (entry.writes.is_some() || !reads(entry)))
     }
 
+    /// Moves the requests for which `is_withdrawn` holds to the returned copy. Nothing may have been sent yet.
+    pub(crate) fn withdraw(&mut self, is_withdrawn: &[bool], now: Nanos) -> Backend {
+        let mut withdrawn = Backend::new(self.server, self.protocol, self.role, now);
+        let outgoing = std::mem::take(&mut self.outgoing);
+        let mut start = 0;
+        for (entry, is_withdrawn) in std::mem::take(&mut self.in_flight).into_iter().zip(is_withdrawn) {
+            let to = if *is_withdrawn { &mut withdrawn } else { &mut *self };
+            to.outgoing.tail().extend_from_slice(outgoing.range(start, entry.end).unwrap_or_default());
+            to.in_flight.push_back(InFlight { end: to.outgoing.end(), ..entry });
+            start = entry.end;
+        }
+        withdrawn
+    }
+
     /// When the oldest request on it began to wait for its reply. `None` if none does, or its reply cannot come now.
     pub(crate) fn waits_since(&self) -> Option<Nanos> {
         if self.paused_for.is_some() || self.uploader.is_some() || self.role == Role::Spent {

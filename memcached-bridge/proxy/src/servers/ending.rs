@@ -94,6 +94,21 @@ impl Servers {
         Some(given_up)
     }
 
+    /// Takes requests off a connection that is not made yet. Returns a copy of the connection with these requests.
+    pub(crate) fn withdraw(&mut self, id: BackendId, is_withdrawn: &[bool]) -> Option<Backend> {
+        let backend = self.backends.get_mut(id)?;
+        let withdrawn = backend.withdraw(is_withdrawn, self.now);
+        self.in_flight -= withdrawn.in_flight.len();
+        let counters = &mut self.pools[usize::from(backend.server.pool)].counters;
+        counters.refused_late_writes += withdrawn.in_flight.len() as u64;
+        if backend.role == Role::Upload {
+            self.close(id);
+        } else {
+            self.woken.extend(backend.waiting.drain(..));
+        }
+        Some(withdrawn)
+    }
+
     /// Forgets a connection that is of no more use.
     pub(crate) fn close(&mut self, id: BackendId) -> Option<Backend> {
         let backend = self.backends.remove(id)?;

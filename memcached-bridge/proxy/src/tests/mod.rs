@@ -10,6 +10,7 @@ mod failover;
 mod fastest;
 mod flow;
 mod handover;
+mod late;
 mod limits;
 mod lookahead;
 mod many_keys;

@@ -84,6 +84,8 @@ pub(crate) struct Rig {
     pub(crate) health: Vec<(ServerId, Option<String>)>,
     /// Servers that refuse connections.
     pub(crate) refusing: Vec<usize>,
+    /// While this is `Some`, new connections wait in it for [`finish_connects`](Rig::finish_connects).
+    pub(crate) connecting: Option<Vec<(BackendId, ServerId)>>,
     /// Servers that read, and answer nothing.
     pub(crate) silent: Vec<usize>,
     /// Connections that their servers do not read.
@@ -184,6 +186,7 @@ impl Rig {
             changes: Vec::new(),
             health: Vec::new(),
             refusing: Vec::new(),
+            connecting: None,
             silent: Vec::new(),
             deaf_connections: Vec::new(),
             step: usize::MAX,
@@ -231,6 +234,24 @@ impl Rig {
             bytes = rest;
         }
         bytes
+    }
+
+    /// Shuts down the client's sending side. The proxy learns of that only if it reads from the client.
+    pub(crate) fn shut_down(&mut self, client: ClientId) {
+        if self.proxy.client_wants(client) > 0 && !self.proxy.postpone_end(client, self.now) {
+            self.proxy.client_ended(client, self.now);
+        }
+        self.run();
+    }
+
+    /// Makes the connections that wait in [`connecting`](Rig::connecting).
+    pub(crate) fn finish_connects(&mut self) {
+        for (id, server) in self.connecting.take().into_iter().flatten() {
+            if self.proxy.backend_protocol(id).is_some() {
+                self.connect(id, server);
+            }
+        }
+        self.run();
     }
 
     /// Sends `bytes`, lets everything happen, and returns what the client got since it last was asked.
@@ -365,7 +386,10 @@ impl Rig {
                 Action::CloseClient(id) => self.closed.push(id),
                 Action::HandOver(id) => self.leaving.push(id),
                 Action::CloseBackend(id) => _ = self.connections.remove(&id),
-                Action::Connect(id, server) => self.connect(id, server),
+                Action::Connect(id, server) => match &mut self.connecting {
+                    Some(connecting) => connecting.push((id, server)),
+                    None => self.connect(id, server),
+                },
                 Action::Changed { change, .. } => self.changes.push(change),
                 Action::Health(server, down) => self.health.push((server, down.map(|why| why.to_string()))),
                 Action::ReadClient(_) | Action::ReadBackend(_) => {}

@@ -18,7 +18,7 @@ pub(crate) struct Acknowledged {
     /// By copy, in the deciding order.
     replies: Vec<Vec<u8>>,
     done: Vec<bool>,
-    quiet: Quiet,
+    pub(super) quiet: Quiet,
 }
 
 impl Acknowledged {

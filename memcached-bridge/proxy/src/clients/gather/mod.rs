@@ -288,6 +288,11 @@ impl Gathers {
 pub(crate) struct HalfItem;
 
 impl Gather {
+    /// Returns whether this is a write to replicas whose client expects a reply.
+    pub(crate) fn is_loud_write(&self) -> bool {
+        matches!(&self.merge, Merge::Acks(acks) if acks.quiet == Quiet::No)
+    }
+
     /// It is a write's to copies: not each of them has to answer.
     pub(crate) fn needs_acks(&self) -> bool {
         matches!(self.merge, Merge::Acks(_))

@@ -1,0 +1,83 @@
+//! Decides whether a write that has waited in the node may still leave. A write leaves soon, or never.
+//!
+//! A client that times out goes on, and may store a newer value or delete the key through another connection. The abandoned write must not
+//! replace that. So the node refuses a write in two cases:
+//!
+//! - It has waited for other nodes beyond a [deadline](memcached_bridge::coherence::Coherence::max_hold).
+//! - It expects a reply, and its client has given up.
+//!
+//! TCP does not tell a closed connection from one whose client has only shut down its sending side. The time does: such a client shuts down
+//! right after its last request, and a client that times out closes later. Either gets a reply that says what has happened.
+
+use std::time::Duration;
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::protocol::{Class, Request, Verb};
+
+use crate::failure::Failure;
+
+/// A client has given up if it closes its connection at least this long after its last request.
+pub const MIN_CLIENT_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The wait of a client's requests.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Hold {
+    /// The last time at which the node may have had bytes of the client to read.
+    last_input: Nanos,
+    /// Time at which the next request has waited too long. `None` unless it has waited for other nodes.
+    deadline: Option<Nanos>,
+    /// Number of bytes at the front of the input that were there at a deadline.
+    overdue_bytes: usize,
+    /// Whether the shell has reached the end of the client's stream.
+    pub(crate) is_at_end: bool,
+    pub(crate) has_given_up: bool,
+}
+
+/// Returns `false` for the commands that leave no wrong value if they are executed late.
+pub(crate) fn must_be_timely(verb: Verb) -> bool {
+    !matches!(verb, Verb::Delete | Verb::MetaDelete | Verb::FlushAll | Verb::Verbosity | Verb::Stats)
+}
+
+impl Hold {
+    pub(crate) fn note_input(&mut self, now: Nanos) {
+        self.last_input = now;
+    }
+
+    pub(crate) fn note_end(&mut self, now: Nanos) {
+        if !std::mem::replace(&mut self.is_at_end, true) {
+            self.has_given_up |= now.since(self.last_input) >= MIN_CLIENT_TIMEOUT;
+        }
+    }
+
+    /// Sets the deadline of the next request, unless it has one.
+    pub(crate) fn limit(&mut self, deadline: Nanos) {
+        self.deadline.get_or_insert(deadline);
+    }
+
+    /// Marks the `buffered` bytes as overdue if the deadline has passed.
+    pub(crate) fn expire(&mut self, buffered: usize, now: Nanos) {
+        if self.deadline.is_some_and(|deadline| now >= deadline) {
+            self.overdue_bytes = buffered;
+        }
+    }
+
+    /// Notes that the next `len` bytes have been executed or refused.
+    #[inline]
+    pub(crate) fn advance(&mut self, len: usize) {
+        self.deadline = None;
+        self.overdue_bytes = self.overdue_bytes.saturating_sub(len);
+    }
+
+    /// Returns why the client's next request must not be executed any more.
+    #[inline]
+    pub(crate) fn refusal(&self, request: &Request<'_>) -> Option<Failure> {
+        let failure = if self.overdue_bytes > 0 {
+            Failure::CutOff
+        } else if self.has_given_up && !request.quiet {
+            Failure::Abandoned
+        } else {
+            return None;
+        };
+        (request.class() == Class::Write && must_be_timely(request.verb)).then_some(failure)
+    }
+}
