@@ -1,6 +1,7 @@
 //! Fills of the hot-key cache on the packet path; [`Fill`] has the rules. The reply names the key, because the ids of requests are used
 //! again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_dataplane::function::{Burst, Context};
@@ -117,8 +118,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     /// Stores the marker on all servers, if that is due.
     pub(super) fn renew_marker(&mut self, context: &mut dyn Context<P>) {
         if self.state.coherence().take_marker_renewal(context.now()) {
+            let coherence = Arc::clone(&self.state.tracking().coherence);
             for server in self.servers.indexes() {
-                self.ask_server(server, &[marker::STORE], Purpose::StoreMarker, context);
+                self.ask_server(server, &[coherence.marker_request()], Purpose::StoreMarker, context);
             }
         }
     }

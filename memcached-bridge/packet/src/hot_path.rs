@@ -11,9 +11,7 @@ use fabric_dataplane::packet::udp4::{self, IP_AND_UDP, Udp4};
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{
-    CacheLimits, Guess, Hit, HotTable, Hottest, SHOWN_HOT_KEYS, Sampler, refresh_window,
-};
+use memcached_bridge::hot::{CacheLimits, Guess, Hit, HotTable, Hottest, SHOWN_HOT_KEYS, Sampler};
 use memcached_bridge::protocol::single_get;
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
@@ -186,8 +184,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let Some(hit) = cache.table.find_at(guess, candidate.hash, key) else {
             return Looked::Missed;
         };
-        let expires = hit.expires();
-        if expires <= now || !self.state.coherence().is_current(view, candidate.hash, hit.stamp()) {
+        if !self.state.coherence().may_answer(view, candidate.hash, &hit, now) {
             return Looked::Missed;
         }
         let udp = candidate.udp(self.state.address());
@@ -197,7 +194,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return Looked::Amplifies;
         }
         self.state.coherence().add_hits(candidate.hash, 1);
-        let due = allowed && now + refresh_window(cache.lease) >= expires && hit.refresh_not_before() <= now;
+        let due = allowed && hit.is_due(cache.lease, now);
         match answer_in_place(packet, &udp, candidate.with_cas, &hit, body) {
             true if due => Looked::AnsweredDue,
             true => Looked::Answered,

@@ -130,8 +130,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let cache = self.cache.as_mut()?;
         let hash = self.state.hash(key);
         let hit = cache.table.find(hash, key)?;
-        let valid =
-            hit.expires() > context.now() && self.state.coherence().is_current(view, hash, hit.stamp());
+        let valid = self.state.coherence().may_answer(view, hash, &hit, context.now());
         valid.then_some(hit)
     }
 

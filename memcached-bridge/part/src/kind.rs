@@ -77,7 +77,9 @@ impl Kind for Memcached {
                 (config, store, None)
             }
         };
-        let opening = crate::Memcached::open(config, store, pools, wiring);
+        let fabric = naming_directory_part::Config::read(document, wiring.node.id).and_then(|it| it.fabric);
+        let address = fabric.map(|fabric| fabric.address.to_string());
+        let opening = crate::Memcached::open(config, store, pools, address, wiring);
         let part = Arc::new(Handle::current().block_on(opening)?);
 
         let (joining, channels, mut directory) =

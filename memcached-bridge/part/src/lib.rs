@@ -101,6 +101,7 @@ impl Memcached {
         config: Config,
         embedded: Option<Backing>,
         path: Option<Arc<PathPools>>,
+        address: Option<String>,
         wiring: &mut Wiring,
     ) -> Result<Self, BoxError> {
         let clock = fabric_switch::kind::clock(wiring);
@@ -108,7 +109,7 @@ impl Memcached {
         let Wiring { node, budget, barrier, draining, .. } = &*wiring;
         let sampling = wiring.sampling;
         let tracking = path.as_ref().map_or_else(HashMap::new, |path| path.tracking());
-        let neighbours = Arc::new(Neighbours::new(node.id, clock));
+        let neighbours = Arc::new(Neighbours::new(node.id, address, clock));
         let kernel = KernelPath::new();
         let shared = Shared {
             clock,
@@ -204,11 +205,15 @@ impl Part for Memcached {
             .iter()
             .filter_map(|embedded| embedded.disk_fault())
             .chain(self.neighbours.faults())
+            .chain(self.discovery.faults())
+            .chain(self.proxies.get().and_then(Proxies::fault))
             .collect()
     }
 
     fn notes(&self) -> Vec<String> {
-        self.kernel.fault().into_iter().collect()
+        let pools = self.pools();
+        let servers = pools.iter().filter_map(PoolStatus::note);
+        servers.chain(self.neighbours.note()).chain(self.kernel.fault()).collect()
     }
 
     fn details(&self) -> Vec<String> {

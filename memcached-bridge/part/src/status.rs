@@ -208,6 +208,20 @@ pub(crate) fn hottest(keys: impl IntoIterator<Item = HotKey>) -> Vec<HotKey> {
 }
 
 impl PoolStatus {
+    /// Returns a line about the servers that are down, if there are any.
+    pub(crate) fn note(&self) -> Option<String> {
+        let mut down = self.servers.iter().filter(|server| !server.alive);
+        let first = down.next()?;
+        let why = first.down.as_deref().unwrap_or("does not answer probes");
+        Some(format!(
+            "pool {} has {} of {} servers down, such as {} ({why}); start them, or check the network to them",
+            self.name,
+            1 + down.count(),
+            self.servers.len(),
+            first.name
+        ))
+    }
+
     /// Adds one figure for each server, whatever serves the pool.
     pub(crate) fn collect_servers(&self, metrics: &mut Metrics) {
         for server in &self.servers {

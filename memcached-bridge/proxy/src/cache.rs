@@ -267,10 +267,10 @@ impl Caches {
         let cache = self.by_pool[home.index()].as_mut().filter(|cache| cache.recent.may_contain(hash))?;
         let coherence = part.shared.coherence();
         let (hit, place) = cache.table.find_item(hash, key)?;
-        if hit.expires() <= now || !coherence.is_current(&coherence.snapshot(now), hash, hit.stamp()) {
+        if !coherence.may_answer(&coherence.snapshot(now), hash, &hit, now) {
             return None;
         }
-        if now + refresh_window(cache.limits.lease) >= hit.expires() && hit.refresh_not_before() <= now {
+        if hit.is_due(cache.limits.lease, now) {
             want(&mut self.wanted, home, key, hash);
         }
         coherence.add_hits(hash, 1);

@@ -80,8 +80,8 @@ pub use message::{Content, Message, Name, Outbox, Value, Version};
 pub use probes::Obstacle;
 use probes::Probes;
 use reader::Reader;
-pub use registration::{MARGIN, Uncounted};
 use registration::{PAUSE, Registration};
+pub use registration::{Uncounted, is_registered};
 use writer::{Ask, Writer};
 
 /// The most bytes of values that a node holds for the other nodes of a pool.
@@ -230,10 +230,15 @@ impl Agreement {
         obstacles
     }
 
-    /// Returns why this node writes under a marker, if it does.
+    /// Returns why this node may write only under a marker, if that is so.
     pub fn uncounted(&self, now: Nanos) -> Option<Uncounted> {
         let (from, reason) = self.registration.marker_need()?;
         (now >= from).then_some(reason)
+    }
+
+    /// Returns whether this node stores the marker: it is [uncounted](Self::uncounted), and has written lately.
+    pub fn stores_marker(&self, now: Nanos) -> bool {
+        leases_of(&self.tracking).marker.is_stored(now)
     }
 
     /// Returns whether another node's marker has kept this node from caching for longer than a start or a new directory explain.

@@ -11,7 +11,7 @@ use crossbeam_queue::ArrayQueue;
 use fabric_dataplane::time::Nanos;
 
 use super::cells::Target;
-use super::marker::Marker;
+use super::marker::{Marker, RENEWAL_AFTER_WRITE};
 use super::payoff::Payoff;
 use crate::hot::{Filled, Wanted};
 
@@ -147,6 +147,7 @@ impl Leases {
     /// Whether a write of `target` may go to its server. The caller has raised the target, so that no lease is granted after this look.
     /// If not, the leases are recalled.
     pub(super) fn may_write(&self, target: Target, now: Nanos) -> Result<(), NotYet> {
+        self.marker.want_until(now + RENEWAL_AFTER_WRITE);
         // Pairs with the fences in `grant` and `stop_writes`: one of the two sees what the other has done.
         fence(Ordering::SeqCst);
         if !self.allows_writes(now) {

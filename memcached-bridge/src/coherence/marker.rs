@@ -7,7 +7,11 @@
 //! 2. Each fill first looks for the marker. While one is there, no value is cached.
 //!
 //! A node that stores the marker while it is still counted holds no write, because all earlier values are under its promises.
+//!
+//! Only a writer stores the marker. A minute after its last write, a node lets the marker expire, and its next write begins again at step 1.
+//! The marker's value names the writer, for the operator. No node reads the value, so earlier releases with the value `1` work as before.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
@@ -16,12 +20,14 @@ use super::Coherence;
 use super::agreement::with_drift;
 use super::leases::{NEVER, Time};
 
-/// The request that stores the marker for four seconds.
-pub const STORE: &[u8] = b"set smartswitch:writer 0 4 1\r\n1\r\n";
+/// The request that stores the marker without a signature, as release 0.5.0 does.
+pub const STORE_UNSIGNED: &[u8] = b"set smartswitch:writer 0 4 1\r\n1\r\n";
 /// The request that looks for the marker. Unlike a get, it does not change the server's hit ratio.
 pub const CHECK: &[u8] = b"me smartswitch:writer\r\n";
 
-/// Minimum time for which a server keeps the marker. memcached's clock counts whole seconds, and may skip one.
+/// Time for which a node renews the marker after its last write.
+pub(super) const RENEWAL_AFTER_WRITE: Duration = Duration::from_secs(60);
+/// Minimum time for which a server keeps the marker, whose TTL is four seconds. memcached's clock counts whole seconds, and may skip one.
 const MIN_TTL: Duration = Duration::from_secs(2);
 /// Time between two requests that store the marker.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,6 +43,10 @@ pub(super) struct Marker {
     pub(super) counted_until: Time,
     /// Time from which threads store the marker.
     pub(super) needed_from: Time,
+    /// Time until which the node counts as a writer.
+    wanted_until: Time,
+    /// The request that stores the signed marker.
+    request: OnceLock<Vec<u8>>,
     next_renewal: Time,
     /// Time from which no node has a value from before the marker.
     effective_from: Time,
@@ -55,6 +65,19 @@ impl Marker {
 
     pub(super) fn is_needed(&self, now: Nanos) -> bool {
         now >= self.needed_from.get()
+    }
+
+    /// Makes the node count as a writer until `until`, less up to one renewal. That slack lets most writes only read the cache line.
+    #[inline]
+    pub(super) fn want_until(&self, until: Nanos) {
+        if until > self.wanted_until.get() + RENEWAL_INTERVAL {
+            self.wanted_until.set(until);
+        }
+    }
+
+    /// Returns whether threads store the marker.
+    pub(super) fn is_stored(&self, now: Nanos) -> bool {
+        self.is_needed(now) && now < self.wanted_until.get()
     }
 
     /// Returns whether all caching nodes know that this one writes: as a member, or by its marker.
@@ -79,10 +102,29 @@ impl Coherence {
         with_drift(self.lease().max(MIN_HOLD)) + 2 * DELIVERY_TIME
     }
 
-    /// Returns `true` if the caller is to send [`STORE`] to all servers now. Each thread and worker calls this in its tick.
+    /// Sets the marker's value, which tells an operator who stores it. Only the first call has an effect.
+    pub fn sign_marker(&self, signature: &str) {
+        let request = format!("set smartswitch:writer 0 4 {}\r\n{signature}\r\n", signature.len());
+        if let Some(marker) = self.marker() {
+            _ = marker.request.set(request.into_bytes());
+        }
+    }
+
+    /// Returns the request that stores the marker.
+    pub fn marker_request(&self) -> &[u8] {
+        self.marker().and_then(|marker| marker.request.get()).map_or(STORE_UNSIGNED, Vec::as_slice)
+    }
+
+    /// Returns `true` if the caller is to send the [request](Self::marker_request) to all servers now. Each thread and worker calls this in
+    /// its tick.
     pub fn take_marker_renewal(&self, now: Nanos) -> bool {
         let Some(marker) = self.marker() else { return false };
         if !marker.is_needed(now) || now < marker.next_renewal.get() {
+            return false;
+        }
+        if !marker.is_stored(now) {
+            // The next write must not rely on a marker that may expire while the write is on its way.
+            marker.effective_until.set(Nanos(0));
             return false;
         }
         marker.next_renewal.set(now + RENEWAL_INTERVAL);

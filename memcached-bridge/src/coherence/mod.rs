@@ -14,7 +14,7 @@
 //! | when | call | before |
 //! |---|---|---|
 //! | a burst was received | [`snapshot`](Coherence::snapshot) once | deciding on its packets |
-//! | a value is found in a hot table | [`is_current`](Coherence::is_current) | answering with it |
+//! | a value is found in a hot table | [`may_answer`](Coherence::may_answer) | answering with it |
 //! | a value is offered to the kernel | [`guard`](Coherence::guard) | the offer |
 //! | a value is to be fetched | [`may_fill`](Coherence::may_fill); keep the [`Stamp`] with the value | the request leaves |
 //! | a write-class command passes | [`begin_write`](Coherence::begin_write) or a sibling | it is forwarded |
@@ -114,7 +114,7 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 
-use crate::hot::{Filled, KeyHasher, NodeCache, Wanted};
+use crate::hot::{Filled, Hit, KeyHasher, NodeCache, Wanted};
 use crate::offers::{Guards, Marks, Offers};
 pub use agreement::Agreement;
 use cells::Target;
@@ -335,6 +335,12 @@ impl Coherence {
         view.open
             && stamp.pool_epoch == view.epoch
             && stamp.bucket_epoch == self.epochs.of_key(key_hash).epoch
+    }
+
+    /// Whether a value from a hot table may be answered: it is [current](Self::is_current), and has not expired.
+    #[inline]
+    pub fn may_answer(&self, view: &PoolView, key_hash: u64, hit: &Hit<'_>, now: Nanos) -> bool {
+        hit.expires() > now && self.is_current(view, key_hash, hit.stamp())
     }
 
     /// Prepares a value with this stamp for an offer to the kernel. Returns marks that hold only as long as the stamp does, and the time at which

@@ -1,5 +1,7 @@
 //! A record of the hot table: a header, and the reply to a `get` of its key, rendered when it is installed.
 
+use std::time::Duration;
+
 use fabric_dataplane::packet::checksum::Sum;
 use fabric_dataplane::time::Nanos;
 
@@ -299,6 +301,12 @@ impl<'a> Hit<'a> {
     #[inline]
     pub fn refresh_not_before(&self) -> Nanos {
         Header::read(self.header).refresh_not_before
+    }
+
+    /// Returns whether to fetch the value again, because it expires soon.
+    #[inline]
+    pub fn is_due(&self, lease: Duration, now: Nanos) -> bool {
+        now + super::refresh_window(lease) >= self.expires() && self.refresh_not_before() <= now
     }
 
     /// The whole reply to a `get` of this key alone: `VALUE <key> <flags> <bytes>\r\n<data>\r\nEND\r\n`.

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use cluster_tests::fleet::{Fleet, address};
+use cluster_tests::fleet::{Fleet, address, id};
 use cluster_tests::rack::{run, smartswitch_binary};
 use nix::sys::signal::Signal;
 
@@ -50,6 +50,8 @@ fn a_node_that_starts_cut_off_writes_and_says_so() {
     shared.fleet.start(3);
     assert_writes_are_seen(3, 2, WRITES);
     wait_fault(&shared.fleet, 3, "without the agreement of all nodes");
+    let signature = super::get(2, "smartswitch:writer");
+    assert!(signature.starts_with(&format!("node {} ({}:", id(3), address(3))), "{signature}");
     shared.fleet.heal();
     shared.wait_hit(2, "a");
 }

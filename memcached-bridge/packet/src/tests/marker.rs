@@ -17,11 +17,30 @@ fn start() -> (Rig, Agreement) {
 }
 
 #[test]
-fn a_node_without_a_directory_marks_all_servers() {
+fn a_node_without_a_directory_marks_all_servers_once_it_has_a_write() {
     let (mut rig, _agreement) = start();
+    rig.state.coherence().sign_marker("node 1");
+    let is_marked = |rig: &mut Rig, server| {
+        let request = b"set smartswitch:writer 0 4 6\r\nnode 1\r\n";
+        rig.sent(server_port(server)).iter().any(|sent| sent.body == request)
+    };
     rig.pass(Duration::from_millis(3100));
-    for server in 0..2 {
-        assert!(rig.sent(server_port(server)).iter().any(|sent| sent.body == marker::STORE));
+    assert!(!is_marked(&mut rig, 0));
+    rig.ask(1, "delete k\r\n");
+    rig.pass(Duration::from_millis(100));
+    assert!(is_marked(&mut rig, 0) && is_marked(&mut rig, 1));
+}
+
+#[test]
+fn a_write_leaves_soon_or_never() {
+    // The node holds writes for its first five seconds.
+    for (sent_ms, leaves) in [(3200, false), (3500, true)] {
+        let (mut rig, _agreement) = start();
+        rig.pass(Duration::from_millis(sent_ms));
+        rig.ask(1, "set k 0 0 1\r\nv\r\n");
+        rig.pass(Duration::from_millis(5100 - sent_ms));
+        let sent = rig.sent(server_port(rig.home("k")));
+        assert_eq!(sent.iter().any(|sent| sent.body.starts_with(b"set k")), leaves, "{sent_ms} ms");
     }
 }
 

@@ -70,6 +70,12 @@ struct Problems {
     spreads_until: Option<Instant>,
 }
 
+impl Problems {
+    fn first(&self) -> Option<String> {
+        self.lookup.clone().or_else(|| self.adoption.clone())
+    }
+}
+
 /// Follows the lists of pools.
 pub(crate) struct Discovery {
     followed: Mutex<HashMap<String, Followed>>,
@@ -125,13 +131,27 @@ impl Discovery {
         problems.spreads_until.is_some_and(|until| Instant::now() < until)
     }
 
+    /// Returns a line for each pool that does not get its newest list, with the remedy.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        let fault = |(pool, followed): (&String, &Followed)| {
+            let problem = followed.problems.lock().first()?;
+            let source = &followed.question.source.place;
+            Some(format!(
+                "pool {pool} gets no new list of servers from {source}, and keeps the servers that it has: {problem}; \
+                 check its `servers`, and the service that has the list"
+            ))
+        };
+        let mut faults = Vec::from_iter(self.followed.lock().iter().filter_map(fault));
+        faults.sort();
+        faults
+    }
+
     /// Adds to `pool` where its list is, and what is wrong with it.
     pub(crate) fn describe(&self, pool: &mut PoolStatus) {
         let followed = self.followed.lock();
         let Some(followed) = followed.get(&pool.name) else { return };
         let source = followed.question.source.place.to_string();
-        let problems = followed.problems.lock();
-        let problem = problems.lookup.clone().or_else(|| problems.adoption.clone());
+        let problem = followed.problems.lock().first();
         if let Some(awaited) = pool.servers.iter_mut().find(|server| server.address == source) {
             let why = problem.clone().unwrap_or_else(|| "the list of servers has not come yet".to_owned());
             (awaited.alive, awaited.down) = (false, Some(why));

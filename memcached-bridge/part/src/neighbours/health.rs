@@ -1,6 +1,8 @@
 //! Reports the nodes that keep all others from caching a pool's hot keys: those that give no promises, and those that store the marker.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::agreement::{Agreement, Obstacle, Uncounted};
@@ -12,8 +14,42 @@ use super::Neighbours;
 /// The fault of a pool on the packet path after a reload has added `[fabric]`.
 const NEEDS_RESTART: &str =
     "does not see the writes of other nodes, because it started without [fabric]; restart the node";
+/// The fault of a pool whose servers have a marker that this node has not stored.
+const FOREIGN_MARKER: &str = "caches no hot keys, because its servers have the marker of a node that is no member; \
+    `get smartswitch:writer` on a server names that node (before release 0.6.0 the value is 1): connect it to the directory, \
+    or stop it. If no node stores the item, delete it on each server";
+/// The note about a directory that has refused this node's names.
+const DIRECTORY_IS_FULL: &str = "the directory is too full for the names of this node's pools: the node is no home of hot keys, \
+    and is asked about all pools; let the nodes publish fewer names";
+/// The problem with another node whose messages are of no use.
+const INCOMPATIBLE: &str = "sends damaged messages about pools, or its version does not fit this node's: \
+    no hot keys of their common pools are cached; install the same release on both";
+/// Time for which `status` reports such a message.
+const REPORT_INCOMPATIBLE_FOR: Duration = Duration::from_secs(30);
 
 impl Neighbours {
+    /// Notes a message that is damaged, or of an incompatible version. Only the first of a series is logged.
+    pub(super) fn note_incompatible(&self, node: NodeId) {
+        let now = self.clock.now();
+        let mut incompatible = self.incompatible.lock();
+        incompatible.retain(|_, last| now.since(*last) < REPORT_INCOMPATIBLE_FOR);
+        if incompatible.insert(node, now).is_none() {
+            tracing::warn!("node {node} {INCOMPATIBLE}");
+        }
+    }
+
+    /// Notes whether the directory has taken the names of this node's pools.
+    pub(super) fn note_publication(&self, is_published: bool) {
+        if !self.is_refused.swap(!is_published, Ordering::Relaxed) && !is_published {
+            tracing::warn!("{DIRECTORY_IS_FULL}");
+        }
+    }
+
+    /// Returns a line if the pools work worse than they could.
+    pub(crate) fn note(&self) -> Option<String> {
+        self.is_refused.load(Ordering::Relaxed).then(|| DIRECTORY_IS_FULL.to_owned())
+    }
+
     /// Returns one line for each such node and pool, with the remedy.
     pub(crate) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
@@ -24,6 +60,11 @@ impl Neighbours {
             }
         }
         let now = self.clock.now();
+        for (&node, &last) in self.incompatible.lock().iter() {
+            if now.since(last) < REPORT_INCOMPATIBLE_FOR {
+                faults.push(format!("node {node}{} {INCOMPATIBLE}", self.address_of(node)));
+            }
+        }
         for (name, pool) in self.pools().iter().filter(|(_, pool)| pool.ends.is_none()) {
             let fault = match &pool.agreement {
                 Some(agreement) => marker_fault(agreement, now),
@@ -35,23 +76,29 @@ impl Neighbours {
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
-        let help = "1 for each node that keeps this node from caching the pool. `status` has the cause.";
-        for (pool, obstacles) in self.obstacles() {
+        let help = "1 for each node that keeps this node from caching the pool, or `unknown` for a foreign marker. `status` has the cause.";
+        let now = self.clock.now();
+        for (name, pool) in self.pools().iter() {
             // The node always lists itself, so that a healthy pool has a series too.
-            let mut members = BTreeMap::from([(self.node, f64::from(self.stores_lasting_marker(&pool)))]);
-            members.extend(obstacles.into_iter().map(|(node, _)| (node, 1.0)));
-            for (node, value) in members {
-                let labels = [("pool", pool.as_str()), ("member", &node.to_string())];
+            let mut members = BTreeMap::from([(self.node.to_string(), 0.0)]);
+            let blockers = pool.agreement.iter().flat_map(|agreement| self.blockers(agreement, now));
+            members.extend(blockers.map(|member| (member, 1.0)));
+            for (member, value) in members {
+                let labels = [("pool", name.as_str()), ("member", &member)];
                 metrics.gauge("smartswitch_pool_blocked_by_member", help, &labels, value);
             }
         }
     }
 
-    /// Returns whether this node stores the marker for a cause that does not end by itself.
-    fn stores_lasting_marker(&self, pool: &str) -> bool {
-        let now = self.clock.now();
-        let cause = self.pools().get(pool).and_then(|pool| pool.agreement.as_ref()?.uncounted(now));
-        !matches!(cause, None | Some(Uncounted::NewDirectory))
+    /// Returns the nodes that keep this one from caching a pool, for a cause that does not end by itself.
+    fn blockers(&self, agreement: &Agreement, now: Nanos) -> Vec<String> {
+        let mut blockers = Vec::from_iter(agreement.obstacles(now).iter().map(|(node, _)| node.to_string()));
+        match agreement.uncounted(now) {
+            None if agreement.is_blocked_by_marker() => blockers.push("unknown".to_owned()),
+            None | Some(Uncounted::NewDirectory) => {}
+            Some(_) => blockers.push(self.node.to_string()),
+        }
+        blockers
     }
 
     /// Returns the obstacles of each pool, by its name.
@@ -82,17 +129,16 @@ fn marker_fault(agreement: &Agreement, now: Nanos) -> Option<String> {
                  or name the servers by their addresses if they differ"
             )
         }
-        None if agreement.is_blocked_by_marker() => {
-            let fault = "caches no hot keys, because a node that is no member writes to its servers; \
-                         `smartswitch status --all` shows that node as down, or with the cause";
-            return Some(fault.to_owned());
-        }
+        None if agreement.is_blocked_by_marker() => return Some(FOREIGN_MARKER.to_owned()),
         // Each fleet begins with a new directory, and that state ends by itself.
         Some(Uncounted::NewDirectory) | None => return None,
     };
-    Some(format!(
-        "is written without the agreement of all nodes, so no node caches it under leases, because {cause}"
-    ))
+    let effect = if agreement.stores_marker(now) {
+        "is written without the agreement of all nodes, so no node caches it under leases"
+    } else {
+        "lacks the agreement of all nodes, so the next write through this node stops their caches"
+    };
+    Some(format!("{effect}, because {cause}"))
 }
 
 fn describe(obstacle: Obstacle) -> &'static str {

@@ -3,7 +3,7 @@
 //!
 //! | module | what it has |
 //! |---|---|
-//! | `health` | the members that keep a pool from being cached, in the status and the metrics |
+//! | `health` | the nodes that keep a pool from being cached, in the status and the metrics |
 //! | `roster` | the names by which nodes publish their pools in the directory |
 //! | `session` | the task that publishes this node's names, and follows those of the others |
 //! | `wire` | the messages on the wire |
@@ -13,10 +13,11 @@ mod roster;
 mod session;
 mod wire;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::hash::{BuildHasher as _, RandomState};
 use std::pin::pin;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
@@ -91,14 +92,18 @@ impl Pool {
 /// This node's part in the agreements about its pools.
 pub(crate) struct Neighbours {
     node: NodeId,
+    /// The value of this node's marker.
+    signature: String,
     /// Equal for nodes whose loopback addresses lead to the same servers.
     host: u64,
     clock: Clock,
     directory: OnceLock<Arc<Directory>>,
     /// By name.
     pools: Mutex<BTreeMap<String, Pool>>,
-    /// Nodes of other versions, with the pool. Each pair is logged once.
-    foreign: Mutex<BTreeSet<(NodeId, String)>>,
+    /// The time of each node's last message that was damaged or of an incompatible version.
+    incompatible: Mutex<BTreeMap<NodeId, Nanos>>,
+    /// Whether the directory refused a name of this node at the last attempt.
+    is_refused: AtomicBool,
     /// Changes when threads have something to do: writes that waited, or fills.
     returned: watch::Sender<u64>,
     /// Notifies the session of added and removed pools.
@@ -106,10 +111,12 @@ pub(crate) struct Neighbours {
 }
 
 impl Neighbours {
-    pub(crate) fn new(node: NodeId, clock: Clock) -> Self {
-        let (directory, pools, foreign, returned, changed) = Default::default();
+    /// `address` is where other nodes reach this one, if it has a `[fabric]`.
+    pub(crate) fn new(node: NodeId, address: Option<String>, clock: Clock) -> Self {
+        let (directory, pools, incompatible, is_refused, returned, changed) = Default::default();
         let host = host().unwrap_or_else(|| RandomState::new().hash_one(node));
-        Self { node, host, clock, directory, pools, foreign, returned, changed }
+        let signature = format!("node {node} ({})", address.unwrap_or_default());
+        Self { node, signature, host, clock, directory, pools, incompatible, is_refused, returned, changed }
     }
 
     /// Changes when other nodes have given keys up, or want keys fetched.
@@ -129,6 +136,7 @@ impl Neighbours {
                     agreement.configure(mode, pool.lease, now)
                 }
                 _ => {
+                    tracking.coherence.sign_marker(&self.signature);
                     let run = RandomState::new().hash_one(&name);
                     let settings = Settings { node: self.node, run, host: self.host, mode };
                     let added = Pool {
@@ -198,9 +206,7 @@ impl Neighbours {
             let Some(message) = message else { return };
             match wire::decode(message.bytes) {
                 Ok((pool, messages)) => self.receive(message.from, &pool, messages),
-                Err(_) => {
-                    tracing::warn!(node = %message.from, "a node has sent a damaged message about a pool")
-                }
+                Err(_) => self.note_incompatible(message.from),
             }
         }
     }
@@ -267,7 +273,7 @@ impl Neighbours {
         for message in messages {
             match (pools.get_mut(name).map(|pool| &mut pool.agreement), message) {
                 (Some(Some(agreement)), message) if agreement.is_foreign(&message) => {
-                    self.log_foreign(from, name)
+                    self.note_incompatible(from)
                 }
                 (Some(Some(agreement)), message) => {
                     wakes |= agreement.receive(from, message, self.clock.now(), &mut out)
@@ -286,12 +292,6 @@ impl Neighbours {
         }
         self.send(name, out);
         self.wake_threads(wakes);
-    }
-
-    fn log_foreign(&self, node: NodeId, pool: &str) {
-        if self.foreign.lock().insert((node, pool.to_owned())) {
-            tracing::warn!(%node, pool, "the versions of two nodes do not fit together: neither caches the pool until both have the same version");
-        }
     }
 
     fn send(&self, pool: &str, out: Outbox) {

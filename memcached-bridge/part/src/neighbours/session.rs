@@ -6,7 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use memcached_bridge::coherence::agreement::{MARGIN, Uncounted, View};
+use memcached_bridge::coherence::agreement::{Uncounted, View, is_registered};
 use naming::{Digest, Name};
 use naming_directory::catalog::Change;
 use naming_directory_client::client::Copy;
@@ -34,22 +34,12 @@ struct Follower<'a> {
     watched: Option<Name>,
     /// Whether the node's previous run has stopped in order. `None` until the directory has told.
     follows_stop: Option<bool>,
-    /// Whether the directory refused a name at the last attempt.
-    is_refused: bool,
 }
 
 /// Runs one session after the other, until the directory ends.
 pub(super) async fn keep(neighbours: &Neighbours, directory: &Directory) {
     let (nodes, roster) = (directory.nodes(), watch::channel(Roster::default()).1);
-    let mut follower = Follower {
-        neighbours,
-        directory,
-        nodes,
-        roster,
-        watched: None,
-        follows_stop: None,
-        is_refused: false,
-    };
+    let mut follower = Follower { neighbours, directory, nodes, roster, watched: None, follows_stop: None };
     let (mut registrations, mut followed) = (directory.registration(), None);
     for session in 0.. {
         let valid = registrations.wait_for(|latest| latest.as_ref().is_some_and(is_valid)).await;
@@ -63,7 +53,7 @@ pub(super) async fn keep(neighbours: &Neighbours, directory: &Directory) {
 }
 
 fn is_valid(registration: &Registration) -> bool {
-    Instant::now() + MARGIN < registration.until
+    is_registered(registration.until.saturating_duration_since(Instant::now()))
 }
 
 /// Publishes names of this node. Returns whether the directory has taken all of them: it may be full.
@@ -146,11 +136,7 @@ impl Follower<'_> {
                 return Err("the directory refused a name before the node's old names were withdrawn".into());
             }
         }
-        if !std::mem::replace(&mut self.is_refused, !is_published) && !is_published {
-            tracing::warn!(
-                "the directory is too full for the names of this node's pools: the node is no home of hot keys, and is asked about all pools"
-            );
-        }
+        self.neighbours.note_publication(is_published);
         let live = registered.into_iter().filter_map(|event| match event.change {
             Change::NodeUp { location, epoch } if has_pools => Some((location.node, epoch)),
             _ => None,

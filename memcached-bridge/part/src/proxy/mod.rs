@@ -29,7 +29,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::JoinHandle;
 
 use fabric_switch::Clock;
@@ -87,6 +87,8 @@ struct Serving {
     routes: Vec<Arc<OpenRoute>>,
     /// Where clients come in.
     frontends: Vec<Arc<OpenFrontend>>,
+    /// The error of a thread that could not listen for this generation, and still serves the previous one.
+    listen_error: OnceLock<String>,
 }
 
 /// A pool that is served.
@@ -146,6 +148,7 @@ impl Serving {
             pools: Vec::new(),
             routes: Vec::new(),
             frontends: Vec::new(),
+            listen_error: OnceLock::new(),
         }
     }
 
@@ -257,6 +260,13 @@ impl Proxies {
         }
         self.served.replace(serving);
         Ok(())
+    }
+
+    /// Returns a line with the remedy if a thread has not applied the last reload.
+    pub fn fault(&self) -> Option<String> {
+        let serving = self.served.now();
+        let error = serving.listen_error.get()?;
+        Some(format!("a thread still serves the pools from before the last reload: {error}; reload again"))
     }
 
     /// Name and coherence state of each pool.

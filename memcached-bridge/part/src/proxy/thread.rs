@@ -135,6 +135,7 @@ async fn serve(
             Ok(listeners) => listeners,
             Err(error) => {
                 tracing::error!(%error, "a thread cannot listen for the pools as they are now; it serves those of before");
+                _ = next.serving.listen_error.set(error.to_string());
                 continue;
             }
         };

@@ -18,13 +18,14 @@ impl Servers {
         // No node caches the values of servers that take only the binary protocol.
         let takes_text = self.pools[pool].shared.probe_protocol() == Protocol::Text;
         let home = Home { pool: pool as u16, lane: 0 };
+        let request = self.pools[pool].shared.coherence().marker_request().to_vec();
         for server in 0..self.pools[pool].servers.len() {
             // An open connection carries writes, whatever the probes have found.
             let is_open = self.pools[pool].servers[server].open_lane(Protocol::Text, home.lane).is_some();
             if (is_open || takes_text && self.pools[pool].shared.health().is_up(server))
                 && let Ok(backend) = self.lane(home, MemberIndex(server as u16), Protocol::Text)
             {
-                self.send_about_marker(backend, Verb::Set, marker::STORE);
+                self.send_about_marker(backend, Verb::Set, &request);
             }
         }
     }

@@ -17,16 +17,34 @@ fn start(mode: Mode) -> (Rig, ClientId, Agreement) {
 }
 
 #[test]
-fn a_node_without_a_directory_marks_all_servers_before_it_writes() {
+fn a_node_without_a_directory_marks_all_servers_only_while_it_writes() {
     let (mut rig, client, _agreement) = start(Mode::Fabric);
-    assert_eq!(rig.ask(client, "set k 0 0 1\r\nv\r\n"), "");
-    rig.pass(Duration::from_millis(3500));
-    for server in 0..2 {
-        assert!(rig.ask_server(server, str::from_utf8(marker::CHECK).unwrap()).starts_with("ME "));
+    rig.shared.coherence().sign_marker("node 1");
+    let markers = |rig: &Rig| [0, 1].map(|server| rig.ask_server(server, "mg smartswitch:writer v\r\n"));
+    rig.pass(Duration::from_secs(6));
+    for _ in 0..2 {
+        assert_eq!(markers(&rig), ["EN\r\n"; 2]);
+        assert_eq!(rig.ask(client, "set k 0 0 1\r\nv\r\n"), "");
+        rig.pass(Duration::from_millis(1300));
+        assert_eq!(markers(&rig), ["VA 6\r\nnode 1\r\n"; 2]);
+        assert_eq!(rig.take(client), "");
+        rig.pass(Duration::from_millis(100));
+        assert_eq!(rig.take(client), "STORED\r\n");
+        rig.pass(Duration::from_secs(59));
+        assert_eq!(rig.ask(client, "set k 0 0 1\r\nv\r\n"), "STORED\r\n");
+        rig.pass(Duration::from_secs(65));
     }
-    assert_eq!(rig.take(client), "");
-    rig.pass(Duration::from_secs(2));
-    assert_eq!(rig.take(client), "STORED\r\n");
+}
+
+#[test]
+fn no_write_relies_on_a_marker_that_is_not_renewed() {
+    let (mut rig, client, _agreement) = start(Mode::Fabric);
+    rig.pass(Duration::from_secs(6));
+    rig.ask(client, "delete k\r\n");
+    rig.pass(Duration::from_millis(1400));
+    assert_eq!(rig.take(client), "NOT_FOUND\r\n");
+    rig.pass(Duration::from_secs(61));
+    assert_eq!(rig.ask(client, "set k 0 0 1\r\nv\r\n"), "");
 }
 
 #[test]
@@ -39,7 +57,7 @@ fn a_marker_keeps_values_out_of_a_coherent_cache() {
         let server = rig.home("k");
         rig.ask_server(server, "set k 0 0 1\r\nv\r\n");
         if is_marked {
-            rig.ask_server(server, str::from_utf8(marker::STORE).unwrap());
+            rig.ask_server(server, str::from_utf8(marker::STORE_UNSIGNED).unwrap());
         }
         for _ in 0..20 {
             assert_eq!(rig.ask(client, "get k\r\n"), "VALUE k 0 1\r\nv\r\nEND\r\n");

@@ -12,7 +12,7 @@ use super::with_drift;
 use crate::coherence::leases::{Leases, NEVER};
 
 /// Writes stop so long before the registration lapses. It covers the drift of clocks, and the writes on their way.
-pub const MARGIN: Duration = Duration::from_secs(1);
+const MARGIN: Duration = Duration::from_secs(1);
 /// How long a running node waits for the directory before it takes itself to be cut off.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer time between two updates shows that the node has stood still.
@@ -23,6 +23,11 @@ const MARK_AFTER_START: Duration = Duration::from_secs(3);
 const MARK_AFTER_GREETING: Duration = Duration::from_secs(1);
 /// Remaining time of a registration at which the node begins to store the marker.
 const MARK_BEFORE_LAPSE: Duration = Duration::from_secs(2);
+
+/// Returns whether a node may rely on a registration with so much time `left`. A renewal that comes later begins a new session.
+pub fn is_registered(left: Duration) -> bool {
+    left > MARGIN
+}
 
 /// The reason why some caching node may not count this one as a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,9 +136,13 @@ impl Registration {
         }
     }
 
-    fn update_marker(&mut self, leases: &Leases, is_welcome: bool) {
+    fn update_marker(&mut self, leases: &Leases, is_welcome: bool, now: Nanos) {
         if is_welcome {
             self.unwelcome_from = None;
+        }
+        if self.blind_spot == Some(Uncounted::NewDirectory) {
+            // This state ends by itself, and the first writes to a new fleet should not wait for the marker.
+            leases.marker.want_until(now + PAUSE);
         }
         let counted_until = match self.until {
             Some(until) if self.unwelcome_from.is_none() && self.blind_spot.is_none() => until - MARGIN,
@@ -146,7 +155,7 @@ impl Registration {
     /// Tells the threads when they may write. Returns whether writes may go on that waited.
     pub(super) fn update(&mut self, leases: &Leases, is_welcome: bool, now: Nanos) -> bool {
         let was_open = leases.writes_from.get() <= now && now < leases.writes_until.get();
-        self.update_marker(leases, is_welcome);
+        self.update_marker(leases, is_welcome, now);
         let Some(until) = self.until else {
             leases.writes_from.set(self.first_write(leases));
             leases.writes_until.set(if self.is_strict { Nanos(0) } else { NEVER });

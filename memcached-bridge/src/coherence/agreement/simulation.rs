@@ -361,6 +361,7 @@ fn a_node_that_stood_still_holds_writes_and_their_replies_until_it_is_welcome_ag
 fn a_node_that_stays_cut_off_writes_unless_it_is_strict() {
     for is_strict in [false, true] {
         let mut world = warm(Plan { is_strict, ..CALM });
+        world.try_write(0, 0);
         world.inject(0, Fault::Cut(millis(20_000)));
         for _ in 0..190 {
             world.run(millis(100)).unwrap();

@@ -1,19 +1,23 @@
 //! Writers that the caching nodes may not count: after a start, in a partition, with a new directory, and with other settings.
 
+use std::time::Duration;
+
 use super::world::{Config, Fault, Plan, Violation, World, millis};
 use super::{Broken, CALM, LEASE, seeds, warm};
 use crate::coherence::agreement::{Mode, Uncounted};
+use crate::coherence::marker::RENEWAL_AFTER_WRITE;
 
 const NODES: usize = 4;
 
 /// Does something to one host of a world.
 type Scenario = fn(&mut World, usize) -> Result<(), Violation>;
 
-const SCENARIOS: [(&str, Scenario); 6] = [
+const SCENARIOS: [(&str, Scenario); 7] = [
     ("a slow start", start_slowly),
     ("a pause before the first registration", pause_unregistered),
     ("a restart without a quorum", restart_without_quorum),
     ("a partition", partition),
+    ("a partition with idle periods", partition_with_idle_periods),
     ("a new directory", found_directory),
     ("a rolling rename", rename),
 ];
@@ -44,6 +48,24 @@ fn restart_without_quorum(world: &mut World, host: usize) -> Result<(), Violatio
 fn partition(world: &mut World, host: usize) -> Result<(), Violation> {
     world.inject(host, Fault::Cut(millis(25_000)));
     world.run(millis(25_000))
+}
+
+/// The node is idle until its marker is about to end, has just ended, or is long gone. It is cut off at any time of its first idle period.
+fn partition_with_idle_periods(world: &mut World, host: usize) -> Result<(), Violation> {
+    let idle = |world: &mut World| {
+        let length = RENEWAL_AFTER_WRITE - millis(3000) + millis(world.random.below(15_000));
+        world.inject(host, Fault::Idle(length));
+        length
+    };
+    let first = idle(world);
+    let connected = first.mul_f64(world.random.unit().sqrt());
+    world.run(connected)?;
+    world.inject(host, Fault::Cut(Duration::from_secs(3600)));
+    world.run(first - connected + millis(5000))?;
+    let second = idle(world);
+    world.run(second + millis(5000))?;
+    world.inject(host, Fault::Cut(Duration::ZERO));
+    Ok(())
 }
 
 fn found_directory(world: &mut World, host: usize) -> Result<(), Violation> {
@@ -120,11 +142,25 @@ fn each_scenario_needs_the_marker() {
 fn both_sides_report_a_lasting_marker() {
     let mut world = warm(CALM);
     world.inject(0, Fault::Cut(millis(40_000)));
+    world.try_write(0, 0);
     world.run(millis(39_000)).unwrap();
     assert_eq!(world.markers(0).0, Some(Uncounted::NotRegistered));
     assert!([1, 2].map(|host| world.markers(host)).contains(&(None, true)));
     world.run(millis(15_000)).unwrap();
     assert_eq!([0, 1, 2].map(|host| world.markers(host)), [(None, false); 3]);
+}
+
+#[test]
+fn a_node_that_is_cut_off_stops_the_caches_only_for_a_minute_after_its_last_write() {
+    let mut world = warm(CALM);
+    world.inject(0, Fault::Cut(Duration::from_secs(3600)));
+    world.run(millis(15_000)).unwrap();
+    assert!(world.is_cached(1, 0));
+    world.try_write(0, 0);
+    world.run(RENEWAL_AFTER_WRITE).unwrap();
+    assert!(world.tally.writes == 1 && !world.is_cached(1, 0));
+    world.run(millis(10_000)).unwrap();
+    assert!(world.is_cached(1, 0));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use naming::NodeId;
 
 use super::Broken;
 use crate::coherence::agreement::{
-    Agreement, MARGIN, Message, Mode, Obstacle, Outbox, Peer, Settings, Uncounted, View,
+    Agreement, Message, Mode, Obstacle, Outbox, Peer, Settings, Uncounted, View, is_registered,
 };
 use crate::coherence::{CoherenceLimits, Reservation, Tracking};
 use crate::hot::{Fill, HotTable, Source, Wanted, refresh_window};
@@ -58,6 +58,8 @@ pub(super) enum Fault {
     /// The node starts again after so long.
     Kill(Duration),
     Stop(Duration),
+    /// The node's clients do not write for so long.
+    Idle(Duration),
     /// The node hears of no new node for so long.
     LateNews(Duration),
     /// The node is down for the given time, and then founds an empty directory. The others join that when their registrations expire.
@@ -134,6 +136,7 @@ struct Host {
     delay: Duration,
     zone: usize,
     has_clients: bool,
+    idle_until: Nanos,
     news_from: Nanos,
     /// The directory's entry.
     epoch: u64,
@@ -219,6 +222,7 @@ impl World {
             directory_from: Nanos(0),
             cut_links: BTreeMap::new(),
             delay: Duration::ZERO,
+            idle_until: Nanos(0),
             news_from: Nanos(0),
             epoch: 1,
             expires: joined + REGISTRATION,
@@ -268,6 +272,7 @@ impl World {
             Fault::CutFromDirectory(length) => at.directory_from = self.now + length,
             Fault::CutLink(to, length) => _ = at.cut_links.insert(to, self.now + length),
             Fault::Delay(delay) => at.delay = delay,
+            Fault::Idle(length) => at.idle_until = self.now + length,
             Fault::LateNews(length) => at.news_from = self.now + length,
             Fault::NewDirectory(length) | Fault::Rename(length) => {
                 at.at_start = Some(fault);
@@ -397,6 +402,7 @@ impl World {
             }
             Event::Receive(from, _) if self.hosts[from].is_renamed != at.is_renamed => {}
             Event::Read | Event::Write if !at.has_clients => {}
+            Event::Write if self.now < at.idle_until => self.schedule(at.idle_until, (host, run, event)),
             Event::Read => return self.read(host),
             Event::Write => {
                 if let Some(pause) = self.plan.write_pause {
@@ -408,10 +414,12 @@ impl World {
             Event::Tick => self.tick(host),
             Event::Renew => self.renew(host),
             Event::Watch if self.now < at.directory_from => self.within(millis(300), host, Event::Watch),
-            Event::Watch if self.time(host) + MARGIN < self.node(host).registered_until => {
-                self.set_view(host)
+            Event::Watch => {
+                let time = self.time(host);
+                if is_registered(self.node(host).registered_until.since(time)) {
+                    self.set_view(host);
+                }
             }
-            Event::Watch => {}
             Event::Receive(from, message) => {
                 let broken = self.plan.broken;
                 self.act(host, |agreement, time, out| {
@@ -492,7 +500,7 @@ impl World {
         }
         let is_unnoticed = self.plan.broken == Broken::LapsesAreNotNoticed;
         let node = self.node(host);
-        let has_lapsed = time + MARGIN >= node.registered_until;
+        let has_lapsed = !is_registered(node.registered_until.since(time));
         node.registered_until = if is_unnoticed { Nanos(u64::MAX) } else { time + REGISTRATION };
         (node.epoch, node.follows_stop) = (Some(epoch), had_stopped);
         node.session += u64::from(has_lapsed);
@@ -570,17 +578,16 @@ impl World {
         let subsidy = if self.plan.has_prices { 0 } else { 1000 };
         let Node { tracking, table, .. } = self.node(host);
         let find = |table: &HotTable| {
-            let (hit, view) = (table.peek(wanted.hash, &wanted.key)?, tracking.coherence.snapshot(time));
-            let is_current =
-                hit.expires() > time && tracking.coherence.is_current(&view, wanted.hash, hit.stamp());
-            is_current.then(|| (hit.cas(), hit.expires(), hit.value()[0]))
+            let hit = table.peek(wanted.hash, &wanted.key)?;
+            let view = tracking.coherence.snapshot(time);
+            let may_answer = tracking.coherence.may_answer(&view, wanted.hash, &hit, time);
+            may_answer.then(|| (hit.cas(), hit.is_due(lease, time), hit.value()[0]))
         };
         let found =
             find(table).or_else(|| tracking.adopt(&wanted, time, table, time).then(|| find(table))?);
         tracking.coherence.add_hits(wanted.hash, u64::from(found.is_some()) + subsidy);
-        let due = time + refresh_window(lease);
-        if found.is_none_or(|(_, expires, _)| expires <= due)
-            && !tracking.adopt(&wanted, due, table, time)
+        if found.is_none_or(|(_, is_due, _)| is_due)
+            && !tracking.adopt(&wanted, time + refresh_window(lease), table, time)
             && let Some(fill) = tracking.begin_fill(wanted, lease, time)
         {
             self.send_fill(host, fill);
