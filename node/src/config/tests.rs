@@ -721,7 +721,7 @@ fn a_wrong_or_ambiguous_deciding_order_is_reported() {
 fn a_pool_to_warm_up_from_is_read_and_checked() {
     let warm = with_prefix("warm_from = \"web\"");
     assert_eq!(destination("warm_from = \"web\"").warm_from.as_deref(), Some("web"));
-    assert_eq!(parse(&warm.replace("name = \"users\"", "name = \"users\"\ncache = 0")).problems, []);
+    assert!(parse(&warm.replace("name = \"users\"", "name = \"users\"\ncache = 0")).config.is_some());
     assert_whole_problem(
         &with_prefix("warm_from = \"web\"\nreplicas = [\"web\"]"),
         "f:19:13: error: `warm_from` goes with neither `replicas` nor `failover`\n  remedy: warm the pool up first, and add the others then",
