@@ -15,6 +15,7 @@ use tokio::runtime::Handle;
 use crate::Channels;
 use crate::config::{Config, default_threads};
 use crate::embedded::{self, Backing};
+use crate::neighbours::Neighbours;
 use crate::path::PathPools;
 
 /// Returns the object through which a node configures and starts the memcached service.
@@ -24,9 +25,67 @@ pub fn new() -> Box<dyn Kind> {
 
 #[derive(Default)]
 struct Memcached {
-    /// The configuration, the store and the pools of the packet path.
-    on_path: Option<(Config, Option<Backing>, Arc<PathPools>)>,
+    on_path: Option<OnPath>,
+    neighbours: Option<Arc<Neighbours>>,
+    /// Taken when the node begins to talk with other nodes about its pools.
     channels: Option<Channels>,
+}
+
+/// What the packet path has got at its start. It stays as it is until a restart.
+struct OnPath {
+    config: Config,
+    /// The embedded store if the workers answer from it, or the reason why they lack it.
+    store: Result<Option<Backing>, String>,
+    pools: Arc<PathPools>,
+}
+
+impl Memcached {
+    fn open_part(
+        &self,
+        new: Config,
+        neighbours: Arc<Neighbours>,
+        wiring: &mut Wiring,
+    ) -> Result<crate::Memcached, BoxError> {
+        let (config, store, pools) = match &self.on_path {
+            Some(on_path) => {
+                let (config, store) = on_path.merge(new)?;
+                on_path.pools.reload(&config, fabric_switch::kind::clock(wiring))?;
+                (config, store, Some(Arc::clone(&on_path.pools)))
+            }
+            None => {
+                let store = store(&new)?;
+                (new, store, None)
+            }
+        };
+        Handle::current().block_on(crate::Memcached::open(config, store, pools, neighbours, wiring))
+    }
+
+    /// Begins to keep the pools coherent with those of other nodes, unless an earlier call has done so.
+    fn join(&mut self, neighbours: Arc<Neighbours>, wiring: &mut Wiring) {
+        let Some(channels) = self.channels.take() else { return };
+        let mut directory = watch_directory(wiring);
+        // The task never ends, because writes may wait for other nodes until the last client has gone.
+        tokio::spawn(async move {
+            let directory =
+                directory.wait_for(Option::is_some).await.ok().and_then(|directory| directory.clone());
+            if let Some(directory) = directory {
+                neighbours.keep(directory, channels).await;
+            }
+        });
+    }
+}
+
+impl OnPath {
+    /// Returns the configuration and the store with which the part opens. `new` replaces all that the workers do not depend on.
+    fn merge(&self, new: Config) -> Result<(Config, Option<Backing>), BoxError> {
+        let shared_store = self.store.clone().map_err(|error| format!("{error}; then restart the node"))?;
+        if shared_store.is_some() {
+            return Ok((self.config.reloaded(new), shared_store));
+        }
+        let config = Config { embedded: new.embedded.clone(), proxy: new.proxy, ..self.config.reloaded(new) };
+        let store = store(&config)?;
+        Ok((config, store))
+    }
 }
 
 impl Kind for Memcached {
@@ -61,47 +120,40 @@ impl Kind for Memcached {
         self.channels = Some(Channels::declare(services(wiring)));
         let Some(switch) = fabric_switch::Config::read(document) else { return Ok(()) };
         let config = config(document);
-        let store = store(&config)?;
-        let pools = Arc::new(PathPools::new(&config, &switch, store.as_ref().map(|store| &store.server))?);
+        let store = if config.embedded_pools.is_empty() { Ok(None) } else { store(&config) };
+        let store = store.map_err(|error| error.to_string());
+        let server = store.iter().flatten().next().map(|store| &store.server);
+        let pools = Arc::new(PathPools::new(&config, &switch, server)?);
         add_functions(wiring, Arc::clone(&pools) as _);
-        self.on_path = Some((config, store, pools));
+        self.on_path = Some(OnPath { config, store, pools });
         Ok(())
     }
 
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
-        let (config, store, pools) = match self.on_path.clone() {
-            Some((config, store, pools)) => (config, store, Some(pools)),
-            None => {
-                let config = config(document);
-                let store = store(&config)?;
-                (config, store, None)
-            }
-        };
-        let fabric = naming_directory_part::Config::read(document, wiring.node.id).and_then(|it| it.fabric);
-        let address = fabric.map(|fabric| fabric.address.to_string());
-        let opening = crate::Memcached::open(config, store, pools, address, wiring);
-        let part = Arc::new(Handle::current().block_on(opening)?);
-
-        let (joining, channels, mut directory) =
-            (Arc::clone(&part), self.channels.take(), watch_directory(wiring));
-        tokio::spawn(async move {
-            let directory =
-                directory.wait_for(Option::is_some).await.ok().and_then(|directory| directory.clone());
-            if let Some((directory, channels)) = directory.zip(channels) {
-                joining.join(directory, channels).await;
-            }
-        });
-        Ok(Some(part))
-    }
-
-    /// Workers of the packet path must not serve pools while nobody keeps them coherent with other nodes.
-    fn is_strict(&self) -> bool {
-        self.on_path.is_some()
+        let neighbours = Arc::clone(self.neighbours.get_or_insert_with(|| neighbours(document, wiring)));
+        let opened = self.open_part(config(document), Arc::clone(&neighbours), wiring);
+        if opened.is_ok() {
+            self.join(neighbours, wiring);
+        } else if let Some(OnPath { config, pools, .. }) = &self.on_path
+            && !pools.pools.is_empty()
+        {
+            // The workers serve their pools while the part waits, so these must be coherent without it.
+            neighbours.add(pools.tracking(), config);
+            self.join(neighbours, wiring);
+        }
+        Ok(Some(Arc::new(opened?)))
     }
 }
 
 fn config(document: &Document<'_>) -> Config {
     Config::read(document, fabric_switch::Config::read(document).as_ref())
+}
+
+fn neighbours(document: &Document<'_>, wiring: &mut Wiring) -> Arc<Neighbours> {
+    let node = wiring.node.id;
+    let fabric = naming_directory_part::Config::read(document, node).and_then(|config| config.fabric);
+    let address = fabric.map(|fabric| fabric.address.to_string());
+    Arc::new(Neighbours::new(node, address, fabric_switch::kind::clock(wiring)))
 }
 
 fn store(config: &Config) -> Result<Option<Backing>, BoxError> {

@@ -43,7 +43,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use memcached_kernel::KernelPath;
 use naming::Name;
-use naming_directory_part::Directory;
 use node_part::config::Document;
 use node_part::kind::Wiring;
 use node_part::listen::Linger;
@@ -80,6 +79,8 @@ pub struct Memcached {
     /// The sockets of the embedded server, until it serves.
     opened: Mutex<Option<Opened>>,
     embedded: Option<Arc<embedded::Shared>>,
+    /// The reason why the embedded server could not begin to serve. The pools serve without it.
+    embedded_failure: OnceLock<String>,
     /// The threads for pools over TCP. They start with the first such pool, which a reload may add.
     proxies: OnceLock<Proxies>,
     /// The resources with which those threads start.
@@ -97,11 +98,11 @@ impl Memcached {
     ///
     /// # Errors
     /// If an address is taken, or a file cannot be used.
-    pub async fn open(
+    pub(crate) async fn open(
         config: Config,
         embedded: Option<Backing>,
         path: Option<Arc<PathPools>>,
-        address: Option<String>,
+        neighbours: Arc<Neighbours>,
         wiring: &mut Wiring,
     ) -> Result<Self, BoxError> {
         let clock = fabric_switch::kind::clock(wiring);
@@ -109,7 +110,6 @@ impl Memcached {
         let Wiring { node, budget, barrier, draining, .. } = &*wiring;
         let sampling = wiring.sampling;
         let tracking = path.as_ref().map_or_else(HashMap::new, |path| path.tracking());
-        let neighbours = Arc::new(Neighbours::new(node.id, address, clock));
         let kernel = KernelPath::new();
         let shared = Shared {
             clock,
@@ -142,6 +142,7 @@ impl Memcached {
             digests,
             opened: Mutex::new(opened),
             embedded,
+            embedded_failure: OnceLock::new(),
             proxies,
             shared,
             path,
@@ -158,12 +159,6 @@ impl Memcached {
         let mut pools = status::whole(over_tcp.chain(self.path.iter().flat_map(|path| path.describe())));
         pools.iter_mut().for_each(|pool| self.discovery.describe(pool));
         pools
-    }
-
-    /// Lets the node agree with the others of `directory` on what they cache. Without this, pools that other nodes may serve are not cached.
-    /// Never ends, because writes may wait for other nodes until the last client has gone.
-    pub async fn join(&self, directory: Arc<Directory>, channels: Channels) {
-        self.neighbours.keep(directory, channels).await;
     }
 }
 
@@ -198,6 +193,10 @@ impl Part for Memcached {
         let pools = self.proxies.get().into_iter().flat_map(|proxies| proxies.listens());
         let pools = pools.map(|(owner, address)| format!("{owner} {address}"));
         embedded.chain(pools).chain(kernel::serves(&self.kernel)).collect()
+    }
+
+    fn troubles(&self) -> Vec<String> {
+        Vec::from_iter(self.embedded_failure.get().cloned())
     }
 
     fn faults(&self) -> Vec<String> {
@@ -300,9 +299,14 @@ impl Part for Memcached {
     fn run(self: Arc<Self>, draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
         async move {
             let mut tasks = JoinSet::new();
+            let opened = self.opened.lock().take();
             // Not earlier: a start that fails leaves the items on disk to the next one.
-            self.embedded.iter().try_for_each(|embedded| embedded.begin())?;
-            if let Some(opened) = self.opened.lock().take() {
+            if let Err(error) = self.embedded.iter().try_for_each(|embedded| embedded.begin()) {
+                drop(opened);
+                self.embedded_failure.get_or_init(|| {
+                    format!("the built-in server has not started: {error}; mend that, and restart the node")
+                });
+            } else if let Some(opened) = opened {
                 tasks.spawn(opened.serve(draining.clone(), GRACE));
             }
             tasks.spawn(Discovery::run(Arc::clone(&self), draining.clone()));
