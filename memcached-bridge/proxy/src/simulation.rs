@@ -155,6 +155,22 @@ fn nothing_overwritten_stays_when_two_nodes_fill_a_pool() {
 }
 
 #[test]
+fn replies_are_in_order_and_whole_while_a_pool_is_filled_and_servers_come_and_go() {
+    const ROUNDS: usize = 20;
+    for seed in seeds() {
+        let mut world = World::new(seed, FAULTS, Shape::WarmOnTwoNodes);
+        for _ in 0..ROUNDS {
+            world.stock_old_pool();
+            world.run(EVENTS / ROUNDS);
+        }
+        world.heal();
+        if let Err(wrong) = world.check_replies() {
+            panic!("PROXY_SEED={seed}: {wrong}");
+        }
+    }
+}
+
+#[test]
 fn replies_are_in_order_and_whole_while_servers_of_a_route_come_and_go() {
     // What a pool has that was down is old by design, so values are not checked.
     let all = Shape::Copies { require_all: true, reads: Reads::Nearest };

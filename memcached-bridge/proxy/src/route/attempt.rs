@@ -19,6 +19,7 @@ use super::warm::Step;
 use super::{Destination, Router, Routes, form};
 use crate::asked::Asked;
 use crate::clients::client::ClientId;
+use crate::clients::hold::{MIN_CLIENT_TIMEOUT, must_be_timely};
 use crate::clients::misses::is_failed_read;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, Writes, renamed};
@@ -210,11 +211,30 @@ impl Router<'_> {
             self.routes.forget_attempt(self.servers, id);
             return;
         };
+        if self.is_abandoned(id) {
+            self.servers.pools[usize::from(self.routes.destination(destination).pool)]
+                .counters
+                .refused_late_writes += 1;
+            return self.fail_attempt(id, Failure::Abandoned);
+        }
         if needs_hold {
             let held = self.routes.hold(self.servers, destination, &key);
             self.routes.attempts[id].held = held;
         }
         self.ask_first_pool(id);
+    }
+
+    /// Whether an attempt is a write that expects a reply, and whose client has [given up](crate::clients::hold).
+    fn is_abandoned(&self, id: AttemptId) -> bool {
+        let attempt = &self.routes.attempts[id];
+        if !attempt.is_write() || attempt.like.is_quiet() || !must_be_timely(attempt.like.verb) {
+            return false;
+        }
+        match self.clients.get(attempt.client) {
+            Some(client) => client.hold.has_given_up,
+            // The client has reset its connection.
+            None => self.servers.now.since(attempt.like.sent) >= MIN_CLIENT_TIMEOUT,
+        }
     }
 
     /// The reply that was kept is the answer after all.

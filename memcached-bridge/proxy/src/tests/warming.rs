@@ -265,6 +265,21 @@ fn a_write_that_the_old_pool_does_not_confirm_fails_and_leaves_no_outdated_value
 }
 
 #[test]
+fn a_write_whose_client_gives_up_while_the_old_pool_is_slow_is_not_executed() {
+    for (write, left) in [("set a 0 0 1\r\n1\r\n", "EN\r\n"), ("set a 0 0 1 noreply\r\n1\r\n", "HD\r\n")] {
+        let (mut rig, client) = node();
+        rig.silent = vec![1];
+        assert_eq!(rig.ask(client, write), "");
+        rig.pass(Duration::from_millis(500));
+        assert!(!rig.proxy.postpone_end(client, rig.now));
+        rig.proxy.client_ended(client, rig.now);
+        rig.silent.clear();
+        rig.run();
+        assert_eq!(rig.ask_server(0, "mg a\r\n"), left, "{write}");
+    }
+}
+
+#[test]
 fn with_flush_on_return_a_key_that_is_deleted_while_the_old_pool_is_down_stays_deleted() {
     let mut old = named("old", 1, true);
     old.probing.flush_on_return = true;

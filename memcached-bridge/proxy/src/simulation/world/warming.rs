@@ -9,7 +9,7 @@ const NEW: usize = 0;
 const OLD: usize = 1;
 
 impl World {
-    /// Empties all servers, and stores one version of all keys in the old pool. Returns that version. Nothing may be in flight.
+    /// Empties all servers, and stores one version of all keys in the old pool. Returns that version.
     pub(in crate::simulation) fn stock_old_pool(&mut self) -> u64 {
         self.servers.fill_with(empty_server);
         let version = self.begin_write(&Vec::from_iter(0..KEYS));
