@@ -226,12 +226,18 @@ impl Fleet {
         self.nodes.insert(node, process);
     }
 
-    /// Starts a node that has to end by itself, with an error; what it says.
+    /// Starts a node that must be barred from the directory, and kills it once it is. Returns what `smartswitch status` has printed.
     pub fn start_refused(&mut self, node: u64) -> String {
-        let mut process = self.spawn(node, &smartswitch_binary().unwrap());
-        let status = process.wait_end(PATIENCE).unwrap();
-        assert_eq!(status.code(), Some(1), "{}", process.log_tail());
-        process.log_tail()
+        self.start(node);
+        let mut status = std::process::Command::new(smartswitch_binary().unwrap());
+        status.args(["status", "--admin", &admin(node).to_string()]);
+        let printed = self.wait("the node's refusal", |_| {
+            let output = status.output().unwrap();
+            let printed = String::from_utf8(output.stdout).unwrap();
+            (output.status.code() == Some(1) && printed.contains("store is new")).then_some(printed)
+        });
+        self.kill(node);
+        printed
     }
 
     /// The line by which a node said that it is ready.
