@@ -210,7 +210,9 @@ pub(crate) fn hottest(keys: impl IntoIterator<Item = HotKey>) -> Vec<HotKey> {
 impl PoolStatus {
     /// Returns a line about the servers that are down, if there are any.
     pub(crate) fn note(&self) -> Option<String> {
-        let mut down = self.servers.iter().filter(|server| !server.alive);
+        // A list that has not come yet stands among the servers, with its source as the address.
+        let source = self.list.as_ref().map(|list| &list.source);
+        let mut down = self.servers.iter().filter(|server| !server.alive && Some(&server.address) != source);
         let first = down.next()?;
         let why = first.down.as_deref().unwrap_or("does not answer probes");
         Some(format!(

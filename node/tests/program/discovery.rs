@@ -170,6 +170,7 @@ fn a_pool_follows_the_addresses_of_a_name() {
     // Neither an empty answer nor a lost server empties the pool.
     dns.change("");
     wait("the problem", || problem(&node).filter(|problem| problem.contains("does not know `mc.example`")));
+    node.wait_metric("smartswitch_part_faults", 1.0);
     dns.process = None;
     wait("another problem", || problem(&node).filter(|problem| !problem.contains("does not know")));
     wait_servers(&node, &servers.names(&[2, 3]));
