@@ -129,8 +129,8 @@ pub enum Refused {
     #[error(
         "this node's store is new, but node {by} has node {node} as a voter of shard {shard}, so it does not vote. If it has just \
          joined and never had a replica, run `smartswitch directory remove-node {node}` on that node, or `directory recover` if the \
-         quorum is lost. Otherwise it needs a new id: another machine has this one, or its disk was lost or emptied. Only after a lost \
-         disk, then run `directory add-node NEW --replace OLD`. See docs/recovery.md#a-voter-has-a-new-store"
+         quorum is lost. Otherwise it needs a new id: another machine has the same id, or its disk was lost or emptied. Only after a \
+         lost disk, then run `directory add-node NEW --replace OLD`. See docs/recovery.md#a-voter-has-a-new-store"
     )]
     Voter { node: NodeId, by: NodeId, shard: ShardId },
     #[error(
