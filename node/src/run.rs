@@ -192,12 +192,15 @@ async fn serve(
     }
     let socket = reload::socket::Socket::open()
         .inspect_err(|error| tracing::warn!(%error, "there is no socket for `systemctl reload`"));
-    let announced = announce(&reloader.registry, &admin.url()?, explain);
+    // After an upgrade, the reader of the first process's line may have closed the pipe.
+    if let Err(error) = announce(&reloader.registry, &admin.url()?, explain)
+        && predecessor.is_none()
+    {
+        tracing::warn!(%error, "cannot write the `ready:` line to standard output");
+    }
     let mut probation = match predecessor {
-        // The reader of the first process's line may have closed the pipe.
         Some(old) => old.begin_probation(&upgrader).await.fuse(),
         None => {
-            announced?;
             listen::handover::close_unused();
             systemd::ready();
             Fuse::terminated()

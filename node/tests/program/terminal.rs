@@ -4,10 +4,13 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
+use cluster_tests::loopback::free_address;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::support::{Node, SMARTSWITCH, assert_has, fresh_directory, said, smartswitch, wait};
+use crate::support::{
+    Node, SMARTSWITCH, agent, assert_has, fresh_directory, said, smartswitch, wait, wait_true,
+};
 
 /// Sets a color, clears the screen, reverses the line, and begins another.
 const ODD: &str = "a\x1b[31m\u{9b}2J\u{202e}\r\nforged";
@@ -105,4 +108,20 @@ fn a_command_fails_if_its_output_is_lost_but_not_for_a_closed_pipe() {
     fs::create_dir_all(&completions).unwrap();
     symlink("/dev/full", completions.join("smartswitch.bash")).unwrap();
     assert_has(&smartswitch(&["generate", place.to_str().unwrap()], 1), &["No space left"]);
+}
+
+#[test]
+fn a_node_serves_although_its_ready_line_is_lost() {
+    let admin = free_address().unwrap().to_string();
+    let mut node = Command::new(SMARTSWITCH)
+        .args(["run", "--listen", "127.0.0.1:0", "--admin", &admin])
+        .stdout(fs::File::options().write(true).open("/dev/full").unwrap())
+        .spawn()
+        .unwrap();
+    let is_healthy = || agent().get(format!("http://{admin}/healthz")).call().is_ok();
+    wait_true("the node serves or ends", || is_healthy() || node.try_wait().unwrap().is_some());
+    let has_served = is_healthy();
+    _ = node.kill();
+    node.wait().unwrap();
+    assert!(has_served);
 }
