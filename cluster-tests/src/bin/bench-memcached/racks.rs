@@ -34,7 +34,10 @@ const FAST: Kind = Kind::Node { coherence: "node" };
 /// The Zipf exponent, the sets, the number of proxies, and their kind.
 type Row = (f64, Sets, u64, Kind);
 
-const ROWS: [(&str, Row); 13] = [
+const ROWS: [(&str, Row); 16] = [
+    ("Zipf 1.0, sets after misses, 4 twemproxies", (1.0, Sets::AfterMisses, 4, Kind::Twemproxy)),
+    ("Zipf 1.0, sets after misses, 4 nodes", (1.0, Sets::AfterMisses, 4, COHERENT)),
+    ("Zipf 1.0, sets after misses, 4 nodes in the fast mode", (1.0, Sets::AfterMisses, 4, FAST)),
     ("Zipf 1.0, 5 % sets, 1 twemproxy", (1.0, MIXED, 1, Kind::Twemproxy)),
     ("Zipf 1.0, 5 % sets, 1 node", (1.0, MIXED, 1, COHERENT)),
     ("Zipf 1.0, 5 % sets, 4 twemproxies", (1.0, MIXED, 4, Kind::Twemproxy)),
