@@ -97,7 +97,7 @@ pub enum EalError {
     /// [`HugePages::Require`], and too few are free.
     #[error(
         "DPDK was asked to take {wanted_mib} MiB of huge pages, {free_mib} MiB are free: \
-         write the number of 2 MiB pages to /proc/sys/vm/nr_hugepages, or allow ordinary pages"
+         raise the number in /sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages, or allow ordinary pages"
     )]
     HugePages {
         /// MiB asked for.
@@ -216,6 +216,6 @@ mod tests {
         assert_eq!(with(HugePages::Require).takes_huge_pages(100), Ok(true));
         let refused = with(HugePages::Require).takes_huge_pages(99).unwrap_err();
         assert_eq!(refused, EalError::HugePages { wanted_mib: 100, free_mib: 99 });
-        assert!(refused.to_string().contains("/proc/sys/vm/nr_hugepages"));
+        assert!(refused.to_string().contains("hugepages-2048kB/nr_hugepages"));
     }
 }

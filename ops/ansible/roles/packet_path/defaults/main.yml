@@ -2,7 +2,7 @@
 packet_path_devices: []
 # Workers in [dataplane]. Each has a queue on each port.
 packet_path_workers: 1
-# Huge pages of 2 MiB that the host reserves. 0 leaves them as they are.
+# Minimum number of huge pages of 2 MiB that the host reserves. A larger pool stays. 0 leaves them as they are.
 packet_path_huge_pages: 512
 # Users that run virtual machines or functions. Those that exist may make sockets in /run/smartswitch-vm.
 packet_path_vm_users: [libvirt-qemu]

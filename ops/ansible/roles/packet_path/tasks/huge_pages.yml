@@ -1,14 +1,22 @@
-- name: Reserve huge pages after each boot
+- name: Remove the sysctl of releases up to 0.5.0, which counts pages of the default size and can shrink their pool
+  ansible.builtin.file:
+    path: /etc/sysctl.d/60-smartswitch.conf
+    state: absent
+- name: Reserve huge pages at each start of the node, unless the host has enough
   ansible.builtin.copy:
-    content: "vm.nr_hugepages = {{ packet_path_huge_pages }}\n"
-    dest: /etc/sysctl.d/60-smartswitch.conf
+    content: |
+      # Written by Ansible.
+      [Service]
+      ExecStartPre=+-/bin/sh -c 'test $$(cat {{ packet_path_pool }}) -ge {{ packet_path_huge_pages | int }} || \
+        echo {{ packet_path_huge_pages | int }} >{{ packet_path_pool }}'
+    dest: /etc/systemd/system/smartswitch.service.d/huge-pages.conf
     mode: "0644"
 - name: Read how many there are
-  ansible.builtin.command: cat /proc/sys/vm/nr_hugepages
+  ansible.builtin.command: cat {{ packet_path_pool }}
   register: packet_path_reserved
   changed_when: false
   check_mode: false
 - name: Reserve them now
-  ansible.builtin.command: sysctl --load /etc/sysctl.d/60-smartswitch.conf
+  ansible.builtin.shell: echo {{ packet_path_huge_pages | int }} >{{ packet_path_pool }}
   changed_when: true
   when: packet_path_reserved.stdout | int < packet_path_huge_pages | int

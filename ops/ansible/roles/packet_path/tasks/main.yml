@@ -3,9 +3,6 @@
   ansible.builtin.apt:
     name: [librte-meta-bus, librte-meta-mempool, librte-meta-net, ethtool]
     install_recommends: false
-- name: Reserve huge pages
-  ansible.builtin.include_tasks: huge_pages.yml
-  when: packet_path_huge_pages | int > 0
 - name: Look at the network cards that DPDK gets
   ansible.builtin.include_tasks: cards.yml
   when: packet_path_cards | length > 0
@@ -14,6 +11,9 @@
     path: /etc/systemd/system/smartswitch.service.d
     state: directory
     mode: "0755"
+- name: Reserve huge pages
+  ansible.builtin.include_tasks: huge_pages.yml
+  when: packet_path_huge_pages | int > 0
 - name: Allow AF_XDP ports
   ansible.builtin.copy:
     src: "{{ packet_path_package_sources }}/af-xdp.conf"
