@@ -6,7 +6,7 @@ use crate::mempool::PoolConfig;
 use crate::spec::PortSpec;
 use fabric_dataplane::io::HugePages;
 use fabric_dpdk_sys as sys;
-use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use std::ffi::CString;
 use std::os::raw::{c_char, c_int};
@@ -26,20 +26,11 @@ pub struct EalOptions {
     pub pool: Option<PoolConfig>,
     /// Ports that will be opened. Of the machine's PCI devices, only those named here are touched.
     pub ports: Vec<PortSpec>,
-    /// The cores of DPDK's own threads (interrupts, link states); if empty, those of the calling thread. Keep them apart
-    /// from the workers' cores.
-    pub control_cores: Vec<usize>,
 }
 
 impl Default for EalOptions {
     fn default() -> Self {
-        Self {
-            huge_pages: HugePages::Auto,
-            memory_mib: 256,
-            pool: None,
-            ports: Vec::new(),
-            control_cores: Vec::new(),
-        }
+        Self { huge_pages: HugePages::Auto, memory_mib: 256, pool: None, ports: Vec::new() }
     }
 }
 
@@ -71,8 +62,10 @@ impl EalOptions {
     ///
     /// `--in-memory`, or `--no-shconf` as that is for huge pages only: nothing on disk, no second process; registering
     /// threads needs that. `--no-telemetry`: DPDK's own socket answers to anyone who can open it.
-    fn arguments(&self, huge_pages: bool, control_cores: &[usize]) -> Vec<String> {
-        let cores = control_cores.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
+    ///
+    /// `rte_eal_init` moves the calling thread to `own_cores`.
+    fn arguments(&self, huge_pages: bool, own_cores: &[usize]) -> Vec<String> {
+        let cores = own_cores.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
         let mut arguments: Vec<String> =
             ["fabric", "--no-telemetry", "--log-level", "warning"].map(str::to_owned).into();
         arguments.extend(["--lcores".into(), format!("0@({cores})")]);
@@ -105,7 +98,7 @@ pub enum EalError {
         /// MiB free.
         free_mib: u64,
     },
-    /// The calling thread's cores cannot be read or restored.
+    /// The calling thread's cores cannot be read.
     #[error("the cores of the calling thread: {0}")]
     Affinity(nix::Error),
     /// `rte_eal_init` failed.
@@ -128,27 +121,19 @@ pub struct Eal(());
 static STARTED: AtomicBool = AtomicBool::new(false);
 
 impl Eal {
-    /// Starts DPDK. The calling thread keeps its cores, though `rte_eal_init` moves it.
+    /// Starts DPDK. The calling thread keeps its cores.
     ///
     /// # Errors
     /// [`EalError`]. Too few huge pages is found before anything is started, so other options can be tried; after any other
     /// error DPDK cannot be started in this process any more.
     pub fn init(options: &EalOptions) -> Result<Self, EalError> {
         let huge_pages = options.takes_huge_pages(free_huge_pages_mib())?;
-        let this_thread = Pid::from_raw(0);
-        let affinity = sched_getaffinity(this_thread).map_err(EalError::Affinity)?;
-        let control_cores = if options.control_cores.is_empty() {
-            cores_of(&affinity)
-        } else {
-            options.control_cores.clone()
-        };
-        let arguments = options.arguments(huge_pages, &control_cores);
+        let affinity = sched_getaffinity(Pid::from_raw(0)).map_err(EalError::Affinity)?;
+        let arguments = options.arguments(huge_pages, &cores_of(&affinity));
         if STARTED.swap(true, Ordering::SeqCst) {
             return Err(EalError::AlreadyStarted);
         }
-        let started = start(&arguments);
-        sched_setaffinity(this_thread, &affinity).map_err(EalError::Affinity)?;
-        started.map_err(|errno| EalError::Init { errno, command_line: arguments.join(" ") })?;
+        start(&arguments).map_err(|errno| EalError::Init { errno, command_line: arguments.join(" ") })?;
         Ok(Self(()))
     }
 

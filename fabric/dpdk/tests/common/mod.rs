@@ -37,9 +37,7 @@ pub(crate) fn bench(huge_pages: HugePages) -> Bench {
     let (eal, pool) = *STARTED.get_or_init(|| {
         let before = cores();
         let memory_mib = POOL.memory_mib(false) + 64;
-        // One core, so that a thread that DPDK moved would show.
-        let control_cores = vec![before[0]];
-        let options = EalOptions { huge_pages, memory_mib, control_cores, ..EalOptions::default() };
+        let options = EalOptions { huge_pages, memory_mib, ..EalOptions::default() };
         let eal = Eal::init(&options).unwrap();
         assert_eq!(cores(), before, "starting DPDK moved the calling thread");
         (eal, Mempool::create(eal, &POOL).unwrap())
