@@ -55,7 +55,7 @@ pub trait PacketBuf: Send {
 /// Where the memory of packets comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HugePages {
-    /// Huge pages if enough of them are free, else ordinary pages.
+    /// Huge pages if enough of them are free and they suit the ports, else ordinary pages.
     #[default]
     Auto,
     /// Huge pages, or the shell does not start.

@@ -46,16 +46,34 @@ impl EalOptions {
         self.memory_mib.max(needed)
     }
 
+    /// Returns whether a port of `net_af_xdp` gets huge pages if enough are free.
+    ///
+    /// Such a port can lose frames in zero-copy mode. An IOMMU that translates maps each 4 KiB of the UMEM by itself, and Linux
+    /// discards the buffers that cross such a border. On ordinary pages, no buffer does.
+    pub fn exposes_xdp_to_huge_pages(&self) -> bool {
+        self.wants_huge_pages() && self.ports.iter().any(PortSpec::is_xdp)
+    }
+
+    fn wants_huge_pages(&self) -> bool {
+        // A PCI device may not open on ordinary pages: they have no physical addresses for UIO, and each takes one of vfio's
+        // limited DMA mappings. `net_virtio_user` shares the files of its huge pages with its back end.
+        let needs_them =
+            |port: &PortSpec| !port.nics().is_empty() || port.vdev_driver() == Some("net_virtio_user");
+        match self.huge_pages {
+            HugePages::Never => false,
+            HugePages::Auto => !self.ports.iter().any(PortSpec::is_xdp) || self.ports.iter().any(needs_them),
+            HugePages::Require => true,
+        }
+    }
+
     /// Whether memory will come from huge pages.
     fn takes_huge_pages(&self, free_mib: u64) -> Result<bool, EalError> {
         let wanted_mib = self.wanted_mib(true);
         let enough = free_mib >= u64::from(wanted_mib);
-        match self.huge_pages {
-            HugePages::Never => Ok(false),
-            HugePages::Auto => Ok(enough),
-            HugePages::Require if enough => Ok(true),
-            HugePages::Require => Err(EalError::HugePages { wanted_mib, free_mib }),
+        if self.huge_pages == HugePages::Require && !enough {
+            return Err(EalError::HugePages { wanted_mib, free_mib });
         }
+        Ok(enough && self.wants_huge_pages())
     }
 
     /// The command line that `rte_eal_init` parses.
@@ -190,6 +208,24 @@ mod tests {
     fn a_large_pool_fits_into_ordinary_pages() {
         assert!(LARGE_POOL.memory_mib(true) < LARGE_POOL.memory_mib(false));
         crate::Mempool::create(Eal::of_tests(), &LARGE_POOL).unwrap();
+    }
+
+    #[test]
+    fn af_xdp_takes_ordinary_pages_unless_huge_ones_are_needed() {
+        const XDP: &str = "net_af_xdp0,iface=eth1";
+        let decide = |huge_pages, devices: &[&str]| {
+            let ports = devices.iter().map(|device| device.parse().unwrap()).collect();
+            let options = EalOptions { huge_pages, ports, ..EalOptions::default() };
+            (options.takes_huge_pages(1024).unwrap(), options.exposes_xdp_to_huge_pages())
+        };
+        assert_eq!(decide(HugePages::Auto, &[XDP]), (false, false));
+        assert_eq!(decide(HugePages::Auto, &["net_null0", XDP]), (false, false));
+        assert_eq!(decide(HugePages::Require, &[XDP]), (true, true));
+        for other in ["0000:03:00.0", "net_bonding0,mode=4,member=0000:03:00.0", "net_virtio_user0,path=/a"] {
+            assert_eq!(decide(HugePages::Auto, &[other]), (true, false), "{other}");
+            assert_eq!(decide(HugePages::Auto, &[XDP, other]), (true, true), "{other}");
+            assert_eq!(decide(HugePages::Never, &[XDP, other]), (false, false), "{other}");
+        }
     }
 
     #[test]

@@ -14,6 +14,10 @@ use crate::{Clock, Config, Functions, Switch};
 
 /// The memory of a worker beside that of DPDK: its tables, and the chunks from which it cuts segments.
 const WORKER_MIB: u64 = 128;
+/// The note for a configuration that may put the buffers of `net_af_xdp` on huge pages.
+#[cfg(feature = "dpdk")]
+const XDP_ON_HUGE_PAGES: &str = "on huge pages, ports of net_af_xdp can lose frames behind an IOMMU that translates; \
+                                 boot with `iommu=pt`, or set `huge_pages = \"never\"` if no other port needs them";
 
 /// Returns the object through which a node configures and starts the packet path.
 pub fn new() -> Box<dyn Kind> {
@@ -70,15 +74,22 @@ impl Kind for PacketPath {
     }
 
     fn notes(&self, document: &Document<'_>) -> Vec<String> {
-        let ports = Config::read(document).into_iter().flat_map(|config| config.ports);
-        let ports = ports.filter(|port| port.device.trim_start().starts_with("net_af_packet"));
-        let names: Vec<String> = ports.map(|port| port.name).collect();
-        let note = format!(
-            "ports of net_af_packet ({}) cut off TCP packets that are longer than the MTU; {}",
-            names.join(", "),
-            crate::OFFLOAD_REMEDY
-        );
-        if names.is_empty() { Vec::new() } else { vec![note] }
+        let Some(config) = Config::read(document) else { return Vec::new() };
+        let mut notes = Vec::new();
+        let ports = config.ports.iter().filter(|port| port.device.trim_start().starts_with("net_af_packet"));
+        let names: Vec<&str> = ports.map(|port| port.name.as_str()).collect();
+        if !names.is_empty() {
+            notes.push(format!(
+                "ports of net_af_packet ({}) cut off TCP packets that are longer than the MTU; {}",
+                names.join(", "),
+                crate::OFFLOAD_REMEDY
+            ));
+        }
+        #[cfg(feature = "dpdk")]
+        if config.memory(0).is_ok_and(|(options, _)| options.exposes_xdp_to_huge_pages()) {
+            notes.push(XDP_ON_HUGE_PAGES.to_owned());
+        }
+        notes
     }
 
     /// DPDK starts only once in a process, and before the runtime, whose threads must not inherit the cores of the workers.
