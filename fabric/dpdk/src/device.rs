@@ -237,8 +237,15 @@ impl Device {
         let returned =
             unsafe { sys::rte_eth_dev_configure(self.port, config.workers, config.workers, &ethernet) };
         step("configure it", returned)?;
-        self.set_up_queues(spec, &device, &ethernet, config)?;
-        self.set_mtu(mtu)?;
+        // The first queue of `net_af_xdp` attaches the XDP program, which drivers refuse while the interface has a jumbo MTU.
+        // Other drivers may compare the MTU with the buffers of their queues.
+        if spec.is_xdp() {
+            self.set_mtu(mtu)?;
+            self.set_up_queues(spec, &device, &ethernet, config)?;
+        } else {
+            self.set_up_queues(spec, &device, &ethernet, config)?;
+            self.set_mtu(mtu)?;
+        }
         // SAFETY: the port is ours.
         let promiscuous = unsafe { sys::rte_eth_promiscuous_enable(self.port) };
         unless_unsupported("receive frames to any address (promiscuous)", promiscuous)?;
