@@ -314,7 +314,7 @@ fn nic_notes(ports: &Ports, names: &[(String, PortSpec)], cores: &[usize]) -> Ve
     let mut notes = Vec::new();
     for (id, (name, device)) in ports.ids().zip(names) {
         if !device.nics().is_empty() && ports.info(id).is_some_and(|info| !info.promiscuous) {
-            notes.push(format!("port `{name}` has no promiscuous mode, and may get only frames to its own MAC address; trust the virtual function, or use another NIC"));
+            notes.push(format!("port `{name}` has no promiscuous mode, and may get only frames to its own MAC address; for a virtual function run `ip link set PF vf N trust on spoofchk off`, or use another NIC"));
         }
         let Some(node) = probe::numa_node(device) else { continue };
         if let Some(core) = cores
