@@ -179,6 +179,12 @@ pub enum PortProblem {
         /// The kernel's driver.
         driver: String,
     },
+    /// A NIC is bound to a UIO driver, or to `vfio-pci` in its no-IOMMU mode, and the node cannot read physical addresses.
+    #[error(
+        "the NIC {0} is bound without an IOMMU, for which the service lacks the rights; turn the IOMMU on and run \
+         `driverctl set-override {0} vfio-pci`, or use net_af_xdp"
+    )]
+    NoIommu(String),
     /// The user may not open the IOMMU group of a NIC.
     #[error("the node may not open {0}; give it to the node's group, as the package's udev rule does")]
     NoAccess(String),

@@ -26,8 +26,10 @@ const QUEUE_HINTS: &[(&str, &str)] = &[
     ("net_pcap", "give one rx_pcap= and tx_pcap= for each worker"),
 ];
 
-/// The kernel's drivers beside `vfio-pci` through which DPDK can drive a NIC.
-const OTHER_DRIVERS: [&str; 5] = ["igb_uio", "uio_pci_generic", "mlx4_core", "mlx5_core", "mana"];
+/// The kernel's drivers that share their NIC with DPDK.
+const BIFURCATED_DRIVERS: [&str; 3] = ["mlx4_core", "mlx5_core", "mana"];
+/// The kernel's drivers that give a NIC to DPDK without an IOMMU.
+const UIO_DRIVERS: [&str; 2] = ["igb_uio", "uio_pci_generic"];
 /// The bytes of a slot in the rings of `net_af_packet` that the kernel's header and the Ethernet header take.
 const RING_OVERHEAD_BYTES: u16 = 66 + LONGEST_ETHERNET_HEADER;
 
@@ -131,23 +133,34 @@ pub fn driver(spec: &PortSpec, mtu: u16) -> Result<(), PortProblem> {
     Ok(())
 }
 
-/// Checks that a NIC is bound to a driver for DPDK, and that this user may open it.
+/// Checks that a NIC is bound to a driver for DPDK, and that this user may open it. Without an IOMMU, DPDK needs physical addresses,
+/// which only a node that `is_privileged` can read.
 ///
 /// # Errors
 /// The first problem.
-pub fn access(nic: &PortSpec) -> Result<(), PortProblem> {
+pub fn access(nic: &PortSpec, is_privileged: bool) -> Result<(), PortProblem> {
     let target = |link| Some(folder(nic).join(link).read_link().ok()?.file_name()?.to_str()?.to_owned());
     let driver = target("driver").unwrap_or_else(|| "no driver".to_owned());
-    if OTHER_DRIVERS.contains(&&*driver) {
+    let group = target("iommu_group").unwrap_or_default();
+    let noiommu_file = format!("/dev/vfio/noiommu-{group}");
+    let is_noiommu = Path::new(&noiommu_file).exists();
+    check_binding(nic.name(), &driver, is_noiommu, is_privileged)?;
+    if driver != "vfio-pci" {
         return Ok(());
     }
-    if driver != "vfio-pci" {
-        return Err(PortProblem::NotBound { nic: nic.name().to_owned(), driver });
-    }
-    let group = target("iommu_group").unwrap_or_default();
-    let without_iommu = Some(format!("/dev/vfio/noiommu-{group}")).filter(|file| Path::new(file).exists());
-    let file = without_iommu.unwrap_or_else(|| format!("/dev/vfio/{group}"));
+    let file = if is_noiommu { noiommu_file } else { format!("/dev/vfio/{group}") };
     eaccess(&*file, AccessFlags::R_OK | AccessFlags::W_OK).map_err(|_| PortProblem::NoAccess(file))
+}
+
+fn check_binding(nic: &str, driver: &str, is_noiommu: bool, is_privileged: bool) -> Result<(), PortProblem> {
+    let is_uio = UIO_DRIVERS.contains(&driver);
+    if !is_uio && driver != "vfio-pci" && !BIFURCATED_DRIVERS.contains(&driver) {
+        return Err(PortProblem::NotBound { nic: nic.to_owned(), driver: driver.to_owned() });
+    }
+    if (is_uio || is_noiommu) && !is_privileged {
+        return Err(PortProblem::NoIommu(nic.to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the NUMA node of a port's first NIC, if the machine tells.
@@ -159,4 +172,25 @@ pub fn numa_node(spec: &PortSpec) -> Option<u16> {
 
 fn folder(nic: &PortSpec) -> PathBuf {
     Path::new("/sys/bus/pci/devices").join(nic.name())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NIC: &str = "0000:03:00.0";
+
+    #[test]
+    fn only_a_privileged_node_may_use_a_nic_without_an_iommu() {
+        for (driver, is_noiommu) in [("igb_uio", false), ("uio_pci_generic", false), ("vfio-pci", true)] {
+            assert_eq!(check_binding(NIC, driver, is_noiommu, true), Ok(()));
+            assert_eq!(
+                check_binding(NIC, driver, is_noiommu, false),
+                Err(PortProblem::NoIommu(NIC.to_owned()))
+            );
+        }
+        assert_eq!(check_binding(NIC, "vfio-pci", false, false), Ok(()));
+        assert_eq!(check_binding(NIC, "mlx5_core", false, false), Ok(()));
+        assert!(matches!(check_binding(NIC, "e1000", false, true), Err(PortProblem::NotBound { .. })));
+    }
 }

@@ -8,7 +8,7 @@ use nix::unistd::{User, geteuid};
 pub(crate) const NET_ADMIN: u32 = 12;
 /// The number of `CAP_SYS_ADMIN`.
 #[cfg(feature = "dpdk")]
-pub(crate) const SYS_ADMIN: u32 = 21;
+const SYS_ADMIN: u32 = 21;
 
 /// Returns whether this process has a capability.
 pub(crate) fn has(capability: u32) -> bool {
@@ -20,6 +20,12 @@ pub(crate) fn has(capability: u32) -> bool {
 /// Returns whether this process has the user of the package's service.
 pub(crate) fn is_service() -> bool {
     User::from_uid(geteuid()).is_ok_and(|user| user.is_some_and(|user| user.name == "smartswitch"))
+}
+
+/// Returns whether this process has `CAP_SYS_ADMIN`, or stands for the service, to which a drop-in gives it.
+#[cfg(feature = "dpdk")]
+pub(crate) fn gets_sys_admin() -> bool {
+    has(SYS_ADMIN) || is_service() && has_drop_in("AmbientCapabilities", "CAP_SYS_ADMIN")
 }
 
 /// Returns whether a drop-in of the service has a line that sets `key`, and has `word`.

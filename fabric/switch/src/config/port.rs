@@ -102,7 +102,7 @@ fn probe_machine(table: &Reader<'_, '_>, spec: PortSpec, workers: u16, mtu: u16)
     let key = if table.has("bond") { "bond" } else { "device" };
     if spec.vdev_driver() == Some("net_af_xdp") && spec.argument("xdp_prog").is_none() {
         table.probe(key, || {
-            if rights::has(rights::SYS_ADMIN) || rights::is_service() && rights::has_drop_in("AmbientCapabilities", "CAP_SYS_ADMIN") {
+            if rights::gets_sys_admin() {
                 return Ok(());
             }
             Err("net_af_xdp needs CAP_SYS_ADMIN; run the node as root, or link /usr/share/smartswitch/af-xdp.conf into /etc/systemd/system/smartswitch.service.d")
@@ -116,7 +116,13 @@ fn probe_machine(table: &Reader<'_, '_>, spec: PortSpec, workers: u16, mtu: u16)
                 if spec.interface().is_some_and(is_prepared) => {}
             outcome => outcome?,
         }
-        spec.nics().iter().filter(|nic| !is_prepared(nic.name())).try_for_each(probe::access)
+        // Only the rights of the package's own unit are known to be too few.
+        let is_privileged =
+            !rights::is_service() || rights::gets_sys_admin() || rights::has_drop_in("User", "root");
+        let nics = spec.nics();
+        nics.iter()
+            .filter(|nic| !is_prepared(nic.name()))
+            .try_for_each(|nic| probe::access(nic, is_privileged))
     });
 }
 
