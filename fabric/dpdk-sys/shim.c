@@ -121,7 +121,7 @@ void fabric_xdp_free_buffer(struct rte_mempool *pool, uint64_t address)
 	char *umem = RTE_PTR_ALIGN_FLOOR((char *)chunk->addr, getpagesize());
 	struct rte_mbuf *mbuf = (struct rte_mbuf *)(umem + address + pool->header_size);
 
-	if (RTE_VER_YEAR == 22 && RTE_VER_MONTH == 11)
+	if ((RTE_VER_YEAR == 22 || RTE_VER_YEAR == 24) && RTE_VER_MONTH == 11)
 		rte_pktmbuf_free(mbuf);
 }
 

@@ -69,7 +69,7 @@ int fabric_xdp_rx_queue_setup(uint16_t port, uint16_t queue, uint16_t descriptor
 
 /* Frees the buffer that a ring of net_af_xdp names by `address`, its offset in the UMEM. The ring must own the buffer.
  *
- * This relies on how the driver of DPDK 22.11 computes addresses, and on its never freeing these buffers itself. With another release,
+ * This relies on how the driver of DPDK 22.11 and 24.11 computes addresses, and on its never freeing these buffers itself. With another release,
  * it does nothing. */
 void fabric_xdp_free_buffer(struct rte_mempool *pool, uint64_t address);
 
