@@ -1,5 +1,6 @@
-# Members of bonds that are written as a device, such as net_bonding0,mode=4,slave=0000:03:00.0,slave=0000:03:00.1.
-packet_path_members: "{{ packet_path_devices | select('match', 'net_bonding') | map('regex_findall', ',slave=([^,]+)') | flatten }}"
+# Members of bonds that are written as a device, such as net_bonding0,mode=4,member=0000:03:00.0,member=0000:03:00.1.
+# Before DPDK 23.11, the argument is `slave`.
+packet_path_members: "{{ packet_path_devices | select('match', 'net_bonding') | map('regex_findall', ',(?:member|slave)=([^,]+)') | flatten }}"
 # Full PCI addresses of the network cards. All other devices begin with "net_".
 packet_path_cards: >-
   {{ (packet_path_devices + packet_path_members) | reject('match', 'net_') | map('split', ',') | map('first') | map('lower')
