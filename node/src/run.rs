@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use futures_util::future::Fuse;
-use memcached_part::config::default_threads;
 use nix::sys::signal::{SIGTERM, kill};
 use nix::unistd::Pid;
 use node_budget::Budget;
@@ -65,6 +64,7 @@ fn run_after(
     listen::raise_open_files();
     tls::install_provider();
     memory::detect_limit(true)?;
+    let threads = node_budget::threads::count()?;
     let mirrors = Mirrors::new(options)?;
     let (file, problems) = configure(options, mirrors.as_ref(), predecessor.and_then(Predecessor::rollback))?;
     predecessor.iter().try_for_each(|old| old.take_over(&file, &problems, version))?;
@@ -100,7 +100,7 @@ fn run_after(
     let reloader =
         Arc::new(Reloader::new(options.config.clone(), file, problems, starter, registry, telemetry.log()));
 
-    let runtime = Builder::new_multi_thread().worker_threads(default_threads()).enable_all().build()?;
+    let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     runtime.spawn(Heartbeat::new("main runtime").beat_forever());
     watchdog::start(if is_switch { Scope::Vital } else { Scope::All })?;
     runtime.spawn(gather::serve(calls, Arc::clone(&reloader)));

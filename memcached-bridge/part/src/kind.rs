@@ -13,7 +13,7 @@ use node_part::kind::{About, Kind, Opening, Unit, Wiring};
 use tokio::runtime::Handle;
 
 use crate::Channels;
-use crate::config::{Config, default_threads};
+use crate::config::Config;
 use crate::embedded::{self, Backing};
 use crate::neighbours::Neighbours;
 use crate::path::PathPools;
@@ -157,5 +157,6 @@ fn neighbours(document: &Document<'_>, wiring: &mut Wiring) -> Arc<Neighbours> {
 }
 
 fn store(config: &Config) -> Result<Option<Backing>, BoxError> {
-    Ok(config.embedded.as_ref().map(|config| embedded::server(config, default_threads())).transpose()?)
+    let threads = node_budget::threads::count()?;
+    Ok(config.embedded.as_ref().map(|config| embedded::server(config, threads)).transpose()?)
 }

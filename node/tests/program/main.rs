@@ -37,6 +37,7 @@ mod reloaded_keys;
 mod sharing;
 mod systemd;
 mod terminal;
+mod threads;
 mod tls;
 mod traces;
 mod troubles;

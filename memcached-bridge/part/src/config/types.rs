@@ -80,10 +80,10 @@ impl Default for Proxy {
     }
 }
 
-/// Most threads that serve sockets by default. The cores of the packet path are left alone.
+/// Maximum default of `threads` in `[proxy]`. Each thread has its own tables, and its own connections to every server.
 const MAX_THREADS: usize = 8;
 
-/// Returns the default number of threads that serve sockets: one for each core.
+/// Returns the default number of the proxy's threads: one for each core, up to a maximum.
 pub fn default_threads() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get).min(MAX_THREADS)
 }

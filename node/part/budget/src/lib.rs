@@ -12,6 +12,7 @@
 //! | `lane` | backpressure for work that cannot do without a large buffer |
 //! | [`limit`] | the memory limit of the process, and the capacities that follow it |
 //! | `pins` | counts the cached chunks that wait for slow clients |
+//! | [`threads`] | the number of threads of the main runtime |
 //! | `time` | [`unix_time`]: converts a time, without reading the clock |
 //!
 //! Caches are not counted here: each has a `memory` of its own.
@@ -24,6 +25,7 @@ mod counters;
 mod lane;
 pub mod limit;
 mod pins;
+pub mod threads;
 mod time;
 
 use std::sync::Arc;
