@@ -16,11 +16,14 @@ use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice, vmsplice};
 use nix::unistd::pipe2;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 
 /// A shorter slice is copied in less time than the further system calls take.
 const MIN_BYTES: usize = 64 << 10;
-/// The capacity of a pipe. Linux gives a user without privileges 64 such pipes.
-const PIPE_BYTES: i32 = 1 << 20;
+/// Maximum capacity of a pipe.
+const MAX_PIPE_BYTES: usize = 1 << 20;
+/// The capacity of all threads' pipes. Linux gives a user without privileges twice as much, and two processes run during an upgrade.
+const ALL_PIPES_BYTES: usize = 32 << 20;
 /// Bytes that one write lends: half a chunk. Those that the socket does not take were put into the pipe for nothing.
 const MAX_BYTES: usize = 512 << 10;
 
@@ -45,9 +48,15 @@ impl Pipe {
 
     fn new() -> Result<Self, Errno> {
         let (reader, writer) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
-        fcntl(&writer, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES))?;
+        let capacity = pipe_bytes(Handle::current().metrics().num_workers());
+        fcntl(&writer, FcntlArg::F_SETPIPE_SZ(capacity as i32))?;
         Ok(Self { reader, writer })
     }
+}
+
+/// Returns the capacity of each thread's pipe. It is a power of two, because Linux would round it up to one.
+fn pipe_bytes(threads: usize) -> usize {
+    (ALL_PIPES_BYTES / threads.next_power_of_two()).clamp(MIN_BYTES, MAX_PIPE_BYTES)
 }
 
 /// The connection of a client without TLS.
@@ -189,6 +198,14 @@ mod tests {
         let chunk = buffer.freeze();
         Lender::of(&chunk).unwrap().count_copied(LEN);
         chunk
+    }
+
+    #[test]
+    fn the_pipes_of_many_threads_fit_the_limit_of_a_user() {
+        assert_eq!(pipe_bytes(2), MAX_PIPE_BYTES);
+        for threads in [33, 64, 96, 384] {
+            assert!(threads * pipe_bytes(threads) <= ALL_PIPES_BYTES, "{threads} threads");
+        }
     }
 
     /// Each chunk is dropped while a socket still holds its pages, and the sockets take turns at the one pipe.
