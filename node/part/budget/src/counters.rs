@@ -2,21 +2,23 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A number that only grows.
+use crate::Striped;
+
+/// A number that only grows. It is [striped](Striped), so adding is cheaper than reading.
 #[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
+pub struct Counter(Striped<AtomicU64>);
 
 impl Counter {
     /// Adds `count`.
     #[inline]
     pub fn add(&self, count: u64) {
-        self.0.fetch_add(count, Ordering::Relaxed);
+        self.0.local().fetch_add(count, Ordering::Relaxed);
     }
 
     /// Returns the sum so far.
     #[inline]
     pub fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.0.all().map(|stripe| stripe.load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
     }
 }
 

@@ -12,6 +12,7 @@
 //! | `lane` | backpressure for work that cannot do without a large buffer |
 //! | [`limit`] | the memory limit of the process, and the capacities that follow it |
 //! | `pins` | counts the cached chunks that wait for slow clients |
+//! | `striped` | [`Striped`]: state that each thread changes in a cache line of its own |
 //! | [`threads`] | the number of threads of the main runtime |
 //! | `time` | [`unix_time`]: converts a time, without reading the clock |
 //!
@@ -25,6 +26,7 @@ mod counters;
 mod lane;
 pub mod limit;
 mod pins;
+mod striped;
 pub mod threads;
 mod time;
 
@@ -37,6 +39,7 @@ pub use bandwidth::ByteLimiter;
 pub use counters::Counter;
 pub use lane::{Lane, Permit};
 pub use pins::PIECE_BYTES;
+pub use striped::Striped;
 pub use time::unix_time;
 
 /// The purpose of a reservation. A lower priority leaves more of the budget to the higher ones.
