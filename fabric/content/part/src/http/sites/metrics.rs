@@ -1,11 +1,11 @@
 //! The counters of one HTTP origin.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use fabric_content::FetchedFrom;
 use fabric_web::Outcome;
+use node_budget::{Counter, Striped};
 use node_part::metrics::Metrics;
 use node_part::report::Traffic;
 use parking_lot::Mutex;
@@ -16,24 +16,31 @@ const SOURCES: [&str; 4] = ["memory", "disk", "nodes", "origin"];
 
 #[derive(Default)]
 pub(crate) struct OriginMetrics {
-    requests: Mutex<BTreeMap<Outcome, Latencies>>,
+    requests: Striped<Mutex<BTreeMap<Outcome, Latencies>>>,
     /// In the order of [`SOURCES`].
-    bytes: [AtomicU64; SOURCES.len()],
+    bytes: [Counter; SOURCES.len()],
     /// Bytes that other nodes relayed, and that were not cached here.
-    relayed_bytes: AtomicU64,
+    relayed_bytes: Counter,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Latencies {
     counts: [u64; BUCKETS.len() + 1],
     seconds: f64,
+}
+
+impl Latencies {
+    fn merge(&mut self, other: &Self) {
+        self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
+        self.seconds += other.seconds;
+    }
 }
 
 impl OriginMetrics {
     /// Counts a request whose response headers are ready after `latency`.
     pub(crate) fn count_request(&self, outcome: Outcome, latency: Duration) {
         let seconds = latency.as_secs_f64();
-        let mut requests = self.requests.lock();
+        let mut requests = self.requests.local().lock();
         let latencies = requests.entry(outcome).or_default();
         latencies.counts[BUCKETS.partition_point(|bound| *bound < seconds)] += 1;
         latencies.seconds += seconds;
@@ -47,19 +54,30 @@ impl OriginMetrics {
             FetchedFrom::Node(_) => 2,
             FetchedFrom::Origin => 3,
         };
-        self.bytes[source].fetch_add(bytes as u64, Ordering::Relaxed);
+        self.bytes[source].add(bytes as u64);
     }
 
     /// Counts bytes of a body that another node has relayed, and that is not cached here.
     pub(crate) fn count_relayed(&self, bytes: usize) {
-        self.relayed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.relayed_bytes.add(bytes as u64);
+    }
+
+    /// Returns the requests of all threads.
+    fn merged_requests(&self) -> BTreeMap<Outcome, Latencies> {
+        let mut merged = BTreeMap::<Outcome, Latencies>::new();
+        for stripe in self.requests.all() {
+            for (outcome, latencies) in &*stripe.lock() {
+                merged.entry(*outcome).or_default().merge(latencies);
+            }
+        }
+        merged
     }
 
     /// Adds the requests, the bypasses, and the bytes that clients got.
     pub(crate) fn add_to(&self, traffic: &mut Traffic) {
-        traffic.served_bytes += self.bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<u64>();
-        traffic.peer_bytes += self.relayed_bytes.load(Ordering::Relaxed);
-        for (outcome, latencies) in &*self.requests.lock() {
+        traffic.served_bytes += self.bytes.iter().map(Counter::get).sum::<u64>();
+        traffic.peer_bytes += self.relayed_bytes.get();
+        for (outcome, latencies) in self.merged_requests() {
             let count: u64 = latencies.counts.iter().sum();
             traffic.requests += count;
             if let Outcome::Bypass(reason) = outcome {
@@ -72,15 +90,10 @@ impl OriginMetrics {
         for (source, bytes) in SOURCES.into_iter().zip(&self.bytes) {
             let help = "Bytes of bodies that clients of an HTTP origin got, by their source.";
             let labels = [("origin", origin), ("from", source)];
-            metrics.counter(
-                "smartswitch_content_served_bytes_total",
-                help,
-                &labels,
-                bytes.load(Ordering::Relaxed),
-            );
+            metrics.counter("smartswitch_content_served_bytes_total", help, &labels, bytes.get());
         }
         let mut by_outcome = BTreeMap::<&str, Latencies>::new();
-        for (outcome, latencies) in self.requests.lock().clone() {
+        for (outcome, latencies) in self.merged_requests() {
             let reason = outcome.reason().map_or("", |reason| reason.name());
             let labels = [("origin", origin), ("outcome", outcome.name()), ("reason", reason)];
             let help = "Requests for an HTTP origin, by what the cache did and why.";
@@ -90,9 +103,7 @@ impl OriginMetrics {
                 &labels,
                 latencies.counts.iter().sum(),
             );
-            let sum = by_outcome.entry(outcome.name()).or_default();
-            sum.counts.iter_mut().zip(latencies.counts).for_each(|(sum, count)| *sum += count);
-            sum.seconds += latencies.seconds;
+            by_outcome.entry(outcome.name()).or_default().merge(&latencies);
         }
         for (outcome, Latencies { counts, seconds }) in by_outcome {
             let help = "Latency of requests for an HTTP origin, up to the headers of the response.";
