@@ -6,18 +6,23 @@ use std::collections::hash_map::Entry;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::striped::CacheLine;
 use crate::{Budget, Priority, Reservation, guarded};
 
 /// The bytes that a connection gets at a time without a reservation.
 pub const PIECE_BYTES: usize = 32 << 10;
+/// Parts of the table, each with its own lock. A prime spreads aligned addresses evenly.
+const SHARDS: usize = 31;
 
-/// The pinned chunks by their address, each with the number of its pins. All readers of a chunk share one reservation.
+/// Pinned chunks by their address, each with the number of its pins. All readers of a chunk share one reservation.
+type Shard = HashMap<usize, (usize, Reservation)>;
+
 #[derive(Default)]
-pub(crate) struct Pins(Mutex<HashMap<usize, (usize, Reservation)>>);
+pub(crate) struct Pins([CacheLine<Mutex<Shard>>; SHARDS]);
 
 impl Pins {
-    fn lock(&self) -> MutexGuard<'_, HashMap<usize, (usize, Reservation)>> {
-        self.0.lock()
+    fn lock(&self, address: usize) -> MutexGuard<'_, Shard> {
+        self.0[address % SHARDS].0.lock()
     }
 }
 
@@ -29,7 +34,8 @@ struct Pin {
 
 impl Drop for Pin {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut entry) = self.budget.0.pins.lock().entry(self.chunk.as_ptr().addr()) {
+        let address = self.chunk.as_ptr().addr();
+        if let Entry::Occupied(mut entry) = self.budget.0.pins.lock(address).entry(address) {
             entry.get_mut().0 -= 1;
             if entry.get().0 == 0 {
                 drop(entry.remove());
@@ -41,7 +47,8 @@ impl Drop for Pin {
 impl Budget {
     /// Counts a chunk until the result is dropped. `None` if the budget has no room for it.
     pub fn pin(&self, chunk: &Bytes) -> Option<impl Send + use<>> {
-        match self.0.pins.lock().entry(chunk.as_ptr().addr()) {
+        let address = chunk.as_ptr().addr();
+        match self.0.pins.lock(address).entry(address) {
             Entry::Occupied(mut entry) => entry.get_mut().0 += 1,
             Entry::Vacant(entry) => {
                 _ = entry.insert((1, self.try_reserve(chunk.len() as u64, Priority::Speed)?))
