@@ -34,11 +34,15 @@ const MAPPING: usize = MAX_CHUNK.next_multiple_of(4096) + 4096;
 const MIN_SPARE: usize = 4;
 /// Mappings that the pool keeps. Further ones are unmapped.
 const MAX_SPARE: usize = 24;
+/// Parts of [`FROZEN`]. Each has its own lock.
+const SHARDS: usize = 64;
 
 static SPARE: Mutex<Vec<MmapMut>> = Mutex::new(Vec::new());
 static RUNS_LOW: Condvar = Condvar::new();
-/// The mappings that hold a chunk, by their address.
-static FROZEN: RwLock<BTreeMap<usize, Lender>> = RwLock::new(BTreeMap::new());
+static FROZEN: [Shard; SHARDS] = [const { RwLock::new(BTreeMap::new()) }; SHARDS];
+
+/// Mappings that hold a chunk, by their address.
+type Shard = RwLock<BTreeMap<usize, Lender>>;
 
 /// A mapping that returns to the pool when it is dropped. It begins at a page, and its bytes are arbitrary.
 pub struct Pages(Option<MmapMut>);
@@ -64,7 +68,7 @@ impl Pages {
     /// Returns `range` as the bytes of a chunk.
     pub fn freeze(self, range: Range<usize>) -> Bytes {
         let lender = Lender(Arc::default());
-        FROZEN.write().insert(self.address(), lender.clone());
+        shard(self.address()).write().insert(self.address(), lender.clone());
         Bytes::from_owner(Frozen { pages: self, lender }).slice(range)
     }
 
@@ -108,7 +112,7 @@ impl AsRef<[u8]> for Frozen {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        FROZEN.write().remove(&self.pages.address());
+        shard(self.pages.address()).write().remove(&self.pages.address());
         // Each borrower has dropped its `Bytes`, which orders its store before this load.
         if self.lender.0.is_lent.load(Ordering::Relaxed) {
             self.pages.0 = None;
@@ -130,9 +134,12 @@ impl Lender {
     /// Returns the lender of the chunk that `bytes` are a part of. `None` if they lie in other memory.
     pub fn of(bytes: &[u8]) -> Option<Self> {
         let address = bytes.as_ptr().addr();
-        let frozen = FROZEN.read();
-        let (start, lender) = frozen.range(..=address).next_back()?;
-        (address < start + MAPPING).then(|| lender.clone())
+        // Its mapping starts less than one length before the address, so it is in one of two shards.
+        [address, address.saturating_sub(MAPPING)].into_iter().find_map(|near| {
+            let frozen = shard(near).read();
+            let (start, lender) = frozen.range(..=address).next_back()?;
+            (address < start + MAPPING).then(|| lender.clone())
+        })
     }
 
     /// Whether the chunk is worth lending. Replacing lent pages costs more than a copy, so its first reader gets a copy.
@@ -149,6 +156,11 @@ impl Lender {
     pub fn count_copied(&self, bytes: usize) {
         self.0.copied.fetch_add(bytes, Ordering::Relaxed);
     }
+}
+
+/// Returns the shard of a mapping that starts at `address`.
+fn shard(address: usize) -> &'static Shard {
+    &FROZEN[address / MAPPING % SHARDS]
 }
 
 fn spare() -> MutexGuard<'static, Vec<MmapMut>> {
@@ -191,5 +203,16 @@ mod tests {
         Lender::of(&chunk).unwrap().count_copied(1);
         assert!(lender.is_hot());
         assert!(Lender::of(&vec![0; FULL]).is_none());
+    }
+
+    #[test]
+    fn both_ends_of_each_chunk_have_its_lender() {
+        let chunks: Vec<_> = (0..8).map(|_| Pages::take().unwrap().freeze(0..MAPPING)).collect();
+        for chunk in &chunks {
+            let first = Lender::of(chunk).unwrap();
+            assert!(!first.is_hot());
+            Lender::of(&chunk[MAPPING - 1..]).unwrap().count_copied(FULL);
+            assert!(first.is_hot());
+        }
     }
 }
