@@ -17,7 +17,10 @@ impl<V> Tracked<V> {
 
     /// Notes a use.
     pub fn note_use(&self) {
-        self.is_used.store(true, Ordering::Relaxed);
+        // A store would take the cache line of a hot value from all other cores.
+        if !self.is_used.load(Ordering::Relaxed) {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns whether the value was used since the last call.
