@@ -95,7 +95,7 @@ pub(crate) fn measure(files: &Path, objects: usize, rounds: usize) -> Result<Gro
                 memory_bytes: MEMORY_BYTES,
                 capacity_bytes,
                 keys: "honor_max_age = true",
-                preload: Some(library.clone()),
+                environment: &[("LD_PRELOAD", library.as_os_str())],
             };
             ground.fleet.small_disk(settings.node, TMPFS_BYTES);
             nodes.push(start_filled(&ground, &settings, objects)?);

@@ -1,6 +1,7 @@
 //! A node without peers and without a directory.
 
 use std::error::Error;
+use std::ffi::OsStr;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
@@ -24,8 +25,8 @@ pub(crate) struct Settings<'a> {
     pub(crate) capacity_bytes: u64,
     /// Further keys of its `[[origin]]`.
     pub(crate) keys: &'a str,
-    /// A library for `LD_PRELOAD`.
-    pub(crate) preload: Option<PathBuf>,
+    /// Further environment variables.
+    pub(crate) environment: &'a [(&'a str, &'a OsStr)],
 }
 
 /// A running node with the origin `files`. Drop it before its ground.
@@ -63,9 +64,7 @@ impl LoneNode {
         fs::write(&file, configuration)?;
         let mut command = tied(&smartswitch_binary()?, &[])?;
         command.args(["run", "--config"]).arg(file);
-        if let Some(library) = &settings.preload {
-            command.env("LD_PRELOAD", library);
-        }
+        command.envs(settings.environment.iter().copied());
         let mut process = Process::start(&name, &folder, &mut command)?;
         process.wait_line("ready:", PATIENCE)?;
         let cache = Cache { address, processes: vec![process.id()] };

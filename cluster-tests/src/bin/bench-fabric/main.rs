@@ -24,6 +24,7 @@ mod small_costs;
 mod spine;
 #[cfg(test)]
 mod tests;
+mod threads;
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -97,6 +98,8 @@ enum Case {
     SmallCosts,
     /// A hit, a first read, a pin, a purge and a start, by the number of objects and by capacity.
     Growth,
+    /// CPU time of a hit of 4 KB with 1, 2 and 64 threads.
+    Threads,
     /// 50 clients in three racks pull an image.
     Image,
     /// TCP from, to and through a node that is a switch.
@@ -166,6 +169,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             Case::Far => small::far(files.path(), rounds, &mut report)?,
             Case::SmallCosts => small_costs::measure(files.path(), objects, rounds, &mut report)?,
             Case::Growth => report.growth = Some(growth::measure(files.path(), objects, rounds)?),
+            Case::Threads => report.threads = Some(threads::measure(files.path(), rounds)?),
             Case::Image => image::measure(files.path(), mib, rounds, &mut report)?,
             Case::HostPort => host_port::measure(files.path(), mib, rounds, &mut report)?,
         }

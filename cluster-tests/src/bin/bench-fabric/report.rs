@@ -15,6 +15,7 @@ use crate::interests::Capacity;
 use crate::reader::Measured;
 use crate::small::FILE_BYTES;
 use crate::spine::READ_BYTES;
+use crate::threads::Scaling;
 
 pub(crate) const NODE: &str = "SmartSwitch";
 /// A node without peers and without a directory.
@@ -53,6 +54,8 @@ pub(crate) struct Report {
     pub(crate) costs: Option<Costs>,
     /// Costs by the number of objects and by capacity.
     pub(crate) growth: Option<Growth>,
+    /// Hits by the number of threads.
+    pub(crate) threads: Option<Scaling>,
     /// The large file.
     rows: Vec<Row>,
     /// Ranges of the large file, by pass and program.
@@ -144,6 +147,7 @@ impl Report {
             crowd,
             costs,
             growth: None,
+            threads: None,
             rows,
             ranges,
             small_files,
@@ -401,6 +405,7 @@ impl report::Report for Report {
             .flat_map(Costs::tables)
             .chain(tables)
             .chain(self.growth.iter().flat_map(Growth::tables))
+            .chain(self.threads.as_ref().map(Scaling::table))
             .chain(segments)
             .chain(crowd)
             .filter(|table| !table.is_empty())

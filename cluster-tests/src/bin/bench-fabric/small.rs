@@ -107,7 +107,7 @@ fn start(ground: &mut Ground) -> Result<([Arm; 6], [LoneNode; 2]), Box<dyn Error
 
 fn start_lone(ground: &Ground, node: u64, keys: &str) -> Result<LoneNode, Box<dyn Error>> {
     let settings =
-        Settings { node, memory_bytes: LEAST_MEMORY_BYTES, capacity_bytes: 1 << 30, keys, preload: None };
+        Settings { node, memory_bytes: LEAST_MEMORY_BYTES, capacity_bytes: 1 << 30, keys, environment: &[] };
     let node = LoneNode::start(ground, &settings)?;
     reader::read(node.cache.address, [&"/probe-1".to_owned()])?;
     Ok(node)

@@ -53,7 +53,7 @@ pub(crate) fn measure(
         memory_bytes: LEAST_MEMORY_BYTES,
         capacity_bytes: 1 << 30,
         keys: KEYS,
-        preload: None,
+        environment: &[],
     };
     let lone = LoneNode::start(&ground, &settings)?;
     let (nginx, _running) = start_nginx(&ground)?;

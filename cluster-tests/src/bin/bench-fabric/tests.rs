@@ -1,11 +1,11 @@
-//! The cases of small files and of growth at a tiny size. They need root, and check no time.
+//! The cases of small files, threads and growth at a tiny size. They need root, and check no time.
 
 use cluster_tests::bench::report::Report as _;
 use cluster_tests::scratch::Scratch;
 use serde_json::json;
 
 use crate::report::{LONE_NODE, NGINX, Report};
-use crate::{growth, small, small_costs};
+use crate::{growth, small, small_costs, threads};
 
 const OBJECTS: usize = 100;
 
@@ -25,6 +25,16 @@ fn long_small_files_are_compared_with_nginx() {
         assert!(saved["small_files_cpu_ratio"][case][LONE_NODE]["median"].is_number(), "{case}");
     }
     assert!(report.to_markdown().contains("sum of three nodes"));
+}
+
+#[test]
+fn long_hits_are_measured_with_each_number_of_threads() {
+    let files = Scratch::new("bench-fabric-files").unwrap();
+    let saved = json!(threads::measure(files.path(), 1).unwrap());
+    for (index, threads) in [1, 2, 64].into_iter().enumerate() {
+        assert_eq!(saved[index]["threads"], threads);
+        assert!(saved[index]["hit_cpu_us"][0].is_number(), "{threads} threads");
+    }
 }
 
 #[test]
