@@ -50,7 +50,7 @@ mod status;
 mod tables;
 mod trace;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -62,6 +62,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use naming::{Name, NodeId, Rack};
 use naming_directory_part::Directory;
+use node_budget::Counter;
 use node_part::config::Document;
 use node_part::http::{Limits, Server, Versions};
 use node_part::kind::Wiring;
@@ -171,7 +172,7 @@ impl ContentPart {
             web: Arc::clone(&web),
             sampling,
             logs_requests: AtomicBool::default(),
-            folder_requests: AtomicU64::default(),
+            folder_requests: Counter::default(),
             port: config.listen.port(),
         };
         let limits = Limits {

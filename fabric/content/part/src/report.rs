@@ -1,7 +1,5 @@
 //! The traffic, the transfers and the origins of this node, for the view of the fleet.
 
-use std::sync::atomic::Ordering;
-
 use fabric_content::claim::Source;
 use fabric_content::route::ActiveRoute;
 use fabric_web::name::is_web;
@@ -16,8 +14,8 @@ impl ContentPart {
     pub(crate) fn traffic(&self) -> Traffic {
         let folders = self.content.fetched_bytes("files");
         let mut traffic = Traffic {
-            requests: self.frontend.folder_requests.load(Ordering::Relaxed),
-            served_bytes: self.files.served_bytes.load(Ordering::Relaxed),
+            requests: self.frontend.folder_requests.get(),
+            served_bytes: self.files.served_bytes.get(),
             peer_bytes: folders.nodes + self.content.streamed_bytes(),
             origin_bytes: folders.origin,
             ..Traffic::default()

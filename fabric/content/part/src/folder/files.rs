@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use fabric_store::Store;
 use naming::{Component, Digest, Name, NameError, NameRef, NodeId};
 use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
 use naming_directory_client::client::Copy;
-use node_budget::limit;
+use node_budget::{Counter, limit};
 use prost::Message as _;
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -59,7 +58,7 @@ pub(crate) struct Files {
     descriptions: Descriptions,
     started: Instant,
     /// Bytes of folders that HTTP clients got.
-    pub(crate) served_bytes: Arc<AtomicU64>,
+    pub(crate) served_bytes: Arc<Counter>,
     seen: NameTable<Arc<Mutex<Seen>>>,
     /// The time at which a change of a file last cut a download.
     cut: Cache<Name, Instant>,

@@ -9,7 +9,7 @@ mod reply;
 pub(crate) mod zero_copy;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
@@ -17,6 +17,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
+use node_budget::Counter;
 use node_part::http::{Peer, Repeated};
 use node_part::sampling::Sampling;
 use opentelemetry::trace::FutureExt as _;
@@ -46,7 +47,7 @@ pub(crate) struct Frontend {
     pub(crate) sampling: Sampling,
     pub(crate) logs_requests: AtomicBool,
     /// Requests that were for no HTTP origin.
-    pub(crate) folder_requests: AtomicU64,
+    pub(crate) folder_requests: Counter,
     /// The port of the shared address.
     pub(crate) port: u16,
 }
@@ -182,7 +183,7 @@ impl Frontend {
 }
 
 async fn answer_file(frontend: &Frontend, request: &Parts) -> Response {
-    frontend.folder_requests.fetch_add(1, Ordering::Relaxed);
+    frontend.folder_requests.add(1);
     if !matches!(request.method, Method::GET | Method::HEAD) {
         let text = "files can only be read here: GET and HEAD\n";
         return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response();

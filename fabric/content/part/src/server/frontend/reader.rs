@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -73,6 +72,6 @@ impl Sending {
 
 /// Counts bytes of the body, and returns them as the client gets them.
 fn deliver(files: &Files, from: FetchedFrom, bytes: Bytes, with_sources: bool) -> Bytes {
-    files.served_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+    files.served_bytes.add(bytes.len() as u64);
     if with_sources { frame(from, bytes) } else { bytes }
 }
