@@ -137,6 +137,8 @@ impl Shared {
             datagrams_invalid,
             send_failed,
         } = &self.counters;
+        counter("bytes_read", "Bytes received over TCP and UDP.", facts.bytes_read.get());
+        counter("bytes_written", "Bytes sent over TCP and UDP.", facts.bytes_written.get());
         let nobody = AtomicU64::new(0);
         let credentials = self.server.credentials.as_ref();
         let auth_cmds = credentials.map_or(&nobody, |credentials| &credentials.auth_cmds);
@@ -146,8 +148,6 @@ impl Shared {
             ("auth_errors", "Attempts to authenticate that failed.", auth_errors),
             ("connections_accepted", "TCP connections accepted.", &facts.total_connections),
             ("connections_rejected", "TCP connections beyond the limit.", &facts.rejected_connections),
-            ("bytes_read", "Bytes received over TCP and UDP.", &facts.bytes_read),
-            ("bytes_written", "Bytes sent over TCP and UDP.", &facts.bytes_written),
             ("refused_clients", "Connections and datagrams refused by the allowlist.", refused_clients),
             ("crowded_clients", "TCP connections beyond what one client may have.", crowded_clients),
             ("handshakes", "TLS handshakes that succeeded.", handshakes),

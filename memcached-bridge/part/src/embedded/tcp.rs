@@ -298,7 +298,7 @@ impl Connection {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
             sent => sent?,
         };
-        add(&self.shared.server.facts.bytes_written, sent as u64);
+        self.shared.server.facts.bytes_written.add(sent as u64);
         self.shortcut.sent(sent);
         self.unsent.drain(..sent);
         if self.unsent.is_empty() {
@@ -322,7 +322,7 @@ impl Connection {
             self.needs = Needs::Close;
             return Ok(());
         }
-        add(&self.shared.server.facts.bytes_read, input.len() as u64);
+        self.shared.server.facts.bytes_read.add(input.len() as u64);
         self.shortcut.received(input.len());
         let _span = self.shared.sampling.picks().then(|| self.span(input.len()));
         let is_new = self.is_idle();
@@ -417,7 +417,7 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
-        add(&self.shared.server.facts.bytes_written, sent as u64);
+        self.shared.server.facts.bytes_written.add(sent as u64);
         self.shortcut.sent(sent);
         let unsent = self.unsent.len() + out.len() - sent;
         if unsent > FREE_OUTPUT_BYTES {

@@ -61,7 +61,7 @@ async fn answer(
     out: &mut Vec<u8>,
 ) {
     add(&shared.counters.datagrams_received, 1);
-    add(&shared.server.facts.bytes_read, datagram.len() as u64);
+    shared.server.facts.bytes_read.add(datagram.len() as u64);
     let allowed = limits::is_allowed(&shared.config.clients, client.ip());
     let limit = if allowed { REPLY_BYTES } else { datagram.len() * AMPLIFICATION_LIMIT };
     out.clear();
@@ -131,7 +131,7 @@ async fn reply(
         match socket.send_to(&datagram, client).await {
             Ok(len) => {
                 add(&counters.datagrams_sent, 1);
-                add(&facts.bytes_written, len as u64);
+                facts.bytes_written.add(len as u64);
             }
             Err(_) => add(&counters.send_failed, 1),
         }

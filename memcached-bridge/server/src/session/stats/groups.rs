@@ -76,8 +76,8 @@ fn general(scene: Scene<'_>, row: &mut Row<'_>) -> Result<(), Busy> {
     usage.counters.values(|index, value| row(StoreCounters::NAMES[index], &value));
     row("auth_cmds", &credentials.as_ref().map_or(0, |credentials| counted(&credentials.auth_cmds)));
     row("auth_errors", &credentials.as_ref().map_or(0, |credentials| counted(&credentials.auth_errors)));
-    row("bytes_read", &counted(&facts.bytes_read));
-    row("bytes_written", &counted(&facts.bytes_written));
+    row("bytes_read", &facts.bytes_read.get());
+    row("bytes_written", &facts.bytes_written.get());
     row("limit_maxbytes", &usage.limit_bytes);
     row("threads", &facts.threads);
     row("bytes", &usage.bytes);

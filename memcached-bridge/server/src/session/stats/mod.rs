@@ -19,6 +19,8 @@ use std::net::SocketAddr;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 
+use node_budget::Counter;
+
 use crate::store::Now;
 use connections::Connections;
 
@@ -53,7 +55,7 @@ pub struct ServerFacts {
     /// Connections closed at once because there were too many.
     pub rejected_connections: AtomicU64,
     /// Bytes received.
-    pub bytes_read: AtomicU64,
+    pub bytes_read: Counter,
     /// Bytes sent.
-    pub bytes_written: AtomicU64,
+    pub bytes_written: Counter,
 }
