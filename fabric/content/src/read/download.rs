@@ -3,6 +3,7 @@
 //! A reader waits for a transfer that brings its next byte soon. A transfer waits until a reader is close behind it.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -21,25 +22,37 @@ use crate::{FetchedFrom, Object, OriginError, Stripe};
 /// That request may hang, and cannot be sent again once its token has expired.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Parts of [`Downloads`]. Each has its own lock.
+const SHARDS: usize = 32;
+
+type Shard = Mutex<HashMap<Object, Weak<Download>>>;
+
 /// The objects that are being read.
 #[derive(Default)]
-pub struct Downloads(Mutex<HashMap<Object, Weak<Download>>>);
+pub struct Downloads {
+    shards: [Shard; SHARDS],
+    hasher: RandomState,
+}
 
 impl Downloads {
+    fn shard(&self, object: &Object) -> &Shard {
+        &self.shards[self.hasher.hash_one(object) as usize % SHARDS]
+    }
+
     /// Returns the end of the bytes from `position` on that a transfer of an object brings soon, for a reader that began at `start`.
     pub fn brings(&self, object: &Object, start: u64, position: u64) -> Option<u64> {
-        let download = self.0.lock().get(object).and_then(Weak::upgrade);
+        let download = self.shard(object).lock().get(object).and_then(Weak::upgrade);
         download?.plan().brings(start, position)
     }
 
     /// Whether an object has a reader or a transfer.
     pub fn has(&self, object: &Object) -> bool {
-        self.0.lock().contains_key(object)
+        self.shard(object).lock().contains_key(object)
     }
 
     /// Returns the download of an object. It lives as long as a reader or a transfer has it.
     pub(super) fn of(self: &Arc<Self>, object: &Object) -> Arc<Download> {
-        let mut downloads = self.0.lock();
+        let mut downloads = self.shard(object).lock();
         downloads.get(object).and_then(Weak::upgrade).unwrap_or_else(|| {
             let download = Arc::new(Download {
                 all: Arc::clone(self),
@@ -60,7 +73,7 @@ impl Downloads {
 
     /// Lets later readers of an object begin a new download.
     pub fn abandon(&self, object: &Object) {
-        self.0.lock().remove(object);
+        self.shard(object).lock().remove(object);
     }
 }
 
@@ -150,7 +163,7 @@ impl Download {
 
 impl Drop for Download {
     fn drop(&mut self) {
-        let mut downloads = self.all.0.lock();
+        let mut downloads = self.all.shard(&self.object).lock();
         if downloads.get(&self.object).is_some_and(|download| download.strong_count() == 0) {
             downloads.remove(&self.object);
         }
@@ -491,6 +504,6 @@ mod tests {
         let all = Arc::clone(&first.all);
         assert!(Arc::ptr_eq(&first, &all.of(&first.object)));
         drop(first);
-        assert!(all.0.lock().is_empty());
+        assert!(all.shards.iter().all(|shard| shard.lock().is_empty()));
     }
 }
