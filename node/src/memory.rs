@@ -1,8 +1,9 @@
 //! The most memory that a node can take, how it fits into a memory limit, and the state of its budget for buffers.
 
+use std::path::Path;
 use std::{env, fs};
 
-use node_budget::{Budget, cgroup, limit};
+use node_budget::{Budget, cgroup, limit, machine};
 use node_part::config::{ByteSize, Document};
 use node_part::footprint::Footprint;
 use node_part::metrics::Metrics;
@@ -28,12 +29,15 @@ const LIMIT_VARIABLE: &str = "SMARTSWITCH_MEMORY_LIMIT";
 /// The smallest value of [`LIMIT_VARIABLE`]. A smaller one probably lacks its unit.
 const MIN_LIMIT: ByteSize = ByteSize(16 << 20);
 
-/// Sets the [`limit`] of this process from the environment, or else from its cgroup if `reads_cgroup` is set.
-pub(crate) fn detect_limit(reads_cgroup: bool) -> Result<(), String> {
+/// Sets the [`limit`] of this process from the environment. With `reads_machine`, the cgroup is the second source, and the [`machine`] is
+/// measured too.
+pub(crate) fn detect_limit(reads_machine: bool) -> Result<(), String> {
+    let read = |path: &Path| Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned());
+    if reads_machine {
+        machine::detect(read);
+    }
     let bytes = match &*env::var_os(LIMIT_VARIABLE).unwrap_or_default().to_string_lossy() {
-        "" if reads_cgroup => {
-            cgroup::memory_limit(|path| Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned()))
-        }
+        "" if reads_machine => cgroup::memory_limit(read),
         "" | "none" => None,
         text => match text.parse::<ByteSize>() {
             Ok(size) if size >= MIN_LIMIT => Some(size.0),

@@ -73,7 +73,7 @@ fn run_after(
     let tracer = telemetry.configure(&config.telemetry, &config.node.name, version)?;
 
     let footprint = memory::footprint(&file.document());
-    if node_budget::limit::get().is_some() {
+    if node_budget::limit::get().is_some() || file.document().has("content") {
         tracing::info!("{}", memory::describe(footprint));
     }
     let budget = Budget::new(footprint.buffers);

@@ -1,4 +1,4 @@
-//! The defaults follow a memory limit, and `check` says whether a configuration fits it.
+//! The defaults follow the machine and a memory limit, and `check` says whether a configuration fits it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -32,6 +32,30 @@ fn start(limit: &str, file: &Path) -> Node {
     Node::start_by(limited(limit), &["--config", file.to_str().unwrap()], Stdio::inherit())
 }
 
+/// Returns the field `memory` of the command `check`.
+fn memory(check: &mut Command, file: &Path) -> Value {
+    serde_json::from_str::<Value>(&said(check.arg("--json").arg(file), 0)).unwrap()["memory"].take()
+}
+
+#[test]
+fn the_default_cache_follows_the_machine_and_the_buffers_do_not() {
+    let number = |path: &str| -> u64 {
+        fs::read_to_string(path).unwrap().split_whitespace().find_map(|word| word.parse().ok()).unwrap()
+    };
+    let tenth_mib = number("/proc/meminfo") / 1024 / 10;
+    let default_mib = tenth_mib.min(number("/proc/sys/vm/max_map_count") / 2).max(256);
+    let folder = fresh_directory();
+    for (limit, more, caches_mib, buffers_mib) in [
+        ("none", "", default_mib, 384),
+        ("10GiB", "", default_mib.min(1024), 384),
+        ("none", "memory = '1GiB'", 1024, 1152),
+    ] {
+        let shares = memory(limited(limit).arg("check"), &configure(&folder, more));
+        assert_eq!(shares["caches"], caches_mib * MIB, "{limit} {more}");
+        assert_eq!(shares["buffers"].as_u64(), Some(MIB * buffers_mib), "{limit} {more}");
+    }
+}
+
 #[test]
 fn defaults_fit_each_limit_and_a_large_one_changes_nothing() {
     let file = configure(&fresh_directory(), "");
@@ -39,10 +63,9 @@ fn defaults_fit_each_limit_and_a_large_one_changes_nothing() {
         let report = said(limited(&format!("{limit}MiB")).arg("check").arg(&file), 0);
         assert_has(&report, &[&format!("within the limit of {limit} MiB"), "no problems"]);
     }
-    let [large, unlimited] = ["8GiB", "none"].map(|limit| {
-        let report = said(limited(limit).args(["check", "--json"]).arg(&file), 0);
-        serde_json::from_str::<Value>(&report).unwrap()["memory"].take()
-    });
+    // `--text-only` takes the defaults of a small machine.
+    let [large, unlimited] =
+        ["8GiB", "none"].map(|limit| memory(limited(limit).args(["check", "--text-only"]), &file));
     assert_eq!(large["total"], unlimited["total"]);
     assert_eq!(
         [&unlimited["caches"], &unlimited["buffers"], &large["limit"]],

@@ -80,7 +80,11 @@ fn the_cache_outlasts_a_restart_and_can_be_purged() {
     };
     assert_comes_once(file.len(), || origin.sent(), read_and_stop);
     let mirror = start();
-    assert_has(&mirror.log(), &[&format!("256MiB of memory, and 1GiB in {}/mirror.", data.display())]);
+    let log = mirror.log();
+    let (_, caches) = log.split_once("(caches ").unwrap();
+    let mib: u64 = caches.split(',').next().unwrap().parse().unwrap();
+    let memory = node_part::config::ByteSize(mib << 20);
+    assert_has(&log, &[&format!("has {memory} of memory, and 1GiB in {}/mirror.", data.display())]);
     assert_has(&mirror.node.run("ls 127.0.0.1", 0), &["100 % cached  file"]);
     mirror.node.run("forget 127.0.0.1", 0);
     assert_comes_once(file.len(), || origin.sent(), |_| read(&mirror));

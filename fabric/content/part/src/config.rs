@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use fabric_store::{DiskSettings, Settings};
 use ipnet::IpNet;
-use node_budget::limit;
+use node_budget::{limit, machine};
 use node_part::config::machine::on_drive;
 use node_part::config::values::{
     absolute, disks, fleet, integer, listen, loopback, name, networks, size, tls,
@@ -24,6 +24,8 @@ pub use web::{Proxy, WebOrigin};
 
 /// The least memory for chunks: readers need some of it for what they read next.
 const LEAST_MEMORY: u64 = 64 << 20;
+/// The default of `memory` on a small or unknown machine.
+const SMALL_MEMORY: u64 = 256 << 20;
 /// By default, a node accepts one connection for so many bytes of its memory limit.
 const LIMIT_PER_CONNECTION: u64 = 512 << 10;
 /// The least space on disk. Chunks leave the disk 64 MiB at a time.
@@ -42,6 +44,8 @@ pub struct Config {
     pub max_connections: usize,
     /// Bytes of memory for chunks.
     pub memory: u64,
+    /// The part of `memory` that the default of `buffers` follows. It lacks what a large machine adds to the default of `memory`.
+    pub memory_for_buffers: u64,
     /// The drives for chunks.
     pub disks: Vec<DiskSettings>,
     /// TLS at `listen`.
@@ -81,12 +85,14 @@ impl Place {
 
 impl Default for Config {
     fn default() -> Self {
+        let memory = Self::default_memory(false);
         Self {
             listen: SocketAddr::from(([127, 0, 0, 1], 9340)),
             clients: loopback(),
             max_connections: limit::get().map_or(u64::MAX, |bytes| bytes / LIMIT_PER_CONNECTION).min(4096)
                 as usize,
-            memory: Self::default_memory(false),
+            memory,
+            memory_for_buffers: memory.min(SMALL_MEMORY),
             disks: Vec::new(),
             tls: None,
             log_requests: false,
@@ -100,9 +106,9 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Returns the default of `memory`. Under a memory limit, the queues and the index of a disk need a part of it.
+    /// Returns the default of `memory`, which follows the [`machine`]. Under a memory limit, the queues and the index of a disk need a part of it.
     pub fn default_memory(has_disk: bool) -> u64 {
-        limit::capped(256 << 20, if has_disk { 10 } else { 4 })
+        limit::capped(machine::cache_bytes().max(SMALL_MEMORY), if has_disk { 10 } else { 4 })
     }
 
     /// Returns the bytes that the node can keep.
@@ -138,14 +144,15 @@ fn content(mut table: Reader<'_, '_>, document: &Document<'_>, config: &mut Conf
     }
     config.max_connections =
         integer(&mut table, "max_connections", 1..=1 << 20, config.max_connections as u64) as usize;
-    let memory = size(&mut table, "memory", LEAST_MEMORY..=u64::MAX);
+    let memory = size(&mut table, "memory", LEAST_MEMORY..=u64::MAX).map(|memory| memory.value.0);
     let keep_free_percent = table.integer("keep_free_percent", 1..=90).map(|percent| percent.value);
     for (path, capacity) in disks(&mut table, LEAST_CAPACITY, "/var/lib/smartswitch/content") {
         let disk = DiskSettings { path: path.clone(), capacity: capacity.0, keep_free_percent };
         config.disks.push(disk.clone());
         table.advise("capacity", move || on_drive(&path, move |_| disk.check_space()).flatten());
     }
-    config.memory = memory.map_or(Config::default_memory(!config.disks.is_empty()), |memory| memory.value.0);
+    config.memory = memory.unwrap_or_else(|| Config::default_memory(!config.disks.is_empty()));
+    config.memory_for_buffers = memory.unwrap_or(config.memory.min(SMALL_MEMORY));
     config.http2 = table.boolean("http2").is_none_or(|offers| offers.value);
     config.log_requests = table.boolean("log_requests").is_some_and(|log| log.value);
     config.peer_bandwidth = bandwidth(&mut table, "peer_bandwidth");

@@ -11,7 +11,7 @@ use crate::config::{Config, Place};
 use crate::folder::files::DESCRIPTION_BYTES;
 use crate::http::RECORD_BYTES;
 
-/// The file cache adds its `memory` and these bytes to the default of `buffers` in `[node]`.
+/// The file cache adds [`Config::memory_for_buffers`] and these bytes to the default of `buffers` in `[node]`.
 const BUFFER_BYTES: u64 = 128 << 20;
 /// The full tables. The last term is for the smaller ones, such as those of a folder's versions.
 const TABLE_BYTES: u64 = RECORD_BYTES + EXTENT_BYTES + DESCRIPTION_BYTES + TREE_BYTES + (64 << 20);
@@ -42,7 +42,7 @@ pub(crate) fn of(config: &Config) -> Footprint {
     let spare = MIN_SPARE_BYTES + limit::scaled(SPARE_BYTES - MIN_SPARE_BYTES);
     Footprint {
         caches: config.memory,
-        buffers: config.memory.saturating_add(BUFFER_BYTES),
+        buffers: config.memory_for_buffers.saturating_add(BUFFER_BYTES),
         connections: config.max_connections as u64 * connection,
         other: disk + lane_bytes() + tables + spare,
     }

@@ -11,6 +11,7 @@
 //! | `counters` | [`Counter`] and [`atomic_counters!`]: counters that threads share |
 //! | `lane` | backpressure for work that cannot do without a large buffer |
 //! | [`limit`] | the memory limit of the process, and the capacities that follow it |
+//! | [`machine`] | the part of the machine's memory that the file cache takes by default |
 //! | `pins` | counts the cached chunks that wait for slow clients |
 //! | `striped` | [`Striped`]: state that each thread changes in a cache line of its own |
 //! | [`threads`] | the number of threads of the main runtime |
@@ -25,6 +26,7 @@ pub mod cgroup;
 mod counters;
 mod lane;
 pub mod limit;
+pub mod machine;
 mod pins;
 mod striped;
 pub mod threads;

@@ -1,0 +1,55 @@
+//! The part of the machine's memory that the file cache takes by default.
+//!
+//! The binary calls [`detect`] once, before it reads the configuration.
+
+use std::path::Path;
+use std::sync::OnceLock;
+
+/// The cache takes this fraction of the RAM. It cannot give memory back, and other programs may share the machine.
+const RAM_DIVISOR: u64 = 10;
+/// The kernel's default of `vm.max_map_count`.
+const DEFAULT_MAPPINGS: u64 = 65_530;
+
+static CACHE_BYTES: OnceLock<u64> = OnceLock::new();
+
+/// Measures the machine. `read` returns the text of a file. Only the first call has an effect.
+pub fn detect(read: impl Fn(&Path) -> Option<String>) {
+    _ = CACHE_BYTES.set(measure(read).unwrap_or(0));
+}
+
+/// Returns the bytes that the machine has for cached chunks, in whole MiB. Returns 0 if the machine is unknown.
+pub fn cache_bytes() -> u64 {
+    CACHE_BYTES.get().copied().unwrap_or(0)
+}
+
+fn measure(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let meminfo = read(Path::new("/proc/meminfo"))?;
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let ram_kib: u64 = total.split_whitespace().next()?.parse().ok()?;
+    let mappings = read(Path::new("/proc/sys/vm/max_map_count"))
+        .and_then(|text| text.trim().parse().ok())
+        .unwrap_or(DEFAULT_MAPPINGS);
+    // Each cached MiB can be a mapping. Buffers, threads and the allocator get the other half.
+    Some(((ram_kib >> 10) / RAM_DIVISOR).min(mappings / 2) << 20)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cache_mib(ram_gib: u64, mappings: &str) -> Option<u64> {
+        let meminfo = format!("MemTotal:   {} kB\nMemFree:   1024 kB\n", ram_gib << 20);
+        let read =
+            |path: &Path| Some(if path.ends_with("meminfo") { meminfo.clone() } else { mappings.to_owned() });
+        measure(read).map(|bytes| bytes >> 20)
+    }
+
+    #[test]
+    fn the_cache_gets_a_tenth_of_the_ram_and_at_most_half_of_the_mappings() {
+        assert_eq!(cache_mib(20, "65530\n"), Some(2048));
+        assert_eq!(cache_mib(1000, "65530\n"), Some(32_765));
+        assert_eq!(cache_mib(1000, ""), Some(32_765));
+        assert_eq!(cache_mib(1000, "1048576\n"), Some(102_400));
+        assert_eq!(measure(|_| None), None);
+    }
+}
