@@ -3,7 +3,7 @@
 //! ```sh
 //! cargo run --release -p fabric-store --example small_objects -- /mnt/nvme/test --objects 1000000
 //! ```
-//! The folder is created, and deleted at the end.
+//! The folder is created, and deleted at the end unless `--keep` is given.
 #![allow(clippy::unwrap_used, reason = "an example that cannot go on ends here")]
 
 use std::fs;
@@ -36,6 +36,9 @@ struct Arguments {
     /// Chunks of 1 MiB that are put afterwards, to see the small objects leave.
     #[arg(long, default_value_t = 0)]
     large: u64,
+    /// Leave the folder, for example to start a node on it.
+    #[arg(long)]
+    keep: bool,
 }
 
 /// The length of a record.
@@ -46,7 +49,7 @@ const MIB: f64 = (1 << 20) as f64;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let Arguments { folder, objects, size, capacity_mib, large } = Arguments::parse();
+    let Arguments { folder, objects, size, capacity_mib, large, keep } = Arguments::parse();
     fs::create_dir(&folder).expect("the folder must be new, in an existing one");
     let capacity = capacity_mib.map_or(objects * (2 * size as u64 + 4096) + (1 << 30), |mib| mib << 20);
     let disk = DiskSettings::new(folder.clone(), capacity);
@@ -72,6 +75,8 @@ async fn main() {
     let start = Instant::now();
     let store = Store::open(settings.clone()).await.unwrap();
     println!("start:    {:.2} s", start.elapsed().as_secs_f64());
+    store.loaded().await;
+    println!("loaded:   {:.2} s", start.elapsed().as_secs_f64());
     for number in (objects - kept / 2..objects).step_by(101) {
         assert_eq!(store.get(name(number, "v=1/seg=0").as_name()).await.unwrap().0.bytes.len(), size);
     }
@@ -83,7 +88,9 @@ async fn main() {
     let (memory, limit) = (resident("VmHWM:") - before, settings.disk_memory() as f64);
     println!("memory:   {:.0} MiB at most, of {:.0} MiB", memory / MIB, limit / MIB);
     println!("bypasses: {bypasses}");
-    fs::remove_dir_all(&folder).unwrap();
+    if !keep {
+        fs::remove_dir_all(&folder).unwrap();
+    }
 }
 
 /// Returns a name of about 210 bytes.

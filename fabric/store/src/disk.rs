@@ -83,6 +83,10 @@ pub(crate) struct Tuning {
     pub(crate) scrub_rest: Duration,
     /// The longest time for which the writer waits for more changes before a short write.
     pub(crate) write_delay: Duration,
+    /// The longest time for which the start waits for an index that is loading.
+    pub(crate) load_wait: Duration,
+    /// The pause before each page of rows while the index loads. Tests imitate a large index with it.
+    pub(crate) load_pause: Duration,
 }
 
 impl Default for Tuning {
@@ -98,6 +102,8 @@ impl Default for Tuning {
             scrub_step: (64 << 20) / 60,
             scrub_rest: Duration::from_hours(24),
             write_delay: Duration::from_millis(20),
+            load_wait: Duration::from_secs(5),
+            load_pause: Duration::ZERO,
         }
     }
 }
@@ -183,6 +189,7 @@ impl Disk {
     pub(crate) fn status(&self) -> DiskStatus {
         let totals = self.regions.totals();
         let wanted = self.wanted_regions();
+        let is_loading = self.health.is_loading();
         DiskStatus {
             path: self.settings.path.clone(),
             capacity: totals.regions * self.tuning.region,
@@ -194,7 +201,12 @@ impl Disk {
             regions: totals.regions,
             free_regions: totals.free,
             is_short_of_space: self.has_no_space() || (1..wanted).contains(&totals.regions),
-            bypassed: self.health.bypassed(),
+            is_loading,
+            bypassed: if is_loading {
+                Some("its index is loading".to_owned())
+            } else {
+                self.health.bypassed()
+            },
             bypasses: self.health.bypasses(),
         }
     }

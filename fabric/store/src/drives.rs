@@ -32,6 +32,10 @@ impl Drives {
         self.disks().any(Disk::is_read_only)
     }
 
+    pub(crate) fn are_loading(&self) -> bool {
+        self.disks().any(|disk| disk.health.is_loading())
+    }
+
     pub(crate) fn disks(&self) -> impl Iterator<Item = &Disk> {
         self.0.iter().map(|drive| &*drive.disk)
     }

@@ -51,6 +51,8 @@ pub struct DiskStatus {
     pub free_regions: u64,
     /// Whether the filesystem had less usable space than the setting.
     pub is_short_of_space: bool,
+    /// Whether the index is still loading after the start. The disk is `bypassed` meanwhile, but that is no fault.
+    pub is_loading: bool,
     /// Why the disk is not used at the moment.
     pub bypassed: Option<String>,
     /// How often it was bypassed since the start.
@@ -71,6 +73,7 @@ impl DiskStatus {
             regions: self.regions + other.regions,
             free_regions: self.free_regions + other.free_regions,
             is_short_of_space: self.is_short_of_space || other.is_short_of_space,
+            is_loading: self.is_loading || other.is_loading,
             bypassed: other.bypassed.and(self.bypassed),
             bypasses: self.bypasses + other.bypasses,
         }

@@ -56,6 +56,7 @@ struct Inner {
 
 impl Store {
     /// Opens a store. What is damaged on disk is thrown away. A disk that fails is [bypassed](crate::DiskStatus::bypassed) until it works.
+    /// A large index goes on [loading](Self::is_loading) after this has returned.
     ///
     /// # Errors
     /// If the capacity is too small, or the folder is in use.
@@ -90,6 +91,18 @@ impl Store {
         });
         tokio::spawn(maintain(Arc::downgrade(&store)));
         Ok(Self(store))
+    }
+
+    /// Whether a drive still loads its index. It is bypassed meanwhile. A drive that hangs or is closed does not count.
+    pub fn is_loading(&self) -> bool {
+        self.0.drives.are_loading()
+    }
+
+    /// Waits until no drive [is loading](Self::is_loading).
+    pub async fn loaded(&self) {
+        while self.is_loading() {
+            tokio::time::sleep(POLL).await;
+        }
     }
 
     /// Returns a chunk that is in memory. Never waits.
@@ -147,9 +160,9 @@ impl Store {
         Some(excerpt)
     }
 
-    /// Whether the store certainly does not have a chunk. `false` if the disk is bypassed or does not answer.
+    /// Whether the store certainly does not have a chunk. `false` if the disk is bypassed or does not answer, or if any drive is loading.
     pub async fn lacks(&self, name: NameRef<'_>) -> bool {
-        self.look_up(name).await == Some(false)
+        !self.is_loading() && self.look_up(name).await == Some(false)
     }
 
     /// Whether the store certainly has a chunk. Does not read it. Counts as no hit, and as a use only during a prefetch.
@@ -273,10 +286,12 @@ impl Store {
     }
 
     /// Keeps the chunks below `prefix` from being evicted from the disk, also those that are put later. They have `length` bytes.
+    /// Waits for drives that are loading, because they may have some of the chunks.
     ///
     /// # Errors
     /// Without a disk, or if pins would take more than [their share](crate::DiskStatus::max_pinned_bytes).
     pub async fn pin(&self, prefix: Name, length: u64) -> Result<Pin, PinError> {
+        self.loaded().await;
         self.0.drives.pin(prefix, length).await
     }
 
@@ -375,6 +390,8 @@ impl Store {
     /// Returns names that leave the disk. Waits until there are some. Their region is used again when [`Leaving`] is
     /// dropped, or after 5 s. Never returns without a disk.
     pub async fn leaving(&self) -> Leaving {
+        // The caller checks which chunks of the same objects remain, and needs all drives for that.
+        self.loaded().await;
         self.0.drives.leaving().await
     }
 

@@ -3,6 +3,7 @@
 mod cost;
 mod damage;
 mod drives;
+mod loading;
 mod pressure;
 mod small;
 
@@ -121,6 +122,8 @@ fn tuning() -> Tuning {
         scrub_step: 0,
         scrub_rest: Duration::ZERO,
         write_delay: Duration::ZERO,
+        load_wait: DEADLINE,
+        load_pause: Duration::ZERO,
     }
 }
 

@@ -129,10 +129,20 @@ impl Web {
         loop {
             tokio::time::sleep(DRIVE_PAUSE).await;
             if std::mem::replace(&mut before, state()) != before {
-                self.cache.records.forget_misses();
-                self.cache.content.objects().forget_lists();
+                self.forget_misses();
             }
         }
+    }
+
+    /// Drops the results of lookups that may have missed a drive.
+    pub(crate) fn forget_misses(&self) {
+        self.cache.records.forget_misses();
+        self.cache.content.objects().forget_lists();
+    }
+
+    /// Whether a drive is in use that may have files of a [deferred](PurgeBarrier::defer) purge.
+    pub(crate) fn may_serve_purged(&self) -> bool {
+        self.purges.has_deferrals() && self.cache.store.healthy_capacity() > 0
     }
 
     /// Returns the owners of the bytes of a request, if its origin is pooled.

@@ -283,7 +283,10 @@ impl ContentPart {
     async fn execute(self: Arc<Self>, order: Order, reports: mpsc::Sender<Report>) -> bool {
         let mut report = Report { node: self.node.to_string(), ..Report::default() };
         let outcome = match order.forgets {
-            true => self.purge_once(order.purge_id, &order.path).await.map(|chunks| report.done = chunks),
+            true => {
+                let _deferral = self.await_drives(|| ()).await;
+                self.purge_once(order.purge_id, &order.path).await.map(|chunks| report.done = chunks)
+            }
             false => self.prefetch(&order, &mut report, &reports).await,
         };
         let has_succeeded = outcome.is_ok();

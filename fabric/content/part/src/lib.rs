@@ -381,10 +381,11 @@ impl Part for ContentPart {
     }
 
     fn notes(&self) -> Vec<String> {
+        let store = self.store.status();
         [
             self.transport_notes(),
             self.web.sites.notes(),
-            Vec::from_iter(status::disk::note(&self.store.status())),
+            Vec::from_iter(status::disk::loading(&store).chain(status::disk::note(&store))),
         ]
         .concat()
     }

@@ -5,9 +5,9 @@ function contentTiles({ content }) {
   const disk = content.store.disk;
   const tiles = [];
   if (disk) {
-    const failed = content.store.drives.find(drive => drive.bypassed);
+    const failed = content.store.drives.find(drive => drive.bypassed && !drive.is_loading);
     const { evicted, damaged, disk_errors, index_resets, refetched_bytes } = content.store.counters;
-    const fill = `of ${bytes(disk.capacity)}; ${short(evicted)} chunks evicted`;
+    const fill = disk.is_loading ? "the index is loading" : `of ${bytes(disk.capacity)}; ${short(evicted)} chunks evicted`;
     tiles.push(tile("Disk for files", bytes(disk.used_bytes), failed ? `${failed.path} is bypassed: ${failed.bypassed}` : fill,
       { part: share(disk.used_bytes, disk.capacity), alarm: Boolean(failed) }));
     if (evicted > 0) tiles.push(tile("Fetched again", bytes(refetched_bytes), "after eviction; more disk would save them"));

@@ -16,6 +16,15 @@ pub(super) struct Storage {
     pub(super) device: Box<dyn Device>,
 }
 
+/// The store was closed while its index was loading. That is no damage: the next start loads it again.
+#[derive(Debug, thiserror::Error)]
+#[error("the store is closed")]
+struct Stopped;
+
+fn is_stop(problem: &io::Error) -> bool {
+    problem.get_ref().and_then(|cause| cause.downcast_ref::<Stopped>()).is_some()
+}
+
 impl Disk {
     pub(super) fn storage(&self) -> io::Result<&Storage> {
         self.storage.get().ok_or_else(|| io::Error::other("the disk is not open"))
@@ -31,6 +40,7 @@ impl Disk {
             Some(problem) if problem.kind() == io::ErrorKind::ResourceBusy => {
                 return Err(OpenError::InUse { path: self.settings.path.clone() });
             }
+            Some(problem) if is_stop(problem) => return Ok(()),
             Some(_) if self.has_no_space() => true,
             Some(_) => {
                 self.counting.disk_errors.add(1);
@@ -74,6 +84,7 @@ impl Disk {
         }
         self.regions.reset(count.min(wanted));
         match self.open_index(&**device).and_then(|()| self.read_index(count)) {
+            Err(problem) if is_stop(&problem) => return Err(problem),
             Err(problem) if index::is_damage(&problem) => {
                 // If the whole disk fails, the index may be sound.
                 file::probe(&**device)?;
@@ -126,12 +137,19 @@ impl Disk {
         }
         // Regions that the capacity has no space for any more, or that are older than another in their slot.
         let mut void = Vec::new();
+        let mut rows = 0_usize;
         self.index.contents(|content| {
+            if rows.is_multiple_of(index::PAGE_ROWS) {
+                self.continue_loading()?;
+            }
+            rows += 1;
             let gone = self.regions.restore(content.region);
             self.regions.add(content.region, 1, content.length.into());
             void.extend(gone.filter(|gone| void.last() != Some(gone)));
+            Ok(())
         })?;
         for page in void.iter().flat_map(|region| self.pages(region.sequence)) {
+            self.continue_loading()?;
             let page = page?;
             self.leaving.tell(self.index.leave(page.clone())?);
             self.index.forget(&page)?;
@@ -139,6 +157,12 @@ impl Disk {
         self.index.sync()?;
         kept.into_iter().for_each(|(prefix, bytes, until)| self.pins.restore(&prefix, bytes, until));
         self.index.remove_pins(ended.iter().map(|(prefix, ..)| prefix))
+    }
+
+    /// Notes that the load of the index makes progress. Fails with [`Stopped`] if the store is closing.
+    fn continue_loading(&self) -> io::Result<()> {
+        self.health.note_loading();
+        if self.health.pause(self.tuning.load_pause) { Ok(()) } else { Err(io::Error::other(Stopped)) }
     }
 
     /// Throws away a damaged index, and with it all chunks and pins.

@@ -28,6 +28,8 @@ struct State {
     running: BTreeMap<(Instant, u64), (&'static str, Duration)>,
     /// When the drive last completed a read.
     progress_at: Option<Instant>,
+    /// When the load of the index last made progress.
+    loaded_at: Option<Instant>,
     started: u64,
     /// Why the disk is bypassed.
     bypassed: Option<String>,
@@ -66,6 +68,18 @@ impl Health {
         let mut state = self.state();
         state.notice_slowness();
         state.progress_at = Some(Instant::now());
+    }
+
+    /// Notes that the load of the index has made progress. The operation that opens the disk has its full time again.
+    pub(crate) fn note_loading(&self) {
+        self.state().loaded_at = Some(Instant::now());
+    }
+
+    /// Whether the first attempt to open the disk reads the index, and makes progress.
+    pub(crate) fn is_loading(&self) -> bool {
+        let state = self.state();
+        let is_opening = state.bypassed.is_some() && state.bypasses == 0 && !state.stopped;
+        is_opening && state.loaded_at.is_some() && state.overdue().is_none()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -157,7 +171,8 @@ impl State {
         self.running.range(..(now, 0)).find_map(|(&(deadline, _), &(what, limit))| {
             let is_queued =
                 now < deadline + MAX_QUEUEING && self.progress_at.is_some_and(|at| now < at + limit);
-            (!is_queued).then_some(what)
+            let is_loading = self.loaded_at.is_some_and(|at| now < at + limit);
+            (!is_queued && !is_loading).then_some(what)
         })
     }
 
@@ -205,6 +220,21 @@ mod tests {
         assert!(health.is_well() && health.bypasses() == 1);
         drop(health.start("reading", Duration::ZERO));
         assert!(!health.is_well(), "a slow operation that nobody saw");
+    }
+
+    #[test]
+    fn a_load_hangs_only_without_progress() {
+        let health = Health::opening(PathBuf::new());
+        let limit = Duration::from_secs(3600);
+        health.state().running.insert((Instant::now(), 0), ("opening", limit));
+        while !health.hangs() {}
+        assert!(!health.is_loading());
+        health.note_loading();
+        assert!(health.is_loading() && !health.hangs() && !health.is_well());
+        health.opened(None);
+        assert!(health.is_well() && !health.is_loading());
+        health.fail(&io::Error::other("no such device"));
+        assert!(!health.is_loading());
     }
 
     #[test]

@@ -449,9 +449,9 @@ impl Index {
         Ok(db.get_pinned(row.key(UNPUBLISHED)).map_err(io::Error::other)?.is_none())
     }
 
-    /// Calls `each` with the content of all regions, in order.
-    pub(super) fn contents(&self, mut each: impl FnMut(Content)) -> io::Result<()> {
-        contents(&*self.db()?, 0, 0, u64::MAX).try_for_each(|content| content.map(&mut each))
+    /// Calls `each` with the content of all regions, in order, until it fails.
+    pub(super) fn contents(&self, mut each: impl FnMut(Content) -> io::Result<()>) -> io::Result<()> {
+        contents(&*self.db()?, 0, 0, u64::MAX).try_for_each(|content| content.and_then(&mut each))
     }
 
     /// Returns the first chunks of a region from an offset on: at most `limit`, and none only at the region's end.

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use parking_lot::RwLock;
@@ -69,25 +69,29 @@ pub(crate) struct Running {
 }
 
 impl Running {
-    /// Starts the threads, and waits while the disk opens. One that makes no progress is bypassed until it is open.
+    /// Starts the threads, and waits while the disk opens. One that hangs, or has a large index, is bypassed until it is open.
     pub(crate) async fn open(disk: Disk, history: Arc<History>) -> Result<Self, OpenError> {
         let (path, (reply, mut opened)) = (disk.settings.path.clone(), oneshot::channel());
         let running =
             Self::start(disk, history, reply).map_err(|problem| OpenError::Threads { path, problem })?;
+        let began = Instant::now();
         loop {
-            let (disk, chunks) = (&running.disk, running.disk.chunks());
-            match timeout(disk.tuning.write_limit, &mut opened).await {
-                Ok(result) => return result.unwrap_or(Ok(())).map(|()| running),
-                Err(_) if disk.chunks() > chunks => {}
-                Err(_) => {
-                    tracing::warn!(
-                        "{} does not open; the node starts without it",
-                        disk.settings.path.display()
-                    );
-                    return Ok(running);
-                }
+            if let Ok(result) = timeout(WAIT_STEP, &mut opened).await {
+                return result.unwrap_or(Ok(())).map(|()| running);
+            }
+            let Disk { health, settings, tuning, .. } = &*running.disk;
+            let path = settings.path.display();
+            if health.hangs() {
+                tracing::warn!("{path} does not open; the node starts without it");
+                break;
+            }
+            // A disk that loads has the lock of its folder, and is not new.
+            if health.is_loading() && began.elapsed() >= tuning.load_wait {
+                tracing::info!("the index of {path} is still loading; the node uses this disk afterwards");
+                break;
             }
         }
+        Ok(running)
     }
 
     fn start(

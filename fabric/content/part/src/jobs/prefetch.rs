@@ -37,6 +37,8 @@ impl ContentPart {
         report: &mut Report,
         reports: &mpsc::Sender<Report>,
     ) -> Result<(), BoxError> {
+        // A drive that is loading may have the file, and takes no chunks yet.
+        self.store.loaded().await;
         let _prefetching = self.store.prefetching();
         let mut headers = HeaderMap::new();
         for (name, value) in order.headers.lines().filter_map(|line| line.split_once(':')) {

@@ -30,7 +30,7 @@ pub(crate) struct Replay {
     /// The file with the node's [`Cursor`].
     path: PathBuf,
     barrier: Barrier,
-    /// Set when the purges of a current log have been executed for the first time.
+    /// Set when the purges of a current log have been executed for the first time, or when purges are deferred.
     caught_up: SetOnce<()>,
     /// The latest current log whose purges are executed. Pins are taken from it, so that no earlier purge removes them.
     replayed: watch::Sender<JobLog>,
@@ -89,6 +89,10 @@ impl ContentPart {
         let (mut all, mut is_current) = (records.watch(), records.is_current());
         let mut cursor = self.replay.load().await;
         loop {
+            let is_behind = |log: JobLog| !log.purges_after(&cursor, self.node).is_empty();
+            let has_purges = !cursor.failed.is_empty() || log::read(&all.borrow()).is_ok_and(is_behind);
+            let admit_requests = || _ = self.replay.caught_up.set(());
+            let deferral = if has_purges { self.await_drives(admit_requests).await } else { None };
             // The flag is read first, so the log is at least as recent.
             let was_current = *is_current.borrow_and_update();
             let log = log::read(&all.borrow_and_update());
@@ -108,6 +112,7 @@ impl ContentPart {
                 }
                 Err(fault) => Some(fault.to_owned()),
             };
+            drop(deferral);
             self.replay.purge_fault.send_replace(fault);
             if was_current {
                 _ = self.replay.caught_up.set(());

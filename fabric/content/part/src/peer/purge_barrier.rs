@@ -3,7 +3,10 @@
 //! After a start, requests wait until the node has replayed the [log of purges](fabric_content::job_log), or has given up on the
 //! directory. Besides, each request of a peer names the last purge that the peer has executed. A node that is behind does not answer it
 //! from its cache. So a node that was cut off cannot spread a purged file again.
+//!
+//! A purge needs all drives, so it is *deferred* while one loads its index. Requests go on only for as long as no drive is in use.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{SetOnce, watch};
@@ -17,6 +20,14 @@ pub(crate) struct PurgeBarrier {
     is_open: SetOnce<()>,
     /// The number of the last purge that this node has executed.
     executed: watch::Sender<u64>,
+    /// Each [`Deferral`] has a clone.
+    deferrals: Arc<()>,
+}
+
+/// Stands for a purge that has to wait for a drive. It is dropped after the purge.
+#[must_use]
+pub(crate) struct Deferral {
+    _count: Arc<()>,
 }
 
 impl PurgeBarrier {
@@ -30,6 +41,14 @@ impl PurgeBarrier {
         if !self.is_open.initialized() {
             Box::pin(self.is_open.wait()).await;
         }
+    }
+
+    pub(crate) fn defer(&self) -> Deferral {
+        Deferral { _count: Arc::clone(&self.deferrals) }
+    }
+
+    pub(crate) fn has_deferrals(&self) -> bool {
+        Arc::strong_count(&self.deferrals) > 1
     }
 
     pub(crate) fn executed(&self) -> u64 {

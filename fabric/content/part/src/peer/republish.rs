@@ -28,6 +28,7 @@ const JITTER_PER_NODE: Duration = Duration::from_millis(100);
 /// Checks the marker after each registration. Never returns.
 pub(crate) async fn keep(directory: Arc<Directory>, content: Content, store: Store) {
     content.may_publish().await;
+    store.loaded().await;
     let mut registrations = directory.epoch();
     // A new disk has nothing that was published before this run's first registration.
     let mut is_published = store.is_new();

@@ -38,6 +38,8 @@ pub(crate) const THIS_NODE: Peer =
 const ATTEMPTS: usize = 3;
 /// The interval at which a request checks whether a starting node has learned of its peers.
 const JOINING_POLL: Duration = Duration::from_millis(10);
+/// The polling interval of a request that waits for a deferred purge.
+const PURGE_POLL: Duration = Duration::from_millis(20);
 
 /// Gives each request to its origin: to the relay, or to a folder.
 pub(crate) struct Frontend {
@@ -76,6 +78,9 @@ impl Frontend {
     async fn route(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
         let (mut request, body) = request.into_parts();
         self.web.purges.opened().await;
+        while self.web.may_serve_purged() {
+            Box::pin(tokio::time::sleep(PURGE_POLL)).await;
+        }
         // The clients that have waited during an upgrade come first, and must not find the origins of peers missing.
         while origin.is_none() && self.files.is_joining() && !self.is_own(&request.uri) {
             Box::pin(tokio::time::sleep(JOINING_POLL)).await;

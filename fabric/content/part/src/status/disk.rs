@@ -5,17 +5,27 @@ use node_part::metrics::Metrics;
 
 use crate::pools::PoolStatus;
 
-/// Names each drive that is not used, with the reason.
+/// Names each drive that is not used, with the reason. A drive that is loading has no fault.
 pub(crate) fn faults(store: &Status) -> impl Iterator<Item = String> {
     let effect = match store.drives.iter().all(|drive| drive.bypassed.is_some()) {
         true => "files are cached in memory only",
         false => "the other drives take its share",
     };
-    store.drives.iter().filter_map(move |DiskStatus { path, bypassed, .. }| {
+    store.drives.iter().filter(|drive| !drive.is_loading).filter_map(move |DiskStatus { path, bypassed, .. }| {
         let (path, reason) = (path.display(), bypassed.as_ref()?);
         Some(format!(
             "the disk {path} is bypassed, and {effect}: {reason}; check `dmesg`, `df` and the folder's owner"
         ))
+    })
+}
+
+/// Names each drive whose index is loading.
+pub(crate) fn loading(store: &Status) -> impl Iterator<Item = String> {
+    store.drives.iter().filter(|drive| drive.is_loading).map(|DiskStatus { path, chunks, .. }| {
+        format!(
+            "the index of the disk {} is loading, with {chunks} chunks so far; the disk is not used yet, and purges, pins and prefetches wait",
+            path.display()
+        )
     })
 }
 
@@ -63,7 +73,7 @@ pub(super) fn collect(store: &Status, metrics: &mut Metrics) {
         (
             "disk_bypassed",
             "1 while a drive is not used, because it fails, is slow or has no space.",
-            store.drives.iter().any(|drive| drive.bypassed.is_some()).into(),
+            store.drives.iter().any(|drive| drive.bypassed.is_some() && !drive.is_loading).into(),
         ),
     ] {
         metrics.gauge(&format!("smartswitch_content_{name}"), help, &[], value as f64);
