@@ -24,7 +24,7 @@ pub struct Settings {
     pub path: PathBuf,
     /// The behaviour with a new store.
     pub begin: Begin,
-    /// Whether the server starts although its disk fails, and opens the store as soon as it can.
+    /// Whether the server starts although its store cannot be opened, and opens it as soon as it can.
     pub waits_for_disk: bool,
     /// The settings of each group. `id` and `seed` are set when a group is opened.
     pub group: Config,
