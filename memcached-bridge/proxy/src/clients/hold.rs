@@ -54,10 +54,14 @@ impl Hold {
         self.deadline.get_or_insert(deadline);
     }
 
-    /// Marks the `buffered` bytes as overdue if the deadline has passed.
+    /// Marks the `buffered` bytes as overdue if the deadline has passed. A delete may wait for longer, so bytes that arrive behind it
+    /// get a new deadline.
     pub(crate) fn expire(&mut self, buffered: usize, now: Nanos) {
         if self.deadline.is_some_and(|deadline| now >= deadline) {
             self.overdue_bytes = buffered;
+        }
+        if self.overdue_bytes == buffered {
+            self.deadline = None;
         }
     }
 

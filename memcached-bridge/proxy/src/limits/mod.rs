@@ -7,9 +7,7 @@
 //! |---|---|
 //! | `ttl` | requests with a shorter life for their item |
 //! | `progress` | who stands still |
-//! | `oversized` | the delete that takes the place of a value that is too large |
 
-pub(crate) mod oversized;
 mod progress;
 mod ttl;
 

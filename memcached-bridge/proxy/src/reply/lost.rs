@@ -147,7 +147,7 @@ impl Proxy {
 
     /// Returns whether a request is a write that expects a reply, and whose client has [given up](crate::clients::hold).
     fn is_abandoned(&self, entry: &InFlight) -> bool {
-        if entry.repeatable || entry.is_quiet() || !must_be_timely(entry.verb) {
+        if entry.is_quiet() || !must_be_timely(entry.verb) {
             return false;
         }
         let owner = match entry.owner {
@@ -155,9 +155,9 @@ impl Proxy {
             owner => Some(owner),
         };
         let client = match owner {
-            Some(Owner::Client { client, .. }) => client,
+            Some(Owner::Client { client, .. }) if !entry.repeatable => client,
             Some(Owner::Part(part)) => match self.clients.gathers.get(part.gather) {
-                Some(gather) if gather.is_loud_write() => gather.client,
+                Some(gather) if gather.is_undecided_loud_write() => gather.client,
                 _ => return false,
             },
             _ => return false,

@@ -8,6 +8,7 @@ pub(crate) mod lookahead;
 pub(crate) mod retrieval;
 mod spelling;
 mod stats;
+mod substitute;
 mod upload;
 
 use memcached_bridge::protocol::ascii::is_http;
@@ -20,7 +21,7 @@ use crate::clients::lookahead::take_permit;
 use crate::clients::sasl::Checked;
 use crate::failure::Failure;
 use crate::in_flight::Owner;
-use crate::limits::{Progress, oversized};
+use crate::limits::Progress;
 use crate::quiet::Quiet;
 use crate::route::Lead;
 use crate::{Action, MAX_HELD_VALUE, Proxy, READ_BYTES, binary};
@@ -159,16 +160,14 @@ impl Proxy {
             block.map_or(0, |block| block.value_len),
         ) {
             if failure == Failure::TooLarge
-                && let Some(delete) = oversized::delete_for(&request)
+                && let Some(delete) = substitute::for_oversized(&request)
             {
                 return self.delete_and_refuse(&asked, value, &delete, failure, sink);
             }
             return self.clients.refuse_value(&asked, value, failure, sink);
         }
-        // The client of a quiet write may never see a refusal, so the old value must not stay.
-        if request.quiet
-            && let Some(failure) = self.clients[id].hold.refusal(&request)
-            && let Some(delete) = oversized::delete_for(&request)
+        if let Some(failure) = self.clients[id].hold.refusal(&request)
+            && let Some(delete) = substitute::for_overdue(&request)
         {
             let pool = usize::from(self.clients[id].pool);
             self.clients[id].awaited = 0;

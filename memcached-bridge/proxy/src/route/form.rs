@@ -69,7 +69,7 @@ pub(super) fn only_changes_value(request: &Request<'_>) -> bool {
 }
 
 /// Whether a request is an `ms` that stores only if its key is missing.
-pub(super) fn is_addition(request: &Request<'_>) -> bool {
+pub(crate) fn is_addition(request: &Request<'_>) -> bool {
     let Dialect::Meta(flags) = request.dialect else { return false };
     request.verb == Verb::MetaSet && flags.mode().is_some_and(|mode| mode.eq_ignore_ascii_case(&b'e'))
 }

@@ -85,6 +85,7 @@ pub(crate) use attempt::{Arrived, Attempt, AttemptId};
 #[cfg(test)]
 pub(crate) use balance::Rule;
 pub use counters::RouteCounters;
+pub(crate) use form::is_addition;
 pub use overlap::canonical_address;
 pub use shadow::{Shadow, Share};
 

@@ -85,6 +85,49 @@ fn an_overdue_quiet_set_leaves_neither_its_value_nor_the_old_one() {
 }
 
 #[test]
+fn an_overdue_quiet_write_deletes_the_item_unless_it_has_a_condition() {
+    for (request, left) in [
+        ("replace k 0 0 3 noreply\r\nnew\r\n", "none"),
+        ("append k 0 0 3 noreply\r\nnew\r\n", "none"),
+        ("incr k 1 noreply\r\n", "none"),
+        ("touch k 1 noreply\r\n", "none"),
+        ("add k 0 0 3 noreply\r\nnew\r\n", "old"),
+        ("cas k 0 0 3 77 noreply\r\nnew\r\n", "old"),
+        ("ms k 3 ME q\r\nnew\r\n", "old"),
+        ("ms k 3 C77 q\r\nnew\r\n", "old"),
+    ] {
+        let (mut rig, client, _agreement) = holding(millis(3000));
+        rig.ask(client, request);
+        rig.pass(millis(3100));
+        assert_eq!(value(&rig, 0), left, "{request}");
+    }
+}
+
+#[test]
+fn a_write_behind_an_overdue_delete_has_its_own_deadline() {
+    let (mut rig, client, _agreement) = holding(millis(3600));
+    rig.ask(client, "delete other noreply\r\n");
+    rig.pass(millis(3000));
+    rig.ask(client, SET);
+    rig.pass(millis(700));
+    assert_eq!(rig.take(client), "STORED\r\n");
+}
+
+#[test]
+fn an_abandoned_write_is_withdrawn_from_all_replicas() {
+    let to = Destination { replicas: vec![1], ..Destination::of(0) };
+    let pools = vec![named("a", 1, false), named("b", 1, false)];
+    let (mut rig, client) = Rig::routed(pools, route(to, vec![])).with_client();
+    rig.connecting = Some(Vec::new());
+    rig.ask(client, SET);
+    rig.pass(millis(200));
+    rig.shut_down(client);
+    rig.pass(millis(20));
+    rig.finish_connects();
+    assert_eq!([value(&rig, 0), value(&rig, 1)], ["none"; 2]);
+}
+
+#[test]
 fn an_abandoned_write_behind_slow_reads_is_refused() {
     let (mut rig, client) = Rig::new(2).with_client();
     let slow = 1 - rig.home("k");

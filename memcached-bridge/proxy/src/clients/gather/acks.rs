@@ -14,7 +14,7 @@ pub(crate) struct Acknowledged {
     needed: usize,
     acks: usize,
     /// What the copy said that decided.
-    decided: Option<Vec<u8>>,
+    pub(super) decided: Option<Vec<u8>>,
     /// By copy, in the deciding order.
     replies: Vec<Vec<u8>>,
     done: Vec<bool>,

@@ -288,9 +288,10 @@ impl Gathers {
 pub(crate) struct HalfItem;
 
 impl Gather {
-    /// Returns whether this is a write to replicas whose client expects a reply.
-    pub(crate) fn is_loud_write(&self) -> bool {
-        matches!(&self.merge, Merge::Acks(acks) if acks.quiet == Quiet::No)
+    /// Returns whether this is a write to replicas whose client expects a reply. One that the deciding replica has executed does not
+    /// count, because the others must follow.
+    pub(crate) fn is_undecided_loud_write(&self) -> bool {
+        matches!(&self.merge, Merge::Acks(acks) if acks.quiet == Quiet::No && acks.decided.is_none())
     }
 
     /// It is a write's to copies: not each of them has to answer.
