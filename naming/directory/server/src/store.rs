@@ -89,7 +89,13 @@ impl Store {
     /// If the store belongs to another node or a later release, is in use or damaged, or cannot be read or
     /// written.
     pub fn open(path: &Path, node: NodeId) -> Result<Self, StoreError> {
-        let identity = Mutex::new(identity::check(path, node)?);
+        let identity = identity::check(path, node)?;
+        // A store that has begun asks no other node. With a new database it would vote, although it has forgotten its promises.
+        let current = path.join(options::FOLDER).join("CURRENT");
+        if identity.begun && matches!(current.try_exists(), Ok(false)) {
+            return Err(StoreError::NoDatabase { path: path.to_owned() });
+        }
+        let identity = Mutex::new(identity);
         let db = options::open(path)?;
         let (path, last, generations) = (path.to_owned(), Mutex::default(), Mutex::default());
         let (write_buffers, next_flush) = (AtomicU64::new(0), Mutex::new(Instant::now() + TRIM));

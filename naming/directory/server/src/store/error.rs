@@ -30,6 +30,8 @@ pub enum StoreError {
     NewerFormat { path: PathBuf, format: u32 },
     #[error("{path} has no valid identity: {REPLACE}", path = path.display())]
     Identity { path: PathBuf },
+    #[error("{path} has lost its database: {REPLACE}", path = path.display())]
+    NoDatabase { path: PathBuf },
     #[error("{path} is in use by another process: stop that one first", path = path.display())]
     InUse { path: PathBuf },
     #[error("cannot open {path}: {problem}; check that the disk works and is not full; only if the store is damaged, {REPLACE}", path = path.display())]

@@ -225,6 +225,14 @@ fn damage_that_rocksdb_does_not_see_is_refused() {
 }
 
 #[test]
+fn a_store_that_has_begun_does_not_open_without_its_database() {
+    let dir = TempDir::new().unwrap();
+    Store::open(dir.path(), node(1)).unwrap().begin().unwrap();
+    fs::remove_dir_all(dir.path().join(options::FOLDER)).unwrap();
+    assert!(matches!(Store::open(dir.path(), node(1)), Err(StoreError::NoDatabase { .. })));
+}
+
+#[test]
 fn a_store_knows_how_it_began() {
     let dir = TempDir::new().unwrap();
     let open = || Store::open(dir.path(), node(1)).unwrap();
