@@ -4,8 +4,7 @@
 //! The leader of the first shard calls [`Balancer::round`] in a loop. Two nodes may do so at the same time
 //! without harm: each change of members names the expected voters, and is refused if they have changed.
 //!
-//! A voter counts as dead if no leader and not even this node has heard of it for long, and if its lease has
-//! expired.
+//! A voter counts as dead if its server has answered neither a leader nor this node for long. Its node may still run.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

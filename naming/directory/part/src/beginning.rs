@@ -87,20 +87,24 @@ fn in_turn(mut ask: BTreeSet<NodeId>, answered: &mut VecDeque<NodeId>) -> BTreeS
     ask
 }
 
-/// Waits until the node may register. Others must not take it for a live node before it takes part, may be added, or is refused.
+/// Waits until the node may register. Others must not take it for a live node before it takes part, may be added, or has no server.
 pub(super) async fn known(directory: &Directory) {
     let mut waiting = directory.waiting.subscribe();
     tokio::select! {
         // The sender lives as long as the directory.
         _ = waiting.wait_for(|waiting| waiting.as_ref().is_none_or(|waiting| waiting.joins)) => {}
-        () = refused_and_unique(directory) => {}
+        () = unique_without_server(directory) => {}
     }
 }
 
-/// Waits until the node is refused, and no process has a lease with its id. A clone must not take the registration of its original.
-async fn refused_and_unique(directory: &Directory) {
-    directory.server.ended().await;
-    while !matches!(members::down_at(&directory.client, directory.node).await, Ok(Some(_))) {
+/// Waits until the node is refused or cannot open its store, and no process has a lease with its id. A clone must not take the
+/// registration of its original.
+async fn unique_without_server(directory: &Directory) {
+    loop {
+        let has_no_server = directory.server.end().is_some() || directory.server.disk_failure().is_some();
+        if has_no_server && matches!(members::down_at(&directory.client, directory.node).await, Ok(Some(_))) {
+            return;
+        }
         tokio::time::sleep(JOINING).await;
     }
 }

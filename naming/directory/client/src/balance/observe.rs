@@ -30,7 +30,7 @@ const TELL_AGAIN_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub struct Observer {
     replace_after: Option<Duration>,
-    /// The last time that any node heard of each node.
+    /// The last time that each node's server answered a survey or a leader.
     heard: BTreeMap<NodeId, Duration>,
     /// The time of each node's last answer to a survey, if that was within [`LEARNER_GRACE`].
     answered: BTreeMap<NodeId, Duration>,
@@ -139,7 +139,8 @@ impl Observer {
         self.racks.extend(survey.registered.iter().map(|(id, rack)| (*id, rack.clone())));
         let active = leaders.values().flat_map(|leader| &leader.progress).filter(|progress| progress.active);
         let active = active.filter_map(|progress| NodeId::new(progress.node));
-        for id in survey.registered.keys().chain(survey.answers.keys()).copied().chain(active) {
+        // A lease does not count, because a node whose server is barred or has lost its store still registers.
+        for id in survey.answers.keys().copied().chain(active) {
             self.heard.insert(id, now);
         }
         let members =
@@ -314,15 +315,15 @@ mod tests {
         let mut observer = Observer::new(Some(60 * SECOND));
         let standing = |view: View| view.nodes[&id(3)].standing;
         assert_eq!(standing(observer.view(&survey(), SECOND)), Standing::Silent);
-        // Its leader hears it, or its lease runs.
+        // Its leader hears it. A lease alone does not show that its server runs.
         let mut heard = survey();
         leader(&mut heard).progress[1].active = true;
         assert_eq!(standing(observer.view(&heard, 50 * SECOND)), Standing::Silent);
         let mut registered = survey();
         registered.registered.insert(id(3), rack());
         assert_eq!(standing(observer.view(&registered, 100 * SECOND)), Standing::Silent);
-        assert_eq!(standing(observer.view(&survey(), 159 * SECOND)), Standing::Silent);
-        let view = observer.view(&survey(), 160 * SECOND);
+        assert_eq!(standing(observer.view(&registered, 109 * SECOND)), Standing::Silent);
+        let view = observer.view(&registered, 110 * SECOND);
         let shard = &view.shards[&ShardId::FIRST];
         assert_eq!((&shard.current, shard.leader), (&[1, 2].map(id).into(), Some(id(1))));
         assert_eq!(standing(view), Standing::Gone);
