@@ -31,7 +31,7 @@ pub(crate) async fn locate(State(part): State<Arc<ContentPart>>, Query(query): Q
     if paths.is_empty() {
         let text =
             format!("{url} belongs to no node, and to no origin of a running node: give ORIGIN/PATH\n");
-        return (StatusCode::NOT_FOUND, text).into_response();
+        return (StatusCode::UNPROCESSABLE_ENTITY, text).into_response();
     }
     Json(paths).into_response()
 }
@@ -65,7 +65,11 @@ impl ContentPart {
             return Some(format!("{origin}{}", url.path()));
         }
         let has_shared_port = listeners.shared().is_some_and(|shared| shared.port() == port);
-        (is_node || has_shared_port).then(|| url.path().trim_start_matches('/').to_owned())
+        let path = url.path().trim_start_matches('/');
+        // Another port of a node's machine may belong to another node, but also to an origin whose node is down.
+        let origin = path.split('/').next().unwrap_or_default();
+        let is_other_node = is_node && self.files.origins().contains(origin.as_bytes());
+        (has_shared_port || is_other_node).then(|| path.to_owned())
     }
 
     /// Returns whether the host of a URL is this machine, or the address of a registered node.
