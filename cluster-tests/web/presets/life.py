@@ -12,7 +12,7 @@ from ...expectations import Failure, expect
 from .clients import Machine
 from .hosts.files import FILLER_MIB
 from .internet import Internet
-from .nodes import CAPACITY_MIB, Mirror, Node, peers_like
+from .nodes import CAPACITY_MIB, MEMORY_MIB, Mirror, Node, peers_like
 from .report import Report
 from .rows import ROWS, Row
 from .samples import PAYLOAD_BYTES, sample_for
@@ -23,7 +23,7 @@ ONE_COPY = range(PAYLOAD_BYTES, PAYLOAD_BYTES * 105 // 100)
 # The bytes that an origin may send for a cached sample.
 NO_COPY = range(PAYLOAD_BYTES // 100)
 # Filler that turns the memory cache over. A chunk becomes hot with its third read, unless the second one has just brought it into memory.
-MEMORY_TURN_MIB = 288
+MEMORY_TURN_MIB = MEMORY_MIB + 32
 # Filler between two looks at the disk.
 STEP_MIB = 32
 # Maximum filler for one turn of the disk.

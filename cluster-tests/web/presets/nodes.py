@@ -17,6 +17,8 @@ ADMIN_PORT = 9000
 FABRIC_PORT = 9001
 # The minimum size of a disk cache.
 CAPACITY_MIB = 1024
+# The default would follow the machine, and could exceed the disk.
+MEMORY_MIB = 256
 
 
 @dataclass(frozen=True)
@@ -58,7 +60,8 @@ class Node(Shell):
     @contextlib.contextmanager
     def mirroring(self, mirrors: list[Mirror]) -> Iterator[None]:
         options = [f"--mirror={mirror.argument}" for mirror in mirrors]
-        with self.running(*options, f"--admin={self.address}:{ADMIN_PORT}", f"--data={self.home}/data", f"--capacity={CAPACITY_MIB}MiB"):
+        options += [f"--memory={MEMORY_MIB}MiB", f"--capacity={CAPACITY_MIB}MiB"]
+        with self.running(*options, f"--admin={self.address}:{ADMIN_PORT}", f"--data={self.home}/data"):
             wait("the printed settings", lambda: "The cache has" in self.read("log"))
             self.settings = dict(zip(mirrors, settings.parse(self.read("log")), strict=True))
             yield
