@@ -1,5 +1,6 @@
 //! The clock that all parts of a node share.
 
+use std::sync::LazyLock;
 use std::time::Instant;
 
 use fabric_dataplane::time::Nanos;
@@ -15,9 +16,10 @@ pub enum Clock {
 }
 
 impl Clock {
-    /// Starts a clock of the kernel's at 0.
+    /// Returns the kernel's clock. It starts at the first call, so all callers can compare their times.
     pub fn kernel() -> Self {
-        Self::Kernel(Instant::now())
+        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        Self::Kernel(*ORIGIN)
     }
 
     /// Returns the time now.
@@ -28,5 +30,18 @@ impl Clock {
             #[cfg(feature = "dpdk")]
             Self::Dpdk(clock) => clock.now(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_is_taken_later_does_not_lag() {
+        let first = Clock::kernel();
+        while first.now() < Nanos(5_000_000) {}
+        let before = first.now();
+        assert!(Clock::kernel().now() >= before);
     }
 }

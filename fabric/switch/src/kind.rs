@@ -29,7 +29,7 @@ pub fn add_functions(wiring: &mut Wiring, functions: Arc<dyn Functions>) {
     wiring.shared.slot::<Offer>().functions.push(functions);
 }
 
-/// Returns the clock of the packet path, or a new clock of the kernel if there is no packet path.
+/// Returns the clock of the packet path, or that of the kernel if there is no packet path.
 pub fn clock(wiring: &mut Wiring) -> Clock {
     wiring.shared.slot::<Offer>().clock.unwrap_or_else(Clock::kernel)
 }
