@@ -36,7 +36,7 @@ struct Arguments {
     /// Chunks of 1 MiB that are put afterwards, to see the small objects leave.
     #[arg(long, default_value_t = 0)]
     large: u64,
-    /// Leave the folder, for example to start a node on it.
+    /// Do not delete the directory at the end, so that a node can start with these objects.
     #[arg(long)]
     keep: bool,
 }

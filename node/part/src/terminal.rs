@@ -7,7 +7,7 @@ use std::fmt::{self, Display, Write as _};
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::OnceLock;
 
-/// The first error of standard output.
+/// The first error from a write to standard output.
 static OUTPUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 /// Writes one line to standard output. An error does not interrupt the command; [`output_error`] returns it.

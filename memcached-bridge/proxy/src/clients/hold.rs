@@ -19,7 +19,7 @@ use crate::failure::Failure;
 /// A client has given up if it closes its connection at least this long after its last request.
 pub const MIN_CLIENT_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The wait of a client's requests.
+/// Tracks how long a client's requests have waited in the node, and whether the client has given up on them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Hold {
     /// The last time at which the node may have had bytes of the client to read.

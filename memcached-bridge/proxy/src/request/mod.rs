@@ -243,7 +243,7 @@ impl Proxy {
             return 0;
         }
         self.clients.count_failed(asked, place, failure.outcome());
-        // A client has only one substitute, so its next request waits for this reply.
+        // A client has room for only one error that replaces a delete's reply, so its next request waits for that reply.
         self.clients[id].is_apart = true;
         self.clients[id].swallow(len);
         asked.head.len()

@@ -7,8 +7,8 @@
 //! | others, which need the item and may remove it or shorten its TTL | copy the item; delete in the older pool; write |
 //! | `flush_all` | flush the older pool; flush the others |
 //!
-//! The second row cannot remove the item. With the delete first, a node that is copying a counter would take its copy for invalid, and
-//! the counter would be lost.
+//! `incr`, `decr`, `append` and `prepend` cannot remove the item, so their delete may come last. If it came first, another node that is
+//! copying the same counter would discard its copy as outdated, and the counter would be lost.
 //!
 //! An [attempt](super::attempt) holds a write meanwhile, so the client's requests for other keys go on. A streamed value and a
 //! `flush_all` stay in the client's input, and are read again when the older pool has replied.

@@ -239,7 +239,7 @@ impl Routes {
         self.warming += 1;
     }
 
-    /// Ends the warming of an attempt that is dropped before its reply has come.
+    /// Stops copying an item from the older pool when its request is dropped, and deletes a copy that is not verified yet.
     pub(super) fn abandon_warming(&mut self, servers: &mut Servers, attempt: &Attempt, warming: &Warming) {
         self.warming -= 1;
         self.delete_unverified(servers, attempt, warming.stage);

@@ -12,7 +12,7 @@ use naming_directory_server::{Begin, Waiting};
 use crate::config::Config;
 use crate::{Directory, members, peers};
 
-/// Between two rounds of questions.
+/// Pause before a new node asks the others again what they know of it.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The same for a node that waits to be added, perhaps for days.
 const JOINING: Duration = Duration::from_secs(2);

@@ -13,7 +13,7 @@ use crate::host::{Host, HostEvent};
 use crate::network::Micros;
 use crate::world::{Context, Event, Shard, World};
 
-/// The longest time between two rounds of questions.
+/// Longest pause before a new node asks the others again what they know of it.
 const MAX_PAUSE_MICROS: usize = 100_000;
 
 /// The identity of a node's store. It is durable.
