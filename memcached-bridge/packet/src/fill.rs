@@ -39,8 +39,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     ) {
         let Some(cache) = &self.cache else { return };
         let counts = self.state.tracking().cache.counts();
-        let is_hot = counts.add(candidate.hash, weight, context.now()) >= cache.hot_threshold;
-        if !is_hot && !counts.is_cached(candidate.hash) {
+        // A sample proves only one request. The rest of its weight counts when the key is seen again.
+        let misses = counts.add(candidate.hash, weight, context.now()) - (weight - 1);
+        if misses < cache.hot_threshold && !counts.is_cached(candidate.hash) {
             return;
         }
         let Some(packet) = burst.packet(usize::from(candidate.slot)) else { return };

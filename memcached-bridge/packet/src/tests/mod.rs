@@ -11,5 +11,6 @@ mod pieces;
 mod redirects;
 mod reloads;
 mod rig;
+mod sampling;
 mod several_pools;
 mod writes;
