@@ -209,8 +209,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
     /// Decides about the frames in `slots`, which has a bit for each. Call [`adopt_servers`](Self::adopt_servers) first.
     fn process_slots(&mut self, slots: u64, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
-        let view = self.state.coherence().snapshot(context.now());
-        self.sort(slots, burst);
+        let now = context.now();
+        let view = self.state.coherence().snapshot(now);
+        self.sort(slots, burst, now);
         self.decide_candidates(burst, &view, context);
         if !self.others.is_empty() {
             self.decide_others(burst, &view, context);
@@ -219,7 +220,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
     /// Sorts the burst into candidates for the hot path and others, and starts loading what the candidates need.
     #[inline]
-    fn sort(&mut self, slots: u64, burst: &mut Burst<P>) {
+    fn sort(&mut self, slots: u64, burst: &mut Burst<P>, now: Nanos) {
         let at = *self.state.address();
         for slot in set_bits(slots) {
             let Some(packet) = burst.undecided(slot) else { continue };
@@ -246,7 +247,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 }
                 self.candidates.push(candidate);
             } else if udp.src == at.vip && udp.src_port == at.service_port && udp.vlan == at.vlan {
-                self.others.push((slot, self.reply_owner(udp)));
+                match self.reply_owner(udp) {
+                    Owner::Reply(_) if self.answers_get(frame, &udp, now) => {}
+                    owner => self.others.push((slot, owner)),
+                }
             } else if self.is_direct(frame, udp.src_port, udp.dst_port) {
                 self.others.push((slot, Owner::Direct));
             }

@@ -7,12 +7,21 @@ use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::udp4::Udp4;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::{Ended, WriteId};
-use memcached_bridge::protocol::udp::Frame;
+use memcached_bridge::protocol::udp::{FRAME_LEN, Frame};
 use memcached_bridge::protocol::{Class, Dialect, Request, binary};
 
 use super::MemcachedSwitch;
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
+    /// Whether `frame` is a server's reply to a get, which passes without a lookup in the writes in flight. The XDP program has the same rule.
+    #[inline]
+    pub(super) fn answers_get(&self, frame: &[u8], udp: &Udp4, now: Nanos) -> bool {
+        let body = frame.get(udp.payload + FRAME_LEN..udp.end).unwrap_or_default();
+        (body.starts_with(b"VALUE") || body.starts_with(b"END\r\n"))
+            && !self.state.coherence().expects_value(now)
+            && self.is_from_server(frame, now)
+    }
+
     pub(super) fn reply(&mut self, slot: usize, udp: Udp4, burst: &mut Burst<P>, now: Nanos) {
         let Some(packet) = burst.undecided(slot) else { return };
         let bytes = packet.bytes();

@@ -268,8 +268,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             self.counters.refused_mixed += 1;
             return Route::Error("SERVER_ERROR commands in one datagram for several servers");
         }
-        // The reply to the write may stand behind that to a read.
-        if commands.iter().any(|request| request.class() == Class::Read) {
+        // The reply to the write may stand behind that to a get, or behind the `END` of empty statistics.
+        if commands.iter().any(|request| request.class() != Class::Write) {
             self.state.coherence().expect_value(context.now());
         }
         for request in commands.iter().filter(|request| request.class() == Class::Write) {

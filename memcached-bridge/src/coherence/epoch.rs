@@ -137,6 +137,11 @@ impl Epochs {
         self.words[3].fetch_max(until.0, Ordering::AcqRel);
     }
 
+    #[inline]
+    pub(super) fn expects_values(&self, now: Nanos) -> bool {
+        now.0 < self.words[3].load(Ordering::Acquire)
+    }
+
     /// The bucket of a key. By other bits of the hash than the ones the hot table places records by.
     #[inline]
     pub(super) fn bucket_of(&self, key_hash: u64) -> usize {

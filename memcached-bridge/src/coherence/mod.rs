@@ -19,6 +19,8 @@
 //! | a value is to be fetched | [`may_fill`](Coherence::may_fill); keep the [`Stamp`] with the value | the request leaves |
 //! | a write-class command passes | [`begin_write`](Coherence::begin_write) or a sibling | it is forwarded |
 //! | the reply to one passes | [`end_write`](Coherence::end_write); [`bump_pool`](Coherence::bump_pool) if [`Ended::Unknown`] | it is forwarded |
+//! | a write passes whose reply will look like a get's | also [`expect_value`](Coherence::expect_value) | it is forwarded |
+//! | a reply like a get's passes | [`may_end_write`](Coherence::may_end_write), if the pool [expects one](Coherence::expects_value) | it is forwarded |
 //! | a fill leaves | send [`marker::CHECK`] if the pool [checks it](Coherence::checks_marker) | the fill |
 //! | a tick | [`sweep`](Coherence::sweep), [`take_marker_renewal`](Coherence::take_marker_renewal) | |
 //!
@@ -87,6 +89,8 @@
 //! - Writes that bypass the node, and duplicates of UDP writes that the network delays beyond the lease.
 //! - A write without a reply that reaches its server after the lease: nobody ever learns of it. Values filled in
 //!   between live until they expire.
+//! - A reply that looks like a get's (`gat`) invalidates nothing if its write has no cell any more. That is so after lease and quarantine,
+//!   or if the network has duplicated an earlier reply with the same id.
 //! - A delayed `flush_all` that reaches its server after the lease.
 //! - A reply that comes after lease *and* quarantine (or after its late cell gave way), to a client that is using the same id for another write at that
 //!   moment, is taken for the other's.
@@ -517,6 +521,13 @@ impl Coherence {
     /// called before the write is forwarded.
     pub fn expect_value(&self, now: Nanos) {
         self.epochs.expect_values(now + self.lease() + self.quarantine);
+    }
+
+    /// Whether a reply that begins with `VALUE` or `END` may acknowledge a write. If not, it needs no
+    /// [`may_end_write`](Self::may_end_write). Call this after the reply was received.
+    #[inline]
+    pub fn expects_value(&self, now: Nanos) -> bool {
+        self.epochs.expects_values(now)
     }
 
     /// Counts a write to one key that will have no reply (`noreply`, quiet commands): its bucket stays

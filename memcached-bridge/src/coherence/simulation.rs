@@ -41,6 +41,8 @@ enum Broken {
     UnknownRepliesPass,
     /// A late reply is forwarded without a bump.
     LateRepliesPass,
+    /// A write whose reply looks like a get's does not say so.
+    ValuesAreNotExpected,
     /// The snapshot is older than the burst.
     OldSnapshots,
     /// The cache stays open over a delayed flush.
@@ -70,6 +72,8 @@ enum Ids {
     Unique,
     /// A handful, over and over, while in flight and while late.
     Reused,
+    /// Like `Reused`, and also by writes whose reply looks like a get's. No reply is duplicated, because that is a known limit.
+    ReusedWithValues,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,13 +89,15 @@ struct Write {
     id: Option<WriteId>,
     delay: Duration,
     begun: Nanos,
+    /// Whether its reply looks like a get's, as that to `gat` does.
+    returns_value: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Packet {
     Read { key: usize },
     Write { write: Write },
-    Reply { id: WriteId, scope: Scope, version: u64 },
+    Reply { id: WriteId, write: Write, version: u64 },
     Fill { key: usize, version: u64, stamp: Stamp },
 }
 
@@ -250,7 +256,7 @@ impl Simulation {
     fn network_delay(&mut self) -> Duration {
         let long = match self.ids {
             Ids::Unique => 600_000,
-            Ids::Reused => 110_000,
+            Ids::Reused | Ids::ReusedWithValues => 110_000,
         };
         match self.random.below(100) {
             0..3 => self.micros(long),
@@ -318,15 +324,22 @@ impl Simulation {
         let key = self.random.below(KEYS as u64) as usize;
         let request = match self.ids {
             Ids::Unique => self.sequence,
-            Ids::Reused => self.random.below(3),
+            Ids::Reused | Ids::ReusedWithValues => self.random.below(3),
         };
         let id = Some(self.coherence.write_id(IpAddr::from([10, 0, 0, 1]), 11_211, request, 0));
-        let now = Write { scope: Scope::Key(key), id, delay: Duration::ZERO, begun: Nanos(0) };
+        let now = Write {
+            scope: Scope::Key(key),
+            id,
+            delay: Duration::ZERO,
+            begun: Nanos(0),
+            returns_value: false,
+        };
         match self.random.below(100) {
             0..3 => Write { scope: Scope::All, ..now },
             3..5 => Write { scope: Scope::All, delay: FLUSH_DELAY, ..now },
             5..7 => Write { scope: Scope::All, id: None, ..now },
             7..20 => Write { id: None, ..now },
+            20..26 if self.ids != Ids::Reused => Write { returns_value: true, ..now },
             _ => now,
         }
     }
@@ -350,7 +363,10 @@ impl Simulation {
         match packet {
             Packet::Read { key } => return self.read(worker, key, view, floors),
             Packet::Write { write } => self.begin(write),
-            Packet::Reply { id, scope, version } => self.end(id, scope, version),
+            Packet::Reply { id, write, version } if write.returns_value => {
+                self.end_by_value(id, write, version)
+            }
+            Packet::Reply { id, write, version } => self.end(id, write.scope, version),
             Packet::Fill { key, version, stamp } => {
                 let on_arrival = self.coherence.may_fill(&view, hash_of(key)).unwrap_or(stamp);
                 let stamp = if self.broken == Broken::StampsOnArrival { on_arrival } else { stamp };
@@ -422,6 +438,9 @@ impl Simulation {
 
     fn count(&mut self, write: Write) -> Result<(), InFlightFull> {
         let coherence = &self.coherence;
+        if write.returns_value && self.broken != Broken::ValuesAreNotExpected {
+            coherence.expect_value(self.now);
+        }
         match (write.scope, write.id) {
             (_, None) if self.broken == Broken::QuietWritesPass => return Ok(()),
             (Scope::Key(key), Some(id)) => coherence.begin_write(id, hash_of(key), self.now)?,
@@ -468,6 +487,16 @@ impl Simulation {
         self.raise_floors(scope, version);
     }
 
+    fn end_by_value(&mut self, id: WriteId, write: Write, version: u64) {
+        if self.coherence.expects_value(self.now) {
+            _ = self.coherence.may_end_write(id);
+        }
+        // A later reply is a known limit.
+        if self.now < write.begun + LEASE + QUARANTINE {
+            self.raise_floors(write.scope, version);
+        }
+    }
+
     fn server_write(&mut self, write: Write) {
         // Executed within the lease: nothing older may be answered from here on. Where ids are used again, a reply may have been
         // taken for this write's before, so only the acknowledgement counts.
@@ -475,11 +504,11 @@ impl Simulation {
         if write.delay > Duration::ZERO {
             self.after(write.delay, Event::ServerFlush { in_time });
             // Its reply acknowledges no more than that the flush will come.
-            self.reply(write.id, Scope::All, 0);
+            self.reply(write, 0);
             return;
         }
         self.execute(write.scope, in_time);
-        self.reply(write.id, write.scope, self.last_version);
+        self.reply(write, self.last_version);
     }
 
     fn execute(&mut self, scope: Scope, in_time: bool) {
@@ -494,12 +523,12 @@ impl Simulation {
     }
 
     /// One reply in thirty is duplicated on its way.
-    fn reply(&mut self, id: Option<WriteId>, scope: Scope, version: u64) {
-        let Some(id) = id else { return };
-        let copies = if self.random.below(30) == 0 { 2 } else { 1 };
+    fn reply(&mut self, write: Write, version: u64) {
+        let Some(id) = write.id else { return };
+        let copies = if self.random.below(30) == 0 && self.ids != Ids::ReusedWithValues { 2 } else { 1 };
         for _ in 0..copies {
             let worker = self.random.below(WORKERS as u64) as usize;
-            self.transmit(Event::Arrive { worker, packet: Packet::Reply { id, scope, version } });
+            self.transmit(Event::Arrive { worker, packet: Packet::Reply { id, write, version } });
         }
     }
 
@@ -539,7 +568,7 @@ fn holds_for_all_seeds(ids: Ids) {
             && total.fills > 300 * SEEDS
             && total.doubtful > 5 * SEEDS
     );
-    assert!(total.unknown > 5 * SEEDS || ids == Ids::Reused);
+    assert!(total.unknown > 5 * SEEDS || ids != Ids::Unique);
     assert_eq!(total.refused, 0);
 }
 
@@ -551,6 +580,7 @@ fn no_hit_is_older_than_an_acknowledged_write() {
 #[test]
 fn no_hit_is_older_than_an_acknowledged_write_when_ids_are_reused() {
     holds_for_all_seeds(Ids::Reused);
+    holds_for_all_seeds(Ids::ReusedWithValues);
 }
 
 #[test]
@@ -562,6 +592,7 @@ fn every_broken_rule_is_found() {
         Broken::StampsOnArrival,
         Broken::UnknownRepliesPass,
         Broken::LateRepliesPass,
+        Broken::ValuesAreNotExpected,
         Broken::OldSnapshots,
         Broken::OpenOverFlush,
         Broken::QuietWritesPass,

@@ -3,7 +3,7 @@ use std::time::Duration;
 use super::rig::*;
 
 /// Every write-class command of every form, for key `k`, and the reply that acknowledges it.
-const WRITES: [(&str, &str); 17] = [
+const WRITES: [(&str, &str); 20] = [
     ("set k 0 0 1\r\nn\r\n", "STORED\r\n"),
     ("add k 0 0 1\r\nn\r\n", "NOT_STORED\r\n"),
     ("replace k 0 0 1\r\nn\r\n", "STORED\r\n"),
@@ -14,6 +14,9 @@ const WRITES: [(&str, &str); 17] = [
     ("decr k 1\r\n", "0\r\n"),
     ("touch k 9\r\n", "TOUCHED\r\n"),
     ("gat 9 k\r\n", "VALUE k 0 1\r\nn\r\nEND\r\n"),
+    ("gat 9 k\r\n", "END\r\n"),
+    ("get other\r\ndelete k\r\n", "END\r\nDELETED\r\n"),
+    ("stats items\r\ndelete k\r\n", "END\r\nDELETED\r\n"),
     ("delete k\r\n", "DELETED\r\n"),
     ("ms k 1\r\nn\r\n", "HD\r\n"),
     ("md k\r\n", "HD\r\n"),
