@@ -22,6 +22,8 @@ pub enum Verdict {
     Pass,
     /// Mine, and done: deliver it to the station its destination MAC names.
     Deliver,
+    /// Like [`Deliver`](Self::Deliver), for a function that knows the station's port. That must not be the packet's ingress port.
+    Forward(PortId),
     /// Mine, and turned into its own answer: send it out of the port it came in by.
     Reply,
     /// Mine, and ended here; the function has counted why.

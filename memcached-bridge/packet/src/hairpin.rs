@@ -43,7 +43,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
     /// Returns `None` if the switch has not seen the server. Frames for it are then flooded.
     #[inline]
-    fn port_of(&self, server: MemberIndex, context: &dyn Context<P>) -> Option<PortId> {
+    pub(super) fn port_of(&self, server: MemberIndex, context: &dyn Context<P>) -> Option<PortId> {
         context.port_of(self.state.address().vlan, self.servers.mac(server))
     }
 }

@@ -222,6 +222,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
     /// Sends each get on to the server of its key.
     fn redirect_all(&mut self, candidates: &[Candidate], burst: &mut Burst<P>, context: &mut dyn Context<P>) {
+        let now = context.now();
         let busy = burst.len() >= BUSY;
         let spares_dead = self.servers.spares_dead_servers();
         for candidate in candidates {
@@ -238,8 +239,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 burst.decide(slot, Verdict::Drop);
                 continue;
             }
-            self.readdress(packet, server, context);
-            burst.decide(slot, Verdict::Deliver);
+            let verdict = self.readdress_get(packet, server, now, context);
+            burst.decide(slot, verdict);
             self.counters.redirected += 1;
             self.servers.count_requests(server, self.worker.0, 1);
             let Some(cache) = &mut self.cache else { continue };

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //!  burst ─► whose is it? ─┬─ get of one key ──► hot table ─► answer in place      (hot_path)
-//!           (mod)         │                  └► ring ─► redirect, count, fill     (hot_path, fill)
+//!           (mod)         │                  └► ring ─► redirect, count, fill     (hot_path, next_hop, fill)
 //!                         ├─ other request ──► read all its commands              (request)
 //!                         │     ├─ one server: write-class ones begin, redirect
 //!                         │     └─ several:    ask each, merge                    (scatter, gather)
@@ -42,6 +42,7 @@ mod gather;
 mod hairpin;
 mod hot_path;
 pub mod kernel;
+mod next_hop;
 mod odd;
 mod pieces;
 pub mod pool;
@@ -84,6 +85,7 @@ use datagrams::{Datagrams, Stretch};
 use gather::Gathers;
 use hot_path::Candidate;
 use kernel::SAMPLE;
+use next_hop::{NEXT_HOPS, NextHop};
 use pool::Pool;
 use postponed::Postponed;
 use upstream::Upstream;
@@ -99,6 +101,7 @@ pub struct MemcachedSwitch<P> {
     worker: WorkerId,
     servers: Arc<ServerList>,
     ring: Arc<Ring>,
+    next_hops: Box<[NextHop; NEXT_HOPS]>,
     /// The generation of the shared state that `servers` and `ring` are from.
     generation: u64,
     /// `None` if the pool has no cache: then writes need no tracking either.
@@ -162,6 +165,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             worker,
             ring: servers.members().ring(),
             servers,
+            next_hops: Box::new([NextHop::EXPIRED; _]),
             generation,
             cache: pool.cache.map(|limits| Cache::new(&state, &limits, shared)),
             upstream: Upstream::new(),

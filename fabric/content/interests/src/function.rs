@@ -195,7 +195,7 @@ impl Interests {
             packet.set_ingress(port);
             match self.decide(&mut packet, Some(answer), context) {
                 Verdict::Reply => context.emit_reply(packet),
-                Verdict::Deliver => context.emit(packet),
+                Verdict::Deliver | Verdict::Forward(_) => context.emit(packet),
                 Verdict::Pass | Verdict::Drop => {}
             }
         }

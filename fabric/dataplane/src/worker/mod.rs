@@ -244,6 +244,7 @@ impl<I: PacketIo> Worker<I> {
             match verdict {
                 Verdict::Reply => self.switch.send_own(Leg::Reply, packet),
                 Verdict::Pass | Verdict::Deliver => self.switch.deliver(packet),
+                Verdict::Forward(port) => self.switch.switch_to(port, packet),
                 Verdict::Drop => self.switch.counters.ended_by_function += 1,
             }
         }

@@ -173,9 +173,15 @@ impl<I: PacketIo> Switch<I> {
         } else if port == packet.ingress() {
             self.counters.same_port += 1;
         } else {
-            self.counters.switched += 1;
-            self.send(port, packet);
+            self.switch_to(port, packet);
         }
+    }
+
+    /// Sends `packet` out of `port`, which leads to its destination.
+    #[inline(always)]
+    pub(super) fn switch_to(&mut self, port: PortId, packet: I::Packet) {
+        self.counters.switched += 1;
+        self.send(port, packet);
     }
 
     /// Sends `packet` out of the port it came in by.

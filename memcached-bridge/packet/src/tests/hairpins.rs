@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::{MacAddr, ethernet};
+use fabric_dataplane::worker::TICK;
 use memcached_bridge::protocol::udp::Frame;
 
 use super::rig::*;
@@ -93,4 +94,20 @@ fn writes_whose_replies_do_not_pass_do_not_fill_the_table_of_writes_in_flight() 
         assert_eq!(rig.sent(SHARED_PORT).len(), 1);
     }
     assert_eq!(rig.counter("drop_writes_in_flight_full"), 0);
+}
+
+#[test]
+fn gets_follow_a_server_that_moves_to_their_ingress_port() {
+    let mut rig = Rig::new(2, false);
+    rig.reload(&[7]);
+    for (port, source) in [(server_port(1), NEIGHBOUR_MAC), (SHARED_PORT, NODE_MAC)] {
+        rig.arrive(port, &reply_from(server_mac(7), SERVICE));
+        rig.pass(TICK);
+        rig.sent(port);
+        for _ in 0..3 {
+            rig.arrive(SHARED_PORT, &neighbours_request("get k\r\n"));
+            let sent = rig.sent(port).pop().expect("the get");
+            assert_eq!((sent.dst_mac, sent.src_mac), (server_mac(7), source));
+        }
+    }
 }
