@@ -15,6 +15,7 @@
 //! | [`members`] | which servers of a pool are alive, and the ring over them |
 //! | [`random`] | seeded random numbers |
 
+mod blocks;
 pub mod cluster;
 pub mod coherence;
 pub mod hashing;

@@ -7,6 +7,7 @@ use super::hottest::Hottest;
 use super::index::{Index, Occupant, Slot};
 use super::record::{self, HEADER, Header, Hit, Item, Shape, UNIT, Usage};
 use super::ring::Ring;
+use crate::blocks;
 
 /// One group of the table: 512 bytes for records, a bucket of ten slots, four ghosts.
 const GROUP: usize = GROUP_ARENA + 64 + 16;
@@ -252,7 +253,7 @@ impl HotTable {
             return false;
         };
         let header = Header::read(header);
-        header.hash == hash && record::same(record::key(body, header.key_len), key)
+        header.hash == hash && blocks::same(record::key(body, header.key_len), key)
     }
 
     /// Takes a record out of the index. Its bytes stay until they are at the tail of their ring.

@@ -2,6 +2,7 @@
 
 use super::line::has_longer_token;
 use super::{Parsed, Refusal, i32_of, next_token, request};
+use crate::blocks::has_space_or_control;
 use crate::protocol::{Keys, MAX_KEY_LEN, ProtocolError, Verb};
 
 /// `get <key>+`
@@ -55,7 +56,7 @@ pub struct SingleGet<'a> {
 /// Recognizes exactly `get <key>\r\n` and `gets <key>\r\n` in the whole of `payload` (behind the
 /// [UDP frame](crate::protocol::udp::Frame)).
 ///
-/// `None` says nothing: [`parse`](crate::protocol::parse) decides then. Looks at eight bytes at a time and
+/// `None` says nothing: [`parse`](crate::protocol::parse) decides then. Looks at many bytes at a time and
 /// searches for nothing, since the key must end where the datagram does.
 #[inline(always)]
 pub fn single_get(payload: &[u8]) -> Option<SingleGet<'_>> {
@@ -71,29 +72,4 @@ pub fn single_get(payload: &[u8]) -> Option<SingleGet<'_>> {
     };
     let plain = !key.is_empty() && key.len() <= MAX_KEY_LEN && !has_space_or_control(key);
     plain.then_some(SingleGet { key, with_cas })
-}
-
-/// Whether any byte is at most 0x20.
-#[inline(always)]
-fn has_space_or_control(key: &[u8]) -> bool {
-    // Exact as a yes or no for the whole word: see "Determine if a word has a byte less than n" in Anderson's Bit
-    // Twiddling Hacks.
-    fn word(bytes: [u8; 8]) -> u64 {
-        let word = u64::from_le_bytes(bytes);
-        word.wrapping_sub(0x2121_2121_2121_2121) & !word & 0x8080_8080_8080_8080
-    }
-    // Most keys: two words that overlap, and no loop.
-    if let (Some(&first), Some(&last), true) = (key.first_chunk(), key.last_chunk(), key.len() <= 16) {
-        return word(first) | word(last) != 0;
-    }
-    let (words, rest) = key.as_chunks::<8>();
-    let found = words.iter().fold(0, |found, &bytes| found | word(bytes));
-    if rest.is_empty() {
-        return found != 0;
-    }
-    // The last eight bytes overlap the words before; a shorter key is looked at byte by byte.
-    match key.last_chunk::<8>() {
-        Some(&last) => found | word(last) != 0,
-        None => rest.iter().any(|&byte| byte <= b' '),
-    }
 }
