@@ -32,7 +32,6 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     pub(super) fn note_request(
         &mut self,
         candidate: &Candidate,
-        server: MemberIndex,
         weight: u16,
         burst: &mut Burst<P>,
         context: &mut dyn Context<P>,
@@ -46,7 +45,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
         let Some(packet) = burst.packet(usize::from(candidate.slot)) else { return };
         let Ok(key) = KeyBytes::try_from(candidate.key(packet.bytes())) else { return };
-        self.fill(key, candidate.hash, server, context);
+        self.fill(key, candidate.hash, context);
     }
 
     /// Asks again for a key that was just answered and whose entry will soon run out.
@@ -64,15 +63,15 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         if let Some(cache) = &mut self.cache {
             cache.table.note_refresh(candidate.hash, &key, context.now() + cache.lease / 64);
         }
-        let server = self.ring.locate(&key);
-        self.fill(key, candidate.hash, server, context);
+        self.fill(key, candidate.hash, context);
     }
 
     fn source(&self, server: MemberIndex) -> Source {
         Source::of_mac(self.servers.mac(server).0, self.pool().service_port)
     }
 
-    fn fill(&mut self, key: KeyBytes, hash: u64, server: MemberIndex, context: &mut dyn Context<P>) {
+    fn fill(&mut self, key: KeyBytes, hash: u64, context: &mut dyn Context<P>) {
+        let server = self.ring.locate(&key);
         let now = context.now();
         let wanted = Wanted { key, hash, source: self.source(server) };
         let tracking = self.state.tracking();

@@ -2,9 +2,9 @@
 //!
 //! A burst is worked through in passes, so that the processor waits for memory, and for the long chains of dependent
 //! steps that hash functions are, on many packets at a time: read all packets and load the index lines of their keys;
-//! load the records; answer what is there; hash what is not; redirect.
+//! load the records; answer what is there; hash what is not; redirect; count the misses.
 
-use fabric_dataplane::function::{Burst, Context, Verdict};
+use fabric_dataplane::function::{Burst, Context, Verdict, set_bits};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::checksum::Sum;
 use fabric_dataplane::packet::udp4::{self, IP_AND_UDP, Udp4};
@@ -39,6 +39,13 @@ pub(super) struct Candidate {
     /// How many requests it stands for.
     pub(super) weight: u16,
     guess: Option<Guess>,
+}
+
+/// The gets of a burst that went to their servers, as bitmaps over the candidates.
+#[derive(Clone, Copy, Default)]
+struct Misses {
+    all: u64,
+    sampled_by_kernel: u64,
 }
 
 /// What became of a look into the hot table.
@@ -136,8 +143,11 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             }
             self.look_up_all(&mut candidates, burst, view, context);
         }
-        self.hash_all(&mut candidates, burst);
-        self.redirect_all(&candidates, burst, context);
+        if !candidates.is_empty() {
+            self.hash_all(&mut candidates, burst);
+            let misses = self.redirect_all(&candidates, burst, context);
+            self.count_misses(&candidates, misses, burst, context);
+        }
         candidates.clear();
         self.candidates = candidates;
     }
@@ -221,11 +231,16 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     /// Sends each get on to the server of its key.
-    fn redirect_all(&mut self, candidates: &[Candidate], burst: &mut Burst<P>, context: &mut dyn Context<P>) {
+    fn redirect_all(
+        &mut self,
+        candidates: &[Candidate],
+        burst: &mut Burst<P>,
+        context: &mut dyn Context<P>,
+    ) -> Misses {
         let now = context.now();
-        let busy = burst.len() >= BUSY;
+        let mut misses = Misses::default();
         let spares_dead = self.servers.spares_dead_servers();
-        for candidate in candidates {
+        for (index, candidate) in candidates.iter().enumerate() {
             let slot = usize::from(candidate.slot);
             if !self.state.allows(candidate.client) {
                 self.counters.drop_client_not_allowed += 1;
@@ -243,16 +258,33 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             burst.decide(slot, verdict);
             self.counters.redirected += 1;
             self.servers.count_requests(server, self.worker.0, 1);
-            let Some(cache) = &mut self.cache else { continue };
-            // A get that the kernel has sampled has its weight already.
-            let weight = if !busy || candidate.weight > 1 {
-                candidate.weight
-            } else if cache.sampler.picks() {
-                Sampler::WEIGHT
-            } else {
-                continue;
-            };
-            self.note_request(candidate, server, weight, burst, context);
+            misses.all |= 1 << index;
+            misses.sampled_by_kernel |= u64::from(candidate.weight > 1) << index;
+        }
+        misses
+    }
+
+    /// Counts the misses of each key, and fetches the keys that are hot. A busy worker counts only a sample.
+    fn count_misses(
+        &mut self,
+        candidates: &[Candidate],
+        misses: Misses,
+        burst: &mut Burst<P>,
+        context: &mut dyn Context<P>,
+    ) {
+        let Some(cache) = &mut self.cache else { return };
+        let is_busy = burst.len() >= BUSY;
+        let mut counted = misses.all;
+        if is_busy {
+            counted &= cache.sampler.picks() | misses.sampled_by_kernel;
+        }
+        for index in set_bits(counted) {
+            self.state.tracking().cache.counts().prefetch(candidates[index].hash);
+        }
+        for index in set_bits(counted) {
+            let candidate = &candidates[index];
+            let weight = if is_busy { Sampler::WEIGHT } else { candidate.weight };
+            self.note_request(candidate, weight, burst, context);
         }
     }
 }
