@@ -169,9 +169,11 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
     }
 
-    /// Lets the kernel answer with a value that has just entered the cache.
+    /// Lets the worker and the kernel answer with a value that has just entered the cache.
     fn share(&mut self, key: &[u8], hash: u64, now: Nanos) {
-        let Some((cache, kernel)) = self.cache.as_mut().zip(self.state.kernel()) else { return };
+        let Some(cache) = &mut self.cache else { return };
+        cache.recent.insert(hash);
+        let Some(kernel) = self.state.kernel() else { return };
         let Some((values, hit)) = cache.shared.as_ref().zip(cache.table.find(hash, key)) else {
             return;
         };

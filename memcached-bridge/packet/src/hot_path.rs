@@ -11,7 +11,7 @@ use fabric_dataplane::packet::udp4::{self, IP_AND_UDP, Udp4};
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{CacheLimits, Guess, Hit, HotTable, Hottest, SHOWN_HOT_KEYS, Sampler};
+use memcached_bridge::hot::{CacheLimits, Guess, Hit, HotTable, Hottest, Recent, SHOWN_HOT_KEYS, Sampler};
 use memcached_bridge::protocol::single_get;
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
@@ -115,6 +115,7 @@ impl Cache {
         state.tracking().cache.resize(limits.capacity_bytes);
         Self {
             table: HotTable::new(limits.capacity_bytes),
+            recent: Recent::new(limits.lease),
             holds_values: limits.capacity_bytes > 0,
             hot_threshold: limits.hot_threshold,
             lease: limits.lease,
@@ -126,15 +127,20 @@ impl Cache {
 }
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
+    /// Answers or redirects the candidates. `maybe_cached` has a bit for each whose key may be in the hot table.
     pub(super) fn decide_candidates(
         &mut self,
+        maybe_cached: u64,
         burst: &mut Burst<P>,
         view: &PoolView,
         context: &mut dyn Context<P>,
     ) {
         let mut candidates = std::mem::take(&mut self.candidates);
-        if let Some(cache) = &self.cache {
-            for candidate in &mut candidates {
+        if maybe_cached != 0
+            && let Some(cache) = &self.cache
+        {
+            for index in set_bits(maybe_cached) {
+                let candidate = &mut candidates[index];
                 candidate.guess = cache.table.guess(candidate.hash);
                 if candidate.guess.is_some() {
                     // Only a hit reads the key's epoch.

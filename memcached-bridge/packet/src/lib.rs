@@ -72,7 +72,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hashing::Ring;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{HotTable, Hottest, Sampler, WorkerStatus};
+use memcached_bridge::hot::{HotTable, Hottest, Recent, Sampler, WorkerStatus};
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
 pub use counters::PoolCounters;
@@ -126,6 +126,8 @@ pub struct MemcachedSwitch<P> {
 /// The worker's part of the hot-key cache.
 struct Cache {
     table: HotTable,
+    /// Lets the gets of most cold keys skip `table`.
+    recent: Recent,
     /// `false` if the pool only tracks its writes for other nodes.
     holds_values: bool,
     hot_threshold: u16,
@@ -215,16 +217,18 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     fn process_slots(&mut self, slots: u64, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
         let now = context.now();
         let view = self.state.coherence().snapshot(now);
-        self.sort(slots, burst, now);
-        self.decide_candidates(burst, &view, context);
+        let maybe_cached = self.sort(slots, burst, now);
+        self.decide_candidates(maybe_cached, burst, &view, context);
         if !self.others.is_empty() {
             self.decide_others(burst, &view, context);
         }
     }
 
     /// Sorts the burst into candidates for the hot path and others, and starts loading what the candidates need.
+    /// Returns a bit for each candidate whose key may be in the hot table.
     #[inline]
-    fn sort(&mut self, slots: u64, burst: &mut Burst<P>, now: Nanos) {
+    fn sort(&mut self, slots: u64, burst: &mut Burst<P>, now: Nanos) -> u64 {
+        let mut maybe_cached = 0;
         let at = *self.state.address();
         for slot in set_bits(slots) {
             let Some(packet) = burst.undecided(slot) else { continue };
@@ -247,7 +251,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                         candidate.weight = Sampler::WEIGHT;
                     }
                     candidate.hash = self.state.hash(candidate.key(frame));
-                    cache.table.prefetch(candidate.hash);
+                    if cache.recent.may_contain(candidate.hash) {
+                        cache.table.prefetch(candidate.hash);
+                        maybe_cached |= 1 << self.candidates.len();
+                    }
                 }
                 self.candidates.push(candidate);
             } else if udp.src == at.vip && udp.src_port == at.service_port && udp.vlan == at.vlan {
@@ -259,6 +266,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 self.others.push((slot, Owner::Direct));
             }
         }
+        maybe_cached
     }
 
     fn reply_owner(&self, udp: Udp4) -> Owner {
@@ -299,7 +307,8 @@ impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
     fn tick(&mut self, context: &mut dyn Context<P>) {
         let now = context.now();
         self.adopt_servers(now);
-        if self.cache.is_some() {
+        if let Some(cache) = &mut self.cache {
+            cache.recent.tick(now);
             self.state.coherence().sweep(now, SWEEP_BUDGET);
             self.fill_ordered(context);
             self.renew_marker(context);
