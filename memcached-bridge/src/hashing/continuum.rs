@@ -3,22 +3,29 @@
 use super::MemberIndex;
 use super::points::Point;
 
-/// The table has at least 2^12 slots: four bytes each, 16 KiB in all, which stays in the first-level cache.
-const MIN_TABLE_BITS: u32 = 12;
+/// Minimum slots of the table for each point. Then fewer than 3 % of the slots have several points.
+const SLOTS_PER_POINT: usize = 4;
+/// The largest table takes 8 MiB.
 const MAX_TABLE_BITS: u32 = 20;
+/// Stands for the owners of a slot with several points, which need a search.
+const CROWDED: MemberIndex = MemberIndex(u16::MAX);
 
-/// Points that one look compares, without a branch. Few slots of the table hold as many.
-const WINDOW: usize = 4;
+/// The hashes with the same top bits. Those up to `split` belong to the first owner, and the others to the second.
+#[derive(Clone, Copy, Debug)]
+struct Slot {
+    split: u32,
+    owners: [MemberIndex; 2],
+}
 
-/// Points in order, and a table over the top bits of the hash that says where to begin.
+/// Points in order, and a table that has the owner of nearly each hash.
 #[derive(Clone, Debug)]
 pub(super) struct Continuum {
-    /// In order, and then a window of the largest value.
+    /// The points' positions on the circle, in order.
     values: Box<[u32]>,
     /// The owner of each value, and then again the first one: the circle closes.
     owners: Box<[MemberIndex]>,
-    /// For each slot the first point at or after the slot's start.
-    table: Box<[u32]>,
+    /// Indexed by `hash >> shift`.
+    table: Box<[Slot]>,
     shift: u32,
 }
 
@@ -26,41 +33,48 @@ impl Continuum {
     pub(super) fn new(mut points: Vec<Point>) -> Self {
         // Stable: of points with one value the member listed first wins, as with glibc's qsort.
         points.sort_by_key(|&(value, _)| value);
-        let (mut values, mut owners): (Vec<u32>, Vec<MemberIndex>) = points.into_iter().unzip();
-        let bits =
-            (values.len() as u32 * 2).next_power_of_two().ilog2().clamp(MIN_TABLE_BITS, MAX_TABLE_BITS);
-        let shift = u32::BITS - bits;
-        let first_from = |slot: u32| values.partition_point(|&value| value < slot << shift) as u32;
-        let table = (0..1 << bits).map(first_from).collect();
-        values.extend([u32::MAX; WINDOW]);
+        let (values, mut owners): (Vec<u32>, Vec<MemberIndex>) = points.into_iter().unzip();
         owners.extend(owners.first().copied());
-        Self { values: values.into(), owners: owners.into(), table, shift }
+        let bits = (values.len() * SLOTS_PER_POINT).next_power_of_two().ilog2().min(MAX_TABLE_BITS);
+        let shift = u32::BITS - bits;
+        let mut continuum =
+            Self { values: values.into(), owners: owners.into(), table: Box::default(), shift };
+        continuum.table = (0..1 << bits).map(|index| continuum.slot(index)).collect();
+        continuum
+    }
+
+    fn slot(&self, index: u32) -> Slot {
+        let first = index << self.shift;
+        let last = first | ((1 << self.shift) - 1);
+        let (split, low, high) = self.owners_between(first, last).unwrap_or((0, CROWDED, CROWDED));
+        Slot { split, owners: [low, high] }
+    }
+
+    /// Returns the index of the first point at or after `hash`.
+    fn at_or_after(&self, hash: u32) -> usize {
+        self.values.partition_point(|&value| value < hash)
     }
 
     /// The owners of the hashes from `first` to `last`, if there are at most two: that of the hashes up to the returned one, and that
     /// of those above.
     pub(super) fn owners_between(&self, first: u32, last: u32) -> Option<(u32, MemberIndex, MemberIndex)> {
-        let points = &self.values[..self.owners.len() - 1];
-        let at_or_after = |hash: u32| points.partition_point(|&value| value < hash);
-        let begin = at_or_after(first);
+        let begin = self.at_or_after(first);
         let owner = self.owners[begin];
-        let Some(&split) = points.get(begin).filter(|&&value| value < last) else {
+        let Some(&split) = self.values.get(begin).filter(|&&value| value < last) else {
             return Some((u32::MAX, owner, owner));
         };
-        let next = at_or_after(split + 1);
-        let is_last = points.get(next).is_none_or(|&value| value >= last);
+        let next = self.at_or_after(split + 1);
+        let is_last = self.values.get(next).is_none_or(|&value| value >= last);
         is_last.then(|| (split, owner, self.owners[next]))
     }
 
     /// The owner of `hash`.
     #[inline(always)]
     pub(super) fn locate(&self, hash: u32) -> MemberIndex {
-        let from = self.table[(hash >> self.shift) as usize] as usize;
-        let before =
-            self.values[from..from + WINDOW].iter().map(|&value| usize::from(value < hash)).sum::<usize>();
-        if before == WINDOW {
-            return self.owners[from + self.values[from..].partition_point(|&value| value < hash)];
+        let slot = &self.table[(hash >> self.shift) as usize];
+        match slot.owners[usize::from(hash > slot.split)] {
+            CROWDED => self.owners[self.at_or_after(hash)],
+            owner => owner,
         }
-        self.owners[from + before]
     }
 }
