@@ -23,6 +23,8 @@ pub(super) const DRAIN_TIME: Duration = Duration::from_secs(5);
 pub struct ServerList {
     configured: Vec<Server>,
     macs: Vec<MacAddr>,
+    /// `macs` as numbers, in ascending order. Unlike a scan, a binary search has no branch that depends on the server.
+    sorted_macs: Vec<u64>,
     /// One bit for each value of the last six bits of the servers' MACs: most frames are told apart by it.
     mac_filter: u64,
     /// `requests[server][worker]`. The XDP program counts as one more worker.
@@ -44,6 +46,8 @@ impl ServerList {
     pub(super) fn new(pool: &Pool, configured: Vec<Server>, workers: u16) -> Result<Self, RingError> {
         let weights = configured.iter().map(|server| (&server.name, server.weight));
         let macs: Vec<MacAddr> = configured.iter().map(|server| server.mac).collect();
+        let mut sorted_macs: Vec<u64> = macs.iter().map(|mac| mac.to_u64()).collect();
+        sorted_macs.sort_unstable();
         Ok(Self {
             members: Members::new(&pool.placement, weights, pool.probing, pool.cache)?,
             mac_filter: macs.iter().fold(0, |filter, mac| filter | filter_bit(&mac.0)),
@@ -52,6 +56,7 @@ impl ServerList {
             probing: pool.probing,
             draining: Vec::new(),
             macs,
+            sorted_macs,
             configured,
         })
     }
@@ -135,7 +140,8 @@ impl ServerList {
     }
 
     pub(super) fn contains(&self, mac: &[u8; 6]) -> bool {
-        self.mac_filter & filter_bit(mac) != 0 && self.macs.iter().any(|server| server.0 == *mac)
+        self.mac_filter & filter_bit(mac) != 0
+            && self.sorted_macs.binary_search(&MacAddr(*mac).to_u64()).is_ok()
     }
 
     /// Whether a station may reply from the virtual address: it is a server, or was one until a recent reload.
