@@ -223,7 +223,7 @@ pub struct Stations {
     aging_seconds: u32,
     seed: u64,
     has_topology_changed: AtomicBool,
-    flushes: AtomicU64,
+    changes: AtomicU64,
 }
 
 impl Stations {
@@ -235,7 +235,7 @@ impl Stations {
             aging_seconds: config.aging.as_secs().min(u64::from(u32::MAX)) as u32,
             seed: config.seed,
             has_topology_changed: false.into(),
-            flushes: 0.into(),
+            changes: 0.into(),
         }
     }
 
@@ -261,15 +261,17 @@ impl Stations {
         loop {
             if let Some((way, value)) = bucket.look(key) {
                 if bucket.swap(way, value, value.with(PRESENT | PINNED, port, Second(0))) {
-                    return Ok(());
+                    break;
                 }
                 continue;
             }
             let (way, value) = self.victim(bucket, Second(0)).ok_or(NoRoomToPin { vlan, mac })?;
             if bucket.give(way, value, key, PINNED, port, Second(0)) {
-                return Ok(());
+                break;
             }
         }
+        self.note_change();
+        Ok(())
     }
 
     /// Forgets a station, also if it is pinned.
@@ -278,7 +280,7 @@ impl Stations {
         if let Some((way, value)) = self.bucket(key).look(key) {
             self.bucket(key).empty(way, value);
         }
-        self.flushes.fetch_add(1, Ordering::Release);
+        self.note_change();
     }
 
     /// Forgets the learned stations at the ports that `is_stale` selects, so that their frames are flooded. Reads the whole table.
@@ -290,13 +292,17 @@ impl Stations {
                 bucket.empty(way, value);
             }
         }
-        self.flushes.fetch_add(1, Ordering::Release);
+        self.note_change();
     }
 
-    /// Returns a number that grows after stations have been flushed or unpinned. A worker then has to learn its sources again.
+    /// Returns a number that grows after a station has left its port, other than by aging. A worker then clears its caches of the table.
     #[inline]
-    pub(crate) fn flushes(&self) -> u64 {
-        self.flushes.load(Ordering::Acquire)
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    fn note_change(&self) {
+        self.changes.fetch_add(1, Ordering::Release);
     }
 
     /// Returns whether a BPDU has announced a topology change since the last call. The caller then [flushes](Self::flush) the table.
@@ -340,6 +346,9 @@ impl Stations {
         }
         // If someone else was first, the way says something as new as this.
         self.bucket(key).swap(way, value, value.with(PRESENT, port, now.max(value.second())));
+        if value.port() != port {
+            self.note_change();
+        }
         match value.port() == port {
             _ if self.is_expired(value, now) => Learned::New,
             true => Learned::Known,
@@ -356,7 +365,11 @@ impl Stations {
             return Learned::Ignored;
         }
         bucket.drop_duplicates(key);
-        if value.has(PRESENT) && !self.is_expired(value, now) { Learned::Evicted } else { Learned::New }
+        if !value.has(PRESENT) || self.is_expired(value, now) {
+            return Learned::New;
+        }
+        self.note_change();
+        Learned::Evicted
     }
 
     /// The way to give away: an empty one, or else the one that was heard of least recently.

@@ -36,35 +36,23 @@ pub(super) struct Switch<I: PacketIo> {
     second: Second,
     transmitted: usize,
     /// Sources that the table was told of in this second, by their low hash: they need no telling again.
-    told: Box<[(Key, PortId); TOLD]>,
-    /// The table's count of flushes when `told` was last cleared.
-    flushes: u64,
-    /// Destinations found in this round, by their low hash.
-    found: Box<[Found; FOUND]>,
-    round: u64,
+    told: Box<[(Key, PortId); CACHED]>,
+    /// Destinations that were found in this second, by their low hash.
+    found: Box<[(Key, PortId); CACHED]>,
+    /// The table's count of changes when `told` and `found` were last cleared.
+    changes: u64,
 }
 
-/// A destination, and the round in which it was behind this port: stations may move between rounds.
-#[derive(Clone, Copy)]
-struct Found {
-    key: Key,
-    port: PortId,
-    round: u64,
-}
-
-/// Destinations that a worker remembers within a round: the servers of a rack, in 384 bytes.
-const FOUND: usize = 16;
-
-/// Sources that a worker remembers having told the table of: several racks of hosts, in 4 KiB.
-const TOLD: usize = 256;
+/// Entries in each of a worker's two caches of stations: several racks of hosts, in 4 KiB.
+const CACHED: usize = 256;
 
 /// Its key is one that no frame has: the VLAN id does not fit.
 const NOBODY: (Key, PortId) = (Key(u64::MAX), PortId::NONE);
 
-/// Where a key is among `N`: Fibonacci hashing.
+/// Returns a key's index in the caches of stations, by Fibonacci hashing.
 #[inline]
-fn place<const N: usize>(key: Key) -> usize {
-    (key.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as usize % N
+fn place(key: Key) -> usize {
+    (key.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as usize % CACHED
 }
 
 impl<I: PacketIo> Switch<I> {
@@ -84,10 +72,9 @@ impl<I: PacketIo> Switch<I> {
             now: Nanos(0),
             second: Second(0),
             transmitted: 0,
-            told: Box::new([NOBODY; TOLD]),
-            flushes: 0,
-            found: Box::new([Found { key: NOBODY.0, port: PortId::NONE, round: 0 }; FOUND]),
-            round: 0,
+            told: Box::new([NOBODY; _]),
+            found: Box::new([NOBODY; _]),
+            changes: 0,
         }
     }
 
@@ -98,13 +85,13 @@ impl<I: PacketIo> Switch<I> {
     /// Begins a round.
     pub(super) fn begin(&mut self, now: Nanos) {
         self.now = now;
-        self.round += 1;
         let second = Second::of(now);
-        let flushes = self.stations.flushes();
-        if second != self.second || flushes != self.flushes {
+        let changes = self.stations.changes();
+        if second != self.second || changes != self.changes {
             self.second = second;
-            self.flushes = flushes;
-            *self.told = [NOBODY; TOLD];
+            self.changes = changes;
+            self.told.fill(NOBODY);
+            self.found.fill(NOBODY);
         }
     }
 
@@ -119,7 +106,7 @@ impl<I: PacketIo> Switch<I> {
         };
         let source = u64::from_be_bytes(*header[4..].first_chunk().expect("8 of 14 bytes")) & MAC;
         let key = Key::new(vlan(frame, header), source);
-        let told = place::<TOLD>(key);
+        let told = place(key);
         if self.told[told] == (key, port) {
             return true;
         }
@@ -138,6 +125,8 @@ impl<I: PacketIo> Switch<I> {
             }
         }
         self.told[told] = (key, port);
+        // The station may have moved, and this round may have frames for it.
+        self.found[told] = (key, port);
         true
     }
 
@@ -160,14 +149,12 @@ impl<I: PacketIo> Switch<I> {
             return self.deliver_to_group(destination, packet);
         }
         let key = Key::new(vlan(frame, header), destination);
-        let found = self.found[place::<FOUND>(key)];
-        let port = if found.key == key && found.round == self.round {
-            found.port
-        } else {
+        let found = &mut self.found[place(key)];
+        if found.0 != key {
             let Some(port) = self.stations.find_key(key, self.second) else { return self.flood(packet) };
-            self.found[place::<FOUND>(key)] = Found { key, port, round: self.round };
-            port
-        };
+            *found = (key, port);
+        }
+        let port = found.1;
         if port == PortId::NONE {
             self.counters.unclaimed += 1;
         } else if port == packet.ingress() {
