@@ -35,10 +35,14 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     /// Returns which replies to a write the node will see. The write's packets are in `self.packets`.
-    pub(super) fn visible_replies(&self, request: &Request<'_>, context: &dyn Context<P>) -> Replies {
+    pub(super) fn visible_replies(
+        &self,
+        request: &Request<'_>,
+        server: MemberIndex,
+        context: &dyn Context<P>,
+    ) -> Replies {
         let ingress = self.packets.first().map(P::ingress);
-        let server_port = request.key().and_then(|key| self.port_of(self.ring.locate(&key), context));
-        if server_port == ingress { Replies::Never } else { request.replies() }
+        if self.port_of(server, context) == ingress { Replies::Never } else { request.replies() }
     }
 
     /// Returns `None` if the switch has not seen the server. Frames for it are then flooded.

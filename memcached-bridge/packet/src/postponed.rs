@@ -12,7 +12,7 @@ use memcached_bridge::coherence::{NotYet, PoolView, Reservation};
 use memcached_bridge::protocol::{Class, Request};
 
 use super::MemcachedSwitch;
-use super::request::{Route, read_all};
+use super::request::{Commands, Route, read_all};
 use super::wire::Client;
 
 /// Packets of these requests on one worker at most.
@@ -35,14 +35,18 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         if !self.state.coherence().is_shared() {
             return Ok(());
         }
-        // All of them, so that all are recalled at once.
-        let announced: Vec<_> =
-            self.written(commands).map(|hash| (hash, self.state.coherence().announce(hash, now))).collect();
-        if announced.iter().all(|(_, announced)| announced.is_ok()) {
+        let coherence = self.state.coherence();
+        let mut hashes = self.written(commands);
+        let Some(refused) = hashes.position(|hash| coherence.announce(hash, now).is_err()) else {
             return Ok(());
+        };
+        self.written(commands).take(refused).for_each(|hash| coherence.retract(hash));
+        // The remaining keys are recalled at the same time.
+        for hash in hashes {
+            if coherence.announce(hash, now).is_ok() {
+                coherence.retract(hash);
+            }
         }
-        let done = announced.into_iter().filter(|(_, announced)| announced.is_ok());
-        done.for_each(|(hash, _)| self.state.coherence().retract(hash));
         Err(NotYet)
     }
 
@@ -70,7 +74,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return self.counters.drop_postponed += 1;
         }
         self.counters.postponed += 1;
-        let (commands, coherence) = (read_all(payload).unwrap_or_default(), &self.state.tracking().coherence);
+        let coherence = self.state.coherence();
+        let mut commands = Commands::new();
+        // Only a request that has been read without an error is postponed.
+        _ = read_all(payload, &mut commands);
         let reservations = self.written(&commands).filter_map(|hash| coherence.reserve(hash, now)).collect();
         let (payload, packets) = (payload.to_vec(), self.packets.drain(..).collect());
         self.postponed.push_back(Postponed { client, payload, packets, since: now, reservations });

@@ -23,7 +23,7 @@ use super::wire::Client;
 /// Commands in one datagram at most.
 const MAX_COMMANDS: usize = 16;
 
-type Commands<'a> = ArrayVec<Request<'a>, MAX_COMMANDS>;
+pub(super) type Commands<'a> = ArrayVec<Request<'a>, MAX_COMMANDS>;
 
 /// Where a datagram's packets go.
 pub(super) enum Route {
@@ -180,10 +180,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         view: &PoolView,
         context: &mut dyn Context<P>,
     ) -> Route {
-        let commands = match read_all(payload) {
-            Ok(commands) => commands,
-            Err(refusal) => return self.refuse(refusal, payload),
-        };
+        let mut commands = Commands::new();
+        if let Err(refusal) = read_all(payload, &mut commands) {
+            return self.refuse(refusal, payload);
+        }
         if self.announce(&commands, context.now()).is_err() {
             return Route::Later;
         }
@@ -234,12 +234,18 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             (Class::Read, several) => {
                 let gather = (several && self.one_server(request).is_none())
                     || self.any_cached(request, view, context);
-                if gather { self.gather(client, request, view, context) } else { self.redirect_one(request) }
+                if gather {
+                    self.gather(client, request, view, context)
+                } else {
+                    Route::Server(self.server_of(request))
+                }
             }
             (Class::Write, true) => self.gather(client, request, view, context),
             (Class::Write, false) => {
-                if self.begin(client, request, context) {
-                    self.redirect_one(request)
+                self.prefetch_for_write(request);
+                let server = self.server_of(request);
+                if self.begin(client, request, server, context) {
+                    Route::Server(server)
                 } else {
                     Route::Ended
                 }
@@ -247,10 +253,22 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
     }
 
-    fn redirect_one(&self, request: &Request<'_>) -> Route {
+    /// Returns the server of the request's first key.
+    fn server_of(&self, request: &Request<'_>) -> MemberIndex {
         match request.key() {
-            Some(key) => Route::Server(self.ring.locate(&key)),
-            None => Route::Server(self.servers.any_server()),
+            Some(key) => self.ring.locate(&key),
+            None => self.servers.any_server(),
+        }
+    }
+
+    /// Starts to load the key's count and epoch. They arrive while the key is hashed for the ring.
+    fn prefetch_for_write(&self, request: &Request<'_>) {
+        if self.cache.is_some()
+            && let Some(key) = request.key()
+        {
+            let hash = self.state.hash(&key);
+            self.state.tracking().cache.counts().prefetch(hash);
+            self.state.coherence().prefetch(hash);
         }
     }
 
@@ -273,7 +291,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             self.state.coherence().expect_value(context.now());
         }
         for request in commands.iter().filter(|request| request.class() == Class::Write) {
-            if !self.begin(client, request, context) {
+            if !self.begin(client, request, server, context) {
                 return Route::Ended;
             }
         }
@@ -281,12 +299,18 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     /// Counts a client's write before it goes to its server. `false` if it cannot be tracked and must not go.
-    fn begin(&mut self, client: &Client, request: &Request<'_>, context: &mut dyn Context<P>) -> bool {
+    fn begin(
+        &mut self,
+        client: &Client,
+        request: &Request<'_>,
+        server: MemberIndex,
+        context: &mut dyn Context<P>,
+    ) -> bool {
         if matches!(request.verb, Verb::Gat | Verb::Gats) {
             self.state.coherence().expect_value(context.now());
         }
         let id = self.state.write_id(client.ip, client.port, client.request_id);
-        let replies = self.visible_replies(request, context);
+        let replies = self.visible_replies(request, server, context);
         self.begin_write(id, replies, request.keys(), context.now())
     }
 
@@ -370,11 +394,10 @@ pub(super) enum Refusal {
     TooMany,
 }
 
-/// All commands of a datagram, in order.
-pub(super) fn read_all(payload: &[u8]) -> Result<Commands<'_>, Refusal> {
-    let mut commands = Commands::new();
+/// Appends all commands of a datagram to `commands`. Returning the list would copy its whole capacity.
+pub(super) fn read_all<'a>(payload: &'a [u8], commands: &mut Commands<'a>) -> Result<(), Refusal> {
     let mut rest = payload;
-    let Some(&first) = payload.first() else { return Ok(commands) };
+    let Some(&first) = payload.first() else { return Ok(()) };
     let protocol = Protocol::detect(first);
     while !rest.is_empty() {
         match protocol.parse(rest) {
@@ -388,5 +411,5 @@ pub(super) fn read_all(payload: &[u8]) -> Result<Commands<'_>, Refusal> {
             }
         }
     }
-    Ok(commands)
+    Ok(())
 }
