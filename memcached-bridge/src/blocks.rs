@@ -1,13 +1,13 @@
 //! Reads keys in blocks of 16 bytes. A loop that ends with its key costs a mispredicted branch, which takes longer than some extra blocks.
 
 /// Bytes of a block, which fills one vector register.
-pub(crate) const BLOCK: usize = 16;
+const BLOCK: usize = 16;
 /// Blocks that are read without a branch between them.
 const BLOCKS_PER_STEP: usize = 4;
 
 /// Calls `visit` with the offsets of blocks that cover `len` bytes. The blocks may overlap. `len` must be at least [`BLOCK`].
 #[inline(always)]
-pub(crate) fn cover(len: usize, mut visit: impl FnMut(usize)) {
+fn cover(len: usize, mut visit: impl FnMut(usize)) {
     let last = len - BLOCK;
     let mut offset = 0;
     while offset < len {
@@ -20,7 +20,7 @@ pub(crate) fn cover(len: usize, mut visit: impl FnMut(usize)) {
 
 /// Returns the block at an offset from [`cover`].
 #[inline(always)]
-pub(crate) fn block(bytes: &[u8], offset: usize) -> [u8; BLOCK] {
+fn block(bytes: &[u8], offset: usize) -> [u8; BLOCK] {
     *bytes[offset..].first_chunk().expect("a block lies within its key")
 }
 

@@ -167,22 +167,29 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         context: &mut dyn Context<P>,
     ) {
         let now = context.now();
-        candidates.retain(|candidate| {
+        // `Vec::retain` would make a call for each candidate.
+        let mut kept = 0;
+        for index in 0..candidates.len() {
+            let candidate = &candidates[index];
             let slot = usize::from(candidate.slot);
             match self.look_up(candidate, burst, view, now) {
-                Looked::Missed => return true,
+                Looked::Missed => {
+                    candidates[kept] = *candidate;
+                    kept += 1;
+                    continue;
+                }
                 Looked::Amplifies => {
                     self.counters.drop_client_not_allowed += 1;
                     burst.decide(slot, Verdict::Drop);
-                    return false;
+                    continue;
                 }
                 Looked::AnsweredDue => self.refresh(candidate, burst, context),
                 Looked::Answered => {}
             }
             self.counters.hits += 1;
             burst.decide(slot, Verdict::Reply);
-            false
-        });
+        }
+        candidates.truncate(kept);
     }
 
     #[inline(always)]

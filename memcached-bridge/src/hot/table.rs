@@ -247,7 +247,7 @@ impl HotTable {
     }
 
     /// Whether the record at `position` is that of `key`.
-    #[inline]
+    #[inline(always)]
     fn holds(&self, position: usize, hash: u64, key: &[u8]) -> bool {
         let Some((header, body)) = self.arena[position * UNIT..].split_first_chunk::<HEADER>() else {
             return false;

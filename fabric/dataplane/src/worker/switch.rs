@@ -179,7 +179,7 @@ impl<I: PacketIo> Switch<I> {
     }
 
     /// Sends a packet of the node's own functions, by way of the external functions that want it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn send_own(&mut self, leg: Leg, packet: I::Packet) {
         match &self.visits {
             Some(visits) if visits.wants_any(std::slice::from_ref(&packet)) => self.divert(leg, packet),
