@@ -36,14 +36,13 @@ pub(crate) fn same(one: &[u8], other: &[u8]) -> bool {
     if one.len() != other.len() {
         return false;
     }
+    if one.len() > BLOCKS_PER_STEP * BLOCK {
+        return one == other;
+    }
     if one.len() > BLOCK {
-        let mut differences = [0; BLOCK];
-        cover(one.len(), |offset| {
-            let of_one = block(one, offset);
-            let of_other = block(other, offset);
-            differences = std::array::from_fn(|at| differences[at] | (of_one[at] ^ of_other[at]));
-        });
-        return differences == [0; BLOCK];
+        let mut is_same = true;
+        cover(one.len(), |offset| is_same &= block(one, offset) == block(other, offset));
+        return is_same;
     }
     match ends(one).zip(ends(other)) {
         Some((one, other)) => one[0] == other[0] && one[1] == other[1],
