@@ -200,13 +200,15 @@ pub enum PortProblem {
     },
     /// The slots in the rings of `net_af_packet` are shorter than a frame of the MTU.
     #[error(
-        "its rings cut off frames of an MTU of {mtu}; add `framesz={bytes},blocksz={bytes}` to the device"
+        "its rings cut off frames of an MTU of {mtu}; add `framesz={frame_bytes},blocksz={block_bytes}` to the device"
     )]
     SmallRingFrames {
         /// The configured MTU.
         mtu: u16,
         /// A size of slots that suffices.
-        bytes: u64,
+        frame_bytes: u64,
+        /// A size of blocks that suits such slots.
+        block_bytes: u64,
     },
     /// The buffers that a port of `net_af_packet` needs are too large for `net_af_xdp`.
     #[error("its packet buffers must fit into a page, but another port has `framesz={0}`; lower that")]

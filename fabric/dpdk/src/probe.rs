@@ -125,12 +125,19 @@ pub fn driver(spec: &PortSpec, mtu: u16) -> Result<(), PortProblem> {
     }
     let needed = mtu.saturating_add(RING_OVERHEAD_BYTES);
     if spec.ring_frame_bytes().is_some_and(|bytes| bytes < needed) {
-        return Err(PortProblem::SmallRingFrames {
-            mtu,
-            bytes: u64::from(needed).next_multiple_of(page_bytes()),
-        });
+        let (frame_bytes, block_bytes) = ring_sizes(needed.into(), page_bytes());
+        return Err(PortProblem::SmallRingFrames { mtu, frame_bytes, block_bytes });
     }
     Ok(())
+}
+
+/// Returns `framesz` and `blocksz` for a ring of `net_af_packet` whose slots hold `needed_bytes`.
+///
+/// Linux wants blocks of whole pages, and DPDK wants the slots to fill a block. A slot as large as a page of 64 KiB would not fit
+/// into a packet buffer.
+fn ring_sizes(needed_bytes: u64, page_bytes: u64) -> (u64, u64) {
+    let block_bytes = needed_bytes.next_multiple_of(page_bytes);
+    (needed_bytes.next_power_of_two().min(block_bytes), block_bytes)
 }
 
 /// Checks that a NIC is bound to a driver for DPDK, and that this user may open it. Without an IOMMU, DPDK needs physical addresses,
@@ -179,6 +186,13 @@ mod tests {
     use super::*;
 
     const NIC: &str = "0000:03:00.0";
+
+    #[test]
+    fn rings_for_jumbo_frames_suit_each_page_size() {
+        assert_eq!(ring_sizes(9100, 4 << 10), (12 << 10, 12 << 10));
+        assert_eq!(ring_sizes(9100, 16 << 10), (16 << 10, 16 << 10));
+        assert_eq!(ring_sizes(9100, 64 << 10), (16 << 10, 64 << 10));
+    }
 
     #[test]
     fn only_a_privileged_node_may_use_a_nic_without_an_iommu() {
