@@ -6,6 +6,7 @@ import re
 import shlex
 import socket
 import subprocess
+from dataclasses import dataclass
 from pathlib import Path
 
 from ..expectations import expect
@@ -18,30 +19,44 @@ TIMEOUT_S = 600
 # These units would only prolong the boot. Without the first, a driver is loaded only on request.
 MASKED_UNITS = ["systemd-udev-trigger", "ldconfig", "systemd-journal-catalog-update", "systemd-journal-flush", "systemd-random-seed"]
 KERNEL_OPTIONS = [
-    "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests no_timer_check net.ifnames=0 hugepages=256 intel_iommu=on iommu=pt",
+    "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests no_timer_check net.ifnames=0 hugepages=256 intel_iommu=on",
     *(f"systemd.mask={unit}.service" for unit in MASKED_UNITS),
 ]
 
 
+@dataclass(frozen=True)
+class Kernel:
+    """The kernel of a suite of Debian, with further options for its command line."""
+
+    suite: str
+    options: str
+
+
 class Guest:
-    def __init__(self, folder: Path, attachment: Path, devices: list[str]) -> None:
+    def __init__(self, folder: Path, kernel: Kernel, attachment: Path, devices: list[str]) -> None:
         """Boots the machine. `devices` has further options for QEMU. Changes to the disk are not saved."""
         self._shell, shell = socket.socketpair()
         monitor, qmp = socket.socketpair()
         options = f"""-accel tcg -machine q35 -cpu Westmere -m 2048 -nodefaults -display none -no-reboot -device intel-iommu,intremap=on
             -chardev socket,id=shell,fd={shell.fileno()} -serial file:console.log -serial chardev:shell
             -chardev socket,id=qmp,fd={qmp.fileno()} -mon qmp,mode=control""".split()
-        options += ["-kernel", f"{IMAGE}/vmlinuz", "-initrd", f"{IMAGE}/initrd", "-append", " ".join(KERNEL_OPTIONS)]
+        options += ["-kernel", f"{IMAGE}/{kernel.suite}/vmlinuz", "-initrd", f"{IMAGE}/{kernel.suite}/initrd"]
+        options += ["-append", " ".join([*KERNEL_OPTIONS, kernel.options])]
         for name, file in ("disk", IMAGE / "disk"), ("attachment", attachment):
             options += ["-drive", f"id={name},file={file},format=raw,if=none,snapshot=on", "-device", f"virtio-blk-pci,drive={name}"]
         with shell, qmp, (folder / "qemu.log").open("w") as log:
             command = ["qemu-system-x86_64", *options, *devices]
-            subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[shell.fileno(), qmp.fileno()])
+            sockets = [shell.fileno(), qmp.fileno()]
+            self._qemu = subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=sockets)
         self._shell.settimeout(TIMEOUT_S)
         monitor.settimeout(TIMEOUT_S)
         self._monitor = monitor.makefile("rw")
         self._read_reply()
         self._control("qmp_capabilities")
+
+    def close(self) -> None:
+        self._qemu.kill()
+        self._qemu.wait()
 
     def attempt(self, script: str) -> tuple[int, str]:
         """Runs a shell script up to its first error. Returns its exit status and its output."""

@@ -1,0 +1,73 @@
+"""A `net_af_xdp` port works on a NIC whose driver has native XDP and zero copy."""
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from ..expectations import expect
+from . import rack, service
+from .guest import Guest
+from .hosts import Host, host
+from .rack import VIRTIO
+from .waiting import eventually
+
+INTERFACE = "port"
+# A burst fits into each ring on its path, so that even a slow node has no reason to drop a frame.
+BURST_FRAMES = 100
+# All bursts together have more frames than the fill ring has buffers.
+BURSTS = 30
+JUMBO_MTU = 9000
+
+
+def zero_copy_behind_an_iommu_loses_no_frames(guest: Guest) -> None:
+    # The guest has free huge pages, and the node must leave them alone.
+    with switch_on_af_xdp(guest, 1500) as (client, node):
+        domain = guest.run(f"cat /sys/bus/pci/devices/{VIRTIO.nic}/iommu_group/type")
+        expect(domain.startswith("DMA"), f"the IOMMU does not translate: its domain has the type {domain}")
+        sockets = guest.run("modprobe xsk_diag; ss --xdp --all --extended")
+        expect("zc:1" in sockets, f"the port is not in zero-copy mode: {sockets}")
+        client.ping(node)
+        for _ in range(BURSTS):
+            expect_replies_to_a_burst(client, node)
+        client.exchange(node)
+
+
+def an_interface_with_jumbo_frames_opens(guest: Guest) -> None:
+    with switch_on_af_xdp(guest, JUMBO_MTU) as (client, node):
+        mtu = guest.run(f"cat /sys/class/net/{INTERFACE}/mtu")
+        expect(mtu == "1500", f"the interface has the MTU {mtu} instead of the node's")
+        client.exchange(node)
+
+
+@contextmanager
+def switch_on_af_xdp(guest: Guest, interface_mtu: int) -> Iterator[tuple[Host, Host]]:
+    """Gives the virtio NIC to the kernel's driver, and runs the node on its interface. Yields a client and the node."""
+    rack.bind(guest, VIRTIO.nic, "virtio-pci")
+    guest.run(f"cd /sys/bus/pci/devices/{VIRTIO.nic}/virtio*/net; ip link set * name {INTERFACE}")
+    # The kernel must not answer for the node.
+    guest.run(f"ip link set {INTERFACE} mtu {interface_mtu} arp off up")
+    service.configure(guest, {"rack": f"net_af_xdp0,iface={INTERFACE}"})
+    with (
+        service.drop_in(guest, "/usr/share/smartswitch/af-xdp.conf"),
+        host(guest, 1, VIRTIO.name) as client,
+        service.running(guest) as node,
+    ):
+        client.bring_up(VIRTIO.name)
+        yield client, node
+
+
+def expect_replies_to_a_burst(client: Host, node: Host) -> None:
+    """Sends pings that fill their frames. The kernel counts the replies, because `ping` does not wait for late ones."""
+    before = echo_replies(client)
+    client.run(f"ping -q -c {BURST_FRAMES} -l {BURST_FRAMES} -s 1472 {node.address} || true")
+
+    def expect_all_replies() -> None:
+        replies = echo_replies(client) - before
+        expect(replies >= BURST_FRAMES, f"the node answered {replies} of {BURST_FRAMES} pings")
+
+    eventually(expect_all_replies)
+
+
+def echo_replies(client: Host) -> int:
+    counters = json.loads(client.run("nstat --json --ignore --noupdate --zeros IcmpInEchoReps"))
+    return int(counters["kernel"]["IcmpInEchoReps"])
