@@ -35,10 +35,10 @@ BUILD_FAST_DRIVER = ops/cargo build --profile fast --workspace --features cluste
 # `ops/setup soak` installs h11 and h2 for the differential test.
 DIFFERENTIAL := env PYTHONPATH=$(CACHE)/differential/python python3 -B -m cluster-tests.differential
 
-.PHONY: help env build run demo demo-switch top install package image hdfs-jar quick test-without-root test test-one test-all test-pci test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-hdfs bench-stream fuzz
+.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-hdfs bench-stream fuzz
 
 help: ## List the targets.
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
+	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
 
 build: setup-run ## Build the node for `run`, `demo` and the tests. It includes DPDK if that can be installed.
 	@ops/rocksdb --unoptimized >/dev/null
@@ -66,9 +66,13 @@ install: setup-build ## Build the program for production and install it to PREFI
 	$(BUILD_RELEASE)
 	install -D -t $(DESTDIR)$(PREFIX)/bin $(CARGO_TARGET_DIR)/release/smartswitch
 
-package: setup-build ## Build smartswitch.deb for Debian 12: the program as a service.
-	$(BUILD_RELEASE)
-	ops/package/build $(RELEASE)/smartswitch smartswitch.deb
+package: setup-build ## Build smartswitch.deb, the program as a service, for this machine's release of Debian. SMARTSWITCH_BIN=FILE takes that binary.
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
+	ops/package/build $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) smartswitch.deb
+
+package-no-dpdk: setup-sockets ## Build smartswitch-no-dpdk.deb, which has no packet path. If built on Debian 12, it also installs on Debian 13.
+	$(BUILD_RELEASE) --no-default-features
+	ops/package/build $(RELEASE)/smartswitch smartswitch-no-dpdk.deb
 
 image: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Build smartswitch-image.tar, an OCI image for the Helm chart. Needs no Docker. SMARTSWITCH_BIN=FILE takes that binary.
 	@ops/setup image
@@ -114,6 +118,10 @@ test-all: check setup-test-all ## `check`, and all tests at full size, with the 
 test-pci: setup-test-pci ## Run the package on PCI NICs in a virtual machine. ONLY=bond for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD))
 	python3 -B -m cluster-tests.pci $(or $(SMARTSWITCH_BIN),$(FAST)) $(ONLY:%=--only %)
+
+test-debian-13: setup-test-debian-13 ## Build and test in a root of Debian 13, and deploy both packages. SMARTSWITCH_BIN=FILE takes that binary as the one without DPDK. Needs root.
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
+	ops/debian-13/test $(or $(SMARTSWITCH_BIN),$(FAST))
 
 test-releases: setup-test ## Run this code beside the last two releases, and see it refuse the one before. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))

@@ -5,5 +5,5 @@ galaxy_info:
   min_ansible_version: "2.14"
   platforms:
     - name: Debian
-      versions: [bookworm]
+      versions: [all]   # Debian 12 and 13. The ansible-lint of Debian 12 does not know the name trixie.
 dependencies: []

@@ -1,4 +1,4 @@
-# What `make package` builds. A path on the machine that runs Ansible.
+# What `make package` or `make package-no-dpdk` builds. A path on the machine that runs Ansible.
 smartswitch_package: "{{ playbook_dir }}/../../smartswitch.deb"
 # The program on the machine that runs Ansible, which makes certificates. `make install` puts it into the PATH.
 smartswitch_program: smartswitch
