@@ -4,5 +4,6 @@
 mod bpf;
 
 fn main() {
+    println!("cargo:rerun-if-changed=../../fabric/dpdk/program/common.h");
     bpf::compile("src/kernel/program.c");
 }

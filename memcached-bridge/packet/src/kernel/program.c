@@ -13,6 +13,8 @@
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
+#include "../../../../fabric/dpdk/program/common.h"
+
 // Longer keys are left to the worker.
 #define MAX_KEY 128
 // Clients behind more networks are left to the worker.
@@ -23,8 +25,6 @@
 #define FRESH 1
 // Places for pools.
 #define POOL_BITS 10
-// Ports that the program counts for.
-#define MAX_PORTS 64
 // In place of a server's index: the worker finds the server.
 #define ASK_WORKER 0xffff
 // Slots for values of one worker, and the longest reply in one.
@@ -150,17 +150,6 @@ struct {
 	__type(value, __u32);
 } pinned SEC(".maps");
 
-// The rules of external functions, up to the first 0. Bits 0 to 31 have a network, 32 to 47 a port or 0, and 48 to 53 the number of the
-// network's host bits. See `fabric_switch::external`.
-#define MAX_RULES 64
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(map_flags, BPF_F_MMAPABLE);
-	__uint(max_entries, MAX_RULES);
-	__type(key, __u32);
-	__type(value, __u64);
-} rules SEC(".maps");
-
 // The second word multiplies the address of a pool so that the upper bits of the product are its place here.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -186,22 +175,6 @@ struct {
 	__type(value, struct value);
 } values SEC(".maps");
 
-// What the program has handled, by processor and port. The node reads it without system calls.
-struct traffic {
-	__u64 rx_packets;
-	__u64 rx_bytes;
-	__u64 tx_packets;
-	__u64 tx_bytes;
-};
-
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(map_flags, BPF_F_MMAPABLE);
-	__uint(max_entries, MAX_PORTS);
-	__type(key, __u32);
-	__type(value, struct traffic);
-} traffic SEC(".maps");
-
 static __always_inline __u64 *word(__u32 index)
 {
 	return bpf_map_lookup_elem(&words, &index);
@@ -212,17 +185,6 @@ static __always_inline __u64 read_word(__u32 index)
 {
 	__u64 *found = word(index);
 	return found ? *(volatile __u64 *)found : 0;
-}
-
-// Has the processor finish all earlier reads before it begins later ones.
-static __always_inline void fence(void)
-{
-#ifdef READS_IN_ORDER
-	barrier();
-#else
-	__u64 cell = 0;
-	asm volatile("" ::"r"(__sync_fetch_and_add(&cell, 0)));
-#endif
 }
 
 // Words before those of the pools: the time of the kernel minus that of the workers, and what addresses of pools are multiplied by.
@@ -297,21 +259,6 @@ static __always_inline bool is_length(__u32 *len, __u32 most)
 	return true;
 }
 
-static __always_inline void count_traffic(__u32 from, __u64 rx_bytes, __u32 to, __u64 tx_bytes)
-{
-	__u32 first = bpf_get_smp_processor_id() * MAX_PORTS, received = first + from, sent = first + to;
-	struct traffic *counted = bpf_map_lookup_elem(&traffic, &received);
-	if (counted) {
-		counted->rx_packets += 1;
-		counted->rx_bytes += rx_bytes;
-	}
-	counted = bpf_map_lookup_elem(&traffic, &sent);
-	if (counted) {
-		counted->tx_packets += 1;
-		counted->tx_bytes += tx_bytes;
-	}
-}
-
 static __always_inline void count(const struct pool *pool, __u32 counter)
 {
 	__u64 *counted = word(pool->counters + bpf_get_smp_processor_id() * pool->counters_of_cpu + counter);
@@ -326,28 +273,6 @@ static __always_inline bool is_in(__be32 address, __u64 network)
 }
 
 // The functions with loops are not inlined: so the kernel checks each by itself, and not once for each way to get there.
-
-static __always_inline __u64 rule_at(__u32 index)
-{
-	__u64 *found = bpf_map_lookup_elem(&rules, &index);
-	return found ? *(volatile __u64 *)found : 0;
-}
-
-// Whether a datagram has to visit an external function.
-__noinline int must_visit(__u32 from, __u32 to, __u32 from_port, __u32 to_port)
-{
-#pragma clang loop unroll(disable)
-	for (int index = 0; index < MAX_RULES; index++) {
-		__u64 rule = rule_at(index);
-		if (!rule)
-			break;
-		__u64 network = (__u32)rule, port = rule >> 32 & 0xffff, host_bits = rule >> 48 & 63;
-		bool has_port = !port || port == from_port || port == to_port;
-		if (has_port && (!((from ^ network) >> host_bits) || !((to ^ network) >> host_bits)))
-			return true;
-	}
-	return false;
-}
 
 // Whether a client is in one of the pool's networks.
 __noinline int may_use(__u32 networks, __be32 client)
@@ -477,7 +402,7 @@ static __always_inline int redirect(const struct station *from, __u64 key, __u64
 	struct station *to = bpf_map_lookup_elem(&stations, &key);
 	if (!to || seconds(now) - to->heard > FRESH || to->interface == from->interface)
 		return -1;
-	count_traffic(from->port, bytes, to->port, bytes);
+	count_traffic(1, from->port, bytes, to->port, bytes);
 	return bpf_redirect(to->interface, 0);
 }
 
@@ -567,7 +492,7 @@ static __always_inline int answer(struct xdp_md *ctx, const struct pool *pool, s
 	__u16 check = ~fold(sum);
 	udp->check = check ? check : 0xffff;
 	count(pool, HITS);
-	count_traffic(port_number, bytes, port_number, bytes + longer);
+	count_traffic(1, port_number, bytes, port_number, bytes + longer);
 	return XDP_TX;
 }
 
