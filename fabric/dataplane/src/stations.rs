@@ -10,7 +10,10 @@
 //! moves its generation on. The 13 bits of generation could be fooled only by 8192 replacements of one way within
 //! one second, between two loads of one reader. A writer that loses a race leaves the learning to the next frame.
 //! A station that is heard of again by the same port is written at most once a second.
+//!
+//! `fabric/dpdk/program/egress.c` reads the table too. It has the same layout and hash.
 
+use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -33,6 +36,13 @@ pub struct StationsConfig {
     pub aging: Duration,
     /// Any number; one that outsiders do not know keeps them from filling a bucket of their choice.
     pub seed: u64,
+}
+
+impl StationsConfig {
+    /// Returns the number of buckets of the table, which is a power of two.
+    pub fn buckets(&self) -> usize {
+        self.capacity.div_ceil(WAYS).next_power_of_two()
+    }
 }
 
 impl Default for StationsConfig {
@@ -138,9 +148,10 @@ impl Value {
     }
 }
 
+/// One cache line of the table. It consists of eight `AtomicU64`, and is empty if all are zero.
 #[derive(Debug, Default)]
-#[repr(align(64))]
-struct Bucket {
+#[repr(C, align(64))]
+pub struct Bucket {
     keys: [AtomicU64; WAYS],
     values: [AtomicU64; WAYS],
 }
@@ -216,10 +227,29 @@ impl Bucket {
     }
 }
 
+/// The memory of a table.
+#[derive(Debug)]
+enum Buckets {
+    Owned(Box<[Bucket]>),
+    Shared(&'static [Bucket]),
+}
+
+impl Deref for Buckets {
+    type Target = [Bucket];
+
+    #[inline]
+    fn deref(&self) -> &[Bucket] {
+        match self {
+            Self::Owned(buckets) => buckets,
+            Self::Shared(buckets) => buckets,
+        }
+    }
+}
+
 /// The table. See the [module](self).
 #[derive(Debug)]
 pub struct Stations {
-    buckets: Box<[Bucket]>,
+    buckets: Buckets,
     aging_seconds: u32,
     seed: u64,
     has_topology_changed: AtomicBool,
@@ -229,9 +259,22 @@ pub struct Stations {
 impl Stations {
     /// An empty table.
     pub fn new(config: StationsConfig) -> Self {
-        let buckets = config.capacity.div_ceil(WAYS).next_power_of_two();
+        let buckets = (0..config.buckets()).map(|_| Bucket::default()).collect();
+        Self::with_buckets(config, Buckets::Owned(buckets))
+    }
+
+    /// Returns a table in empty `buckets` that others can read, such as those of a BPF map.
+    ///
+    /// # Panics
+    /// Unless there are [`StationsConfig::buckets`] of them.
+    pub fn in_shared_memory(config: StationsConfig, buckets: &'static [Bucket]) -> Self {
+        assert_eq!(buckets.len(), config.buckets());
+        Self::with_buckets(config, Buckets::Shared(buckets))
+    }
+
+    fn with_buckets(config: StationsConfig, buckets: Buckets) -> Self {
         Self {
-            buckets: (0..buckets).map(|_| Bucket::default()).collect(),
+            buckets,
             aging_seconds: config.aging.as_secs().min(u64::from(u32::MAX)) as u32,
             seed: config.seed,
             has_topology_changed: false.into(),
@@ -247,6 +290,11 @@ impl Stations {
     /// The port that leads to `mac` in `vlan`, unless it was not heard of for the aging time.
     pub fn find(&self, vlan: u16, mac: MacAddr, now: Nanos) -> Option<PortId> {
         self.find_key(Key::new(vlan, mac.to_u64()), Second::of(now))
+    }
+
+    /// Returns the earliest second in which a learned station may have been last heard, and still be found at `now`.
+    pub fn oldest_second(&self, now: Nanos) -> u32 {
+        Second::of(now).0.saturating_sub(self.aging_seconds)
     }
 
     /// Makes `mac` in `vlan` a station that is always at `port`: it never moves, and is never forgotten. With
