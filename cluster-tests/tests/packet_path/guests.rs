@@ -29,7 +29,7 @@ fn firewall(socket: &Path, closed_port: &str) -> Process {
     guest::start(socket, Command::new(program).arg(socket).arg(closed_port)).unwrap()
 }
 
-fn function(socket: &Path) -> String {
+pub(crate) fn function(socket: &Path) -> String {
     format!("[[function]]\nname = \"wall\"\nsocket = {socket:?}\n")
 }
 
@@ -53,7 +53,7 @@ fn wait_counted(rack: &Rack, counter: &str, least: u64) {
     wait::until_true(counter, PATIENCE, || status(rack)["packets"][counter].as_u64() >= Some(least)).unwrap();
 }
 
-fn reload(rack: &Rack, old: &str, new: &str) {
+pub(crate) fn reload(rack: &Rack, old: &str, new: &str) {
     let file = rack.directory().join("smartswitch.toml");
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
     let report = smartswitch(rack, "reload");

@@ -18,5 +18,6 @@ mod routed;
 mod shared_path;
 #[path = "../support/mod.rs"]
 mod support;
+mod tc_fast_path;
 mod uplinks;
 mod without_servers;

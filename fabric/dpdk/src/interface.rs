@@ -102,6 +102,12 @@ impl Interface {
         }
     }
 
+    /// Turns checksum offload off, and with it segmentation offload, as `ethtool -K NAME tx off` does. Returns whether it succeeded.
+    pub(crate) fn disable_transmit_offloads(&self) -> bool {
+        // SAFETY: this is a `struct ethtool_value`.
+        unsafe { self.ethtool(&mut [SET_TX_CHECKSUM, 0]) }
+    }
+
     fn offload_flags(&self) -> u32 {
         let mut value = [GET_FLAGS, 0];
         // SAFETY: this is a `struct ethtool_value`. If the call fails, it writes nothing.
@@ -122,12 +128,24 @@ impl Interface {
 
     /// Returns whether packets come from another kernel's memory and not from a wire. Their checksums may be unfinished.
     pub(crate) fn is_virtual(&self) -> bool {
+        self.driver().is_none_or(|driver| VIRTUAL_DRIVERS.contains(&driver.as_str()))
+    }
+
+    pub(crate) fn is_veth(&self) -> bool {
+        self.driver().is_some_and(|driver| driver == "veth")
+    }
+
+    /// Returns the name of the driver, or `None` if it does not tell.
+    fn driver(&self) -> Option<String> {
         let mut info = [0_u8; DRIVER_INFO_BYTES];
         info[..4].copy_from_slice(&GET_DRIVER_INFO.to_ne_bytes());
         // SAFETY: `info` has as many bytes as this command writes.
         let is_known = unsafe { self.ethtool(&mut info) };
+        if !is_known {
+            return None;
+        }
         let driver = info[4..].split(|byte| *byte == 0).next().unwrap_or_default();
-        !is_known || VIRTUAL_DRIVERS.iter().any(|name| name.as_bytes() == driver)
+        Some(String::from_utf8_lossy(driver).into_owned())
     }
 
     /// Returns whether the interface sends frames that an XDP program redirects to it. The kernel drops them silently if not: for instance on a
@@ -235,6 +253,9 @@ const MAX_RSS_ENTRIES: usize = 4096;
 const GET_FLAGS: u32 = 0x25;
 const SET_FLAGS: u32 = 0x26;
 const RX_VLAN: u32 = 1 << 8;
+
+// `ETHTOOL_STXCSUM`.
+const SET_TX_CHECKSUM: u32 = 0x17;
 
 // Of `linux/netdev.h`.
 const GET_DEVICE: u8 = 1;

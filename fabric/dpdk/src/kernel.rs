@@ -90,7 +90,7 @@ pub struct Traffic {
 
 /// The counters of a program.
 #[derive(Clone, Copy, Debug)]
-pub struct TrafficCounters(&'static [AtomicU64]);
+pub struct TrafficCounters(pub(crate) &'static [AtomicU64]);
 
 impl TrafficCounters {
     /// Returns what the program has handled at a port since it was loaded.
@@ -125,14 +125,7 @@ impl KernelProgram {
     /// # Errors
     /// If the process may not load programs, or the kernel is too old.
     pub fn load(object: &[u8], sizes: &[(&str, usize)]) -> Result<Self, KernelError> {
-        // The loader wants the object at an address that is a multiple of eight, where a vector begins.
-        let object = object.to_vec();
-        let mut loader = EbpfLoader::new();
-        for (map, entries) in sizes {
-            loader.map_max_entries(map, u32::try_from(*entries).unwrap_or(u32::MAX));
-        }
-        loader.map_max_entries("traffic", (processors() * MAX_PORTS) as u32);
-        let mut ebpf = loader.load(&object)?;
+        let mut ebpf = load_object(object, sizes)?;
         program(&mut ebpf)?.load()?;
         Ok(Self { ebpf, ports: Vec::new(), features: Features::ask() })
     }
@@ -142,16 +135,7 @@ impl KernelProgram {
     /// # Errors
     /// If there is no such array, or it is not made to be memory.
     pub fn memory(&self, map: &'static str) -> Result<&'static [AtomicU64], KernelError> {
-        let Some(Map::Array(array)) = self.ebpf.map(map) else { return Err(KernelError::Missing(map)) };
-        let described = array.info()?;
-        let words = described.max_entries() as usize * described.value_size().div_ceil(8) as usize;
-        let length = NonZeroUsize::new(words * size_of::<AtomicU64>()).ok_or(KernelError::Missing(map))?;
-        let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
-        // SAFETY: a new mapping, at an address that the kernel chooses.
-        let mapped = unsafe { mmap(None, length, access, MapFlags::MAP_SHARED, array.fd().as_fd(), 0) };
-        let mapped = mapped.map_err(io::Error::from)?;
-        // SAFETY: the mapping is never undone. It has so many words, all of which are valid; the kernel writes them, too, as it may with atomics.
-        Ok(unsafe { slice::from_raw_parts(mapped.cast().as_ptr(), words) })
+        map_memory(&self.ebpf, map)
     }
 
     /// Writes an entry of a hash map.
@@ -296,6 +280,32 @@ impl KernelProgram {
         let described: [u8; 16] = described.try_into().unwrap_or_default();
         self.insert("ports", port.interface.index.to_ne_bytes(), described)
     }
+}
+
+/// Reads a compiled program and creates its maps, with so many entries in the maps of these names.
+pub(crate) fn load_object(object: &[u8], sizes: &[(&str, usize)]) -> Result<Ebpf, KernelError> {
+    // The loader wants the object at an address that is a multiple of eight, where a vector begins.
+    let object = object.to_vec();
+    let mut loader = EbpfLoader::new();
+    for (map, entries) in sizes {
+        loader.map_max_entries(map, u32::try_from(*entries).unwrap_or(u32::MAX));
+    }
+    loader.map_max_entries("traffic", (processors() * MAX_PORTS) as u32);
+    Ok(loader.load(&object)?)
+}
+
+/// Maps an array of a program into memory, for the life of the process.
+pub(crate) fn map_memory(ebpf: &Ebpf, map: &'static str) -> Result<&'static [AtomicU64], KernelError> {
+    let Some(Map::Array(array)) = ebpf.map(map) else { return Err(KernelError::Missing(map)) };
+    let described = array.info()?;
+    let words = described.max_entries() as usize * described.value_size().div_ceil(8) as usize;
+    let length = NonZeroUsize::new(words * size_of::<AtomicU64>()).ok_or(KernelError::Missing(map))?;
+    let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+    // SAFETY: a new mapping, at an address that the kernel chooses.
+    let mapped = unsafe { mmap(None, length, access, MapFlags::MAP_SHARED, array.fd().as_fd(), 0) };
+    let mapped = mapped.map_err(io::Error::from)?;
+    // SAFETY: the mapping is never undone. It has so many words, all of which are valid; the kernel writes them, too, as it may with atomics.
+    Ok(unsafe { slice::from_raw_parts(mapped.cast().as_ptr(), words) })
 }
 
 /// Returns the largest number of processors that the machine can have. A program has counters for each of them.

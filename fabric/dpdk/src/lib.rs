@@ -38,6 +38,7 @@
 //! | `xdp_socket` | frees the buffers and sockets of `net_af_xdp` whose interface is gone |
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
+//! | [`egress`] | the TC program that sends the host's TCP straight to a port |
 //! | [`lcore`] | worker threads that DPDK knows, on a core of their own |
 //! | [`clock`] | cheap monotonic time |
 //!
@@ -50,6 +51,7 @@ pub mod clock;
 mod congestion;
 mod device;
 pub mod eal;
+pub mod egress;
 mod errno;
 pub mod events;
 mod guest;
@@ -71,6 +73,7 @@ mod xdp_socket;
 
 pub use clock::Clock;
 pub use eal::{Eal, EalError, EalOptions};
+pub use egress::EgressProgram;
 pub use errno::Errno;
 pub use events::{Doorbell, Events};
 pub use fabric_dataplane::io::HugePages;

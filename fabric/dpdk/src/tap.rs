@@ -72,6 +72,7 @@ impl Tap {
         let queues = (0..config.workers).map(|_| Ok((open_queue(name, mac)?, Counters::default())));
         let queues = queues.collect::<io::Result<_>>().map_err(failed)?;
         let interface = Interface::find(name).map_err(failed)?;
+        crate::egress::remove_stale_filter(name);
         let (name, mtu) = (spec.name().to_owned(), config.mtu.unwrap_or(crate::device::DEFAULT_MTU));
         Ok(Self {
             info: PortInfo { name, mac: mac.0, mtu, queues: config.workers, promiscuous: true },

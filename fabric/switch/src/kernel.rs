@@ -1,13 +1,12 @@
 //! The program that the kernel runs on ports of `net_af_xdp`.
 
-use std::sync::atomic::AtomicU64;
-
 use fabric_dataplane::io::PortId;
+use fabric_dataplane::packet::udp;
 use fabric_dpdk::{KernelError, KernelProgram, PortSpec, Ports, TrafficCounters};
 use node_part::retries::Retries;
 
 use crate::config::{Config, KernelPath};
-use crate::external;
+use crate::external::kernel::RuleMap;
 use crate::path::StartError;
 use crate::pins::Pinned;
 
@@ -16,7 +15,7 @@ pub(crate) struct Kernel {
     program: KernelProgram,
     pub(crate) traffic: TrafficCounters,
     /// The rules of external functions.
-    pub(crate) rules: &'static [AtomicU64],
+    pub(crate) rules: RuleMap,
     /// Whether the configuration requires the XDP program (`kernel_path = "require"`).
     is_required: bool,
     /// Interfaces that took no redirected frames when they were last checked.
@@ -63,8 +62,9 @@ impl Kernel {
         pins: &Pinned,
         config: &Config,
     ) -> Result<Self, KernelError> {
-        let (traffic, rules) = (program.traffic()?, program.memory("rules")?);
-        external::kernel::write(rules, config.functions.iter().map(|function| &function.policy));
+        let traffic = program.traffic()?;
+        let rules = RuleMap { words: program.memory("rules")?, protocol: udp::PROTOCOL, fixed: Vec::new() };
+        rules.write(config.functions.iter().map(|function| &function.policy));
         let is_required = config.kernel_path == KernelPath::Require;
         let mut kernel = Self {
             program,

@@ -13,6 +13,7 @@
 //! | [`programs`] | runs `ip` and `nft` |
 //! | `rights` | the capabilities and drop-ins of the service, for `check` |
 //! | `links`, `pins` | follow the links of the ports, and the stations that are bound to a port (feature `dpdk`) |
+//! | `egress` | the TC fast path, on which the host's TCP skips the workers (feature `dpdk`) |
 //! | `socket` | the sockets of virtual machines and external functions |
 //! | `supervisor` | opens ports again whose interfaces were created anew, and names the ports' troubles (feature `dpdk`) |
 //! | [`status`] | workers, ports and functions for the status |
@@ -20,6 +21,8 @@
 
 pub mod clock;
 pub mod config;
+#[cfg(feature = "dpdk")]
+mod egress;
 pub mod external;
 #[cfg(feature = "dpdk")]
 mod host;
@@ -92,6 +95,12 @@ pub trait Functions: Send + Sync {
 
     /// Returns the addresses whose TCP connections and fragments the host's kernel answers.
     fn host_addresses(&self) -> Vec<Ipv4Addr> {
+        Vec::new()
+    }
+
+    /// Returns the TCP ports at which the functions must see the host's own packets. Other TCP from the node's address may skip
+    /// the workers. Called once.
+    fn host_tcp_ports(&self) -> Vec<u16> {
         Vec::new()
     }
 

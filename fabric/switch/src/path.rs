@@ -9,7 +9,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ use fabric_dpdk::{
     PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore, probe,
 };
 
+use crate::egress::{self, Egress};
+use crate::external::kernel::RuleMap;
 use crate::host::Host;
 use crate::pins::Pins;
 use crate::programs::IpError;
@@ -72,9 +74,11 @@ pub struct Switch {
     pub(crate) ports: Ports,
     /// What the kernel handles itself.
     pub(crate) traffic: Option<TrafficCounters>,
+    /// The frames that the TC program of the host interface has sent.
+    pub(crate) egress_traffic: Option<TrafficCounters>,
     /// Name and device of each port, by id.
     pub(crate) names: Vec<(String, PortSpec)>,
-    /// The weaknesses of the NICs, for the status.
+    /// The weaknesses of the NICs and the kernel, for the status.
     pub(crate) notes: Vec<String>,
     pub(crate) stations: Arc<Stations>,
     /// Set to have the first worker announce the node's addresses.
@@ -82,7 +86,7 @@ pub struct Switch {
     pub(crate) workers: Vec<RunningWorker>,
     pub(crate) counters: Vec<CounterSet>,
     chain: Option<Arc<Chain<Packet>>>,
-    kernel_rules: &'static [AtomicU64],
+    kernel_rules: Vec<RuleMap>,
     pool: Mempool,
     /// Wakes the first worker, if it sleeps until a packet comes.
     doorbell: Option<Doorbell>,
@@ -116,11 +120,16 @@ impl Switch {
         let mut opening = PortsConfig::new(specs, config.cores.len() as u16, pool);
         opening.mtu = Some(config.mtu);
         let (ports, ios) = Ports::open(eal, &opening)?;
-        let stations = Arc::new(Stations::new(StationsConfig {
-            capacity: config.stations,
-            aging: config.station_age,
-            seed: RandomState::new().hash_one(0),
-        }));
+        let mut notes = nic_notes(&ports, &names, &config.cores);
+        let table = stations_config(&config);
+        let egress = Egress::start(&config, &names, &functions, table, clock).unwrap_or_else(|error| {
+            notes.push(egress::report_refusal(&error));
+            None
+        });
+        let stations = match &egress {
+            Some(egress) => Arc::clone(&egress.program.stations),
+            None => Arc::new(Stations::new(table)),
+        };
         let mut pins = Pins::new(&config, &functions);
         pins.apply(&stations)?;
         let program = functions.iter().find_map(|functions| functions.kernel_program());
@@ -134,23 +143,25 @@ impl Switch {
         let external =
             chain.iter().flat_map(|chain| &chain.functions).map(|function| function.counters.clone());
         let mut switch = Self {
-            notes: nic_notes(&ports, &names, &config.cores),
+            notes,
             clock,
             ports,
             traffic: kernel.as_ref().map(|kernel| kernel.traffic),
+            egress_traffic: egress.as_ref().map(|egress| egress.program.traffic),
             names,
             stations,
             is_announcement_due: Arc::default(),
             workers: Vec::new(),
             counters: functions.iter().flat_map(|functions| functions.counters()).chain(external).collect(),
             chain,
-            kernel_rules: kernel.as_ref().map_or(&[], |kernel| kernel.rules),
+            kernel_rules: kernel.iter().map(|kernel| kernel.rules.clone()).collect(),
             pool,
             doorbell: None,
             stop: Arc::default(),
             maintenance: None,
             supervisor: None,
         };
+        switch.kernel_rules.extend(egress.iter().map(|egress| egress.rules.clone()));
         switch.start_workers(eal, ios, &config, &functions)?;
         let stop = Arc::clone(&switch.stop);
         switch.maintenance = Some(thread::spawn(move || {
@@ -159,7 +170,7 @@ impl Switch {
                 thread::sleep(MAINTENANCE);
             }
         }));
-        switch.supervisor = Some(Supervisor::start(&switch, pins, kernel, host));
+        switch.supervisor = Some(Supervisor::start(&switch, pins, kernel, egress, host));
         Ok(switch)
     }
 
@@ -212,7 +223,7 @@ impl Switch {
         let (pool, doorbell) = (self.pool, self.doorbell.clone());
         Some(external::Workers {
             chain: self.chain.clone()?,
-            kernel_rules: self.kernel_rules,
+            kernel_rules: self.kernel_rules.clone(),
             allocate: Box::new(move || pool.allocate()),
             wake: Box::new(move || doorbell.iter().for_each(Doorbell::ring)),
         })
@@ -261,6 +272,15 @@ fn announcer(config: &Config, functions: &[Arc<dyn Functions>], is_due: Arc<Atom
         addresses.extend(vlans.into_iter().map(|vlan| (vlan, own.addr())));
     }
     Announcer::new(config.mac, addresses, config.host_port(), is_due)
+}
+
+/// Returns the settings of the MAC table, with a random seed.
+fn stations_config(config: &Config) -> StationsConfig {
+    StationsConfig {
+        capacity: config.stations,
+        aging: config.station_age,
+        seed: RandomState::new().hash_one(0),
+    }
 }
 
 fn how_to_sleep(io: &WorkerIo, idle: Idle) -> io::Result<Sleep> {

@@ -141,7 +141,8 @@ mod of_switch {
         }
 
         fn notes(&self) -> Vec<String> {
-            self.notes.clone()
+            let current = self.supervisor.as_ref().and_then(|supervisor| supervisor.problems().note);
+            self.notes.iter().cloned().chain(current).collect()
         }
 
         /// The workers run until the switch is dropped, so that clients can finish.
@@ -155,17 +156,17 @@ mod of_switch {
     }
 
     impl Switch {
-        /// Returns the counters of a port, including packets that the kernel's program has handled.
+        /// Returns the counters of a port, including packets that the kernel's programs have handled.
         fn statistics(&self, port: PortId) -> PortStatistics {
-            let counted = self.ports.statistics(port).unwrap_or_default();
-            let in_kernel = self.traffic.map(|traffic| traffic.of(port)).unwrap_or_default();
-            PortStatistics {
-                rx_packets: counted.rx_packets + in_kernel.rx_packets,
-                rx_bytes: counted.rx_bytes + in_kernel.rx_bytes,
-                tx_packets: counted.tx_packets + in_kernel.tx_packets,
-                tx_bytes: counted.tx_bytes + in_kernel.tx_bytes,
-                ..counted
+            let mut counted = self.ports.statistics(port).unwrap_or_default();
+            for traffic in self.traffic.iter().chain(&self.egress_traffic) {
+                let in_kernel = traffic.of(port);
+                counted.rx_packets += in_kernel.rx_packets;
+                counted.rx_bytes += in_kernel.rx_bytes;
+                counted.tx_packets += in_kernel.tx_packets;
+                counted.tx_bytes += in_kernel.tx_bytes;
             }
+            counted
         }
 
         fn describe_ports(&self) -> Vec<PortStatus> {
@@ -225,6 +226,7 @@ mod of_switch {
                     metrics.gauge("smartswitch_port_inactive_members", help, &[("port", name)], idle as f64);
                 }
                 let counted = self.statistics(id);
+                let tc_bytes = self.egress_traffic.map_or(0, |traffic| traffic.of(id).tx_bytes);
                 for (counter, help, value) in [
                     ("rx_packets", "Packets received.", counted.rx_packets),
                     ("rx_bytes", "Bytes received.", counted.rx_bytes),
@@ -234,6 +236,7 @@ mod of_switch {
                     ("rx_too_long", "Packets longer than a buffer.", counted.rx_too_long),
                     ("tx_packets", "Packets sent.", counted.tx_packets),
                     ("tx_bytes", "Bytes sent.", counted.tx_bytes),
+                    ("tx_tc_bytes", "Bytes sent on the TC fast path, without a worker.", tc_bytes),
                     ("tx_errors", "Packets that the device failed to send.", counted.tx_errors),
                     ("tx_refused", "Packets dropped because the queue was full.", counted.tx_refused),
                     ("tx_foreign", "Packets dropped because they were of another pool.", counted.tx_foreign),

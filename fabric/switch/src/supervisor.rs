@@ -13,6 +13,7 @@ use fabric_dpdk::{PortProblem, PortSpec, Ports};
 use node_part::BoxError;
 use parking_lot::Mutex;
 
+use crate::egress::Egress;
 use crate::host::Host;
 use crate::kernel::Kernel;
 use crate::links::Link;
@@ -33,6 +34,8 @@ pub(crate) struct Problems {
     pub(crate) troubles: Vec<String>,
     /// Lost links, which a redundant network survives, and wrong settings of the ports' interfaces.
     pub(crate) faults: Vec<String>,
+    /// The reason why the host interface lacks its TC program. That only costs CPU time.
+    pub(crate) note: Option<String>,
 }
 
 /// The handle of the thread, which ends when this is dropped.
@@ -43,7 +46,13 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(crate) fn start(switch: &Switch, pins: Pins, kernel: Option<Kernel>, host: Option<Host>) -> Self {
+    pub(crate) fn start(
+        switch: &Switch,
+        pins: Pins,
+        kernel: Option<Kernel>,
+        egress: Option<Egress>,
+        host: Option<Host>,
+    ) -> Self {
         let ((stop, stopped), problems) = (mpsc::channel(), Arc::<Mutex<Problems>>::default());
         let (published, ports, names) = (Arc::clone(&problems), switch.ports.clone(), switch.names.clone());
         let mut watched = Watched {
@@ -52,6 +61,7 @@ impl Supervisor {
             is_announcement_due: Arc::clone(&switch.is_announcement_due),
             pins,
             kernel,
+            egress,
             host,
             without_program: vec![None; names.len()],
             cut_off: vec![(0, None); names.len()],
@@ -67,6 +77,10 @@ impl Supervisor {
                     found.troubles = watched.check();
                     wrong_settings = watched.check_vlan_tags();
                     wrong_settings.extend(watched.check_arp());
+                }
+                if let Some(egress) = &watched.egress {
+                    egress.update_time();
+                    found.note.clone_from(&egress.note);
                 }
                 found.faults.extend_from_slice(&wrong_settings);
                 published.lock().clone_from(&found);
@@ -96,6 +110,7 @@ struct Watched {
     is_announcement_due: Arc<AtomicBool>,
     pins: Pins,
     kernel: Option<Kernel>,
+    egress: Option<Egress>,
     host: Option<Host>,
     ports: Ports,
     names: Vec<(String, PortSpec)>,
@@ -199,18 +214,22 @@ impl Watched {
 
     fn close(&mut self, port: PortId) {
         self.kernel.iter_mut().for_each(|kernel| kernel.detach(port));
+        self.egress.iter().for_each(|egress| egress.program.disable_port(port));
         self.ports.close(port);
     }
 
     fn reopen(&mut self, port: PortId) -> Result<(), BoxError> {
         self.ports.reopen(port)?;
-        if self.names[usize::from(port.0)].1.is_host() {
+        let (_, device) = &self.names[usize::from(port.0)];
+        if device.is_host() {
+            self.egress.iter_mut().for_each(Egress::attach);
             return Ok(self
                 .host
                 .iter()
                 .try_for_each(Host::configure)
                 .inspect_err(|_| self.ports.close(port))?);
         }
+        self.egress.iter().for_each(|egress| egress.program.enable_port(port, device));
         let error =
             self.kernel.as_mut().and_then(|kernel| kernel.attach(&self.ports, port, &self.names).err());
         self.without_program[usize::from(port.0)] = error.map(|error| error.to_string());

@@ -33,8 +33,8 @@ pub use config::FunctionConfig;
 /// The part's access to the packet path.
 pub struct Workers {
     pub(crate) chain: Arc<Chain<Packet>>,
-    /// The map `rules` of the program in the kernel. Empty without a program.
-    pub(crate) kernel_rules: &'static [AtomicU64],
+    /// The map `rules` of each program in the kernel.
+    pub(crate) kernel_rules: Vec<kernel::RuleMap>,
     pub(crate) allocate: Box<dyn Fn() -> Option<Packet> + Send + Sync>,
     /// Wakes the worker that reads the chain's inbox.
     pub(crate) wake: Box<dyn Fn() + Send + Sync>,
@@ -169,7 +169,7 @@ impl Part for ExternalFunctions {
             policy_in(new, &function.name).unwrap_or_else(|| old.clone())
         };
         let policies: Arc<[Policy]> = chain.functions.iter().zip(&*chain.policies()).map(policy).collect();
-        kernel::write(kernel_rules, policies.iter());
+        kernel_rules.iter().for_each(|map| map.write(policies.iter()));
         chain.set_policies(policies);
         Ok(())
     }

@@ -159,6 +159,10 @@ impl Functions for PathPools {
         embedded.chain(self.tcp_addresses.iter().copied()).collect()
     }
 
+    fn host_tcp_ports(&self) -> Vec<u16> {
+        self.pools.iter().map(|state| state.pool().service_port).collect()
+    }
+
     fn kernel_program(&self) -> Option<KernelProgram> {
         self.program.lock().take()
     }
