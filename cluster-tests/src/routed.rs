@@ -45,6 +45,8 @@ pub struct RoutedRacks {
     switching: Switching,
     /// The prefix length of the nodes' addresses.
     prefix_len: u8,
+    /// The `kernel_path` of the nodes' packet paths.
+    kernel_path: &'static str,
     racks: Vec<RoutedRack>,
     router: Host,
     ground: Ground,
@@ -74,7 +76,7 @@ impl RoutedRacks {
         RACKS.iter().for_each(|rack| _ = make(&["node", "--id", &id((*rack).into())]));
         router.enter().unwrap();
         ground.is_built = true;
-        Self { nodes: BTreeMap::new(), switching, prefix_len: 24, racks, router, ground }
+        Self { nodes: BTreeMap::new(), switching, prefix_len: 24, kernel_path: "auto", racks, router, ground }
     }
 
     /// Puts the addresses of both nodes into the whole [`NETWORK`], so that each can intercept the clients of both racks. The router
@@ -94,6 +96,11 @@ impl RoutedRacks {
                 ip_batch(&self.switch(rack).namespace, &lines).unwrap();
             }
         }
+    }
+
+    /// Sets `kernel_path` in `[dataplane]` for the nodes that start from now on.
+    pub fn set_kernel_path(&mut self, kernel_path: &'static str) {
+        self.kernel_path = kernel_path;
     }
 
     /// Returns the host of a rack's node. Its `address` is the node's.
@@ -176,11 +183,13 @@ impl RoutedRacks {
         };
         format!(
             "{node}address = \"{}/{}\"\ngateway = \"{}\"\n\
-             [dataplane]\ncores = [{}]\nhuge_pages = \"never\"\nmemory_mib = 128\nhost_interface = \"ss0\"\n{}",
+             [dataplane]\ncores = [{}]\nhuge_pages = \"never\"\nmemory_mib = 128\nhost_interface = \"ss0\"\n\
+             kernel_path = \"{}\"\n{}",
             address(rack, NODE),
             self.prefix_len,
             address(rack, ROUTER),
             rack - 1,
+            self.kernel_path,
             ports().enumerate().map(port).collect::<String>(),
         )
     }

@@ -17,9 +17,13 @@ use crate::reader;
 use crate::report::{Report, Sample};
 
 const FILE_MIB: u64 = 64;
-const SWITCHES: [(&str, Switching); 2] = [
-    ("Linux bridge, with both ends", Switching::Bridge),
-    ("packet path, with both ends", Switching::Dpdk(Driver::AfXdp)),
+/// The unit of the times in `/proc/stat`.
+const TICK_MS: u64 = 10;
+/// The name of each switch in the report, its kind, and its `kernel_path`.
+const SWITCHES: [(&str, Switching, &str); 3] = [
+    ("Linux bridge, with both ends", Switching::Bridge, "auto"),
+    ("packet path, with both ends", Switching::Dpdk(Driver::AfXdp), "auto"),
+    ("packet path, workers only, with both ends", Switching::Dpdk(Driver::AfXdp), "never"),
 ];
 
 /// Transfers `mib` in each direction and round.
@@ -30,8 +34,9 @@ pub(crate) fn measure(files: &Path, mib: u64, rounds: usize, report: &mut Report
         "[content]\nlisten = \"0.0.0.0:9340\"\nclients = [\"{NETWORK}\"]\nmemory = \"256MiB\"\n\
          [[origin]]\nname = \"files\"\npath = {files:?}\n"
     );
-    let run = |(program, switching)| {
+    let run = |(program, switching, kernel_path)| {
         let mut racks = RoutedRacks::build(switching);
+        racks.set_kernel_path(kernel_path);
         racks.start(1, &sections);
         let (switch, client, other) = (racks.switch(1), racks.host(1, 1), racks.host(1, 2));
         if switching == Switching::Bridge {
@@ -42,10 +47,12 @@ pub(crate) fn measure(files: &Path, mib: u64, rounds: usize, report: &mut Report
         wait::until("the file", PATIENCE, || read(&paths[..1]).ok()).map_err(io::Error::other)?;
         // A veth runs the receiver's TCP stack in the sender's system calls or in ksoftirqd, so only the sum is comparable.
         let processes = [vec![racks.process(1).id(), process::id()], softirq_threads()?].concat();
+        let of_processes = || Ok(processes.iter().copied().filter_map(cpu_time::of).sum());
         for _ in 0..rounds {
-            report.add("a switch sends", program, sample(&processes, || read(&paths))?);
-            report.add("a switch receives", program, sample(&processes, || stream(client, switch, mib))?);
-            report.add("a switch forwards", program, sample(&processes, || stream(other, client, mib))?);
+            report.add("a switch sends", program, sample(of_processes, || read(&paths))?);
+            report.add("a switch sends, whole machine", program, sample(machine_cpu_time, || read(&paths))?);
+            report.add("a switch receives", program, sample(of_processes, || stream(client, switch, mib))?);
+            report.add("a switch forwards", program, sample(of_processes, || stream(other, client, mib))?);
         }
         Ok(())
     };
@@ -54,15 +61,28 @@ pub(crate) fn measure(files: &Path, mib: u64, rounds: usize, report: &mut Report
     thread::scope(|scope| scope.spawn(both).join()).map_err(|_| io::Error::other("the racks have failed"))?
 }
 
-/// Measures the speed of a `transfer`, which returns its bytes, and the CPU time of `processes`.
-fn sample(processes: &[u32], transfer: impl FnOnce() -> io::Result<u64>) -> io::Result<Sample> {
-    let cpu_s = || processes.iter().copied().filter_map(cpu_time::of).sum::<Duration>().as_secs_f64();
-    let (before, begun) = (cpu_s(), Instant::now());
+/// Measures the speed of a `transfer`, which returns its bytes, and the growth of `cpu_time`.
+fn sample(
+    cpu_time: impl Fn() -> io::Result<Duration>,
+    transfer: impl FnOnce() -> io::Result<u64>,
+) -> io::Result<Sample> {
+    let before = cpu_time()?;
+    let begun = Instant::now();
     let gb = transfer()? as f64 / 1e9;
     Ok(Sample {
         gb_per_s: gb / begun.elapsed().as_secs_f64(),
-        cpu_s_per_gb: Some((cpu_s() - before).max(0.0) / gb),
+        cpu_s_per_gb: Some(cpu_time()?.saturating_sub(before).as_secs_f64() / gb),
     })
+}
+
+/// Returns the time for which all CPUs of the machine have been busy.
+fn machine_cpu_time() -> io::Result<Duration> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let ticks: Vec<u64> = stat.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
+    let [user, nice, system, _idle, _iowait, irq, softirq, ..] = ticks[..] else {
+        return Err(io::Error::other("/proc/stat does not begin with the times of all CPUs"));
+    };
+    Ok(Duration::from_millis((user + nice + system + irq + softirq) * TICK_MS))
 }
 
 /// Sends `mib` over one TCP connection, and returns the bytes that have arrived.
