@@ -32,6 +32,12 @@ impl<S> Rounds<S> {
         Spread::of(self.0.iter().filter_map(ratio))
     }
 
+    /// The spread of a figure, less that of `base` in the same round.
+    pub fn above(&self, base: &Self, figure: impl Fn(&S) -> f64) -> Option<Spread> {
+        let difference = |(round, sample)| Some(figure(sample) - figure(base.0.get(round)?));
+        Spread::of(self.0.iter().filter_map(difference))
+    }
+
     /// The sum of a count over all rounds.
     pub fn sum(&self, count: impl Fn(&S) -> u64) -> u64 {
         self.0.values().map(count).sum()

@@ -30,7 +30,10 @@ pub use order::Order;
 pub use prefill::prefill;
 pub use zipf::Zipf;
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+/// With this address in a [`Target`], each UDP socket sends to itself, and takes its request as the reply. That measures the client alone.
+pub const OWN_SOCKET: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0);
 
 /// The transport of requests and replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

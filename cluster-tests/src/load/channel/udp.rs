@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use super::{UnderWay, unexpected};
+use crate::load::OWN_SOCKET;
 
 /// Request id, sequence number, datagram count, reserved: each 16 bits.
 const FRAME: usize = 8;
@@ -14,6 +15,8 @@ const SLOTS: usize = 1 << 10;
 
 pub(in crate::load) struct Udp {
     socket: UdpSocket,
+    /// The text with which each reply has to begin.
+    reply_start: &'static [u8],
     datagram: Vec<u8>,
     slots: Vec<Option<Slot>>,
     free: Vec<u16>,
@@ -32,12 +35,18 @@ struct Slot {
 impl Udp {
     pub(super) fn open(to: SocketAddrV4) -> io::Result<Self> {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
-        socket.connect(to)?;
+        let reply_start: &[u8] = if to == OWN_SOCKET {
+            socket.connect((*to.ip(), socket.local_addr()?.port()))?;
+            b"get "
+        } else {
+            socket.connect(to)?;
+            b"VALUE "
+        };
         socket.set_nonblocking(true)?;
         let reference = socket2::SockRef::from(&socket);
         reference.set_recv_buffer_size(4 << 20)?;
         let free = (0..SLOTS as u16).rev().collect();
-        Ok(Self { socket, datagram: Vec::new(), slots: vec![None; SLOTS], free, sent: 0 })
+        Ok(Self { socket, reply_start, datagram: Vec::new(), slots: vec![None; SLOTS], free, sent: 0 })
     }
 
     pub(super) fn send(&mut self, request: &str, under_way: UnderWay) -> io::Result<bool> {
@@ -70,7 +79,7 @@ impl Udp {
             let Some(frame) = reply.first_chunk::<FRAME>() else { continue };
             let (id, sequence, total) = (be16(frame, 0), be16(frame, 2), be16(frame, 4));
             // The first datagram of a reply must be a value: anything else is an error or a miss.
-            if sequence == 0 && !reply[FRAME..].starts_with(b"VALUE ") {
+            if sequence == 0 && !reply[FRAME..].starts_with(self.reply_start) {
                 let start = String::from_utf8_lossy(&reply[FRAME..len.min(FRAME + 60)]).into_owned();
                 return Err(unexpected(format!("expected a value, got {start:?}")));
             }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::SocketAddrV4;
 
 use cluster_tests::RackError;
-use cluster_tests::load::{Target, Transport};
+use cluster_tests::load::{OWN_SOCKET, Target, Transport};
 use cluster_tests::rack::{MEMCACHED_PORT, Rack, SwitchProgram};
 use serde::{Serialize, Serializer};
 
@@ -13,6 +13,8 @@ use super::{OUTSTANDING, twemproxy};
 /// One way from the client to the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Arm {
+    /// The client sends to its own UDP socket. No server or switch can answer faster.
+    OwnSocket,
     /// The client chooses the server, over UDP.
     DirectUdp,
     /// The client chooses the server, over TCP.
@@ -41,7 +43,7 @@ impl Arm {
         &[Arm::DirectUdp, Arm::DirectTcp, Arm::Twemproxy, Arm::TwemproxySingle],
         &[Arm::Switch],
         &[Arm::SwitchWorker],
-        &[Arm::SwitchCached],
+        &[Arm::SwitchCached, Arm::OwnSocket],
         &[Arm::SwitchCachedWorker],
         &[Arm::SwitchPoll],
         &[Arm::SwitchCachedPoll],
@@ -58,11 +60,16 @@ impl Arm {
         };
         let builder = builder.configure(move |config| {
             (config.dataplane.idle, config.dataplane.kernel_path) = (idle, kernel_path);
-            if matches!(self, Arm::Switch | Arm::SwitchWorker | Arm::SwitchPoll) {
+            if !self.has_cache() {
                 config.pool[0].cache = "0".to_owned();
             }
         });
         builder.build()
+    }
+
+    /// Whether the switch caches hot keys.
+    pub(crate) fn has_cache(self) -> bool {
+        matches!(self, Arm::SwitchCached | Arm::SwitchCachedWorker | Arm::SwitchCachedPoll)
     }
 
     /// Where requests go.
@@ -70,6 +77,7 @@ impl Arm {
         let direct =
             || rack.servers().iter().map(|server| SocketAddrV4::new(server.host.address, MEMCACHED_PORT));
         let (transport, addresses, sockets) = match self {
+            Arm::OwnSocket => (Transport::Udp, vec![OWN_SOCKET], 4),
             Arm::DirectUdp => (Transport::Udp, direct().collect(), 2),
             Arm::DirectTcp => (Transport::Tcp, direct().collect(), 4),
             Arm::Twemproxy => (Transport::Tcp, vec![twemproxy::address(rack)], OUTSTANDING / 8),
@@ -81,7 +89,7 @@ impl Arm {
 
     /// Whether it is measured under load: a worker that polls takes one core of few from the rest of the rack.
     pub(crate) fn is_under_load(self) -> bool {
-        !matches!(self, Arm::SwitchPoll | Arm::SwitchCachedPoll)
+        !matches!(self, Arm::OwnSocket | Arm::SwitchPoll | Arm::SwitchCachedPoll)
     }
 
     /// The direct way over the same transport.
@@ -116,6 +124,7 @@ impl Arm {
 impl fmt::Display for Arm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
+            Arm::OwnSocket => "the client's own socket",
             Arm::DirectUdp => "direct UDP",
             Arm::DirectTcp => "direct TCP",
             Arm::Twemproxy => "twemproxy (TCP)",

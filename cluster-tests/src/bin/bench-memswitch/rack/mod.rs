@@ -42,6 +42,8 @@ const OUTSTANDING: usize = 64;
 const LIGHT_RATE: f64 = 100.0;
 const LIGHT_KEYS: usize = 2;
 const LIGHT_SPIN: Duration = Duration::from_micros(100);
+/// The warm-up of a cache before latency is measured. At light load, a key needs some tenths of a second to become hot.
+const CACHE_WARM_UP: Duration = Duration::from_secs(1);
 /// The load under which latency is measured: below what the slowest arm can do, the same for all.
 const LOAD_RATE: f64 = 20_000.0;
 
@@ -189,6 +191,7 @@ impl<'a> Bench<'a> {
         round: usize,
     ) -> Result<Measured, Box<dyn Error>> {
         let spin = if rate == LIGHT_RATE { LIGHT_SPIN } else { Duration::ZERO };
+        let warm_up = if self.arm.has_cache() { CACHE_WARM_UP } else { warm_up };
         let run = Open { rate, poisson: true, spin, warm_up, measure, seed: round as u64 };
         let measured = self.client.run(|| load::open(&self.target, order, &run))?;
         some_replies(&measured)?;

@@ -57,6 +57,8 @@ pub(crate) struct ThroughputRow {
     pub(crate) p99_us: Spread,
     /// Processor seconds of the middle box for a million replies.
     pub(crate) box_seconds_per_million: Option<Spread>,
+    /// The CPU time of the middle box for a reply, divided by that of twemproxy in the same round.
+    pub(crate) box_cpu_of_twemproxy: Option<Spread>,
     /// The share of requests that the switch answered itself.
     pub(crate) hit_share: Option<Spread>,
     /// The paper's rate.
@@ -76,6 +78,8 @@ pub(crate) struct LatencyRow {
     pub(crate) p99_us: Spread,
     /// 99.9th percentile.
     pub(crate) p999_us: Spread,
+    /// The median less that of the client's own socket in the same round. It is measured only at light load.
+    pub(crate) above_own_socket_us: Option<Spread>,
     /// The median relative to the direct way over the same transport in the same round.
     pub(crate) of_direct: Option<Spread>,
     /// The paper's figure for the same.
@@ -91,8 +95,9 @@ pub(crate) struct LatencyRow {
 impl Samples {
     /// Medians and extremes.
     pub(crate) fn summarize(self) -> RackResults {
-        let rows =
-            self.throughput.iter().filter_map(|((arm, bytes), rounds)| throughput_row(*arm, *bytes, rounds));
+        let rows = self.throughput.iter().filter_map(|((arm, bytes), rounds)| {
+            throughput_row(*arm, *bytes, rounds, self.throughput.get(&(Arm::Twemproxy, *bytes)))
+        });
         RackResults {
             throughput: rows.collect(),
             light: latency_rows(&self.light, true),
@@ -102,7 +107,12 @@ impl Samples {
     }
 }
 
-fn throughput_row(arm: Arm, value_bytes: usize, rounds: &Rounds<Throughput>) -> Option<ThroughputRow> {
+fn throughput_row(
+    arm: Arm,
+    value_bytes: usize,
+    rounds: &Rounds<Throughput>,
+    twemproxy: Option<&Rounds<Throughput>>,
+) -> Option<ThroughputRow> {
     Some(ThroughputRow {
         arm,
         value_bytes,
@@ -111,6 +121,8 @@ fn throughput_row(arm: Arm, value_bytes: usize, rounds: &Rounds<Throughput>) -> 
         p50_us: rounds.spread(|round| round.measured.latency_us(0.5))?,
         p99_us: rounds.spread(|round| round.measured.latency_us(0.99))?,
         box_seconds_per_million: rounds.spread(|round| round.box_seconds_per_million),
+        box_cpu_of_twemproxy: twemproxy
+            .and_then(|base| rounds.relative(base, |round| round.box_seconds_per_million)),
         hit_share: rounds.spread(|round| round.hit_share),
         paper_rate: arm.paper_rate().filter(|_| value_bytes == VALUE_BYTES[0]),
     })
@@ -124,6 +136,9 @@ fn latency_rows(samples: &BTreeMap<Arm, Rounds<Measured>>, light: bool) -> Vec<L
             p90_us: rounds.spread(|round| round.latency_us(0.9))?,
             p99_us: rounds.spread(|round| round.latency_us(0.99))?,
             p999_us: rounds.spread(|round| round.latency_us(0.999))?,
+            above_own_socket_us: samples
+                .get(&Arm::OwnSocket)
+                .and_then(|own| rounds.above(own, |round| round.latency_us(0.5))),
             of_direct: samples
                 .get(&arm.direct())
                 .and_then(|direct| rounds.relative(direct, |round| round.latency_us(0.5))),
@@ -165,8 +180,18 @@ impl RackResults {
         let title = format!(
             "Throughput of the whole rack (closed loop, {OUTSTANDING} under way, Zipf 0.99, 32 B values)"
         );
-        let heads =
-            ["arm", "requests/s", "of twemproxy", "p50 us", "p99 us", "box CPU s/M", "hits", "lost", "paper"];
+        let heads = [
+            "arm",
+            "requests/s",
+            "of twemproxy",
+            "p50 us",
+            "p99 us",
+            "box CPU us",
+            "box CPU of twemproxy",
+            "hits",
+            "lost",
+            "paper",
+        ];
         let mut table = Table::new(&title, &heads);
         let of_size = |row: &&ThroughputRow| row.value_bytes == VALUE_BYTES[0];
         let twemproxy = self.throughput.iter().filter(of_size).find(|row| row.arm == Arm::Twemproxy);
@@ -179,6 +204,7 @@ impl RackResults {
                 row.p50_us.show(0),
                 row.p99_us.show(0),
                 show(row.box_seconds_per_million.as_ref(), 2),
+                show(row.box_cpu_of_twemproxy.as_ref(), 2),
                 row.hit_share
                     .as_ref()
                     .map_or("-".to_owned(), |share| format!("{:.0} %", share.median * 100.0)),
@@ -216,7 +242,19 @@ impl RackResults {
 }
 
 fn latency_table(title: &str, rows: &[LatencyRow]) -> Table {
-    let heads = ["arm", "p50", "p90", "p99", "p99.9", "p50 of direct", "paper", "replies", "lost", "late"];
+    let heads = [
+        "arm",
+        "p50",
+        "p90",
+        "p99",
+        "p99.9",
+        "p50 above own socket",
+        "p50 of direct",
+        "paper",
+        "replies",
+        "lost",
+        "late",
+    ];
     let mut table = Table::new(title, &heads);
     for row in rows {
         table.row([
@@ -225,6 +263,7 @@ fn latency_table(title: &str, rows: &[LatencyRow]) -> Table {
             row.p90_us.show(0),
             row.p99_us.show(0),
             row.p999_us.show(0),
+            show(row.above_own_socket_us.as_ref(), 0),
             show(row.of_direct.as_ref(), 2),
             row.paper_of_direct.map_or("-".to_owned(), |ratio| format!("{ratio:.2}")),
             row.replies.to_string(),
