@@ -167,7 +167,7 @@ ifeq ($(SMARTSWITCH_BIN),)
 	$(RELEASE)/bench-memswitch $(if $(JSON),--json $(JSON)) $(ONLY:%=--only %) $(ARGS)
 else
 	$(BUILD_FAST_DRIVER)
-	$(CARGO_TARGET_DIR)/fast/bench-memswitch $(if $(JSON),--json $(JSON)) $(patsubst %,--only %,$(or $(ONLY),defaults flood guests rack sizes)) $(ARGS)
+	$(CARGO_TARGET_DIR)/fast/bench-memswitch $(if $(JSON),--json $(JSON)) $(ONLY:%=--only %) $(ARGS)
 endif
 
 bench-memcached: setup-bench ## Cost and latency of a middle box for clients over TCP, beside twemproxy. JSON=FILE for scripts; PART=zipf for one part.

@@ -20,16 +20,16 @@ use fabric_dpdk::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use testpmd::macswap_mpps;
+pub use testpmd::{macswap_mpps, macswap_periods};
 
 /// The core that works. testpmd's `-l 0,1` puts its forwarding there, too.
 pub const CORE: usize = 1;
 /// As many packet buffers as testpmd gets.
 const PACKET_BUFFERS: u32 = 65_536;
 /// Rounds of a worker between two looks at the time limit.
-pub const ROUNDS: usize = 1024;
+const ROUNDS: usize = 1024;
 /// How long a worker runs before it is measured.
-pub const WARM_UP: Duration = Duration::from_millis(500);
+const WARM_UP: Duration = Duration::from_millis(500);
 
 fn pool() -> PoolConfig {
     PoolConfig { packets: PACKET_BUFFERS, ..PoolConfig::default() }
@@ -41,10 +41,7 @@ fn memory_mib() -> u32 {
 }
 
 /// Starts DPDK in this process. Port 0 receives the packets of a file over and over, port 1 swallows what is sent.
-///
-/// # Errors
-/// Those of DPDK.
-pub fn open(file: &Path) -> Result<(Eal, WorkerIo), Box<dyn Error>> {
+fn open(file: &Path) -> Result<(Eal, WorkerIo), Box<dyn Error>> {
     let input = format!("net_pcap0,rx_pcap={},infinite_rx=1", file.display());
     let specs: Vec<PortSpec> = vec![input.parse()?, "net_null0,no-rx=1".parse()?];
     let eal = Eal::init(&EalOptions { memory_mib: memory_mib(), ..EalOptions::for_ports(&specs) })?;

@@ -35,6 +35,14 @@ fn arguments(pcap: &Path, huge_pages: bool) -> Vec<String> {
 /// # Errors
 /// If testpmd is missing, ends early or prints no numbers.
 pub fn macswap_mpps(pcap: &Path, periods: usize) -> Result<f64, Box<dyn Error>> {
+    Ok(macswap_periods(pcap, periods)?.iter().sum::<f64>() / periods as f64)
+}
+
+/// Like [`macswap_mpps`], but returns the rate of each period instead of their mean.
+///
+/// # Errors
+/// If testpmd is missing, ends early or prints no numbers.
+pub fn macswap_periods(pcap: &Path, periods: usize) -> Result<Vec<f64>, Box<dyn Error>> {
     let mut child = Command::new(find_program("dpdk-testpmd")?)
         .args(arguments(pcap, free_huge_pages_mib() >= u64::from(memory_mib())))
         // It stops at the end of its input.
@@ -45,8 +53,7 @@ pub fn macswap_mpps(pcap: &Path, periods: usize) -> Result<f64, Box<dyn Error>> 
     let rates = rates(&mut child, periods);
     let _ = child.kill();
     child.wait()?;
-    let rates = rates?;
-    Ok(rates.iter().sum::<f64>() / rates.len() as f64 / 1e6)
+    Ok(rates?.iter().map(|rate| rate / 1e6).collect())
 }
 
 /// The rates of so many periods, the first left out.

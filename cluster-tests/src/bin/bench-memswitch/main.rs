@@ -2,15 +2,14 @@
 //!
 //! | section | what it measures | from the paper |
 //! |---|---|---|
-//! | `capacity` | packets each second of one core, beside testpmd's `macswap` on the same packets | "10 M requests/s" |
+//! | `capacity` | the time of one core for a redirect, a reply and a hit, beside a bare C loop and testpmd | "10 M requests/s" |
 //! | `defaults` | nanoseconds above testpmd of a node with default settings: redirects, and other traffic beside pools | |
 //! | `flood` | gets each second that one core redirects and answers in the kernel | |
 //! | `guests` | packets to a virtual machine and through a function, beside Open vSwitch | |
 //! | `rack` | throughput, latency and CPU time in a rack of namespaces | Figure 3, Table 1 |
 //! | `sizes` | latency by value size at light load, in the same rack | Figure 4 |
 //!
-//! `capacity` runs the workers' code in this program, and needs an optimized build of it. The other sections run the node's binary, or
-//! the one in `SMARTSWITCH_BIN`.
+//! All sections run the node's binary, or the one in `SMARTSWITCH_BIN`.
 //!
 //! Sections run round by round, everything once in each round, so that what disturbs the machine disturbs all alike.
 
@@ -19,19 +18,17 @@ mod defaults;
 mod flood;
 mod guests;
 mod rack;
+mod replay;
 mod report;
-mod subject;
 
 use std::error::Error;
 use std::fmt::Display;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, ValueEnum};
 use cluster_tests::bench::report::Output;
 use cluster_tests::bench::results::Run;
 
-use capacity::worker::WorkerArguments;
 use rack::Times;
 use report::Report;
 
@@ -49,19 +46,6 @@ struct Arguments {
     /// Rounds.
     #[arg(long)]
     rounds: Option<usize>,
-    #[command(subcommand)]
-    hidden: Option<Hidden>,
-}
-
-#[derive(Subcommand)]
-#[command(disable_help_subcommand = true)]
-enum Hidden {
-    /// One measurement of the capacity section.
-    #[command(hide = true)]
-    CapacityWorker(WorkerArguments),
-    /// Filters the datagrams of a capture file.
-    #[command(hide = true)]
-    Filter { file: PathBuf, seconds: f64 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -95,16 +79,8 @@ impl Plan {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let mut arguments = Arguments::parse();
-    match arguments.hidden.take() {
-        Some(Hidden::CapacityWorker(worker)) => capacity::worker::main(worker),
-        Some(Hidden::Filter { file, seconds }) => capacity::filter::work(&file, seconds),
-        None => bench(&arguments),
-    }
-}
-
-fn bench(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
-    let plan = Plan::of(arguments);
+    let arguments = Arguments::parse();
+    let plan = Plan::of(&arguments);
     let wanted = |section| arguments.only.is_empty() || arguments.only.contains(&section);
     let mut failures = Vec::new();
     let report = Report {
