@@ -284,7 +284,7 @@ impl ContentPart {
         let mut report = Report { node: self.node.to_string(), ..Report::default() };
         let outcome = match order.forgets {
             true => {
-                let _deferral = self.await_drives(|| ()).await;
+                self.await_drives().await;
                 self.purge_once(order.purge_id, &order.path).await.map(|chunks| report.done = chunks)
             }
             false => self.prefetch(&order, &mut report, &reports).await,

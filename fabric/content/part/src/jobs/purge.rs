@@ -9,7 +9,6 @@ use tokio::sync::Mutex;
 
 use crate::ContentPart;
 use crate::folder::origin;
-use crate::peer::purge_barrier::Deferral;
 
 /// The ids of the last [`MAX_PURGES`] purges that this node has executed, each with its number of chunks.
 #[derive(Default)]
@@ -48,17 +47,13 @@ impl ContentPart {
         None
     }
 
-    /// Waits until the drives have loaded their indexes, if any is loading. Drop the result after the purge. `on_deferral` is called
-    /// before the wait, as soon as requests are kept from the drives.
-    pub(super) async fn await_drives(&self, on_deferral: impl FnOnce()) -> Option<Deferral> {
-        if !self.store.is_loading() {
-            return None;
+    /// Waits until the drives have loaded their indexes, because a purge needs all of them.
+    pub(super) async fn await_drives(&self) {
+        if self.store.is_loading() {
+            tracing::info!("a purge waits until the index of each disk is loaded");
+            self.store.loaded().await;
+            self.web.forget_misses();
         }
-        let deferral = self.neighbours.purges.defer();
-        on_deferral();
-        self.store.loaded().await;
-        self.web.forget_misses();
-        Some(deferral)
     }
 
     /// Executes a purge unless that is done already, because it comes both as an order and from the log. The id 0 is always executed.

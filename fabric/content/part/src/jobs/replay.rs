@@ -91,8 +91,15 @@ impl ContentPart {
         loop {
             let is_behind = |log: JobLog| !log.purges_after(&cursor, self.node).is_empty();
             let has_purges = !cursor.failed.is_empty() || log::read(&all.borrow()).is_ok_and(is_behind);
-            let admit_requests = || _ = self.replay.caught_up.set(());
-            let deferral = if has_purges { self.await_drives(admit_requests).await } else { None };
+            let mut deferral = None;
+            if has_purges && self.store.is_loading() {
+                // Requests wait only for purges that the node has missed before its start. The command of a later purge waits itself.
+                if !self.replay.caught_up.initialized() {
+                    deferral = Some(self.neighbours.purges.defer());
+                    _ = self.replay.caught_up.set(());
+                }
+                self.await_drives().await;
+            }
             // The flag is read first, so the log is at least as recent.
             let was_current = *is_current.borrow_and_update();
             let log = log::read(&all.borrow_and_update());

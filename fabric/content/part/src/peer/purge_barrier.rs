@@ -4,7 +4,8 @@
 //! directory. Besides, each request of a peer names the last purge that the peer has executed. A node that is behind does not answer it
 //! from its cache. So a node that was cut off cannot spread a purged file again.
 //!
-//! A purge needs all drives, so it is *deferred* while one loads its index. Requests go on only for as long as no drive is in use.
+//! A purge needs all drives, so a missed one is *deferred* while a drive loads its index. Requests then go on only for as long as no drive
+//! is in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(crate) struct PurgeBarrier {
     deferrals: Arc<()>,
 }
 
-/// Stands for a purge that has to wait for a drive. It is dropped after the purge.
+/// Stands for a missed purge that has to wait for a drive. It is dropped after the purge.
 #[must_use]
 pub(crate) struct Deferral {
     _count: Arc<()>,
