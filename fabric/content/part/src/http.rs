@@ -134,6 +134,11 @@ impl Web {
         }
     }
 
+    /// Invalidates the URLs that are written while a drive loads its index, once that drive is in use.
+    pub(crate) async fn invalidate_after_load(self: Arc<Self>) {
+        self.cache.records.invalidate_after_load().await;
+    }
+
     /// Drops the results of lookups that may have missed a drive.
     pub(crate) fn forget_misses(&self) {
         self.cache.records.forget_misses();

@@ -278,6 +278,7 @@ impl ContentPart {
         tasks.spawn(folder::probe::probe_forever(self.files.watch_own()));
         tasks.spawn(Arc::clone(&self).follow_log());
         tasks.spawn(Arc::clone(&self).sweep_tables());
+        tasks.spawn(Arc::clone(&self.web).invalidate_after_load());
         if self.config.disks.len() > 1 {
             tasks.spawn(Arc::clone(&self.web).watch_drives());
         }

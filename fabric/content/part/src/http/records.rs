@@ -1,7 +1,7 @@
 //! The records of URLs and digests: in the store, and the most used ones decoded in memory.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
 
 use axum::http::HeaderMap;
@@ -81,11 +81,14 @@ pub(super) struct Records {
     expected: NameTable<Sha256>,
     /// The time of the last write to a URL through this node.
     written: NameTable<Instant>,
+    /// Whether a drive may have public records of `written` URLs, because it was loading its index at the time of the write.
+    may_have_missed_writes: AtomicBool,
 }
 
 impl Records {
     pub(super) fn new(store: Store) -> Self {
         Self {
+            may_have_missed_writes: AtomicBool::new(store.is_loading()),
             store,
             known: Cache::with_weighter(limit::scaled_len(USUAL_KNOWN), limit::scaled(KNOWN_BYTES), ByMemory),
             writing: Mutex::default(),
@@ -103,8 +106,12 @@ impl Records {
 
     /// Returns the records of a URL or of a digest, the newest first.
     pub(super) async fn all(&self, key: &Name) -> impl Iterator<Item = Arc<Record>> + use<> {
+        let is_invalid = self.may_have_missed_writes.load(Ordering::Acquire) && self.was_written(key);
         let variants = self.variants(key).await;
-        (0..variants.len()).rev().map(move |index| Arc::clone(&variants[index].1))
+        (0..variants.len()).rev().map(move |index| {
+            let record = Arc::clone(&variants[index].1);
+            if is_invalid { record.with_access(Access::Private) } else { record }
+        })
     }
 
     /// Returns the record that is the variant for a request.
@@ -248,6 +255,26 @@ impl Records {
     pub(super) async fn invalidate(&self, key: &Name) {
         self.written.insert(key.clone(), Instant::now());
         self.mark(key, Access::Private, |_| true).await;
+    }
+
+    /// Waits until the drives have loaded their indexes, and repeats the invalidations that they have missed.
+    pub(super) async fn invalidate_after_load(&self) {
+        if !self.may_have_missed_writes.load(Ordering::Acquire) {
+            return;
+        }
+        self.store.loaded().await;
+        self.forget_misses();
+        let keys: Vec<Name> = self.written.iter().map(|(key, _)| key).collect();
+        for key in &keys {
+            // The decoded records lack those of a drive that was loading.
+            self.forget(key);
+            self.mark(key, Access::Private, |_| true).await;
+        }
+        self.may_have_missed_writes.store(false, Ordering::Release);
+        tracing::info!(
+            urls = keys.len(),
+            "no index is loading any more; URLs that were written during the load are invalidated"
+        );
     }
 
     /// Ends the lifetime of a record, so that the next request revalidates it.
