@@ -28,6 +28,7 @@ mod downloads;
 mod jobs;
 mod leaks;
 mod lifetimes;
+mod loading;
 mod memory;
 mod outages;
 mod pages;

@@ -3,10 +3,16 @@
 use std::fs::File;
 use std::io;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::index::{self, Condition};
 use super::{Device, Disk, FILES, file, pins};
 use crate::{OpenError, space};
+
+/// In a build with debug assertions, the index stays loading while its drive's folder has this file. Tests of whole nodes create it.
+const HOLD_FILE: &str = "smartswitch-hold-load";
+/// The polling interval for [`HOLD_FILE`].
+const HOLD_POLL: Duration = Duration::from_millis(10);
 
 /// The open file of regions.
 pub(super) struct Storage {
@@ -162,6 +168,12 @@ impl Disk {
     /// Notes that the load of the index makes progress. Fails with [`Stopped`] if the store is closing.
     fn continue_loading(&self) -> io::Result<()> {
         self.health.note_loading();
+        while cfg!(debug_assertions)
+            && self.settings.path.join(HOLD_FILE).exists()
+            && self.health.pause(HOLD_POLL)
+        {
+            self.health.note_loading();
+        }
         if self.health.pause(self.tuning.load_pause) { Ok(()) } else { Err(io::Error::other(Stopped)) }
     }
 
