@@ -137,6 +137,20 @@ fn a_station_that_moved_is_found_at_its_new_port() {
 }
 
 #[test]
+fn a_worker_follows_the_moves_that_another_worker_has_learned() {
+    let mut rig = Rig::new(3);
+    let mut other = rig.beside(Mailboxes::new(2, 8), 1, Vec::new());
+    for _ in 0..2 {
+        rig.pass(0, &frame(A, B, b""));
+        assert_eq!(other.pass(1, &frame(B, A, b""))[0].0, 0);
+        other.pass(2, &frame(A, B, b""));
+        assert_eq!(rig.pass(1, &frame(B, A, b""))[0].0, 2);
+    }
+    rig.stations.pin(0, A, PortId(0)).unwrap();
+    assert_eq!(rig.pass(1, &frame(B, A, b""))[0].0, 0);
+}
+
+#[test]
 fn a_silent_station_is_forgotten() {
     let mut rig = Rig::new(3);
     rig.pass(0, &frame(A, B, b""));
