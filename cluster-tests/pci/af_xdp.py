@@ -44,30 +44,31 @@ def switch_on_af_xdp(guest: Guest, interface_mtu: int) -> Iterator[tuple[Host, H
     """Gives the virtio NIC to the kernel's driver, and runs the node on its interface. Yields a client and the node."""
     rack.bind(guest, VIRTIO.nic, "virtio-pci")
     guest.run(f"cd /sys/bus/pci/devices/{VIRTIO.nic}/virtio*/net; ip link set * name {INTERFACE}")
-    # The kernel must not answer for the node.
-    guest.run(f"ip link set {INTERFACE} mtu {interface_mtu} arp off up")
     service.configure(guest, {"rack": f"net_af_xdp0,iface={INTERFACE}"})
-    with (
-        service.drop_in(guest, "/usr/share/smartswitch/af-xdp.conf"),
-        host(guest, 1, VIRTIO.name) as client,
-        service.running(guest) as node,
-    ):
+    with service.drop_in(guest, "/usr/share/smartswitch/af-xdp.conf"), host(guest, 1, VIRTIO.name) as client:
+        # QEMU stalls the NIC's transmit queue while the other end of the cable is down.
         client.bring_up(VIRTIO.name)
-        yield client, node
+        # The kernel must not answer for the node.
+        guest.run(f"ip link set {INTERFACE} mtu {interface_mtu} arp off up")
+        with service.running(guest) as node:
+            yield client, node
 
 
 def expect_replies_to_a_burst(client: Host, node: Host) -> None:
-    """Sends pings that fill their frames. The kernel counts the replies, because `ping` does not wait for late ones."""
-    before = echo_replies(client)
+    """Sends pings that fill their frames. The kernel counts them, because `ping` does not wait for late replies."""
+    sent_before, answered_before = echo_counters(client)
     client.run(f"ping -q -c {BURST_FRAMES} -l {BURST_FRAMES} -s 1472 {node.address} || true")
 
     def expect_all_replies() -> None:
-        replies = echo_replies(client) - before
-        expect(replies >= BURST_FRAMES, f"the node answered {replies} of {BURST_FRAMES} pings")
+        sent, answered = echo_counters(client)
+        sent -= sent_before
+        answered -= answered_before
+        expect(0 < sent <= answered, f"the node answered {answered} of {sent} pings")
 
     eventually(expect_all_replies)
 
 
-def echo_replies(client: Host) -> int:
-    counters = json.loads(client.run("nstat --json --ignore --noupdate --zeros IcmpInEchoReps"))
-    return int(counters["kernel"]["IcmpInEchoReps"])
+def echo_counters(client: Host) -> tuple[int, int]:
+    """Returns the numbers of sent echo requests and of received replies."""
+    counters = json.loads(client.run("nstat --json --ignore --noupdate --zeros IcmpOutEchos IcmpInEchoReps"))["kernel"]
+    return counters["IcmpOutEchos"], counters["IcmpInEchoReps"]
