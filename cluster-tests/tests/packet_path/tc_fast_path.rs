@@ -94,8 +94,13 @@ impl Download {
 #[test]
 fn a_whole_connection_skips_the_worker_and_is_counted_in_frames() {
     let rack = rack();
-    // Without ARP requests, the host sends only the connection's packets.
     let client = rack.client(0);
+    rack.stop_switch().unwrap();
+    // With GRO at its other end, a veth may leave the Ethernet headers out of its count.
+    run(client, &format!("ethtool -K {LINK} gro off"));
+    let sent_earlier = ["packets", "bytes"].map(|unit| (unit, sent_by_interface(&rack, "sw1", unit)));
+    rack.start_switch().unwrap();
+    // Without ARP requests, the host sends only the connection's packets.
     run(
         rack.switch_host(),
         &format!("ip neighbour replace {} lladdr {} dev ss0", client.address, client.mac),
@@ -105,14 +110,11 @@ fn a_whole_connection_skips_the_worker_and_is_counted_in_frames() {
     let to_worker = sent_by_interface(&rack, "ss0", "packets");
     assert!(Download::open(&rack).fast_bytes(&rack) > BYTES);
     assert_eq!(sent_by_interface(&rack, "ss0", "packets"), to_worker);
-    assert_counted_as_on_the_wire(&rack);
     assert!(port_counter(&rack, "ss0", "rx_bytes") > BYTES);
-}
-
-fn assert_counted_as_on_the_wire(rack: &Rack) {
-    for unit in ["packets", "bytes"] {
+    for (unit, earlier) in sent_earlier {
+        let counter = format!("tx_{unit}");
         let is_equal =
-            || port_counter(rack, "sw1", &format!("tx_{unit}")) == sent_by_interface(rack, "sw1", unit);
+            || earlier + port_counter(&rack, "sw1", &counter) == sent_by_interface(&rack, "sw1", unit);
         wait::until_true(format!("equal counts of {unit}"), IN_TIME, is_equal).unwrap();
     }
 }
