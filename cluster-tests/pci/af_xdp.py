@@ -1,6 +1,7 @@
 """A `net_af_xdp` port works on a NIC whose driver has native XDP and zero copy."""
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -37,6 +38,8 @@ def an_interface_with_jumbo_frames_opens(guest: Guest) -> None:
         mtu = guest.run(f"cat /sys/class/net/{INTERFACE}/mtu")
         expect(mtu == "1500", f"the interface has the MTU {mtu} instead of the node's")
         client.exchange(node)
+        metrics = guest.run("busybox wget -qO- http://127.0.0.1:9311/metrics")
+        expect(re.search(r'tx_tc_bytes_total\{port="rack"\} [1-9]', metrics) is not None, "the download did not take the TC fast path")
 
 
 @contextmanager

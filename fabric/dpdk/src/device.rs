@@ -1,5 +1,6 @@
 //! One opened device: attached, configured and started; stopped, closed and detached when dropped.
 
+use crate::busy_poll;
 use crate::congestion::{CopySocket, PacketSocket};
 use crate::errno::Errno;
 use crate::events::{is_unbound, packet_files};
@@ -262,6 +263,9 @@ impl Device {
                 let file = unsafe { sys::rte_eth_dev_rx_intr_ctl_q_get_fd(self.port, queue) };
                 files.extend((file >= 0).then_some(file));
             }
+        }
+        if spec.is_xdp() && spec.argument("busy_budget").is_none() {
+            self.files.iter().flatten().for_each(|socket| busy_poll::allow_wakeups(*socket));
         }
         self.prepare_for_congestion(spec);
         self.fill_info()

@@ -35,6 +35,7 @@
 //! | [`worker_io`] | [`fabric_dataplane::io::PacketIo`] over one worker's queues |
 //! | `tap` | the port to the host's kernel |
 //! | `congestion` | keeps the drivers of kernel interfaces from waiting for a slow link |
+//! | `busy_poll` | lets the sockets of `net_af_xdp` wake drivers that transmit apart from receiving |
 //! | `xdp_socket` | frees the buffers and sockets of `net_af_xdp` whose interface is gone |
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
@@ -47,6 +48,7 @@
 
 #![allow(unsafe_code)]
 
+mod busy_poll;
 pub mod clock;
 mod congestion;
 mod device;
