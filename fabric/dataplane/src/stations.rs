@@ -292,7 +292,7 @@ impl Stations {
         self.find_key(Key::new(vlan, mac.to_u64()), Second::of(now))
     }
 
-    /// Returns the earliest second in which a learned station may have been last heard, and still be found at `now`.
+    /// Returns the aging limit at `now`. A learned station has expired if its last frame came before this second.
     pub fn oldest_second(&self, now: Nanos) -> u32 {
         Second::of(now).0.saturating_sub(self.aging_seconds)
     }

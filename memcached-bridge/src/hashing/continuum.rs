@@ -17,7 +17,7 @@ struct Slot {
     owners: [MemberIndex; 2],
 }
 
-/// Points in order, and a table that has the owner of nearly each hash.
+/// The sorted points of the ring, and a lookup table that finds the server of most hashes without a search.
 #[derive(Clone, Debug)]
 pub(super) struct Continuum {
     /// The points' positions on the circle, in order.

@@ -1,4 +1,4 @@
-//! The rules for the programs in the kernel. They leave matching packets to the workers, so that none bypasses a function.
+//! The rules for the eBPF programs. They leave matching packets to the workers, so that none bypasses a function.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 

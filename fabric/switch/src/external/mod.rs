@@ -33,7 +33,7 @@ pub use config::FunctionConfig;
 /// The part's access to the packet path.
 pub struct Workers {
     pub(crate) chain: Arc<Chain<Packet>>,
-    /// The map `rules` of each program in the kernel.
+    /// The map `rules` of each eBPF program.
     pub(crate) kernel_rules: Vec<kernel::RuleMap>,
     pub(crate) allocate: Box<dyn Fn() -> Option<Packet> + Send + Sync>,
     /// Wakes the worker that reads the chain's inbox.

@@ -81,7 +81,7 @@ pub(super) struct Records {
     expected: NameTable<Sha256>,
     /// The time of the last write to a URL through this node.
     written: NameTable<Instant>,
-    /// Whether a drive may have public records of `written` URLs, because it was loading its index at the time of the write.
+    /// Whether invalidations may be outstanding. A drive misses those of the URLs in `written` while it loads its index.
     may_have_missed_writes: AtomicBool,
 }
 
