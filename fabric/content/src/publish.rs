@@ -10,9 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fabric_chunk::Stored;
-use naming::component::ComponentType;
-use naming::{Digest, Name, NameRef};
+use fabric_chunk::{Stored, object_for};
+use naming::Name;
 use node_budget::limit;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -31,16 +30,6 @@ const MAX_OBJECTS: usize = 256;
 const MAX_DELAY: Duration = Duration::from_secs(5);
 /// Names to withdraw that are remembered while the directory is away. More are withdrawn when they are asked for in vain.
 const MAX_GONE: usize = 1 << 20;
-
-/// Returns the object that stands for a chunk in the directory. `None` if the chunk stands for itself, as a first chunk and a record do.
-fn object_for(chunk: NameRef<'_>) -> Option<NameRef<'_>> {
-    let version =
-        chunk.components().enumerate().filter(|(_, part)| part.kind() == ComponentType::VERSION).last()?;
-    let object = chunk.prefix(version.0 + 1);
-    let is_first = chunk.len() == object.len() + 1
-        && chunk.components().last()?.number(ComponentType::SEGMENT) == Some(0);
-    (chunk != object && !is_first).then_some(object)
-}
 
 /// Starts the task. It ends with the returned set. `is_clean` turns true once no copy of an earlier run is known that is gone.
 pub(crate) fn start(
@@ -124,9 +113,7 @@ impl Publisher {
     /// Returns whether the directory knows the chunks now.
     async fn publish(&mut self, stored: Vec<Stored>) -> bool {
         let copy = |chunk: &Stored| match object_for(chunk.name.as_name()) {
-            Some(object) => {
-                Stored { name: object.to_name(), digest: Digest::of(object.as_bytes()), length: 0 }
-            }
+            Some(object) => Stored { name: object.to_name(), digest: None, length: 0 },
             None => chunk.clone(),
         };
         let copies: BTreeMap<Name, Stored> =
@@ -191,25 +178,6 @@ impl Publisher {
             }
             Ok(Err(error)) => tracing::debug!(%error, "copies are not withdrawn yet"),
             Err(_) => tracing::debug!("the directory did not withdraw copies in time"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_object_stands_for_all_its_chunks_but_the_first() {
-        for (chunk, object) in [
-            ("/files/a/v=1/seg=0", None),
-            ("/files/a/v=1/seg=7", Some("/files/a/v=1")),
-            ("/web/a/v=1/4-100/seg=0", Some("/web/a/v=1")),
-            ("/web/a/32=record/v=1", None),
-            ("/files/a/32=described/x", None),
-        ] {
-            let chunk: Name = chunk.parse().unwrap();
-            assert_eq!(object_for(chunk.as_name()).map(|object| object.to_string()).as_deref(), object);
         }
     }
 }

@@ -58,8 +58,8 @@ async fn main() {
 async fn write(store: &Store, count: usize) {
     let bytes: Vec<u8> = (0..CHUNK).map(|index| (index * 7 + index / 251) as u8).collect();
     let chunk = Chunk::of(bytes);
-    // Copies of the chunk have its digest, so that only the disk is measured.
-    chunk.digest();
+    // Copies of the chunk have its checksums, so that only the disk is measured.
+    chunk.checksums();
     for number in 0..count {
         while number as u64 - store.status().counters.written >= WAITING {
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -9,9 +9,8 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use naming::{Name, NameRef};
 
-use crate::disk::{Disk, Job, Running, Tuning, Wrap};
+use crate::disk::{Disk, Integrity, Job, Running, Tuning, Wrap};
 use crate::drives::{Drives, RETRY};
-use crate::hashing::hash_beside;
 use crate::late::Late;
 use crate::memory::Memory;
 use crate::policy::{History, Key, PASSING_PERCENT, Use};
@@ -225,10 +224,8 @@ impl Store {
     /// Keeps a chunk. Never waits. If the disk is behind or bypassed, the chunk is counted, and in memory only until the disk has
     /// caught up.
     pub fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
-        if keep == Keep::Disk && !self.0.drives.is_empty() && !chunk.has_digest() {
-            // The disk's single writer would otherwise do it.
-            let chunk = chunk.clone();
-            hash_beside(chunk.bytes.len(), move || _ = chunk.digest());
+        if keep == Keep::Disk && !self.0.drives.is_empty() {
+            Integrity::prepare(name.as_name(), &chunk);
         }
         let fits = chunk.bytes.len() <= MAX_CHUNK;
         let key = Key::of(name.as_name());
@@ -439,7 +436,7 @@ impl Store {
 
     /// Finishes writes, and unlocks the folders for the node's new process. New chunks stay in memory from now on.
     ///
-    /// The chunks on disk remain readable, and each is checked against its digest. A drive is bypassed from the first chunk that the
+    /// The chunks on disk remain readable, and each is verified as a whole. A drive is bypassed from the first chunk that the
     /// new process has overwritten.
     pub async fn hand_over(&self) {
         join_all(self.0.drives.0.iter().map(Running::hand_over)).await;

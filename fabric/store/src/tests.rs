@@ -3,6 +3,7 @@
 mod cost;
 mod damage;
 mod drives;
+mod integrity;
 mod loading;
 mod pressure;
 mod small;
@@ -329,7 +330,7 @@ async fn content_and_what_is_published_survive_a_restart() {
     let stored = store.unpublished(4).await;
     let names: Vec<Name> = stored.iter().map(|stored| stored.name.clone()).collect();
     assert_eq!(names, (0..4).map(name).collect::<Vec<_>>());
-    assert_eq!((stored[0].digest, stored[0].length as usize), (chunk(0).digest(), CHUNK));
+    assert_eq!((stored[0].digest, stored[0].length as usize), (Some(chunk(0).digest()), CHUNK));
     store.mark_published(&names).await;
 
     let refused = Store::open(settings(folder.path())).await.err().unwrap();

@@ -50,7 +50,7 @@ impl Fifo {
 }
 
 fn stored(name: &Name) -> Stored {
-    Stored { name: name.clone(), digest: *DIGEST, length: 0 }
+    Stored { name: name.clone(), digest: Some(*DIGEST), length: 0 }
 }
 
 impl Disk {

@@ -1,7 +1,7 @@
 //! The index: which chunk is where, and which is not published yet. In RocksDB, see [`row`](super::row).
 //!
 //! Writes are not synced one by one. A killed process loses none. After a power failure the last rows may be missing
-//! or wrong, and digests reveal that.
+//! or wrong, and their hashes reveal that.
 
 use std::fs;
 use std::io;
@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use fabric_chunk::PageChecksums;
 use naming::{Name, NameRef};
 use node_budget::limit;
 use parking_lot::{Mutex, MutexGuard};
@@ -17,12 +18,12 @@ use rocksdb::{
     LruCacheOptions, Options, PrefixRange, ReadOptions, WriteBatch, properties,
 };
 
-use super::checksums::Checksums;
+use super::integrity::is_paged;
 use super::row::{
     CHECKSUMS, CONTENT, Content, PIN, PROBE, PUBLICATION, RegionId, Row, SCRUBBER, STORE, Scrubbed,
     UNPUBLISHED, name_key, named, place,
 };
-use crate::{Stored, space};
+use crate::{Chunk, Stored, space};
 
 /// Memory for rows before they are written to a file. Also decides how long the write-ahead log becomes.
 const WRITE_BUFFER: usize = 4 << 20;
@@ -242,18 +243,19 @@ impl Index {
     }
 
     /// Returns the checksums of a chunk's pages, if it has any.
-    pub(super) fn checksums(&self, row: &Row) -> io::Result<Option<Checksums>> {
-        if !Checksums::are_kept_for(row.length) {
+    pub(super) fn checksums(&self, row: &Row) -> io::Result<Option<PageChecksums>> {
+        if !is_paged(row.length as usize) {
             return Ok(None);
         }
-        Ok(self.db()?.get(row.key(CHECKSUMS)).map_err(io::Error::other)?.map(Checksums))
+        let stored = self.db()?.get(row.key(CHECKSUMS)).map_err(io::Error::other)?;
+        Ok(stored.map(|bytes| PageChecksums(bytes.into())))
     }
 
     /// Adds chunks whose bytes are on disk. A chunk that was published, and `stays` where it was, need not be published
     /// again. Returns the former places of these chunks.
     pub(super) fn add(
         &self,
-        chunks: &[(Name, Row, Option<Checksums>)],
+        chunks: &[(Name, Row, Chunk)],
         stays: impl Fn(RegionId) -> bool,
     ) -> io::Result<Vec<Row>> {
         let db = self.db()?;
@@ -261,11 +263,11 @@ impl Index {
         let mut batch = WriteBatch::default();
         let mut former = Vec::new();
         let mut to_publish = Vec::new();
-        for (name, row, _) in chunks {
+        for (name, row, chunk) in chunks {
             let mut is_published = false;
             if let Some(old) = row_of(&db, name.as_name())? {
                 let unpublished = db.get_pinned(old.key(UNPUBLISHED)).map_err(io::Error::other)?.is_some();
-                is_published = !unpublished && old.digest == row.digest && stays(old.region);
+                is_published = !unpublished && old.integrity.describes(chunk) && stays(old.region);
                 forget(&mut batch, old.region, old.offset, old.length);
                 former.push(old);
             }
@@ -278,9 +280,9 @@ impl Index {
         for (name, row, _) in chunks {
             batch.put(row.key(CONTENT), row.content(name.as_name()));
         }
-        for (_, row, checksums) in chunks {
-            if let Some(Checksums(checksums)) = checksums {
-                batch.put(row.key(CHECKSUMS), checksums);
+        for (_, row, chunk) in chunks {
+            if is_paged(chunk.bytes.len()) {
+                batch.put(row.key(CHECKSUMS), &chunk.checksums().0);
             }
         }
         for (name, row) in to_publish {
@@ -351,7 +353,7 @@ impl Index {
             let name = NameRef::from_bytes(&name).unwrap_or_default();
             match row_of(&db, name)? {
                 Some(row) if *key == row.key(UNPUBLISHED) => {
-                    stored.push(Stored { name: name.to_name(), digest: row.digest, length: row.length });
+                    stored.push(row.describe(name));
                 }
                 _ => void.delete(key),
             }
@@ -419,7 +421,7 @@ impl Index {
         for item in rows(&db, options).take(limit) {
             let (key, value) = item?;
             if let Some((name, row)) = NameRef::from_bytes(&key[1..]).ok().zip(Row::from_bytes(&value)) {
-                stored.push(Stored { name: name.to_name(), digest: row.digest, length: row.length });
+                stored.push(row.describe(name));
             }
         }
         Ok(stored)
@@ -519,8 +521,7 @@ fn row_of(db: &DB, name: NameRef<'_>) -> io::Result<Option<Row>> {
 
 /// Deletes the rows of a place.
 fn forget(batch: &mut WriteBatch, region: RegionId, offset: u32, length: u32) {
-    for kind in [CONTENT, UNPUBLISHED].into_iter().chain(Checksums::are_kept_for(length).then_some(CHECKSUMS))
-    {
+    for kind in [CONTENT, UNPUBLISHED].into_iter().chain(is_paged(length as usize).then_some(CHECKSUMS)) {
         batch.delete(place(kind, region.sequence, offset));
     }
 }

@@ -4,11 +4,12 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use fabric_chunk::PageChecksums;
 use fabric_chunk::pages::{self, Pages};
 use naming::{Name, NameRef};
 
 use super::buffer::BLOCK;
-use super::checksums::Checksums;
+use super::integrity::whole_pages;
 use super::row::Row;
 use super::{Change, Disk, file};
 use crate::{Chunk, Excerpt, MAX_CHUNK};
@@ -37,7 +38,7 @@ impl Disk {
         if ![range.start, range.end, chunk_len, MAX_CHUNK].is_sorted() {
             return Ok(None);
         }
-        let pages = Checksums::pages(&row, range);
+        let pages = whole_pages(range, chunk_len);
         let start = row.offset as usize + pages.start;
         let read = (start % BLOCK + pages.len()).next_multiple_of(BLOCK);
         // The pages of a zeroed vector would fault again for each range.
@@ -45,7 +46,7 @@ impl Disk {
         let from = self.offset(row.region.slot, (start - start % BLOCK) as u64);
         let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
         let bytes = &buffer.as_ref()[start % BLOCK..][..pages.len()];
-        if result.is_err() || !checksums.verify(&row, pages.start, bytes) {
+        if result.is_err() || !row.integrity.verify_pages(&checksums, pages.start, bytes) {
             return Ok(None);
         }
         self.health.note_progress();
@@ -55,8 +56,8 @@ impl Disk {
         }))
     }
 
-    /// Returns the checksums of a chunk. They are too weak once another process may have reused its place, so the digest decides then.
-    fn checksums(&self, row: &Row) -> io::Result<Option<Checksums>> {
+    /// Returns the page checksums of a chunk. Once another process may have reused its place, a chunk is only verified as a whole.
+    fn checksums(&self, row: &Row) -> io::Result<Option<PageChecksums>> {
         if self.is_read_only() { Ok(None) } else { self.index.checksums(row) }
     }
 
@@ -75,12 +76,12 @@ impl Disk {
     }
 
     /// Reads a chunk from its place. The caller holds the region. A chunk that is damaged or cannot be read is removed,
-    /// so that nobody fails on it again. The digest decides unless the `checksums` match.
+    /// so that nobody fails on it again. The row's strongest hash decides unless the `checksums` match.
     pub(super) fn read_checked(
         &self,
         name: NameRef<'_>,
         row: &Row,
-        checksums: Option<Checksums>,
+        checksums: Option<PageChecksums>,
     ) -> io::Result<Option<Chunk>> {
         let (start, length) = (row.offset as usize, row.length as usize);
         let skipped = start % BLOCK;
@@ -91,14 +92,19 @@ impl Disk {
             let from = self.offset(row.region.slot, (start - skipped) as u64);
             let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
             let range = skipped..skipped + length;
-            let is_intact =
-                |bytes| checksums.is_some_and(|sums| sums.verify(row, 0, bytes)) || row.digest.matches(bytes);
+            let is_intact = |bytes| {
+                checksums.is_some_and(|sums| row.integrity.verify_pages(&sums, 0, bytes))
+                    || row.integrity.verify(bytes)
+            };
             if result.is_ok() && is_intact(&buffer.as_ref()[range.clone()]) {
                 let bytes = match pages::LENGTHS.contains(&length) {
                     true => buffer.freeze(range),
                     false => Bytes::copy_from_slice(&buffer.as_ref()[range]),
                 };
-                return Ok(Some(Chunk::checked(bytes, row.digest)));
+                return Ok(Some(match row.integrity.digest() {
+                    Some(digest) => Chunk::checked(bytes, digest),
+                    None => Chunk::of(bytes),
+                }));
             }
             // A file that was truncated is no reason to bypass the disk.
             if let Err(problem) = result

@@ -2,9 +2,9 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `n`, name | region, offset, length, digest: a [`Row`] |
+//! | `n`, name | region, offset, length, hashes: a [`Row`] |
 //! | `c`, place | slot, length, name: the content of a region in order, valid while the name's row has this place |
-//! | `h`, place | the [checksums](super::checksums) of the pages; chunks of releases up to 0.3.0 have none |
+//! | `h`, place | the [checksums](fabric_chunk::PageChecksums) of the pages; chunks of releases up to 0.3.0 have none |
 //! | `u`, place | name: not published yet |
 //! | `k`, prefix | bytes, time: the chunks below the prefix are pinned until then |
 //! | `m` | the name under which the chunks without a `u` row were published |
@@ -13,8 +13,18 @@
 //! | `p` | nothing: probes write it |
 //!
 //! A place is the region's sequence and the offset.
+//!
+//! | version of an `n` row | its [hashes](Integrity) | their length |
+//! |---|---|---|
+//! | 1 | digest | 32 |
+//! | 2 | the byte 2, checksum, optional digest | 17 or 49 |
+//!
+//! Releases up to 0.5.0 accept only the length of version 1. They take any other chunk for missing, and fetch it again.
 
+use fabric_chunk::{Checksum, Stored};
 use naming::{Digest, Name, NameRef};
+
+use super::Integrity;
 
 /// A region as it was filled once. When its slot is used again, the sequence is another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -32,7 +42,7 @@ pub(crate) struct Row {
     /// The first byte of the chunk in its region.
     pub(crate) offset: u32,
     pub(crate) length: u32,
-    pub(crate) digest: Digest,
+    pub(crate) integrity: Integrity,
 }
 
 /// A row of a region's content.
@@ -69,15 +79,22 @@ pub(super) fn index_bytes(name: &Name) -> u64 {
 }
 
 impl Row {
-    const LEN: usize = 4 + 8 + 4 + 4 + Digest::LEN;
+    const MAX_LEN: usize = 4 + 8 + 4 + 4 + 1 + size_of::<Checksum>() + Digest::LEN;
+    const VERSION_2: u8 = 2;
 
     pub(super) fn to_bytes(self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(Self::LEN);
+        let mut bytes = Vec::with_capacity(Self::MAX_LEN);
         bytes.extend(self.region.slot.to_be_bytes());
         bytes.extend(self.region.sequence.to_be_bytes());
         bytes.extend(self.offset.to_be_bytes());
         bytes.extend(self.length.to_be_bytes());
-        bytes.extend(self.digest.as_bytes());
+        if let Integrity::Checksum { checksum, .. } = self.integrity {
+            bytes.push(Self::VERSION_2);
+            bytes.extend(checksum.0);
+        }
+        if let Some(digest) = self.integrity.digest() {
+            bytes.extend(digest.as_bytes());
+        }
         bytes
     }
 
@@ -88,7 +105,21 @@ impl Row {
         let (offset, rest) = number(rest)?;
         let (length, rest) = number(rest)?;
         let region = RegionId { slot, sequence: u64::from_be_bytes(*sequence) };
-        Some(Self { region, offset, length, digest: Digest::from_bytes(rest.try_into().ok()?) })
+        Some(Self { region, offset, length, integrity: Self::read_hashes(rest)? })
+    }
+
+    fn read_hashes(bytes: &[u8]) -> Option<Integrity> {
+        if let Ok(digest) = bytes.try_into() {
+            return Some(Integrity::Digest(Digest::from_bytes(digest)));
+        }
+        let (checksum, rest) = bytes.strip_prefix(&[Self::VERSION_2])?.split_first_chunk()?;
+        let digest = if rest.is_empty() { None } else { Some(Digest::from_bytes(rest.try_into().ok()?)) };
+        Some(Integrity::Checksum { checksum: Checksum(*checksum), digest })
+    }
+
+    /// Describes the chunk for users of the store.
+    pub(super) fn describe(&self, name: NameRef<'_>) -> Stored {
+        Stored { name: name.to_name(), digest: self.integrity.digest(), length: self.length }
     }
 
     /// Returns the key of a row of `kind` for this place.
@@ -163,11 +194,20 @@ mod tests {
 
     use super::*;
 
+    fn integrity() -> impl Strategy<Value = Integrity> {
+        let digest = || any::<[u8; 32]>().prop_map(Digest::from_bytes);
+        let version_2 = (any::<[u8; 16]>().prop_map(Checksum), proptest::option::of(digest()));
+        prop_oneof![
+            digest().prop_map(Integrity::Digest),
+            version_2.prop_map(|(checksum, digest)| Integrity::Checksum { checksum, digest }),
+        ]
+    }
+
     proptest! {
         #[test]
-        fn rows_come_back(slot: u32, sequence: u64, offset: u32, length: u32, digest: [u8; 32]) {
+        fn rows_come_back(slot: u32, sequence: u64, offset: u32, length: u32, integrity in integrity()) {
             let region = RegionId { slot, sequence };
-            let row = Row { region, offset, length, digest: Digest::from_bytes(digest) };
+            let row = Row { region, offset, length, integrity };
             prop_assert_eq!(Row::from_bytes(&row.to_bytes()), Some(row));
             let name: Name = "/files/origin/a/v=1/seg=0".parse().unwrap();
             let content = Content::from_bytes(&row.key(CONTENT), &row.content(name.as_name())).unwrap();
@@ -179,7 +219,7 @@ mod tests {
         fn damaged_rows_are_no_rows(key: Vec<u8>, value: Vec<u8>) {
             _ = Content::from_bytes(&key, &value);
             prop_assert!(Scrubbed::from_bytes(&value).is_none_or(|scrubbed| scrubbed.to_bytes() == value));
-            prop_assert_eq!(Row::from_bytes(&value).is_some(), value.len() == Row::LEN);
+            prop_assert!(Row::from_bytes(&value).is_none_or(|row| row.to_bytes() == value));
         }
     }
 }

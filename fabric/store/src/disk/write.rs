@@ -1,7 +1,7 @@
 //! The writer: appends chunks to the open region, one after the other.
 //!
 //! A row is added when its bytes are written. A region is synced when it is full. So a power failure can damage the
-//! last region, and digests reveal that.
+//! last region, and the rows' hashes reveal that.
 //!
 //! A write ends with a whole block. The next write begins with that block again, so small chunks waste no space.
 
@@ -11,10 +11,9 @@ use naming::Name;
 use node_budget::limit;
 
 use super::buffer::{BLOCK, Buffer};
-use super::checksums::Checksums;
 use super::queue::Taken;
 use super::row::{RegionId, Row, index_bytes};
-use super::{Change, Disk, Why, file};
+use super::{Change, Disk, Integrity, Why, file};
 use crate::{Chunk, MAX_CHUNK, space};
 
 /// Returns the bytes that are written at once, if as many wait.
@@ -39,7 +38,7 @@ struct Writer<'a> {
     /// What is written next, with the rows for it.
     buffer: Buffer,
     filled: usize,
-    rows: Vec<(Name, Row, Option<Checksums>)>,
+    rows: Vec<(Name, Row, Chunk)>,
     /// Chunks that were taken from the queue, and are not on disk.
     left: u64,
 }
@@ -86,10 +85,16 @@ impl Writer<'_> {
 
     fn is_needed(&self, name: &Name, chunk: &Chunk, why: Why) -> io::Result<bool> {
         let Disk { index, regions, counting, .. } = self.disk;
-        let operation = self.disk.health.start("reading the index", self.disk.tuning.write_limit);
+        let operation = self.disk.health.start("looking for a chunk", self.disk.tuning.write_limit);
         let row = index.get(name.as_name())?;
+        let is_there = match row.filter(|row| regions.stays(row.region) && row.integrity.describes(chunk)) {
+            // The stored bytes may be wrong ones from a peer, with the same checksum.
+            Some(row) if why == Why::New && row.integrity.digest().is_none() => {
+                self.disk.read(name.as_name())?.as_ref() == Some(chunk)
+            }
+            row => row.is_some(),
+        };
         drop(operation);
-        let is_there = row.is_some_and(|row| row.digest == chunk.digest() && regions.stays(row.region));
         match why {
             Why::New if is_there => counting.equal.add(1),
             Why::Hot if is_there => counting.rescued.add(1),
@@ -116,8 +121,9 @@ impl Writer<'_> {
         self.buffer.as_mut_slice()[self.filled..][..length].copy_from_slice(&chunk.bytes);
         self.filled += step;
         self.index += index;
-        let row = Row { region, offset, length: length as u32, digest: chunk.digest() };
-        self.rows.push((name.clone(), row, Checksums::of(&row, &chunk.bytes)));
+        let row =
+            Row { region, offset, length: length as u32, integrity: Integrity::of(name.as_name(), chunk) };
+        self.rows.push((name.clone(), row, chunk.clone()));
         Ok(())
     }
 

@@ -451,7 +451,8 @@ impl Directory for Neighbours {
     fn publish<'a>(&'a self, copies: &'a [Stored]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {
         let copy = |stored: &Stored| Copy {
             name: stored.name.clone(),
-            digest: stored.digest,
+            // The entry of a whole object has no content, so all nodes give it the digest of its name.
+            digest: stored.digest.unwrap_or_else(|| Digest::of(stored.name.as_bytes())),
             length: stored.length.into(),
         };
         Box::pin(self.announce(copies.iter().map(copy).collect()))

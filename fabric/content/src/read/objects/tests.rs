@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use fabric_chunk::{Stored, Tier};
 use futures_util::future::BoxFuture;
-use naming::{Digest, Name, NameRef};
+use naming::{Name, NameRef};
 
 use super::*;
 
@@ -45,9 +45,8 @@ impl Store for CountingDisk {
     }
 
     fn list<'a>(&'a self, _: NameRef<'a>, _: usize) -> BoxFuture<'a, Option<Vec<Stored>>> {
-        let digest = Digest::of(b"");
         self.answer(Some(
-            self.listed.iter().map(|name| Stored { name: name.clone(), digest, length: 0 }).collect(),
+            self.listed.iter().map(|name| Stored { name: name.clone(), digest: None, length: 0 }).collect(),
         ))
     }
 
