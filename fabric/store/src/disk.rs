@@ -15,6 +15,7 @@ use crate::status::{Counting, DiskStatus};
 use crate::{DiskSettings, OpenError, Stored};
 
 mod attach;
+mod batch;
 mod buffer;
 mod care;
 mod eviction;

@@ -100,10 +100,10 @@ impl Device for Faulty {
         Ok(())
     }
 
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+    fn write_at(&self, slices: &mut [io::IoSlice<'_>], offset: u64) -> io::Result<()> {
         self.1.pass(false)?;
         self.1.writes.fetch_add(1, Ordering::SeqCst);
-        self.0.write_at(bytes, offset)
+        self.0.write_at(slices, offset)
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -7,12 +7,13 @@
 //! chunks then [end early](chunk_limit), and a hole behind them gives the space to the index.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
+use nix::sys::uio::pwritev;
 
 use super::buffer::{BLOCK, Buffer};
 use crate::{DiskSettings, OpenError, space};
@@ -32,8 +33,8 @@ const MAGIC: [u8; 16] = *b"smartswitch-sto1";
 pub(crate) trait Device: Send + Sync {
     /// Fills the buffer from the offset on.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
-    /// Writes all bytes.
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Writes all slices, one behind the other.
+    fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
     /// Returns when all written bytes would survive a power failure.
     fn sync(&self) -> io::Result<()>;
 }
@@ -43,8 +44,17 @@ impl Device for File {
         self.read_exact_at(buffer, offset)
     }
 
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.write_all_at(bytes, offset)
+    fn write_at(&self, mut slices: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+        while !slices.is_empty() {
+            let written = match pwritev(self, slices, offset.cast_signed()) {
+                Ok(0) => return Err(ErrorKind::WriteZero.into()),
+                Err(Errno::EINTR) => continue,
+                result => result?,
+            };
+            IoSlice::advance_slices(&mut slices, written);
+            offset += written as u64;
+        }
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -134,7 +144,7 @@ pub(super) fn write_id(device: &dyn Device, region: u64, id: u64) -> io::Result<
     let mut block = Buffer::new(BLOCK);
     let header = [&MAGIC[..], &region.to_be_bytes(), &id.to_be_bytes()].concat();
     block.as_mut_slice()[..header.len()].copy_from_slice(&header);
-    device.write_at(block.as_slice(), 0)?;
+    device.write_at(&mut [IoSlice::new(block.as_slice())], 0)?;
     device.sync()
 }
 
@@ -142,7 +152,7 @@ pub(super) fn write_id(device: &dyn Device, region: u64, id: u64) -> io::Result<
 pub(super) fn probe(device: &dyn Device) -> io::Result<()> {
     let (mut written, mut read) = (Buffer::new(BLOCK), Buffer::new(BLOCK));
     written.as_mut_slice()[..8].copy_from_slice(&fastrand::u64(..).to_be_bytes());
-    device.write_at(written.as_slice(), BLOCK as u64)?;
+    device.write_at(&mut [IoSlice::new(written.as_slice())], BLOCK as u64)?;
     device.sync()?;
     device.read_at(read.as_mut_slice(), BLOCK as u64)?;
     match read.as_slice() == written.as_slice() {

@@ -2,15 +2,14 @@
 //!
 //! A row is added when its bytes are written. A region is synced when it is full. So a power failure can damage the
 //! last region, and the rows' hashes reveal that.
-//!
-//! A write ends with a whole block. The next write begins with that block again, so small chunks waste no space.
 
 use std::io;
 
+use bytes::Bytes;
 use naming::Name;
 use node_budget::limit;
 
-use super::buffer::{BLOCK, Buffer};
+use super::batch::Batch;
 use super::queue::Taken;
 use super::row::{RegionId, Row, index_bytes};
 use super::{Change, Disk, Integrity, Why, file};
@@ -29,15 +28,12 @@ pub(super) fn max_memory() -> u64 {
 struct Writer<'a> {
     disk: &'a Disk,
     region: Option<RegionId>,
-    /// The offset in the region where `buffer` belongs. Whole blocks.
-    written: usize,
     /// The bytes of the region that have their space. The rest is a hole.
     allocated: u64,
     /// The bytes that the rows of the region take in the index.
     index: u64,
     /// What is written next, with the rows for it.
-    buffer: Buffer,
-    filled: usize,
+    batch: Batch,
     rows: Vec<(Name, Row, Chunk)>,
     /// Chunks that were taken from the queue, and are not on disk.
     left: u64,
@@ -45,9 +41,8 @@ struct Writer<'a> {
 
 /// Writes until the store is closed, and nothing waits.
 pub(super) fn run(disk: &Disk) {
-    let (buffer, rows) = (Buffer::new(BLOCK + write_bytes() as usize + MAX_CHUNK), Vec::new());
-    let mut writer =
-        Writer { disk, region: None, written: 0, allocated: 0, index: 0, buffer, filled: 0, rows, left: 0 };
+    let batch = Batch::new(write_bytes() as usize + MAX_CHUNK);
+    let mut writer = Writer { disk, region: None, allocated: 0, index: 0, batch, rows: Vec::new(), left: 0 };
     while disk.health.wait()
         && let Some(taken) = disk.queue.take(write_bytes(), !disk.regions.has_free())
     {
@@ -57,8 +52,7 @@ pub(super) fn run(disk: &Disk) {
             disk.fail(&problem);
             disk.counting.not_kept.add(writer.left);
             writer.rows.clear();
-            // The first block may have chunks of earlier writes, and the others may be bad.
-            writer.written += std::mem::take(&mut writer.filled).next_multiple_of(BLOCK);
+            writer.batch.skip();
         }
     }
     if let Err(problem) = writer.seal() {
@@ -110,16 +104,14 @@ impl Writer<'_> {
         let Disk { tuning, .. } = self.disk;
         let (length, index) = (chunk.bytes.len(), index_bytes(name));
         // The offset is a key of the index, so an empty chunk needs one of its own.
-        let step = length.max(1);
-        let fits = (self.written + self.filled + step) as u64
-            <= file::chunk_limit(tuning.region, self.index + index);
+        let bytes = if length == 0 { Bytes::from_static(&[0]) } else { chunk.bytes.clone() };
+        let end = self.batch.offset_for(&bytes) + bytes.len();
+        let fits = end as u64 <= file::chunk_limit(tuning.region, self.index + index);
         let region = match self.region {
             Some(region) if fits => region,
             _ => self.begin_region()?,
         };
-        let offset = (self.written + self.filled) as u32;
-        self.buffer.as_mut_slice()[self.filled..][..length].copy_from_slice(&chunk.bytes);
-        self.filled += step;
+        let offset = self.batch.push(bytes) as u32;
         self.index += index;
         let row =
             Row { region, offset, length: length as u32, integrity: Integrity::of(name.as_name(), chunk) };
@@ -131,7 +123,9 @@ impl Writer<'_> {
         let Disk { regions, tuning, health, .. } = self.disk;
         self.flush()?;
         self.seal()?;
-        (self.written, self.filled, self.index, self.allocated) = (0, 0, 0, tuning.region);
+        self.batch.restart_at(0);
+        self.index = 0;
+        self.allocated = tuning.region;
         let region =
             *self.region.insert(regions.open().ok_or_else(|| io::Error::other("the store is closed"))?);
         // Fills the hole that small chunks may have left.
@@ -146,12 +140,8 @@ impl Writer<'_> {
         let Some(region) = self.region.filter(|_| !self.rows.is_empty()) else { return Ok(()) };
         let _operation = self.disk.health.start("writing", self.disk.tuning.write_limit);
         let (storage, start) = (self.disk.storage()?, self.disk.offset(region.slot, 0));
-        let blocks = &self.buffer.as_slice()[..self.filled.next_multiple_of(BLOCK)];
-        storage.device.write_at(blocks, start + self.written as u64)?;
-        let whole = self.filled - self.filled % BLOCK;
-        self.buffer.as_mut_slice().copy_within(whole..self.filled, 0);
-        self.written += whole;
-        self.filled -= whole;
+        storage.device.write_at(&mut self.batch.blocks(), start + self.batch.start() as u64)?;
+        self.batch.advance();
         let limit = file::chunk_limit(tuning.region, self.index);
         if limit < self.allocated {
             space::release(&storage.file, start + limit..start + self.allocated)?;
