@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use fabric_chunk::PageChecksums;
-use fabric_chunk::pages::{self, Pages};
+use fabric_chunk::pages::Pages;
 use naming::{Name, NameRef};
 
 use super::buffer::BLOCK;
@@ -42,7 +42,7 @@ impl Disk {
         let start = row.offset as usize + pages.start;
         let read = (start % BLOCK + pages.len()).next_multiple_of(BLOCK);
         // The pages of a zeroed vector would fault again for each range.
-        let Ok(mut buffer) = Pages::take() else { return Ok(None) };
+        let Ok(mut buffer) = Pages::pooled() else { return Ok(None) };
         let from = self.offset(row.region.slot, (start - start % BLOCK) as u64);
         let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
         let bytes = &buffer.as_ref()[start % BLOCK..][..pages.len()];
@@ -87,8 +87,9 @@ impl Disk {
         let skipped = start % BLOCK;
         let read = (skipped + length).next_multiple_of(BLOCK);
         if length <= MAX_CHUNK && (start - skipped + read) as u64 <= self.tuning.region {
+            let pages = if Pages::suit(length) { Pages::with_len(read) } else { Pages::pooled() };
             // A lack of memory is no fault of the disk.
-            let Ok(mut buffer) = Pages::take() else { return Ok(None) };
+            let Ok(mut buffer) = pages else { return Ok(None) };
             let from = self.offset(row.region.slot, (start - skipped) as u64);
             let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
             let range = skipped..skipped + length;
@@ -97,7 +98,7 @@ impl Disk {
                     || row.integrity.verify(bytes)
             };
             if result.is_ok() && is_intact(&buffer.as_ref()[range.clone()]) {
-                let bytes = match pages::LENGTHS.contains(&length) {
+                let bytes = match Pages::suit(length) {
                     true => buffer.freeze(range),
                     false => Bytes::copy_from_slice(&buffer.as_ref()[range]),
                 };

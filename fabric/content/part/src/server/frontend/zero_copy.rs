@@ -6,20 +6,22 @@
 use std::borrow::Borrow;
 use std::cell::Cell;
 use std::io::{self, IoSlice};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use fabric_store::Lender;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice, vmsplice};
+use nix::libc::MSG_MORE;
+use nix::sys::socket::{MsgFlags, sendmsg};
 use nix::unistd::pipe2;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 
-/// A shorter slice is copied in less time than the further system calls take.
-const MIN_BYTES: usize = 64 << 10;
+/// Minimum capacity of a pipe.
+const MIN_PIPE_BYTES: usize = 64 << 10;
 /// Maximum capacity of a pipe.
 const MAX_PIPE_BYTES: usize = 1 << 20;
 /// The capacity of all threads' pipes. Linux gives a user without privileges twice as much, and two processes run during an upgrade.
@@ -56,7 +58,7 @@ impl Pipe {
 
 /// Returns the capacity of each thread's pipe. It is a power of two, because Linux would round it up to one.
 fn pipe_bytes(threads: usize) -> usize {
-    (ALL_PIPES_BYTES / threads.next_power_of_two()).clamp(MIN_BYTES, MAX_PIPE_BYTES)
+    (ALL_PIPES_BYTES / threads.next_power_of_two()).clamp(MIN_PIPE_BYTES, MAX_PIPE_BYTES)
 }
 
 /// The connection of a client without TLS.
@@ -112,21 +114,44 @@ impl ZeroCopy {
         }
     }
 
-    fn poll_chunk(
+    /// Copies the start of `slices` to the socket, and returns its length. With `has_more`, it waits there for the next write.
+    fn poll_copy(
         &mut self,
         context: &mut Context<'_>,
-        bytes: &[u8],
-        lender: &Lender,
+        slices: &[IoSlice<'_>],
+        has_more: bool,
     ) -> Poll<io::Result<usize>> {
-        if self.may_lend && lender.is_hot() {
-            match ready!(self.poll_lend(context, bytes, lender))? {
-                Some(sent) => return Poll::Ready(Ok(sent)),
-                None => self.may_lend = false,
+        if !has_more {
+            return Pin::new(&mut self.tcp).poll_write_vectored(context, slices);
+        }
+        let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::from_bits_retain(MSG_MORE);
+        let send = || Ok(sendmsg::<()>(self.tcp.as_raw_fd(), slices, &[], flags, None)?);
+        loop {
+            ready!(self.tcp.poll_write_ready(context))?;
+            match self.tcp.try_io(Interest::WRITABLE, send) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                result => return Poll::Ready(result),
             }
         }
-        let copied = ready!(Pin::new(&mut self.tcp).poll_write(context, bytes))?;
-        lender.count_copied(copied);
-        Poll::Ready(Ok(copied))
+    }
+}
+
+/// Returns the index and the lender of the first slice that lies in a hot chunk.
+fn first_hot(slices: &[IoSlice<'_>]) -> Option<(usize, Lender)> {
+    slices
+        .iter()
+        .enumerate()
+        .find_map(|(index, slice)| Some((index, Lender::of(slice).filter(Lender::is_hot)?)))
+}
+
+/// Tells their chunks that the first `copied` bytes of `slices` were copied.
+fn count_copied(slices: &[IoSlice<'_>], mut copied: usize) {
+    for slice in slices {
+        let len = copied.min(slice.len());
+        if let Some(lender) = Lender::of(slice) {
+            lender.count_copied(len);
+        }
+        copied -= len;
     }
 }
 
@@ -146,16 +171,21 @@ impl AsyncWrite for ZeroCopy {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut long = slices.iter().enumerate().filter(|(_, slice)| slice.len() >= MIN_BYTES);
-        let Some((index, lender)) = long.find_map(|(index, slice)| Some((index, Lender::of(slice)?))) else {
-            return Pin::new(&mut self.tcp).poll_write_vectored(context, slices);
-        };
-        match &slices[..index] {
-            before if before.iter().all(|slice| slice.is_empty()) => {
-                self.poll_chunk(context, &slices[index], &lender)
+        let mut cold = slices;
+        if self.may_lend
+            && let Some((index, lender)) = first_hot(slices)
+        {
+            if slices[..index].iter().any(|slice| !slice.is_empty()) {
+                cold = &slices[..index];
+            } else if let Some(sent) = ready!(self.poll_lend(context, &slices[index], &lender))? {
+                return Poll::Ready(Ok(sent));
+            } else {
+                self.may_lend = false;
             }
-            before => Pin::new(&mut self.tcp).poll_write_vectored(context, before),
         }
+        let copied = ready!(self.poll_copy(context, cold, cold.len() < slices.len()))?;
+        count_copied(cold, copied);
+        Poll::Ready(Ok(copied))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -192,11 +222,17 @@ mod tests {
 
     const LEN: usize = 1 << 20;
 
-    fn hot_chunk(byte: u8) -> Bytes {
-        let mut buffer = Buffer::with_len(LEN);
+    async fn connect() -> (TcpStream, ZeroCopy) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        (client, ZeroCopy::new(listener.accept().await.unwrap().0))
+    }
+
+    fn hot_chunk(byte: u8, len: usize) -> Bytes {
+        let mut buffer = Buffer::with_len(len);
         buffer.as_mut().fill(byte);
         let chunk = buffer.freeze();
-        Lender::of(&chunk).unwrap().count_copied(LEN);
+        Lender::of(&chunk).unwrap().count_copied(len);
         chunk
     }
 
@@ -208,16 +244,36 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_stalled_reader_gets_its_bytes_after_their_memory_was_reused() {
+        for len in [64 << 10, 100_000, 900 << 10, LEN] {
+            let (mut client, mut server) = connect().await;
+            let chunk = hot_chunk(1, len);
+            let slices = [IoSlice::new(b"head"), IoSlice::new(&chunk)];
+            assert_eq!(
+                server.write_vectored(&slices).await.unwrap(),
+                4,
+                "the chunk is not copied with its head"
+            );
+            let sent = server.write(&chunk).await.unwrap();
+            assert!(server.may_lend);
+            drop(chunk);
+            let _successors = Vec::from_iter((0..8).map(|_| hot_chunk(2, len)));
+
+            let mut bytes = vec![0; 4 + sent];
+            client.read_exact(&mut bytes).await.unwrap();
+            assert!(bytes.strip_prefix(b"head").unwrap().iter().all(|byte| *byte == 1), "{len} bytes");
+        }
+    }
+
     /// Each chunk is dropped while a socket still holds its pages, and the sockets take turns at the one pipe.
     #[tokio::test]
     async fn slow_readers_get_the_bytes_of_chunks_that_were_evicted() {
         let read = async |first: u8| {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-            let mut server = ZeroCopy::new(listener.accept().await.unwrap().0);
+            let (mut client, mut server) = connect().await;
             let send = async {
                 for byte in first..first + 20 {
-                    server.write_all(&hot_chunk(byte)).await.unwrap();
+                    server.write_all(&hot_chunk(byte, LEN)).await.unwrap();
                 }
                 assert!(server.may_lend);
             };
