@@ -24,6 +24,10 @@ pub const VERSION: u16 = 28;
 pub const MAX_REQUEST: usize = 64 << 10;
 /// Data in a packet, as DataNodes have it.
 pub const PACKET_DATA: usize = 64 << 10;
+/// Data in the later packets of a long reply. A packet that is sent without a copy costs three system calls.
+const LONG_PACKET_DATA: usize = 256 << 10;
+/// A reply begins with at least so many short packets, because a client that seeks reads a whole packet for a few bytes.
+const SHORT_PACKETS: i64 = 16;
 /// The longest packet that is read. Hadoop has the same limit.
 const MAX_PACKET: usize = 16 << 20;
 /// Bytes in front of a packet's header.
@@ -161,7 +165,8 @@ impl Packets {
     /// Appends packets with `data` to `out`. `data` begins where a checksum does, and `checksums` are its checksums. No data is
     /// copied.
     pub fn data(&mut self, data: &Bytes, checksums: &Bytes, format: Format, out: &mut Pieces) {
-        let most = (PACKET_DATA / format.unit()).max(1) * format.unit();
+        let packet_data = if self.sequence < SHORT_PACKETS { PACKET_DATA } else { LONG_PACKET_DATA };
+        let most = (packet_data / format.unit()).max(1) * format.unit();
         let mut at = 0;
         while at < data.len() {
             let end = data.len().min(at + most);
@@ -233,6 +238,18 @@ mod tests {
             prop_assert!(rest.is_empty());
             prop_assert_eq!(read, data);
             prop_assert_eq!(read_sums, sums);
+        }
+    }
+
+    #[test]
+    fn packets_get_longer_after_the_first_mebibyte() {
+        let format = ChecksumFormat { kind: ChecksumKind::Crc32c.into(), bytes_per_checksum: 512 };
+        let format = Format::new(format).unwrap();
+        let data = Bytes::from(vec![0; 1 << 20]);
+        let mut packets = Packets::new(0);
+        for sent in [16, 20, 24] {
+            packets.data(&data, &data.slice(..format.len_for(data.len())), format, &mut Pieces::default());
+            assert_eq!(packets.sequence, sent);
         }
     }
 

@@ -2,20 +2,21 @@
 
 use std::io::{self, ErrorKind};
 
+use content_part::ZeroCopy;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt as _, BufReader, DuplexStream};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
 /// A connection for block transfers: a socket, or the plain side of a [protected](crate::login) one.
-pub(crate) type Stream = BufReader<Either<TcpStream, DuplexStream>>;
+pub(crate) type Stream = BufReader<Either<ZeroCopy, DuplexStream>>;
 
 /// Bytes that are read at a time. Requests are short.
 const BUFFER: usize = 4 << 10;
 
 /// Returns a connection over a socket.
 pub(crate) fn stream(socket: TcpStream) -> Stream {
-    BufReader::with_capacity(BUFFER, Either::Left(socket))
+    BufReader::with_capacity(BUFFER, Either::Left(ZeroCopy::new(socket)))
 }
 
 /// Returns the plain side of a protected connection.

@@ -75,6 +75,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 
 pub use channels::Channels;
 pub use config::Config;
+pub use server::frontend::zero_copy::ZeroCopy;
 
 use config::{DiskPolicy, Place};
 use folder::files::{Files, OwnOrigins, open_origins};

@@ -1,6 +1,6 @@
 //! Sends hot chunks to clients without a copy.
 //!
-//! hyper passes the slices of a body to the socket as they are. If one lies in the pages of a hot chunk, `vmsplice` puts these pages into a
+//! hyper and the HDFS bridge pass the slices of a body to the socket as they are. If one lies in the pages of a hot chunk, `vmsplice` puts these pages into a
 //! pipe, and `splice` moves them on to the socket. The store sees to it that [lent](Lender) pages never change.
 
 use std::borrow::Borrow;
@@ -61,15 +61,16 @@ fn pipe_bytes(threads: usize) -> usize {
     (ALL_PIPES_BYTES / threads.next_power_of_two()).clamp(MIN_PIPE_BYTES, MAX_PIPE_BYTES)
 }
 
-/// The connection of a client without TLS.
-pub(crate) struct ZeroCopy {
+/// The connection of a client without TLS. It sends the slices of hot chunks without a copy.
+pub struct ZeroCopy {
     tcp: TcpStream,
     /// Turns false if the system refuses a pipe or `vmsplice`, as some sandboxes do.
     may_lend: bool,
 }
 
 impl ZeroCopy {
-    pub(crate) fn new(tcp: TcpStream) -> Self {
+    /// Wraps a connection.
+    pub fn new(tcp: TcpStream) -> Self {
         Self { tcp, may_lend: true }
     }
 
