@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use naming::{Name, NameRef};
+use tokio::sync::Notify;
 
 use crate::disk::{Disk, Integrity, Job, Running, Tuning, Wrap};
 use crate::drives::{Drives, RETRY};
@@ -45,6 +46,8 @@ struct Inner {
     /// Each prefetch holds a clone.
     prefetches: Arc<()>,
     late: Late,
+    /// Wakes [`maintain`] when the disk has refused a new chunk.
+    fell_behind: Arc<Notify>,
     drives: Drives,
     /// See [`Store::is_new`].
     is_new: bool,
@@ -83,6 +86,7 @@ impl Store {
             history,
             prefetches,
             late,
+            fell_behind: Arc::default(),
             drives,
             is_new,
             counting,
@@ -242,6 +246,7 @@ impl Store {
                 if !self.0.write(&name, chunk) {
                     if fits {
                         self.0.late.names().insert(name);
+                        self.0.fell_behind.notify_one();
                     }
                     self.0.counting.not_kept.add(1);
                 }
@@ -500,7 +505,13 @@ async fn maintain(store: Weak<Inner>) {
         store.write_late();
         store.drives.end_lost_pins();
         store.history.fit(store.memory.chunks().max(store.drives.disks().map(Disk::chunks).sum()));
+        let is_catching_up = !store.late.names().is_empty() && store.drives.healthy().next().is_some();
+        let fell_behind = Arc::clone(&store.fell_behind);
         drop(store);
-        tokio::time::sleep(RETRY).await;
+        // A drive empties its queue long before `RETRY`. If it stood idle, late chunks would leave the memory unwritten.
+        tokio::time::sleep(POLL).await;
+        if !is_catching_up {
+            _ = tokio::time::timeout(RETRY, fell_behind.notified()).await;
+        }
     }
 }

@@ -54,3 +54,28 @@ async fn a_slow_disk_drops_no_chunk_that_a_transfer_waits_for() {
     }
     assert!(store.has(refused.as_name()).await);
 }
+
+#[tokio::test]
+async fn a_disk_that_was_behind_catches_up_without_a_pause() {
+    let folder = TempDir::new().unwrap();
+    let faults = Arc::new(Faults::default());
+    let disks = vec![DiskSettings::new(folder.path().to_owned(), 256 << 20)];
+    let store =
+        Store::open_with(Settings { memory: 256 << 20, disks }, tuning(), faulty(&faults)).await.unwrap();
+    // Only this test moves the clock, because it never sleeps.
+    tokio::time::pause();
+    faults.set(Fault::Hangs);
+    (0..80).for_each(|number| store.put(name(number), chunk(number), Keep::Disk));
+    tokio::task::yield_now().await;
+    let late = store.status().counters.not_kept;
+    assert!(late > 0);
+    faults.set(Fault::None);
+    let start = Instant::now();
+    for written in [80 - late, 80] {
+        while store.status().counters.written < written {
+            assert!(start.elapsed() < DEADLINE, "{:?}", store.status());
+            tokio::task::yield_now().await;
+        }
+        tokio::time::advance(Duration::from_millis(20)).await;
+    }
+}
