@@ -1,11 +1,14 @@
-//! Processor time of a process.
+//! CPU time of a process, and of the machine.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Duration;
+use std::{fs, io};
 
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
+
+/// The unit of the times in `/proc/stat`.
+const TICK_MS: u64 = 10;
 
 /// Returns the CPU time of a process since its start, with that of threads that have ended.
 ///
@@ -30,6 +33,19 @@ pub fn of_threads(process: u32) -> BTreeMap<u32, Duration> {
         .flatten()
         .filter_map(of_thread)
         .collect()
+}
+
+/// Returns the time for which all CPUs of the machine have been busy.
+///
+/// # Errors
+/// If `/proc/stat` cannot be read.
+pub fn of_machine() -> io::Result<Duration> {
+    let stat = fs::read_to_string("/proc/stat")?;
+    let ticks: Vec<u64> = stat.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
+    let [user, nice, system, _idle, _iowait, irq, softirq, ..] = ticks[..] else {
+        return Err(io::Error::other("/proc/stat does not begin with the times of all CPUs"));
+    };
+    Ok(Duration::from_millis((user + nice + system + irq + softirq) * TICK_MS))
 }
 
 #[cfg(test)]

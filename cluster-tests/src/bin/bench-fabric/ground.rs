@@ -206,14 +206,47 @@ impl Ground {
         Ok(cache)
     }
 
+    /// Starts an nginx that honours lifetimes. It has no slices, which would only cost it time with whole files.
+    pub(crate) fn nginx_without_slices(&mut self) -> Result<Cache, Box<dyn Error>> {
+        let rack = self.proxies.len() as u64 + 1;
+        let http = format!(
+            "proxy_cache_path {:?} levels=1 keys_zone=all:32m use_temp_path=off inactive=1d;
+             upstream origin {{ server {}; keepalive 64; keepalive_requests 1000000; }}",
+            self.fleet.path(&format!("proxy-{rack}/cache")),
+            self.upstream,
+        );
+        let server = "access_log off; keepalive_requests 1000000; tcp_nopush on; open_file_cache max=4096;
+             location / {
+               proxy_pass http://origin; proxy_http_version 1.1; proxy_set_header Connection '';
+               proxy_buffer_size 32k; proxy_buffers 4 64k;
+               proxy_cache all; proxy_cache_key $uri; proxy_cache_lock on;
+             }";
+        let (cache, proxy) = self.start_nginx(rack, &http, server)?;
+        self.proxies.push(proxy);
+        Ok(cache)
+    }
+
+    /// Writes the cached files of each nginx to the disk.
+    pub(crate) fn write_back(&self) -> io::Result<()> {
+        self.each_cached_file(File::sync_data)
+    }
+
     /// Removes the cached files of each nginx from the kernel's page cache.
     pub(crate) fn empty_page_cache(&self) -> io::Result<()> {
-        for rack in 1..=self.proxies.len() {
-            for entry in fs::read_dir(self.fleet.path(&format!("proxy-{rack}/cache")))? {
-                let file = File::open(entry?.path())?;
-                // The kernel drops only clean pages.
-                file.sync_data()?;
-                posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+        // The kernel drops only clean pages.
+        self.write_back()?;
+        self.each_cached_file(|file| Ok(posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?))
+    }
+
+    fn each_cached_file(&self, visit: impl Fn(&File) -> io::Result<()>) -> io::Result<()> {
+        let racks = 1..=self.proxies.len();
+        let mut folders = Vec::from_iter(racks.map(|rack| self.fleet.path(&format!("proxy-{rack}/cache"))));
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(folder)? {
+                match entry?.path() {
+                    path if path.is_dir() => folders.push(path),
+                    path => visit(&File::open(path)?)?,
+                }
             }
         }
         Ok(())

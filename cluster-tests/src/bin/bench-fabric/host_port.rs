@@ -17,8 +17,6 @@ use crate::reader;
 use crate::report::{Report, Sample};
 
 const FILE_MIB: u64 = 64;
-/// The unit of the times in `/proc/stat`.
-const TICK_MS: u64 = 10;
 /// The name of each switch in the report, its kind, and its `kernel_path`.
 const SWITCHES: [(&str, Switching, &str); 3] = [
     ("Linux bridge, with both ends", Switching::Bridge, "auto"),
@@ -50,7 +48,11 @@ pub(crate) fn measure(files: &Path, mib: u64, rounds: usize, report: &mut Report
         let of_processes = || Ok(processes.iter().copied().filter_map(cpu_time::of).sum());
         for _ in 0..rounds {
             report.add("a switch sends", program, sample(of_processes, || read(&paths))?);
-            report.add("a switch sends, whole machine", program, sample(machine_cpu_time, || read(&paths))?);
+            report.add(
+                "a switch sends, whole machine",
+                program,
+                sample(cpu_time::of_machine, || read(&paths))?,
+            );
             report.add("a switch receives", program, sample(of_processes, || stream(client, switch, mib))?);
             report.add("a switch forwards", program, sample(of_processes, || stream(other, client, mib))?);
         }
@@ -73,16 +75,6 @@ fn sample(
         gb_per_s: gb / begun.elapsed().as_secs_f64(),
         cpu_s_per_gb: Some(cpu_time()?.saturating_sub(before).as_secs_f64() / gb),
     })
-}
-
-/// Returns the time for which all CPUs of the machine have been busy.
-fn machine_cpu_time() -> io::Result<Duration> {
-    let stat = fs::read_to_string("/proc/stat")?;
-    let ticks: Vec<u64> = stat.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
-    let [user, nice, system, _idle, _iowait, irq, softirq, ..] = ticks[..] else {
-        return Err(io::Error::other("/proc/stat does not begin with the times of all CPUs"));
-    };
-    Ok(Duration::from_millis((user + nice + system + irq + softirq) * TICK_MS))
 }
 
 /// Sends `mib` over one TCP connection, and returns the bytes that have arrived.

@@ -5,6 +5,7 @@
 //!
 //! All of it runs on this machine.
 
+mod byte_costs;
 mod costs;
 mod crowd;
 mod ground;
@@ -84,6 +85,8 @@ enum Case {
     Crowd,
     /// CPU time with a full cache: through two nodes, hot, and first.
     Costs,
+    /// CPU time of a lone node and of the whole machine: a first read, a read from disk, hits and ranges.
+    Bytes,
     /// A large file: first, hot, from the neighbour and from disk.
     Large,
     /// Unaligned ranges of a large file, then other ranges inside them.
@@ -162,6 +165,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
             Case::Crowd => report.crowd = Some(crowd::measure(&racks, uplink_mbit)?),
             Case::Costs => report.costs = Some(costs::measure(files.path(), rounds)?),
+            Case::Bytes => report.bytes = Some(byte_costs::measure(files.path(), rounds)?),
             Case::Large => large::measure(files.path(), mib, rounds, &mut report)?,
             Case::Ranges => ranges::measure(files.path(), mib, rounds, &mut report)?,
             Case::Small => small::hot(files.path(), rounds, &mut report)?,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_tests::bench::comparison::Comparison;
 use cluster_tests::bench::report;
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::Spread;
@@ -52,6 +53,8 @@ pub(crate) struct Report {
     pub(crate) crowd: Option<Crowds>,
     /// CPU time with a full cache.
     pub(crate) costs: Option<Costs>,
+    /// The cost of a byte, for the cache and for the machine.
+    pub(crate) bytes: Option<Comparison>,
     /// Costs by the number of objects and by capacity.
     pub(crate) growth: Option<Growth>,
     /// Hits by the number of threads.
@@ -146,6 +149,7 @@ impl Report {
             segments,
             crowd,
             costs,
+            bytes: None,
             growth: None,
             threads: None,
             rows,
@@ -403,6 +407,7 @@ impl report::Report for Report {
         self.costs
             .iter()
             .flat_map(Costs::tables)
+            .chain(self.bytes.as_ref().map(Comparison::table))
             .chain(tables)
             .chain(self.growth.iter().flat_map(Growth::tables))
             .chain(self.threads.as_ref().map(Scaling::table))

@@ -66,6 +66,11 @@ pub(crate) fn folder(files: &Path, rounds: usize, report: &mut Report) -> Result
 /// Reads each path once, and then measures so many readers that repeat them.
 pub(crate) fn read_hot(cache: &Cache, paths: &[String], readers: usize) -> io::Result<Measured> {
     reader::read(cache.address, paths)?;
+    repeat_hot(cache, paths, readers)
+}
+
+/// Measures so many readers that repeat cached paths.
+pub(crate) fn repeat_hot(cache: &Cache, paths: &[String], readers: usize) -> io::Result<Measured> {
     let begun = Instant::now();
     reader::measure([cache], readers, |reader| {
         let paths = paths.iter().cycle().skip(reader * paths.len() / readers);

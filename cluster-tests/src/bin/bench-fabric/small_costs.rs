@@ -4,9 +4,7 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use cluster_tests::nginx::Nginx;
-
-use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, fresh_paths, in_turn, random_file};
+use crate::ground::{Cache, Ground, LEAST_MEMORY_BYTES, fresh_paths, in_turn, random_file};
 use crate::idle::{self, Meter};
 use crate::lone::{LoneNode, Settings};
 use crate::reader;
@@ -56,7 +54,7 @@ pub(crate) fn measure(
         environment: &[],
     };
     let lone = LoneNode::start(&ground, &settings)?;
-    let (nginx, _running) = start_nginx(&ground)?;
+    let nginx = ground.nginx_without_slices()?;
     let arms = [
         Arm::new(LONE_NODE, std::slice::from_ref(&lone.cache)),
         Arm::new(THREE_NODES, &fleet),
@@ -87,21 +85,4 @@ pub(crate) fn measure(
         }
     }
     Ok(())
-}
-
-/// Starts an nginx that honours lifetimes. It has no slices, which would only cost it time with small files.
-fn start_nginx(ground: &Ground) -> Result<(Cache, Nginx), Box<dyn Error>> {
-    let http = format!(
-        "proxy_cache_path {:?} levels=1 keys_zone=all:32m use_temp_path=off inactive=1d;
-         upstream origin {{ server {}; keepalive 64; keepalive_requests 1000000; }}",
-        ground.fleet.path("nginx-cache"),
-        ground.upstream,
-    );
-    let server = "access_log off; keepalive_requests 1000000; tcp_nopush on; open_file_cache max=4096;
-         location / {
-           proxy_pass http://origin; proxy_http_version 1.1; proxy_set_header Connection '';
-           proxy_buffer_size 32k; proxy_buffers 4 64k;
-           proxy_cache all; proxy_cache_key $uri; proxy_cache_lock on;
-         }";
-    ground.start_nginx(FIRST, &http, server)
 }

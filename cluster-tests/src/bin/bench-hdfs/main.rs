@@ -2,9 +2,11 @@
 //! with slow uplinks, with and without the nodes.
 
 mod racks;
+mod relay;
 mod report;
 
 use std::error::Error;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use clap::Parser;
@@ -17,6 +19,9 @@ use report::{Case, Report, Sample, Server};
 
 /// Readers at once.
 const MANY: usize = 64;
+/// The DataNode's host name. Only the relay's client uses it, in place of the DataNode's address.
+const RELAY: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+const DATA_PORT: u16 = 9866;
 
 #[derive(Debug, Parser)]
 #[command(about = "Measures how a node serves blocks of HDFS, beside a DataNode")]
@@ -81,22 +86,31 @@ struct Ground {
     site: Site,
     node: Shell,
     data_node: Shell,
+    relayed: Shell,
     file: Vec<u8>,
 }
 
 impl Ground {
     fn build(arguments: &Arguments) -> Result<Self, String> {
-        let mut site = Site::start("bench-hdfs", arguments.mib * (arguments.rounds as u64 + 1) * 5 / 4, &[]);
+        let memory_mib = arguments.mib * (arguments.rounds as u64 + 1) * 5 / 4;
+        let mut site =
+            Site::start("bench-hdfs", memory_mib, &[("dfs.datanode.hostname", &RELAY.to_string())]);
+        relay::start((RELAY, DATA_PORT).into(), (SERVERS, DATA_PORT).into())
+            .map_err(|error| format!("the relay: {error}"))?;
+        let by_name = [("dfs.client.use.datanode.hostname".to_owned(), "true".to_owned())];
+        site.hadoop.configure("relayed", &format!("{SERVERS}:8020"), &by_name);
         // Clients run long enough for the better compiler.
         site.hadoop.flags = ["-Xmx768m", "-XX:+UseSerialGC"].map(str::to_owned).to_vec();
-        let [node, data_node] = ["client", "direct"].map(|configuration| site.shell(configuration));
+        let [node, data_node, relayed] =
+            ["client", "direct", "relayed"].map(|configuration| site.shell(configuration));
         let mut file = vec![0; (arguments.mib << 20) as usize];
         fastrand::fill(&mut file);
-        let mut ground = Self { site, node, data_node, file };
+        let mut ground = Self { site, node, data_node, relayed, file };
         ground.put("/warm-up");
         for _ in 0..2 {
             ground.run(Server::Node, "stream", "/warm-up", 1)?;
             ground.run(Server::DataNode, "stream", "/warm-up", 1)?;
+            ground.run(Server::Relay, "stream", "/warm-up", 1)?;
         }
         Ok(ground)
     }
@@ -131,7 +145,7 @@ impl Ground {
         self.run(Server::Node, "stream", "/warm-up", 1)?;
         for round in 0..arguments.rounds {
             let before = self.site.count("origin_bytes");
-            for server in turns(round) {
+            for server in turns(round).into_iter().chain([Server::Relay]) {
                 report.add(Case::Evicting, server, self.run(server, "stream", &format!("/{round}"), 1)?);
             }
             if self.site.count("origin_bytes") - before < self.file.len() as u64 {
@@ -145,6 +159,7 @@ impl Ground {
         let (process, client) = match server {
             Server::Node => (self.site.node_id(), &mut self.node),
             Server::DataNode => (self.site.hadoop.process("datanode").id(), &mut self.data_node),
+            Server::Relay => (std::process::id(), &mut self.relayed),
         };
         let used = || cpu_time::of(process).unwrap_or(Duration::ZERO);
         let before = used();

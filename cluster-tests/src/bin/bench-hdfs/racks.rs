@@ -46,7 +46,7 @@ pub(crate) fn read_files(
         for (server, shell) in &mut shells {
             let process = match server {
                 Server::Node => racks.fleet.process_id(READER),
-                Server::DataNode => racks.hadoop.process("datanode").id(),
+                Server::DataNode | Server::Relay => racks.hadoop.process("datanode").id(),
             };
             let used = || cpu_time::of(process).unwrap_or(Duration::ZERO);
             let before = used();

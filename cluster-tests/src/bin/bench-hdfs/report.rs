@@ -24,6 +24,7 @@ pub(crate) enum Case {
 pub(crate) enum Server {
     Node,
     DataNode,
+    Relay,
 }
 
 /// One measurement. Its unit is bytes, or files that are opened.
@@ -147,19 +148,6 @@ impl Report {
         let second = self.jobs.iter().find(|job| (job.from, job.run) == ("node", 2));
         self.second_job_spine_share = second.map(|job| job.spine_share);
     }
-
-    fn ratio(&self, case: Case) -> Option<&Spread> {
-        let ratios = &self.ratio_to_local_datanode;
-        match case {
-            Case::Cold => ratios.cold.as_ref(),
-            Case::Evicting => ratios.evicting.as_ref(),
-            Case::Hot => ratios.hot.as_ref(),
-            Case::Positions => ratios.positions.as_ref(),
-            Case::Many => ratios.many_readers.as_ref(),
-            Case::Opens => ratios.opens.as_ref(),
-            Case::Far => self.ratio_to_far_datanode.cold.as_ref(),
-        }
-    }
 }
 
 fn show(rounds: &[f64], factor: f64) -> String {
@@ -183,21 +171,21 @@ impl report::Report for Report {
         let mut reads = Table::new("Reads by a Hadoop client", &heads);
         for row in &self.rows {
             let (unit, count) = row.case.unit();
-            let (server, ratio) = match row.server {
-                Server::Node => ("node", self.ratio(row.case).map(|ratio| ratio.show(2))),
+            let data_node =
+                self.rows.iter().find(|other| other.case == row.case && other.server == Server::DataNode);
+            let (server, base) = match row.server {
+                Server::Node => ("node", data_node),
+                Server::Relay => ("plain relay", data_node),
                 Server::DataNode => ("DataNode", None),
             };
-            let data_node =
-                self.rows.iter().find(|other| other.case == row.case && other.server != row.server);
-            let cpu_ratio = data_node
-                .filter(|_| row.server == Server::Node)
-                .and_then(|other| Spread::of_ratios(&row.cpu_s, &other.cpu_s));
+            let ratio = base.and_then(|base| Spread::of_ratios(&row.per_s, &base.per_s));
+            let cpu_ratio = base.and_then(|base| Spread::of_ratios(&row.cpu_s, &base.cpu_s));
             reads.row([
                 row.case.name().to_owned(),
                 server.to_owned(),
                 format!("{} {unit}", show(&row.per_s, 1.0 / count)),
                 show(&row.cpu_s, count),
-                ratio.unwrap_or_default(),
+                ratio.map(|ratio| ratio.show(2)).unwrap_or_default(),
                 cpu_ratio.map(|ratio| ratio.show(2)).unwrap_or_default(),
             ]);
         }
