@@ -26,8 +26,6 @@ const MIN_PIPE_BYTES: usize = 64 << 10;
 const MAX_PIPE_BYTES: usize = 1 << 20;
 /// The capacity of all threads' pipes. Linux gives a user without privileges twice as much, and two processes run during an upgrade.
 const ALL_PIPES_BYTES: usize = 32 << 20;
-/// Bytes that one write lends: half a chunk. Those that the socket does not take were put into the pipe for nothing.
-const MAX_BYTES: usize = 512 << 10;
 
 thread_local! {
     /// An empty pipe.
@@ -43,8 +41,7 @@ impl Pipe {
     /// Returns a pipe with the start of `bytes` in it, and the length of that start.
     fn filled(bytes: &[u8]) -> Result<(Self, usize), Errno> {
         let pipe = PIPE.take().map_or_else(Self::new, Ok)?;
-        let start = [IoSlice::new(&bytes[..bytes.len().min(MAX_BYTES)])];
-        let len = vmsplice(&pipe.writer, &start, SpliceFFlags::SPLICE_F_NONBLOCK)?;
+        let len = vmsplice(&pipe.writer, &[IoSlice::new(bytes)], SpliceFFlags::SPLICE_F_NONBLOCK)?;
         Ok((pipe, len))
     }
 
