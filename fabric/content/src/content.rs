@@ -14,7 +14,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::counters::{Counters, Counts, FetchedBytes, add};
-use crate::extents::chunk_around;
 use crate::outside::{Fabric, Origin, Store, Tickets};
 use crate::read::{Downloads, Objects};
 use crate::route::Routes;
@@ -124,10 +123,9 @@ impl Content {
         &self.0.lanes[hash as usize % (LANES / 2) * 2 + usize::from(keep == Keep::Memory)]
     }
 
-    /// Returns a range that needs no reader: it lies in one chunk in memory, and the budget has room for it.
+    /// Returns a range that needs no reader: it lies in one chunk or extent in memory, and the budget has room for it.
     pub fn lend(&self, object: &Object, range: &Range<u64>) -> Option<Bytes> {
-        let around = Some(chunk_around(object, range.start)).filter(|around| range.end <= around.end)?;
-        let fragment = self.objects().in_memory(object, &around)?;
+        let fragment = self.objects().in_memory_around(object, range)?;
         let lent = self.budget().lend(&fragment.data, fragment.slice(range));
         (lent.len() as u64 == range.end - range.start)
             .then_some(lent)

@@ -219,6 +219,15 @@ impl Objects {
         Fragment::of(self.store.in_memory(name.as_name())?, FetchedFrom::Memory, range)
     }
 
+    /// Returns a fragment in memory that has all of `range`: its chunk, or a shorter extent.
+    pub(crate) fn in_memory_around(&self, object: &Object, range: &Range<u64>) -> Option<Fragment> {
+        let chunk = Some(chunk_around(object, range.start)).filter(|chunk| range.end <= chunk.end)?;
+        self.in_memory(object, &chunk).or_else(|| {
+            let extent = self.extents.lock().get(object)?.value.at(range.start)?.range.clone();
+            if range.end <= extent.end { self.in_memory(object, &extent) } else { None }
+        })
+    }
+
     /// Removes the fragment with exactly this range.
     pub(super) fn remove(&self, object: &Object, range: Range<u64>) {
         if let Ok(name) = Extent::new(object, range).name(object) {
