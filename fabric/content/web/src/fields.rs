@@ -134,6 +134,18 @@ pub fn has_directive(headers: &HeaderMap, names: &[&str]) -> bool {
     directives(headers).any(|(name, _)| names.iter().any(|known| name.eq_ignore_ascii_case(known)))
 }
 
+/// Whether `Cache-Control` has `public` or `s-maxage`, and no `private`. Each hit checks that, so the header is parsed only once.
+pub(crate) fn is_marked_public(headers: &HeaderMap) -> bool {
+    let mut is_public = false;
+    for (name, _) in directives(headers) {
+        if name.eq_ignore_ascii_case("private") {
+            return false;
+        }
+        is_public |= name.eq_ignore_ascii_case("public") || name.eq_ignore_ascii_case("s-maxage");
+    }
+    is_public
+}
+
 /// Returns the seconds of a directive such as `max-age=60`. An argument that is no number counts as 0.
 pub fn directive(headers: &HeaderMap, name: &str) -> Option<Duration> {
     let (_, seconds) = directives(headers).find(|(found, _)| found.eq_ignore_ascii_case(name))?;
@@ -226,7 +238,10 @@ pub fn leave_connection(headers: &mut HeaderMap) {
     if headers.contains_key(header::TRANSFER_ENCODING) {
         headers.remove(header::CONTENT_LENGTH);
     }
-    let named = words(headers, header::CONNECTION).filter_map(|name| name.parse().ok());
+    // Parsing the usual value would allocate, and `OF_CONNECTION` has it anyway.
+    let named = words(headers, header::CONNECTION)
+        .filter(|name| *name != "keep-alive")
+        .filter_map(|name| name.parse().ok());
     let leaving: Vec<HeaderName> =
         named.chain(headers.keys().filter(|name| OF_CONNECTION.contains(name)).cloned()).collect();
     for name in leaving {

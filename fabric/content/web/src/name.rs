@@ -6,7 +6,9 @@
 //! | `/web/GROUP/sha256/DIGEST` | the body with this digest, for a group of origins that trust each other |
 //! | `/web/NAME` | an origin of another node |
 
+use std::borrow::Cow;
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use naming::{Component, Digest, Name, NameError, NameRef};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
@@ -50,14 +52,22 @@ pub fn is_web(name: NameRef<'_>) -> bool {
 /// Never: the name is short.
 pub fn of_url(origin: &Digest, host: Option<&str>, path: &str, query: &str) -> Result<Name, NameError> {
     let plain = plain(path);
-    let is_signed = is_signed(query);
-    let mut variant = vec![host.and_then(virtual_host).unwrap_or_default()];
-    variant
-        .extend(query.split('&').filter(|part| !(part.is_empty() || is_signed && is_among(part, &SIGNING))));
-    let variant = Digest::of(variant.join("&").as_bytes());
+    let variant = variant(host.and_then(virtual_host).unwrap_or_default(), query);
     Name::of(
         [ROOT, &origin.as_bytes()[..16], plain.as_bytes(), &variant.as_bytes()[..16]].map(Component::generic),
     )
+}
+
+/// Returns the digest of a virtual host and of a query without its signature.
+fn variant(host: &str, query: &str) -> Digest {
+    static OF_NOTHING: LazyLock<Digest> = LazyLock::new(|| Digest::of(b""));
+    if host.is_empty() && query.is_empty() {
+        return *OF_NOTHING;
+    }
+    let is_signed = is_signed(query);
+    let mut parts = vec![host];
+    parts.extend(query.split('&').filter(|part| !(part.is_empty() || is_signed && is_among(part, &SIGNING))));
+    Digest::of(parts.join("&").as_bytes())
 }
 
 /// Returns the prefix of all names of the origin with this identity.
@@ -69,19 +79,19 @@ pub fn prefix_of(origin: &Digest) -> Result<Name, NameError> {
 }
 
 /// Returns a path as it stands in a name.
-pub fn plain(path: &str) -> String {
+pub fn plain(path: &str) -> Cow<'_, str> {
     if path.starts_with('/')
         && path.len() <= MAX_PLAIN
         && path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'%')
     {
-        return path.to_owned();
+        return Cow::Borrowed(path);
     }
     let mut plain = String::with_capacity(path.len());
     for part in path.split('/').skip(1) {
         plain.push('/');
-        plain.extend(percent_encode(&std::borrow::Cow::from(percent_decode_str(part)), ENCODED));
+        plain.extend(percent_encode(&Cow::from(percent_decode_str(part)), ENCODED));
     }
-    if plain.len() > MAX_PLAIN { Digest::of(plain.as_bytes()).to_string() } else { plain }
+    Cow::Owned(if plain.len() > MAX_PLAIN { Digest::of(plain.as_bytes()).to_string() } else { plain })
 }
 
 /// Returns the name of the URL that differs from that of `key` only by its path.

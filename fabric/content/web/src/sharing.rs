@@ -7,7 +7,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use naming::Digest;
 
 use crate::body::Validator;
-use crate::fields::{has_directive, words};
+use crate::fields::{has_directive, is_marked_public, words};
 use crate::name::is_signed;
 use crate::{Reason, Request, vendor};
 
@@ -45,7 +45,7 @@ pub(crate) fn is_for_everyone(validator: &Validator, response: &HeaderMap) -> bo
     match validator {
         Validator::Digest(_) => true,
         Validator::Tag(tag) if is_hash(tag) && is_trusted() => true,
-        _ => has_directive(response, &["public", "s-maxage"]) && !has_directive(response, &["private"]),
+        _ => is_marked_public(response),
     }
 }
 

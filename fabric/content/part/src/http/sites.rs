@@ -321,7 +321,7 @@ impl Sites {
     /// Finds the target of `/NAME/PATH`, unless the name `is_folder`.
     pub(crate) fn by_path(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
         let (name, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
-        Some(Target::new(self.named(&name)?, format!("/{name}"), path, uri))
+        Some(Target::new(self.named(&name)?, ["/", &name].concat(), path, uri))
     }
 
     /// Finds the target of a tarball of npm's public registry, whose path lacks the origin's name.
