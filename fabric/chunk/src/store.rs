@@ -58,6 +58,32 @@ pub trait Store: Send + Sync {
     }
     /// Removes a chunk.
     fn remove(&self, name: NameRef<'_>);
+    /// Removes all chunks whose names begin with `prefix`. Returns their number, or `None` if the disk does not answer.
+    fn remove_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<u64>>;
+    /// Returns a number that grows as the disk turns over. The user of a decoded chunk [restores](Self::restore) it once in each epoch.
+    fn epoch(&self) -> u64 {
+        0
+    }
+    /// Writes a chunk again if the disk has lost it.
+    fn restore(&self, _name: &Name, _chunk: Chunk) {}
+    /// Lets a chunk stay on disk as long as the hottest ones do.
+    fn make_hot(&self, _name: NameRef<'_>) {}
+    /// Returns the time until which a chunk is pinned, in seconds since 1970.
+    fn pinned_until(&self, _name: NameRef<'_>) -> Option<u64> {
+        None
+    }
+    /// Whether a drive still loads its index.
+    fn is_loading(&self) -> bool {
+        false
+    }
+    /// Whether a drive is out of use, because it fails, is slow or has no space.
+    fn has_bypassed_drive(&self) -> bool {
+        false
+    }
+    /// Whether any drive is in use.
+    fn has_healthy_drive(&self) -> bool {
+        true
+    }
     /// Waits for chunks on disk that are not published yet, and returns at most `limit`.
     fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>>;
     /// Notes that chunks are published.

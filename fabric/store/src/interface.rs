@@ -64,6 +64,38 @@ impl fabric_chunk::Store for Store {
         self.remove(name);
     }
 
+    fn remove_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<u64>> {
+        Box::pin(self.remove_below(prefix))
+    }
+
+    fn epoch(&self) -> u64 {
+        self.epoch()
+    }
+
+    fn restore(&self, name: &Name, chunk: Chunk) {
+        self.restore(name, chunk);
+    }
+
+    fn make_hot(&self, name: NameRef<'_>) {
+        self.make_hot(name);
+    }
+
+    fn pinned_until(&self, name: NameRef<'_>) -> Option<u64> {
+        self.pinned_until(name)
+    }
+
+    fn is_loading(&self) -> bool {
+        self.is_loading()
+    }
+
+    fn has_bypassed_drive(&self) -> bool {
+        self.status().disk.is_some_and(|disk| disk.bypassed.is_some())
+    }
+
+    fn has_healthy_drive(&self) -> bool {
+        self.healthy_capacity() > 0
+    }
+
     fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>> {
         Box::pin(self.unpublished(limit))
     }

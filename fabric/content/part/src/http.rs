@@ -4,6 +4,8 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `simulation` | tests that run this cache on a simulated clock, network and disk |
+//! | `outside` | the store, the network and the clock, which the simulation replaces |
 //! | `peers` | answers the requests of other nodes |
 //! | `commands` | `where`, `ls`, `forget` and pins |
 //! | `page` | rewrites the links of a page while it is served |
@@ -17,20 +19,27 @@
 //! | `origin` | the client of an origin |
 //! | `records` | cached responses without their bodies |
 //! | `message` | responses and errors |
+//! | `members` | the other nodes, as the directory lists them |
+//! | `clock` | the time of day |
 //! | `file_version` | the version of a file in the names of earlier releases |
 
 mod body;
 mod cache;
+mod clock;
 mod commands;
 pub(crate) mod file_version;
 mod get;
 mod hub;
+mod members;
 pub(crate) mod message;
 pub(crate) mod origin;
+mod outside;
 mod page;
 pub(crate) mod peers;
 mod records;
 mod request;
+#[cfg(test)]
+mod simulation;
 pub(crate) mod sites;
 mod upstream;
 
@@ -53,7 +62,6 @@ use node_part::http::OnDemand;
 
 use crate::bandwidth::Limiter;
 use crate::folder::descriptions::Descriptions;
-use crate::peer::neighbours::Neighbours;
 use crate::peer::purge_barrier::PurgeBarrier;
 use crate::tables::Fill;
 use cache::Cache;
@@ -62,10 +70,13 @@ use get::serve::{self, Served};
 use message::fetched::{PeerFacts, PeerResponse};
 use message::spelling;
 pub(crate) use message::spelling::Spelling;
+pub(crate) use outside::Outside;
 pub(crate) use records::RECORD_BYTES;
+use records::Records;
 pub(crate) use request::ClientRequest;
 use request::Role;
 use sites::Sites;
+use upstream::Forwarder;
 pub(crate) use upstream::tunnel::WEB;
 
 /// The polling interval for the health of the drives.
@@ -83,21 +94,23 @@ pub(crate) struct Web {
 }
 
 impl Web {
-    /// Creates a cache without origins. Fails if the machine's CA certificates cannot be read.
-    pub(crate) fn new(
-        content: Content,
-        store: Store,
-        neighbours: Arc<Neighbours>,
-        config: &crate::Config,
-    ) -> Result<Arc<Self>, rustls::Error> {
-        let sites = Arc::new(Sites::new(
-            Arc::clone(&neighbours),
-            Descriptions(store.clone()),
-            content.budget().clone(),
-        )?);
-        let purges = Arc::clone(&neighbours.purges);
-        let cache = Arc::new(Cache::new(content, store, neighbours, Arc::clone(&sites), config));
-        Ok(Arc::new(Self { sites, peer_limiter: Arc::default(), purges, fragile: Arc::default(), cache }))
+    /// Creates a cache without origins.
+    pub(crate) fn new(content: Content, outside: Outside, config: &crate::Config) -> Arc<Self> {
+        let Outside { store, members, tunnel, dialer, purges, clock } = outside;
+        let noted = Descriptions(Arc::clone(&store));
+        let sites =
+            Arc::new(Sites::new(Arc::clone(&members), dialer, noted, content.budget().clone(), clock));
+        let records = Arc::new(Records::new(Arc::clone(&store), clock));
+        let upstream = Forwarder {
+            content: content.clone(),
+            members,
+            tunnel,
+            purges: Arc::clone(&purges),
+            sites: Arc::clone(&sites),
+            records: Arc::clone(&records),
+        };
+        let cache = Arc::new(Cache::new(content, store, Arc::clone(&sites), records, upstream, config));
+        Arc::new(Self { sites, peer_limiter: Arc::default(), purges, fragile: Arc::default(), cache })
     }
 
     pub(crate) fn fills(&self) -> [Fill; 2] {
@@ -107,22 +120,17 @@ impl Web {
 
     /// Drops idle records and extents from memory, if a disk can bring them back.
     pub(crate) fn sweep(&self) {
-        if self.cache.store.status().disk.is_some_and(|disk| disk.bypassed.is_none()) {
+        if self.cache.store.has_healthy_drive() && !self.cache.store.has_bypassed_drive() {
             self.cache.records.sweep();
             self.cache.content.objects().sweep();
         }
     }
 
     /// Finds the chunks of a drive again when it returns. While it was bypassed, they counted as missing. Never returns.
-    pub(crate) async fn watch_drives(self: Arc<Self>) {
+    pub(crate) async fn watch_drives(self: Arc<Self>, store: Store) {
         let state = || {
             Vec::from_iter(
-                self.cache
-                    .store
-                    .status()
-                    .drives
-                    .iter()
-                    .map(|drive| (drive.bypasses, drive.bypassed.is_some())),
+                store.status().drives.iter().map(|drive| (drive.bypasses, drive.bypassed.is_some())),
             )
         };
         let mut before = state();
@@ -135,7 +143,8 @@ impl Web {
     }
 
     /// Invalidates the URLs that are written while a drive loads its index, once that drive is in use.
-    pub(crate) async fn invalidate_after_load(self: Arc<Self>) {
+    pub(crate) async fn invalidate_after_load(self: Arc<Self>, store: Store) {
+        store.loaded().await;
         self.cache.records.invalidate_after_load().await;
     }
 
@@ -147,7 +156,7 @@ impl Web {
 
     /// Whether a drive is in use that may have files of a [deferred](PurgeBarrier::defer) purge.
     pub(crate) fn may_serve_purged(&self) -> bool {
-        self.purges.has_deferrals() && self.cache.store.healthy_capacity() > 0
+        self.purges.has_deferrals() && self.cache.store.has_healthy_drive()
     }
 
     /// Returns the owners of the bytes of a request, if its origin is pooled.

@@ -79,7 +79,7 @@ pub use server::frontend::zero_copy::ZeroCopy;
 
 use config::{DiskPolicy, Place};
 use folder::files::{Files, OwnOrigins, open_origins};
-use http::Web;
+use http::{Outside, Web};
 use interests::Interests;
 use jobs::{LogWriter, RecentPurges, Replay};
 use peer::neighbours::Neighbours;
@@ -167,7 +167,8 @@ impl ContentPart {
         let content = Content::new(Arc::new(store.clone()), neighbours.fabric(), wiring.budget.clone());
         let files = Arc::new(Files::new(Arc::clone(&neighbours), content.clone(), store.clone())?);
         content.accept_tickets("files", Arc::downgrade(&files) as _);
-        let web = Web::new(content.clone(), store.clone(), Arc::clone(&neighbours), &config)?;
+        let outside = Outside::of_node(store.clone(), &neighbours, content.budget())?;
+        let web = Web::new(content.clone(), outside, &config);
         let frontend = Frontend {
             files: Arc::clone(&files),
             web: Arc::clone(&web),
@@ -279,9 +280,9 @@ impl ContentPart {
         tasks.spawn(folder::probe::probe_forever(self.files.watch_own()));
         tasks.spawn(Arc::clone(&self).follow_log());
         tasks.spawn(Arc::clone(&self).sweep_tables());
-        tasks.spawn(Arc::clone(&self.web).invalidate_after_load());
+        tasks.spawn(Arc::clone(&self.web).invalidate_after_load(self.store.clone()));
         if self.config.disks.len() > 1 {
-            tasks.spawn(Arc::clone(&self.web).watch_drives());
+            tasks.spawn(Arc::clone(&self.web).watch_drives(self.store.clone()));
         }
         if let Some(routes) = self.content.routes().filter(|_| self.config.disks.is_empty()) {
             tasks.spawn(Arc::clone(routes).hand_over());

@@ -107,7 +107,7 @@ async fn cached(
     let Some(request) = part.frontend.web_request(&query.path) else {
         return (StatusCode::NOT_FOUND, "no node has such an HTTP origin\n").into_response();
     };
-    match part.web.list(&request, method == Method::POST).await {
+    match part.web.list(&part.store, &request, method == Method::POST).await {
         Some(entries) => Json(entries).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the disk does not answer; try again\n").into_response(),
     }

@@ -5,6 +5,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use content_simulation::world::{CHUNK_TIME, Faults, MAX_CHUNKS, Node, World, id, is_content_of};
 use fabric_content::arbiter::arbiter_of;
 use fabric_content::read::Intent;
 use fabric_content::{Content, OriginError};
@@ -12,8 +13,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::try_join_all;
 use test_kit::size::sized;
 use tokio::time::{Instant, sleep};
-
-use crate::world::{CHUNK_TIME, Faults, MAX_CHUNKS, Node, World, id, is_content_of};
 
 const T: Duration = CHUNK_TIME.saturating_mul(MAX_CHUNKS as u32);
 /// A slow link takes so many times as long.

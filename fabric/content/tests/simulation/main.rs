@@ -7,30 +7,16 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 mod crowd;
-mod disk;
-mod downloads;
-mod http;
-mod network;
-mod web_server;
-mod world;
 
 use std::time::Duration;
 
+use content_simulation::seeds;
+use content_simulation::world::{self, Faults, World, is_content_of};
 use fabric_content::{FetchedFrom, OriginError};
 use tokio::time::{Instant, sleep, timeout};
 
-use world::{Faults, World, is_content_of};
-
 /// Longer than any fetch may take, with a second try at the reader's own origin.
 const PATIENCE: Duration = Duration::from_secs(70);
-
-fn seeds(count: u64) -> Vec<u64> {
-    let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
-    match number("SEED") {
-        Some(seed) => vec![seed],
-        None => (0..number("SEEDS").unwrap_or(count)).collect(),
-    }
-}
 
 fn simulate<T>(seed: u64, story: impl AsyncFn(fastrand::Rng) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();

@@ -3,21 +3,23 @@
 //!
 //! A description is the last part of a chunk's name: `/files/ORIGIN/PATH/32=described/DESCRIPTION`.
 
-use fabric_content::chunk;
-use fabric_store::{Chunk, Keep, Store};
+use std::sync::Arc;
+
+use fabric_content::{Store, chunk};
+use fabric_store::{Chunk, Keep};
 use naming::component::ComponentType;
 use naming::{Component, Name, NameRef};
 use prost::Message;
 
 #[derive(Clone)]
-pub(crate) struct Descriptions(pub(crate) Store);
+pub(crate) struct Descriptions(pub(crate) Arc<dyn Store>);
 
 impl Descriptions {
     /// Replaces the description of a file. `None`: the file is gone.
     pub(crate) async fn keep<T: Message>(&self, name: NameRef<'_>, file: Option<T>) {
         let Some(prefix) = prefix(name) else { return };
         let new = file.and_then(|file| chunk_name(name, &file));
-        for old in self.0.list(prefix.as_name(), usize::MAX).await {
+        for old in self.0.list(prefix.as_name(), usize::MAX).await.unwrap_or_default() {
             if Some(&old.name) != new.as_ref() {
                 self.0.remove(old.name.as_name());
             }
@@ -44,7 +46,7 @@ impl Descriptions {
     }
 
     pub(crate) async fn find<T: Message + Default>(&self, name: NameRef<'_>) -> Option<T> {
-        let stored = self.0.list(prefix(name)?.as_name(), 1).await.pop()?;
+        let stored = self.0.list(prefix(name)?.as_name(), 1).await?.pop()?;
         T::decode(stored.name.as_name().components().last()?.value()).ok()
     }
 }

@@ -131,7 +131,7 @@ impl Files {
             content,
             root,
             origins,
-            descriptions: Descriptions(store),
+            descriptions: Descriptions(Arc::new(store)),
             started: Instant::now(),
             served_bytes: Arc::default(),
             seen: name_table(DESCRIPTION_BYTES),

@@ -6,8 +6,7 @@ pub(super) mod grants;
 use std::sync::Arc;
 
 use fabric_content::chunk::CHUNK_LEN;
-use fabric_content::{Content, Object};
-use fabric_store::Store;
+use fabric_content::{Content, Object, Store};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Coverage, Selection};
 use fabric_web::{Record, Sha256};
@@ -17,7 +16,6 @@ use super::records::Records;
 use super::request::{ByName, ClientRequest, Role};
 use super::sites::Sites;
 use super::upstream::Forwarder;
-use crate::peer::neighbours::Neighbours;
 use crate::tables::{NameTable, name_table};
 use gate::Gates;
 use grants::Grants;
@@ -34,7 +32,7 @@ pub(super) fn lookahead(selection: &Selection) -> u64 {
 
 pub(super) struct Cache {
     pub(super) content: Content,
-    pub(super) store: Store,
+    pub(super) store: Arc<dyn Store>,
     pub(super) sites: Arc<Sites>,
     pub(super) records: Arc<Records>,
     pub(super) gates: Arc<Gates>,
@@ -49,14 +47,14 @@ pub(super) struct Cache {
 impl Cache {
     pub(super) fn new(
         content: Content,
-        store: Store,
-        neighbours: Arc<Neighbours>,
+        store: Arc<dyn Store>,
         sites: Arc<Sites>,
+        records: Arc<Records>,
+        upstream: Forwarder,
         config: &crate::Config,
     ) -> Self {
-        let records = Arc::new(Records::new(store.clone()));
         Self {
-            upstream: Forwarder::new(content.clone(), neighbours, Arc::clone(&sites), Arc::clone(&records)),
+            upstream,
             gates: Arc::default(),
             grants: Grants::new(),
             commits: name_table(COMMIT_BYTES),

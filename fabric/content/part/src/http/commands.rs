@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use fabric_content::Object;
 use fabric_content::extents::Extent;
+use fabric_store::Store;
 use fabric_web::body::Validator;
 use fabric_web::hub::{Kind, Resource};
 use fabric_web::{Part, Record, name, record};
@@ -78,12 +79,17 @@ impl Web {
     }
 
     /// Lists the cached file at a path, and the entries of the folder there. `None` if the disk does not answer.
-    pub(crate) async fn list(&self, request: &ClientRequest, with_private: bool) -> Option<Vec<CachedEntry>> {
+    pub(crate) async fn list(
+        &self,
+        store: &Store,
+        request: &ClientRequest,
+        with_private: bool,
+    ) -> Option<Vec<CachedEntry>> {
         let (cache, folder) = (&self.cache, name::plain(request.http.path.trim_end_matches('/')));
         let origin = request.http.key.as_name().prefix(ORIGIN);
-        let mut names = self.names_in_folder(origin, &folder).await?;
+        let mut names = names_in_folder(store, origin, &folder).await?;
         if let Ok(own) = origin.child(Component::generic(folder.as_bytes())) {
-            names.extend(cache.store.names_below(own.as_name()).await?);
+            names.extend(store.names_below(own.as_name()).await?);
         }
         let keys: BTreeSet<NameRef<'_>> = names.iter().map(|name| name.as_name().prefix(KEY)).collect();
         let mut entries = BTreeMap::<String, CachedEntry>::new();
@@ -95,9 +101,9 @@ impl Web {
             let object = &self.source(request, record).await.object;
             let cached = match keys.contains(&object.name.as_name().prefix(KEY)) {
                 true => cached_bytes(object, &names),
-                false => cached_bytes(object, &cache.store.names_below(object.name.as_name()).await?),
+                false => cached_bytes(object, &store.names_below(object.name.as_name()).await?),
             };
-            let pinned_until = cache.store.pinned_until(object.name.as_name());
+            let pinned_until = store.pinned_until(object.name.as_name());
             let entry = entries.entry(name.clone()).or_insert(CachedEntry {
                 name,
                 pinned_until,
@@ -126,9 +132,9 @@ impl Web {
 
     /// Removes a path with all its queries and variants, a folder with all below it, or the whole origin. Returns the number of chunks, or `None` if
     /// the disk does not answer.
-    pub(crate) async fn forget(&self, request: &ClientRequest) -> Option<u64> {
+    pub(crate) async fn forget(&self, store: &Store, request: &ClientRequest) -> Option<u64> {
         let cache = &self.cache;
-        let keys = self.keys_below(request).await?;
+        let keys = keys_below(store, request).await?;
         let mut prefixes: BTreeSet<Name> = keys.clone();
         if matches!(request.http.path.as_str(), "" | "/") {
             let own = [&request.http.key].into_iter().chain(&request.former_key);
@@ -148,7 +154,7 @@ impl Web {
             prefixes.extend(request.site.digest_name(digest));
         }
         request.site.permits.invalidate();
-        let removed = cache.store.remove_all_below(&prefixes).await;
+        let removed = store.remove_all_below(&prefixes).await;
         prefixes.iter().for_each(|key| cache.records.forget(key));
         removed
     }
@@ -159,55 +165,53 @@ impl Web {
         self.cache.records.forget_all();
         removed
     }
+}
 
-    /// Returns the cache keys of a path. If the path ends with a slash, or nothing is cached for it, it also counts as a folder.
-    async fn keys_below(&self, request: &ClientRequest) -> Option<BTreeSet<Name>> {
-        let (store, path) = (&self.cache.store, &request.http.path);
-        let own = || [&request.http.key].into_iter().chain(&request.former_key).map(Name::as_name);
-        let key = |name: &Name| name.as_name().prefix(KEY).to_name();
-        let mut keys = BTreeSet::new();
+/// Returns the cache keys of a path. If the path ends with a slash, or nothing is cached for it, it also counts as a folder.
+async fn keys_below(store: &Store, request: &ClientRequest) -> Option<BTreeSet<Name>> {
+    let path = &request.http.path;
+    let own = || [&request.http.key].into_iter().chain(&request.former_key).map(Name::as_name);
+    let key = |name: &Name| name.as_name().prefix(KEY).to_name();
+    let mut keys = BTreeSet::new();
+    for own in own() {
+        keys.extend(store.names_below(own.prefix(PATH)).await?.iter().map(key));
+    }
+    if keys.is_empty() || path.is_empty() || path.ends_with('/') {
+        let folder = name::plain(path.trim_end_matches('/'));
         for own in own() {
-            keys.extend(store.names_below(own.prefix(PATH)).await?.iter().map(key));
-        }
-        if keys.is_empty() || path.is_empty() || path.ends_with('/') {
-            let folder = name::plain(path.trim_end_matches('/'));
-            for own in own() {
-                let origin = own.prefix(ORIGIN);
-                keys.extend(self.names_in_folder(origin, &folder).await?.iter().map(key));
-                // A very long path stands in its key as a digest, so it may be inside.
-                for path in self.digest_paths(origin).await? {
-                    keys.extend(store.names_below(path.as_name()).await?.iter().map(key));
-                }
+            let origin = own.prefix(ORIGIN);
+            keys.extend(names_in_folder(store, origin, &folder).await?.iter().map(key));
+            // A very long path stands in its key as a digest, so it may be inside.
+            for path in digest_paths(store, origin).await? {
+                keys.extend(store.names_below(path.as_name()).await?.iter().map(key));
             }
         }
-        keys.extend(own().map(NameRef::to_name));
-        Some(keys)
     }
+    keys.extend(own().map(NameRef::to_name));
+    Some(keys)
+}
 
-    /// Returns the names of all chunks whose paths begin with `folder` and a slash. An empty `folder` is the whole origin.
-    async fn names_in_folder(&self, origin: NameRef<'_>, folder: &str) -> Option<BTreeSet<Name>> {
-        let store = &self.cache.store;
-        if folder.is_empty() {
-            return store.names_below(origin).await;
-        }
-        // The character after the slash is 0.
-        let [low, high] = ['/', '0'].map(|last| format!("{folder}{last}"));
-        let mut names = BTreeSet::new();
-        for path in store.children(origin, low.as_bytes(), Some(high.as_bytes())).await? {
-            names.extend(store.names_below(path.as_name()).await?);
-        }
-        Some(names)
+/// Returns the names of all chunks whose paths begin with `folder` and a slash. An empty `folder` is the whole origin.
+async fn names_in_folder(store: &Store, origin: NameRef<'_>, folder: &str) -> Option<BTreeSet<Name>> {
+    if folder.is_empty() {
+        return store.names_below(origin).await;
     }
+    // The character after the slash is 0.
+    let [low, high] = ['/', '0'].map(|last| format!("{folder}{last}"));
+    let mut names = BTreeSet::new();
+    for path in store.children(origin, low.as_bytes(), Some(high.as_bytes())).await? {
+        names.extend(store.names_below(path.as_name()).await?);
+    }
+    Some(names)
+}
 
-    /// Returns the prefixes of the paths that are digests: they are long enough, and do not begin with a slash.
-    async fn digest_paths(&self, origin: NameRef<'_>) -> Option<Vec<Name>> {
-        let store = &self.cache.store;
-        let mut low = [0; Digest::LEN];
-        let mut paths = store.children(origin, &low, Some(b"/")).await?;
-        low[0] = b'0';
-        paths.extend(store.children(origin, &low, None).await?);
-        Some(paths)
-    }
+/// Returns the prefixes of the paths that are digests: they are long enough, and do not begin with a slash.
+async fn digest_paths(store: &Store, origin: NameRef<'_>) -> Option<Vec<Name>> {
+    let mut low = [0; Digest::LEN];
+    let mut paths = store.children(origin, &low, Some(b"/")).await?;
+    low[0] = b'0';
+    paths.extend(store.children(origin, &low, None).await?);
+    Some(paths)
 }
 
 /// Returns the path in a cache key.

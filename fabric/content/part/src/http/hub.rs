@@ -4,7 +4,6 @@
 //! private files, so each URL counts alone. In an outage a substitute answers: the anonymous request, or the one for the branch's commit.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -13,7 +12,7 @@ use fabric_web::decision::{is_refusal, is_unavailable};
 use fabric_web::hub::{self, Kind, Resource};
 use fabric_web::{Access, Outcome, Reason, body, collection, fields};
 use futures_util::StreamExt as _;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::cache::Cache;
 use super::cache::gate::CLIENT_TIMEOUT;

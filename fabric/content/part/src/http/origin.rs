@@ -7,10 +7,12 @@
 //! | `refreshes` | the queue of background revalidations |
 //! | `health`, `recent` | the circuit breaker for requests, and recent problems for the status |
 //! | `breaker` | the circuit breaker for connections to a registry |
-//! | `client`, `connector`, `dial`, `trust` | connections, also through a proxy, and their certificates |
+//! | `client` | sends one request |
+//! | `connections`, `connector`, `dial`, `trust` | connections, also through a proxy, and their certificates |
 
 mod breaker;
 pub(crate) mod client;
+pub(crate) mod connections;
 pub(crate) mod connector;
 mod dial;
 pub(crate) mod exchange;

@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Web;
 use super::message::fetched::PeerResponse;
 use super::message::spelling::Spelling;
-use super::origin::client::before_reading;
+use super::origin::connections::before_reading;
 use super::request::{ByName, ClientRequest, Role};
 use super::sites::Target;
 use super::upstream::pipe::{self, Pipe, Side, Window, send_over_tcp};
@@ -73,7 +73,7 @@ async fn serve_over_tcp(sender: ChunkSender, web: Arc<Web>, header: RequestHeade
     send_over_tcp(sender, chunks(web, response).boxed()).await
 }
 
-async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> PeerResponse {
+pub(super) async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> PeerResponse {
     // With status 502 the asking node would serve what it has cached of the former origin.
     let unknown = || {
         (StatusCode::MISDIRECTED_REQUEST, "the other node does not have this origin any more\n")
@@ -84,7 +84,7 @@ async fn respond(web: Arc<Web>, header: RequestHeader, body: Body) -> PeerRespon
 }
 
 /// Returns the header of a response, and then its body.
-fn chunks(
+pub(super) fn chunks(
     web: Arc<Web>,
     PeerResponse { response, facts }: PeerResponse,
 ) -> impl Stream<Item = Result<Bytes, axum::Error>> {

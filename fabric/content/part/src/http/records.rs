@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Instant, SystemTime};
 
 use axum::http::HeaderMap;
 use fabric_content::tracked::Tracked;
-use fabric_content::{Object, chunk};
-use fabric_store::{Chunk, Keep, Store, Stored};
+use fabric_content::{Object, Store, chunk};
+use fabric_store::{Chunk, Keep, Stored};
 use fabric_web::record::{self, DecodeError};
 use fabric_web::{Access, Record, Request, Sha256};
 use naming::Name;
@@ -16,7 +15,9 @@ use node_budget::{limit, unix_time};
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
+use tokio::time::Instant;
 
+use super::clock::WallClock;
 use crate::tables::{Fill, NameTable, name_table};
 
 /// The memory for decoded records, and their usual number. A record with ten short headers takes about 3 KB.
@@ -71,7 +72,8 @@ impl Weighter<Name, Arc<Tracked<Decoded>>> for ByMemory {
 }
 
 pub(super) struct Records {
-    store: Store,
+    store: Arc<dyn Store>,
+    clock: WallClock,
     known: Cache<Name, Arc<Tracked<Decoded>>, ByMemory>,
     /// Held while the variants of a key change. It has the version of the last record, so that versions grow.
     writing: Mutex<u64>,
@@ -86,10 +88,11 @@ pub(super) struct Records {
 }
 
 impl Records {
-    pub(super) fn new(store: Store) -> Self {
+    pub(super) fn new(store: Arc<dyn Store>, clock: WallClock) -> Self {
         Self {
             may_have_missed_writes: AtomicBool::new(store.is_loading()),
             store,
+            clock,
             known: Cache::with_weighter(limit::scaled_len(USUAL_KNOWN), limit::scaled(KNOWN_BYTES), ByMemory),
             writing: Mutex::default(),
             unshared: name_table(HINT_BYTES),
@@ -164,12 +167,12 @@ impl Records {
     async fn load(&self, key: &Name) -> Option<Decoded> {
         let prefix = record::prefix(key).ok()?;
         let is_record = |stored: &Stored| stored.name.as_name().starts_with(prefix.as_name());
-        let mut listed = self.store.try_list(key.as_name(), FIRST_LISTING).await?;
+        let mut listed = self.store.list(key.as_name(), FIRST_LISTING).await?;
         let is_new = listed.is_empty();
         if listed.len() == FIRST_LISTING
             && listed.last().is_some_and(|last| last.name < prefix || is_record(last))
         {
-            listed = self.store.try_list(prefix.as_name(), usize::MAX).await?;
+            listed = self.store.list(prefix.as_name(), usize::MAX).await?;
         }
         let mut variants = Vec::new();
         for stored in listed.into_iter().filter(is_record) {
@@ -257,12 +260,11 @@ impl Records {
         self.mark(key, Access::Private, |_| true).await;
     }
 
-    /// Waits until the drives have loaded their indexes, and repeats the invalidations that they have missed.
+    /// Repeats the invalidations that the drives have missed. They must have loaded their indexes by now.
     pub(super) async fn invalidate_after_load(&self) {
         if !self.may_have_missed_writes.load(Ordering::Acquire) {
             return;
         }
-        self.store.loaded().await;
         self.forget_misses();
         let keys: Vec<Name> = self.written.iter().map(|(key, _)| key).collect();
         for key in &keys {
@@ -356,7 +358,7 @@ impl Records {
         let is_stored = variants.iter().any(is_kept);
         let mut removed: Vec<_> =
             variants.extract_if(.., |entry| !is_kept(entry) && outdated(&entry.1)).collect();
-        *version = (*version + 1).max(unix_time(SystemTime::now()).as_nanos() as u64);
+        *version = (*version + 1).max(unix_time(self.clock.now()).as_nanos() as u64);
         if !is_stored
             && let Some(record) = new
             && let Ok(name) = record::prefix(key)
@@ -435,7 +437,7 @@ fn keys(request: &Request, record: &Record) -> impl Iterator<Item = Name> + use<
 
 #[cfg(test)]
 mod tests {
-    use fabric_store::{DiskSettings, Settings};
+    use fabric_store::{DiskSettings, Settings, Store};
 
     use super::*;
 
@@ -449,7 +451,7 @@ mod tests {
         while !store.persist(&bytes).await {
             tokio::task::yield_now().await;
         }
-        let records = Records::new(store);
+        let records = Records::new(Arc::new(store), WallClock::SYSTEM);
         for (key, is_new) in [("/old", false), ("/new", true)] {
             let key = key.parse::<Name>().unwrap();
             assert!(!records.is_new(&key));
@@ -462,8 +464,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_sweep_drops_only_idle_keys() {
-        let records =
-            Records::new(Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap());
+        let store = Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap();
+        let records = Records::new(Arc::new(store), WallClock::SYSTEM);
         let [idle, used] = ["/idle", "/used"].map(|key| key.parse::<Name>().unwrap());
         records.variants(&idle).await;
         for is_idle_kept in [true, false] {

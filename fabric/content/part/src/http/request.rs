@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::header::{self, HeaderMap};
@@ -22,6 +22,7 @@ use fabric_web::{Access, Freshness, Part, Record, cookies, fields, hub, name, ou
 use http_body_util::BodyExt as _;
 use naming::{Digest, Name, NodeId};
 use node_part::http::Peer;
+use tokio::time::Instant;
 
 use super::message::fetched::{Fetched, PeerFacts, PeerResponse};
 use super::message::response::respond;
@@ -224,7 +225,7 @@ impl ClientRequest {
 
     /// Returns the time of day at which the request arrived.
     pub(super) fn arrival(&self) -> SystemTime {
-        SystemTime::now() - self.began.elapsed()
+        self.site.clock.now() - self.began.elapsed()
     }
 
     /// Returns the access that a response with a public body gives its record.

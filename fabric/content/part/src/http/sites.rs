@@ -20,15 +20,15 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use percent_encoding::percent_decode_str;
 use tokio::sync::OnceCell;
 
-use super::origin::client::Client;
-use super::origin::connector::Connector;
+use super::clock::WallClock;
+use super::members::Members;
+use super::origin::client::{Client, Dialer};
 use super::origin::exchange::Server;
 use super::origin::health::Health;
 use super::origin::recent::Recent;
 use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::folder::descriptions::Descriptions;
-use crate::peer::neighbours::Neighbours;
 use crate::peer::wire::MARK;
 use metrics::OriginMetrics;
 use permits::Permits;
@@ -51,6 +51,7 @@ pub(crate) struct Site {
     pub(super) rack: Option<Rack>,
     pub(super) permits: Arc<Permits>,
     pub(super) state: Arc<State>,
+    pub(super) clock: WallClock,
 }
 
 /// The state of an origin that outlasts a reload.
@@ -105,37 +106,41 @@ pub(crate) struct Sites {
     unlisted_requests: AtomicU64,
     unlisted: Recent,
     states: Mutex<BTreeMap<String, Arc<State>>>,
-    connector: Connector,
+    dialer: Box<dyn Dialer>,
+    clock: WallClock,
     budget: Budget,
-    neighbours: Arc<Neighbours>,
+    members: Arc<dyn Members>,
     /// The identities of other nodes' origins, on this node's disk.
     noted: Descriptions,
 }
 
 impl Sites {
     pub(super) fn new(
-        neighbours: Arc<Neighbours>,
+        members: Arc<dyn Members>,
+        dialer: Box<dyn Dialer>,
         noted: Descriptions,
         budget: Budget,
-    ) -> Result<Self, rustls::Error> {
-        Ok(Self {
+        clock: WallClock,
+    ) -> Self {
+        Self {
             own: RwLock::default(),
             patterns: RwLock::default(),
             unlisted_requests: AtomicU64::new(0),
             unlisted: Recent::default(),
             states: Mutex::default(),
-            connector: Connector::new()?,
+            dialer,
+            clock,
             budget,
-            neighbours,
+            members,
             noted,
-        })
+        }
     }
 
     /// Replaces the origins of this node. Requests under way keep theirs.
     pub(crate) fn set<'a>(&self, origins: impl Iterator<Item = (&'a String, &'a WebOrigin)>) {
         let sites = origins
             .map(|(name, origin)| {
-                let permits = Arc::new(Permits::new(origin.remember, &origin.rules));
+                let permits = Arc::new(Permits::new(origin.remember, &origin.rules, self.clock));
                 (name.clone(), self.configured(name, origin, self.state(name), permits))
             })
             .collect();
@@ -151,8 +156,8 @@ impl Sites {
     ) -> Arc<Site> {
         let identity = origin.identity(name);
         state.limiter.set(origin.bandwidth);
-        let connector = self.connector.for_origin(origin.rules.is_registry);
-        let client = Client::new(&connector, &origin.proxy, Arc::clone(&state.limiter), self.budget.clone());
+        let transport = self.dialer.transport(origin, Arc::clone(&state.limiter), self.budget.clone());
+        let client = Client { transport };
         Arc::new(Site {
             name: name.to_owned(),
             identity,
@@ -166,6 +171,7 @@ impl Sites {
             permits,
             rack: origin.rack.clone(),
             state,
+            clock: self.clock,
         })
     }
 
@@ -175,7 +181,7 @@ impl Sites {
             self.noted.make_hot(noted.as_name(), &identity.as_bytes().to_vec());
         }
         let rules = Arc::<Rules>::default();
-        let permits = Arc::new(Permits::new(Duration::ZERO, &rules));
+        let permits = Arc::new(Permits::new(Duration::ZERO, &rules, self.clock));
         let state = self.state(name);
         Arc::new(Site {
             name: name.to_owned(),
@@ -187,6 +193,7 @@ impl Sites {
             rack: None,
             permits,
             state,
+            clock: self.clock,
         })
     }
 
@@ -202,7 +209,7 @@ impl Sites {
 
     /// Returns the bytes that all origins have sent, headers included.
     pub(crate) fn received(&self) -> u64 {
-        self.connector.received()
+        self.dialer.received()
     }
 
     /// Adds the traffic of all origins.
@@ -245,7 +252,7 @@ impl Sites {
             .values()
             .filter_map(|site| site.server.as_ref()?.wrong_region.last())
             .chain(self.unlisted.last())
-            .chain(self.connector.silent_host.last())
+            .chain(self.dialer.silent_host())
             .collect()
     }
 
@@ -262,9 +269,9 @@ impl Sites {
             return Some(site);
         }
         // An origin whose nodes are all down still has its copies here.
-        let others = self.published(name).filter(|(_, node)| !self.neighbours.is_this(*node));
+        let others = self.published(name).filter(|(_, node)| !self.members.is_this(*node));
         let (identity, _) =
-            others.max_by_key(|(identity, node)| (self.neighbours.living([*node]).len(), *identity))?;
+            others.max_by_key(|(identity, node)| (self.members.living(&[*node]).len(), *identity))?;
         Some(self.elsewhere(name, identity))
     }
 
@@ -287,15 +294,16 @@ impl Sites {
         Some(Target::new(site, format!("/{origin}"), path, uri))
     }
 
-    /// Returns the nodes that have an origin in their configuration.
-    pub(super) fn nodes(&self, site: &Site) -> impl Iterator<Item = NodeId> {
-        self.published(&site.name).filter(|(identity, _)| *identity == site.identity).map(|(_, node)| node)
+    /// Returns the other living nodes that have an origin in their configuration. The nearest come first.
+    pub(super) fn gateways(&self, site: &Site) -> Vec<NodeId> {
+        let same = self.published(&site.name).filter(|(identity, _)| *identity == site.identity);
+        self.members.living(&Vec::from_iter(same.map(|(_, node)| node)))
     }
 
     /// Returns the HTTP origins with a name that the directory knows, each with a node that has it.
     fn published(&self, name: &str) -> impl Iterator<Item = (Digest, NodeId)> + use<> {
         let prefix = Name::of(["origin", name].map(|part| Component::generic(part.as_bytes()))).ok();
-        let listed = prefix.and_then(|prefix| self.neighbours.origins(prefix.as_name()));
+        let listed = prefix.map(|prefix| self.members.origins(prefix.as_name()));
         listed.into_iter().flatten().filter_map(|(name, node)| {
             let mut parts = name.as_name().components().skip(2);
             let identity = Digest::from_bytes(parts.next()?.value().try_into().ok()?);

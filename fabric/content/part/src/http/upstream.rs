@@ -1,6 +1,7 @@
 //! Sends a request upstream: to one of its [`Sources`], or straight to the origin.
 
 pub(super) mod pipe;
+pub(super) mod streams;
 pub(super) mod tunnel;
 
 use std::collections::VecDeque;
@@ -14,21 +15,21 @@ use axum::response::Response;
 use fabric_content::claim::Demand;
 use fabric_content::pool::Placement;
 use fabric_content::sources::{Attempt, AttemptError, Need, PeerRole, Remedy, RetryPolicy, Sources, hedged};
-use fabric_content::{Content, Directory as _, Fault, Object, Route, Stripe};
+use fabric_content::{Content, Fault, Object, Route, Stripe};
 use fabric_web::{Sha256, decision, fields, outcome, range, write};
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
-use node_budget::{Lane, limit};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use super::members::Members;
 use super::message::error::UpstreamError;
 use super::message::fetched::{Fetched, PeerResponse};
 use super::records::Records;
 use super::request::{ByName, ClientRequest, Role};
 use super::sites::Sites;
-use crate::peer::neighbours::Neighbours;
-use tunnel::Tunneled;
+use crate::peer::purge_barrier::PurgeBarrier;
+use tunnel::{Tunnel, Tunneled};
 
 /// How long a peer that answers pings may take for the header of its response. Each node above it may have to ask the origin first.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,30 +37,15 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_HOLDERS: usize = 2;
 
 pub(super) struct Forwarder {
-    content: Content,
-    neighbours: Arc<Neighbours>,
-    sites: Arc<Sites>,
-    records: Arc<Records>,
-    /// Requests that go to peers over QUIC reserve their memory here.
-    pipes: Lane,
+    pub(super) content: Content,
+    pub(super) members: Arc<dyn Members>,
+    pub(super) tunnel: Box<dyn Tunnel>,
+    pub(super) purges: Arc<PurgeBarrier>,
+    pub(super) sites: Arc<Sites>,
+    pub(super) records: Arc<Records>,
 }
 
 impl Forwarder {
-    pub(super) fn new(
-        content: Content,
-        neighbours: Arc<Neighbours>,
-        sites: Arc<Sites>,
-        records: Arc<Records>,
-    ) -> Self {
-        Self {
-            pipes: Lane::new(content.budget(), limit::scaled_len(pipe::LANE_SLOTS)),
-            content,
-            neighbours,
-            sites,
-            records,
-        }
-    }
-
     /// Sends the client's `GET` or `HEAD` to the nearest source of its response.
     pub(super) async fn fetch(
         &self,
@@ -117,8 +103,8 @@ impl Forwarder {
         if !may_use_peers(request) {
             return Vec::new();
         }
-        let holders = self.neighbours.holders(&self.names(request)).await.unwrap_or_default();
-        self.neighbours.living(holders).iter().take(MAX_HOLDERS).map(|holder| holder.node).collect()
+        let holders = self.members.holders(&self.names(request)).await.unwrap_or_default();
+        self.members.living(&holders).into_iter().take(MAX_HOLDERS).collect()
     }
 
     /// Sends the client's request to the peers that have cached its URL, one after the other, until one can answer.
@@ -179,8 +165,7 @@ impl Forwarder {
         body: Body,
     ) -> Result<Response, UpstreamError> {
         if let Some(server) = &request.site.server {
-            let response =
-                Box::pin(server.exchange(&request.http, request.sender(), method, headers, body)).await?;
+            let response = server.exchange(&request.http, request.sender(), method, headers, body).await?;
             request.site.state.health.responded();
             if !decision::is_unavailable(response.status()) {
                 request.note_answer();
@@ -238,7 +223,7 @@ impl Forwarder {
     /// Has the owners remove an object with a wrong digest. None of them sees all of its bytes.
     pub(super) async fn discard_at_owners(&self, object: &Object) {
         if let Some(placement) = self.content.routes().and_then(|routes| routes.placement(&object.name)) {
-            self.neighbours.discard(placement.peers().collect(), &object.name).await;
+            self.tunnel.discard(placement.peers().collect(), &object.name).await;
         }
     }
 
@@ -255,11 +240,11 @@ impl Forwarder {
             return None;
         }
         let ClientRequest { http, site, .. } = request;
-        let gateways = site.server.is_none().then(|| self.neighbours.living(self.sites.nodes(site)));
+        let gateways = site.server.is_none().then(|| self.sites.gateways(site));
         let demand = Demand {
             names: self.names(request),
             may_stripe: fields::range(&http.headers).is_none() || request.stripe.is_some(),
-            origin_node: gateways.and_then(|gateways| Some(gateways.first()?.node)),
+            origin_node: gateways.and_then(|gateways| gateways.first().copied()),
             origin_rack: site.rack.clone(),
         };
         let route = self.content.routes()?.open(demand, request.first_byte())?;
@@ -299,7 +284,7 @@ impl Forwarder {
         // A peer that dies or is left may have had the origin's response.
         let answers = &tunneled.request.answers;
         answers.fetch_add(1, Ordering::Relaxed);
-        let answer = tunneled.send(&self.neighbours, &self.pipes, node, may_hedge, body).await?;
+        let answer = tunneled.send(&*self.tunnel, self.purges.executed(), node, may_hedge, body).await?;
         if !answer.facts.is_answered {
             answers.fetch_sub(1, Ordering::Relaxed);
         }
@@ -342,8 +327,7 @@ impl Forwarder {
         let is_repeatable = tunneled.method.is_safe() && body.is_end_stream();
         let site = &tunneled.request.site;
         let mut failure = UpstreamError::NoNode;
-        let gateways = self.neighbours.living(self.sites.nodes(site));
-        let mut nodes = VecDeque::from_iter(gateways.into_iter().map(|holder| holder.node));
+        let mut nodes = VecDeque::from(self.sites.gateways(site));
         while let Some(node) = nodes.pop_front() {
             match self.send_to_peer(node, &tunneled, std::mem::take(&mut body)).await {
                 Ok(answer) => {
@@ -353,7 +337,7 @@ impl Forwarder {
                 Err(error @ UpstreamError::Peer { .. }) if is_repeatable => failure = error,
                 Err(error) => return Err(error),
             }
-            if self.neighbours.awaits_upgrade(node).await {
+            if self.tunnel.awaits_upgrade(node).await {
                 nodes.push_back(node);
             }
         }

@@ -86,7 +86,7 @@ impl ContentPart {
             None => self.frontend.noted_web_request(path).await,
         };
         let of_web = match request {
-            Some(request) => self.web.forget(&request).await,
+            Some(request) => self.web.forget(&self.store, &request).await,
             None => Some(0),
         };
         let chunks = of_web.zip(self.store.remove_below(file.as_name()).await);

@@ -54,6 +54,10 @@ impl Store for CountingDisk {
 
     fn remove(&self, _: NameRef<'_>) {}
 
+    fn remove_below<'a>(&'a self, _: NameRef<'a>) -> BoxFuture<'a, Option<u64>> {
+        self.answer(None)
+    }
+
     fn unpublished(&self, _: usize) -> BoxFuture<'_, Vec<Stored>> {
         Box::pin(pending())
     }

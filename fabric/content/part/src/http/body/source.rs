@@ -80,9 +80,7 @@ impl Parts for RangeFetcher {
     fn are_useful(&self) -> bool {
         // The client of a range may leave at any byte. But a blob is of use only as a whole, even if it is requested as a range.
         let may_leave = self.selection.is_range && self.request.http.digest().is_none();
-        !may_leave
-            && self.request.placement.is_none()
-            && self.cache.store.status().disk.is_none_or(|disk| disk.bypassed.is_none())
+        !may_leave && self.request.placement.is_none() && !self.cache.store.has_bypassed_drive()
     }
 
     fn open_part(&self, range: Range<u64>) -> BoxFuture<'_, Result<Run, PartError>> {

@@ -1,12 +1,13 @@
 //! The downloads that have begun at this node. Peers may continue them after the token has expired or the file was replaced.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::{Record, Request};
 use naming::Digest;
 use quick_cache::sync::Cache;
+use tokio::time::Instant;
 
 /// Maximum number of grants. The least used ones are evicted, and their downloads revalidate if they move to this node.
 const MAX_GRANTS: usize = 2048;

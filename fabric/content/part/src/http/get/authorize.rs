@@ -1,7 +1,7 @@
 //! Finds the record for a request, and decides whether the request may have its body: by its lifetime, or by a revalidation.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, header};
@@ -89,7 +89,7 @@ impl Get<'_> {
         };
         let cached = Cached {
             confirmed: site.permits.confirmed(http, record, stamp),
-            freshness: record.freshness.and_then(|freshness| freshness.at(SystemTime::now())),
+            freshness: record.freshness.and_then(|freshness| freshness.at(site.clock.now())),
             is_permitted: permit.is_some()
                 || site.permits.covers(http, *client, record, stamp) && !cache.records.was_written(&http.key),
             selection,
@@ -152,7 +152,7 @@ impl Get<'_> {
         let request = self.request;
         let cached = &found.cached;
         let record = &cached.selection.record;
-        let may_serve_stale = decision::may_serve_stale(&request.http, cached, SystemTime::now());
+        let may_serve_stale = decision::may_serve_stale(&request.http, cached, request.site.clock.now());
         let revalidation = revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe);
         let result = if may_serve_stale {
             request.site.state.health.guard(revalidation).await
@@ -224,7 +224,7 @@ impl Get<'_> {
 
     /// Returns the permission for a record while the origin is unavailable.
     pub(super) async fn allow_stale(self, found: &Found, reason: Reason) -> Option<Allowed> {
-        if !decision::may_serve_stale(&self.request.http, &found.cached, SystemTime::now())
+        if !decision::may_serve_stale(&self.request.http, &found.cached, self.request.site.clock.now())
             || !self.needs_no_origin(&found.cached.selection).await
         {
             return None;

@@ -23,7 +23,7 @@ pub(super) async fn adopt(cache: &Cache, request: &ClientRequest) -> Option<()> 
         return None;
     }
     let file = origin::name(&format!("/{}{}", request.site.name, http.path)).ok()?;
-    cache.store.list(file.as_name(), 1).await.first()?;
+    cache.store.list(file.as_name(), 1).await?.first()?;
     // That version read without a client's credentials, too.
     let anonymous = fabric_web::Request { headers: HeaderMap::new(), ..http.clone() };
     let response = cache.upstream.send(request, Method::HEAD, HeaderMap::new(), Body::empty()).await.ok()?;
@@ -42,7 +42,7 @@ pub(super) async fn adopt(cache: &Cache, request: &ClientRequest) -> Option<()> 
 async fn has_objects(cache: &Cache, site: &Site) -> Option<bool> {
     let list = async || {
         let folder = origin::name(&format!("/{}", site.name)).map_err(drop)?;
-        let first = cache.store.try_list(folder.as_name(), 1).await.ok_or(())?;
+        let first = cache.store.list(folder.as_name(), 1).await.ok_or(())?;
         Ok::<_, ()>(!first.is_empty())
     };
     site.state.has_earlier_objects.get_or_try_init(list).await.ok().copied()

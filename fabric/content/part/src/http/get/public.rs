@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use fabric_web::{Access, Freshness, Record, decision, fields, registry};
 use tokio::sync::OnceCell;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::http::cache::Cache;
 use crate::http::message::response::discard;
@@ -26,7 +26,7 @@ pub(crate) const RECHECK: Duration = Duration::from_secs(60);
 
 /// Whether a public record has no TTL left, and a check would give it a new one.
 pub(crate) fn has_expired(request: &ClientRequest, record: &Record) -> bool {
-    let now = SystemTime::now();
+    let now = request.site.clock.now();
     record.freshness.and_then(|freshness| freshness.at(now)).is_none_or(Freshness::is_due)
         && Freshness::after_check(&request.http, record, now).is_some()
 }
@@ -110,7 +110,8 @@ async fn apply(
         let http = &request.http;
         let run = async { timeout(STALL, probe(server, &request, &record)).await.ok()?.is_public() };
         if (*check.is_public.get_or_init(|| run).await)? {
-            let freshness = Freshness::after_check(http, &record, SystemTime::now() - check.began.elapsed());
+            let freshness =
+                Freshness::after_check(http, &record, request.site.clock.now() - check.began.elapsed());
             cache.records.set_access(http, &record, Access::Public(freshness), request.began).await;
         } else {
             server.private.insert(repository, check.began);

@@ -3,7 +3,6 @@
 //! The request is anonymous, because the lifetime says that anybody may read the content.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use axum::http::Method;
 use fabric_web::body::Validator;
@@ -34,7 +33,7 @@ impl Get<'_> {
     /// Returns the record of this request, if its revalidation is due.
     async fn due_record(self) -> Option<Arc<Record>> {
         let record = self.cache.records.lookup(&self.request.http).await?;
-        record.freshness?.at(SystemTime::now()).is_some_and(Freshness::is_due).then_some(record)
+        record.freshness?.at(self.request.site.clock.now()).is_some_and(Freshness::is_due).then_some(record)
     }
 
     /// Renews the lifetime of a record if the origin confirms it, and ends it after any other response but an outage.

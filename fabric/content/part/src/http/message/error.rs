@@ -13,8 +13,8 @@ use crate::reply::with_causes;
 /// A request that got no response from the origin.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpstreamError {
-    #[error("the origin does not answer: {}", with_causes(.0))]
-    Transport(#[from] hyper_util::client::legacy::Error),
+    #[error("the origin does not answer: {}", with_causes(.0.as_ref()))]
+    Transport(BoxError),
     #[error("the origin does not answer: nothing came within {0:?}")]
     Timeout(Duration),
     #[error("the origin does not answer: the nodes with this origin are down")]

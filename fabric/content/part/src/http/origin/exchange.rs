@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
@@ -19,6 +19,7 @@ use headers::{ContentLength, ContentRange, HeaderMapExt as _};
 use naming::Digest;
 use quick_cache::sync::Cache;
 use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::Instant;
 
 use super::client::{Client, EndsWithConnection, Outgoing};
 use super::login::Login;
@@ -177,7 +178,7 @@ impl Server {
     async fn adapt(&self, request: &Request, mut response: Response) -> Response {
         let rules = &request.rules;
         if matches!(response.status().as_u16(), 429 | 503) {
-            self.parallel.back_off(Instant::now().into());
+            self.parallel.back_off(Instant::now());
         }
         if let Some(challenge) =
             rules.is_registry.then(|| registry::basic_challenge(response.headers())).flatten()
@@ -288,7 +289,7 @@ impl Server {
         let mut headers = headers.clone();
         headers.remove(header::RANGE);
         let head = Outgoing::new(Method::HEAD, uri.clone(), headers);
-        let head = Box::pin(self.client.send(&head, Body::empty())).await.ok()?;
+        let head = self.client.send(&head, Body::empty()).await.ok()?;
         let is_same = head.status() == StatusCode::OK && length(head.headers()) == length(response);
         is_same.then(|| rules.digest(uri.path(), head.headers(), response))?
     }

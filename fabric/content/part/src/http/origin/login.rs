@@ -1,7 +1,7 @@
 //! The node as a client of a registry. It gets pull tokens and keeps them until they expire. No client ever sees one.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
@@ -12,7 +12,7 @@ use fabric_web::rules::may_visit;
 use fabric_web::{Place, fields};
 use quick_cache::sync::Cache;
 use tokio::sync::OnceCell;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::client::{Client, Outgoing};
 use crate::http::message::error::UpstreamError;

@@ -1,8 +1,9 @@
 //! A problem of clients' requests, which the status shows for a while.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// How long a problem is shown after it has last occurred.
 const SHOWN: Duration = Duration::from_secs(15 * 60);

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use axum::http::{HeaderMap, Method, header};
 use fabric_web::decision::Selection;
@@ -12,6 +12,9 @@ use fabric_web::{Record, Request, Rules, Sha256, permit, registry};
 use naming::{Digest, Name};
 use node_budget::limit;
 use quick_cache::sync::Cache;
+use tokio::time::Instant;
+
+use crate::http::clock::WallClock;
 
 /// Entries of each table. The least used ones are evicted.
 const MAX_PERMITS: usize = 16_384;
@@ -19,6 +22,7 @@ const MAX_CONFIRMATIONS: usize = 100_000;
 
 pub(crate) struct Permits {
     remember: Duration,
+    clock: WallClock,
     /// By the client's address and the [key](permit::key) of its request. `None` without `remember_s`.
     permits: Option<Cache<(IpAddr, Digest), Arc<Permit>>>,
     /// The permissions of a registry, each with its TTL. `None` without `remember_s`.
@@ -69,9 +73,10 @@ struct Confirmed {
 }
 
 impl Permits {
-    pub(crate) fn new(remember: Duration, rules: &Rules) -> Self {
+    pub(crate) fn new(remember: Duration, rules: &Rules, clock: WallClock) -> Self {
         Self {
             remember,
+            clock,
             permits: (!remember.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
             repositories: (rules.is_registry && !remember.is_zero())
                 .then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
@@ -159,7 +164,7 @@ impl Permits {
 
     /// Returns `remember_s`, or the time until the request's token expires if that is shorter.
     fn ttl(&self, request: &Request) -> Duration {
-        let left = |expiry: SystemTime| expiry.duration_since(SystemTime::now()).unwrap_or_default();
+        let left = |expiry: SystemTime| expiry.duration_since(self.clock.now()).unwrap_or_default();
         registry::token_expiry(&request.headers).map_or(Duration::MAX, left).min(self.remember)
     }
 

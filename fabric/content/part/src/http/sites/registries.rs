@@ -29,7 +29,7 @@ impl Sites {
         let patterns = sections.map(|(name, config)| Patterns {
             config: config.clone(),
             state: self.state(name),
-            permits: Arc::new(Permits::new(config.template.remember, &config.template.rules)),
+            permits: Arc::new(Permits::new(config.template.remember, &config.template.rules, self.clock)),
             sites: Cache::new(MAX_REGISTRIES),
         });
         *self.patterns.write() = patterns.collect();

@@ -1,7 +1,5 @@
 //! Requests and replies between nodes, each on a stream of the fabric: first a header, then the body.
 //!
-//! A request without a body that is safe to repeat uses TCP. All others, and those for a peer that TCP does not reach, use a [`Pipe`] on QUIC.
-//!
 //! Bodies of HTTP origins leave a node only this way. The request is the reader's own, with its credentials. The node with the copy
 //! revalidates it, unless it may send the body [by name](fabric_web::decision::may_serve_by_name).
 
@@ -11,28 +9,39 @@ use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use bytes::Bytes;
 use fabric_content::Stripe;
-use fabric_quic::{Streams, TcpReply};
+use fabric_quic::Streams;
 use fabric_web::fields::{self, Field};
 use fabric_web::record::FORMAT;
 use fabric_web::{Freshness, Record, Sha256};
-use futures_util::{TryFutureExt as _, TryStreamExt as _};
-use naming::NodeId;
-use node_budget::Lane;
+use futures_util::future::BoxFuture;
+use naming::{Name, NodeId};
 use node_part::BoxError;
 use prost::Message;
 
-use super::pipe::{self, Pipe, Side, Window};
 use crate::http::message::error::UpstreamError;
-use crate::http::message::feed;
 use crate::http::message::fetched::{PeerFacts, PeerResponse};
-use crate::http::message::response::{counted, respond};
-use crate::http::origin::client::after_continue;
+use crate::http::message::response::respond;
 use crate::http::request::{ByName, ClientRequest, Role};
-use crate::peer::neighbours::Neighbours;
 use crate::trace;
 
 /// Requests for HTTP origins. The number is part of the protocol between nodes.
 pub(crate) const WEB: Streams = Streams::new(19, "content-web").concurrent(4096);
+
+/// Carries requests to other nodes.
+pub(crate) trait Tunnel: Send + Sync {
+    /// Sends a request, which `header` encodes. Returns the response before its body has come.
+    fn exchange<'a>(
+        &'a self,
+        node: NodeId,
+        request: &'a Tunneled<'a>,
+        header: RequestHeader,
+        body: Body,
+    ) -> BoxFuture<'a, Result<PeerResponse, UpstreamError>>;
+    /// Has nodes remove an object.
+    fn discard<'a>(&'a self, nodes: Vec<NodeId>, object: &'a Name) -> BoxFuture<'a, ()>;
+    /// Returns whether an upgrade explains the failure of a request to `node`. If so, this pauses for the caller's next attempt.
+    fn awaits_upgrade(&self, node: NodeId) -> BoxFuture<'_, bool>;
+}
 
 /// The header of a request. [`ClientRequest`] describes the fields.
 #[derive(Clone, PartialEq, Message)]
@@ -74,7 +83,7 @@ pub(crate) struct RequestHeader {
     /// The nodes that have passed the request on, without its last sender.
     #[prost(uint64, repeated, tag = "16")]
     pub(crate) hops: Vec<u64>,
-    /// Whether the pipe has the narrow [`Window`].
+    /// Whether the pipe has the narrow [window](super::pipe::Window).
     #[prost(bool, tag = "17")]
     pub(crate) is_narrow: bool,
     // Version 0.3.0 has used tag 18.
@@ -160,7 +169,7 @@ impl ResponseHeader {
     }
 
     /// Returns the response to `request`, without a body.
-    fn into_response(self, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
+    pub(crate) fn into_response(self, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
         if self.format == 0 {
             return Err("it runs a version before 0.3.0, which may serve one user's body to another".into());
         }
@@ -221,8 +230,8 @@ impl<'a> Tunneled<'a> {
     /// Sends the request. Returns the response before its body has come.
     pub(crate) async fn send(
         &self,
-        neighbours: &Neighbours,
-        pipes: &Lane,
+        tunnel: &dyn Tunnel,
+        last_purge: u64,
         node: NodeId,
         may_hedge: bool,
         body: Body,
@@ -258,60 +267,9 @@ impl<'a> Tunneled<'a> {
             owner: owner.map_or(0, NodeId::get),
             wants_original: request.site.server.is_some(),
             may_hedge,
-            last_purge: neighbours.purges.executed(),
+            last_purge,
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
-        let failed = |error| UpstreamError::Peer { node, error };
-        let exchange = |header, body| exchange_over_quic(neighbours, node, header, body).map_err(failed);
-        let hold = |answer: PeerResponse, memory| PeerResponse {
-            response: answer.response.map(|body| counted(body, memory)),
-            facts: answer.facts,
-        };
-        if !method.is_safe() || header.has_body {
-            let bytes = if header.has_body { pipe::memory_for(headers) } else { 0 };
-            let memory = pipe::reserve(pipes, bytes).await?;
-            return Ok(hold(exchange(header, body).await?, memory));
-        }
-        if let Some(reply) = neighbours.request_over_tcp(node, &WEB, &header).await.map_err(failed)? {
-            return receive(reply, &header).await.map_err(failed);
-        }
-        // Most responses are short, so they are not held up by a reservation for the longest.
-        let exchanged = exchange(header.clone(), body).await?;
-        let has_body = method != Method::HEAD && exchanged.response.status() != StatusCode::NOT_MODIFIED;
-        let bytes = if has_body { pipe::memory_for(exchanged.response.headers()) } else { 0 };
-        if let Some(memory) = pipes.try_acquire(bytes) {
-            return Ok(hold(exchanged, memory));
-        }
-        drop(exchanged);
-        exchange(RequestHeader { is_narrow: true, ..header }, Body::empty()).await
-    }
-}
-
-async fn receive(mut reply: TcpReply, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
-    let header = reply.next(|len| vec![0; len]).await?.ok_or("it sent no response")?;
-    let mut answer = ResponseHeader::decode(Bytes::from(header))?.into_response(request)?;
-    feed::attach(&mut answer.response, reply);
-    Ok(answer)
-}
-
-async fn exchange_over_quic(
-    neighbours: &Neighbours,
-    node: NodeId,
-    header: RequestHeader,
-    body: Body,
-) -> Result<PeerResponse, BoxError> {
-    let (sender, receiver) = neighbours.open(node, &WEB, &header).await?;
-    let (pipe, incoming) = Pipe::new(sender, receiver);
-    let (body, go_on) = after_continue(body, header.expects_continue);
-    tokio::spawn(pipe.run(body.into_data_stream(), Side::Asks, Window::new(header.is_narrow)));
-    let mut incoming = incoming.into_data_stream();
-    loop {
-        let head = ResponseHeader::decode(incoming.try_next().await?.ok_or("it sent no response")?)?;
-        let mut answer = head.into_response(&header)?;
-        if answer.response.status() != StatusCode::CONTINUE {
-            *answer.response.body_mut() = Body::from_stream(incoming);
-            return Ok(answer);
-        }
-        go_on.notify_one();
+        tunnel.exchange(node, self, header, body).await
     }
 }

@@ -1,6 +1,6 @@
 //! The store of a simulated node.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use fabric_chunk::{Chunk, Keep, Stored, Tier};
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::world::{DIGEST, World};
 
-pub(crate) struct Disk {
+pub struct Disk {
     world: World,
     /// Chunks on the disk. The memory holds a quarter as many, or some if there is no disk.
     capacity: usize,
@@ -54,12 +54,17 @@ fn stored(name: &Name) -> Stored {
 }
 
 impl Disk {
-    pub(crate) fn new(world: World, capacity: usize) -> Self {
+    pub fn new(world: World, capacity: usize) -> Self {
         Self { world, capacity, state: Arc::default(), news: Notify::new() }
     }
 
-    pub(crate) fn names(&self) -> Vec<Name> {
+    pub fn names(&self) -> Vec<Name> {
         self.state.lock().unwrap().disk.chunks.keys().cloned().collect()
+    }
+
+    /// Frees all chunks. A world has reference cycles, and would otherwise keep them until the process ends.
+    pub fn clear(&self) {
+        *self.state.lock().unwrap() = State::default();
     }
 
     async fn wait_for(&self, list: impl Fn(&State) -> &Vec<Name>) -> Vec<Name> {
@@ -132,6 +137,14 @@ impl Store for Disk {
         let mut state = self.state.lock().unwrap();
         state.memory.remove(name);
         state.disk.remove(name);
+    }
+
+    fn remove_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<u64>> {
+        let mut names = BTreeSet::from_iter(self.names());
+        names.extend(self.state.lock().unwrap().memory.chunks.keys().cloned());
+        names.retain(|name| name.as_name().starts_with(prefix));
+        names.iter().for_each(|name| self.remove(name.as_name()));
+        Box::pin(std::future::ready(Some(names.len() as u64)))
     }
 
     fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>> {

@@ -1,46 +1,29 @@
-//! A download of plain bytes that would finish directly finishes through the nodes.
+//! A download that would finish directly finishes through the nodes.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use axum::http::Method;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::read::TRANSFER_BYTES;
 use futures_util::future::join_all;
 use node_budget::{Priority, Reservation};
-use test_kit::size::sized;
 use tokio::time::{Instant, sleep};
 
-use crate::http::{Download, Fleet, LENGTH};
-use crate::web_server::Behavior;
-
-const SECOND: Duration = Duration::from_secs(1);
-
-fn run_with(is_pooled: bool, story: &impl AsyncFn(Arc<Fleet>, fastrand::Rng)) {
-    for seed in crate::seeds(sized(2, 8)) {
-        println!("seed {seed}, pooled: {is_pooled}");
-        crate::simulate(seed, async |mut random| story(Fleet::new(&mut random, is_pooled), random).await);
-    }
-}
-
-fn with_trees(story: impl AsyncFn(Arc<Fleet>, fastrand::Rng)) {
-    run_with(false, &story);
-}
-
-fn with_trees_and_owners(story: impl AsyncFn(Arc<Fleet>, fastrand::Rng)) {
-    run_with(false, &story);
-    run_with(true, &story);
-}
+use super::client::Download;
+use super::file::File;
+use super::fleet::{Fleet, LARGE_FILE, LENGTH};
+use super::web_server::Behavior;
+use super::{POOLED, SECOND, with_keys, with_trees, with_trees_and_owners};
 
 /// Downloads the file at the first `count` nodes at once, and returns the time of the last one.
-async fn crowd(fleet: &Arc<Fleet>, count: usize) -> Duration {
+async fn crowd(fleet: &Fleet, count: usize) -> Duration {
     join_all((0..count).map(|node| fleet.download(node, 0..LENGTH))).await.into_iter().max().unwrap()
 }
 
 #[test]
 fn a_crowd_costs_the_origin_one_copy() {
     with_trees_and_owners(async |fleet, _| {
-        crowd(&fleet, 6).await;
+        crowd(fleet, 6).await;
         assert!(fleet.origin_copies() < 1.1, "{} copies", fleet.origin_copies());
     });
 }
@@ -52,16 +35,17 @@ fn small_files_send_their_last_claims_together_and_are_shared_meanwhile() {
     with_trees(async |fleet, _| {
         let began = Instant::now();
         let read_twice = async |number: u32| {
-            let file = fleet.with_file(number, SMALL);
+            let path = format!("/{number}");
+            fleet.server.put(&path, File::public(SMALL));
             sleep(number * Duration::from_millis(5)).await;
-            file.download(0, 0..SMALL).await;
-            file.download(1, 0..SMALL).await;
+            fleet.fetch(0, &path).await;
+            fleet.fetch(1, &path).await;
         };
         join_all((0..FILES).map(read_twice)).await;
         let periods = began.elapsed().as_millis() as usize / 100 + 1;
         sleep(SECOND).await;
 
-        assert_eq!(fleet.server.sent.load(Relaxed), u64::from(FILES) * SMALL);
+        assert_eq!(fleet.server.sent_bytes(), u64::from(FILES) * SMALL);
         let mut times = fleet.world.nodes()[0].last_claims.lock().unwrap().clone();
         // The node is the arbiter of the other files.
         assert!(times.len() > FILES as usize / 2, "{} claims", times.len());
@@ -79,8 +63,8 @@ fn use_budgets(fleet: &Fleet) -> Vec<Reservation> {
 #[test]
 fn a_crowd_without_read_ahead_costs_the_origin_one_copy() {
     with_trees_and_owners(async |fleet, _| {
-        let _used = use_budgets(&fleet);
-        crowd(&fleet, 6).await;
+        let _used = use_budgets(fleet);
+        crowd(fleet, 6).await;
         assert!(fleet.origin_copies() < 1.1, "{} copies", fleet.origin_copies());
     });
 }
@@ -88,22 +72,21 @@ fn a_crowd_without_read_ahead_costs_the_origin_one_copy() {
 #[test]
 fn a_paused_reader_on_a_busy_node_holds_one_chunk() {
     with_trees(async |fleet, _| {
-        let used = use_budgets(&fleet);
+        let used = use_budgets(fleet);
         let download = fleet.begin(0, 0..LENGTH).await;
         sleep(10 * SECOND).await;
         let node = &fleet.world.nodes()[0];
         assert_eq!(node.content.budget().used() - used[0].bytes(), CHUNK_LEN);
-        assert_eq!(node.disk.names().len(), 1);
+        assert_eq!(fleet.chunks_on_disk(0), 1);
         download.finish().await;
     });
 }
 
 #[test]
 fn a_pool_spreads_one_copy_over_its_disks() {
-    run_with(true, &async |fleet, _| {
-        crowd(&fleet, 3).await;
-        let chunks: Vec<u64> =
-            fleet.world.nodes().iter().map(|node| node.disk.names().len() as u64).collect();
+    with_keys(POOLED, async |fleet, _| {
+        crowd(fleet, 3).await;
+        let chunks: Vec<u64> = (0..6).map(|node| fleet.chunks_on_disk(node)).collect();
         let all = LENGTH.div_ceil(CHUNK_LEN);
         assert!(chunks.iter().sum::<u64>() == all && !chunks.contains(&all), "{chunks:?}");
     });
@@ -112,7 +95,7 @@ fn a_pool_spreads_one_copy_over_its_disks() {
 /// Borrowed bytes have no disk behind them. If they were evicted, their reader would need a new request.
 #[test]
 fn later_slices_stay_with_their_owners_until_the_reader_is_near() {
-    run_with(true, &async |fleet, _| {
+    with_keys(POOLED, async |fleet, _| {
         let _paused = fleet.begin(0, 0..LENGTH).await;
         sleep(10 * SECOND).await;
         let borrowed = fleet.world.nodes()[0].content.streamed_bytes();
@@ -122,8 +105,10 @@ fn later_slices_stay_with_their_owners_until_the_reader_is_near() {
 
 #[test]
 fn three_slices_outlast_their_token_after_the_origin_has_throttled_the_node() {
-    run_with(true, &async |fleet, _| {
-        fleet.limits[0].back_off(Instant::now());
+    with_keys(POOLED, async |fleet, _| {
+        fleet.server.set_script(|_| Behavior::Limit(None));
+        fleet.request(0, Method::HEAD, LARGE_FILE, None).await;
+        fleet.server.set_script(|_| Behavior::Send);
         let download = fleet.begin(0, 0..33 * CHUNK_LEN).await;
         fleet.server.expire_token();
         download.finish().await;
@@ -141,10 +126,10 @@ fn a_resumed_download_of_three_slices_outlasts_its_token() {
 
 #[test]
 fn a_seek_in_a_pool_fetches_only_the_starts_of_later_slices() {
-    run_with(true, &async |fleet, _| {
+    with_keys(POOLED, async |fleet, _| {
         let _paused = fleet.begin_rest(0, CHUNK_LEN).await;
         sleep(10 * SECOND).await;
-        let chunks = fleet.server.sent.load(Relaxed) / CHUNK_LEN;
+        let chunks = fleet.server.sent_bytes() / CHUNK_LEN;
         assert!(chunks <= 12, "{chunks} chunks");
     });
 }
@@ -154,7 +139,7 @@ fn nodes_fetch_their_own_spans_and_share_them_later() {
     with_trees(async |fleet, _| {
         let quarter = |index: usize| LENGTH / 4 * index as u64..LENGTH / 4 * (index as u64 + 1);
         join_all((0..4).map(|node| fleet.download(node, quarter(node)))).await;
-        assert!(fleet.world.nodes().iter().all(|node| node.up.chunks() == 0.0));
+        assert!(fleet.world.nodes().iter().all(|node| node.content.counters().sent_bytes == 0));
         sleep(5 * SECOND).await;
         join_all((0..4).map(|node| fleet.download(node, quarter(3 - node)))).await;
         assert!(fleet.origin_copies() < 1.1, "{} copies", fleet.origin_copies());
@@ -179,8 +164,8 @@ fn a_throttled_download_uses_several_connections() {
 fn a_trickling_connection_delays_a_crowd_by_seconds() {
     with_trees_and_owners(async |fleet, mut random| {
         let trickle = Behavior::TrickleAfter(random.u64(1..7 * CHUNK_LEN));
-        fleet.server.set_script(move |request| if request == 0 { trickle } else { Behavior::Send });
-        let time = crowd(&fleet, 3).await;
+        fleet.server.set_script(move |request| if request.number == 0 { trickle } else { Behavior::Send });
+        let time = crowd(fleet, 3).await;
         assert!(time < 15 * SECOND, "{time:?}");
     });
 }
@@ -200,7 +185,7 @@ fn a_retry_with_a_new_token_leaves_a_trickling_connection() {
 #[test]
 fn a_retry_with_a_new_token_leaves_a_hanging_request_for_the_rest() {
     with_trees(async |fleet, _| {
-        fleet.server.set_script(|request| match request {
+        fleet.server.set_script(|request| match request.number {
             0 => Behavior::ResetAfter(CHUNK_LEN),
             1 => Behavior::Hang,
             _ => Behavior::Send,
@@ -218,7 +203,7 @@ fn a_slow_origin_gets_few_hedged_requests() {
     with_trees(async |fleet, _| {
         fleet.server.set_script(|_| Behavior::Throttle(4 * SECOND));
         fleet.download(0, 0..20 * CHUNK_LEN).await;
-        assert!(fleet.server.requests.load(Relaxed) <= 3);
+        assert!(fleet.server.requests() <= 3);
     });
 }
 
@@ -235,12 +220,12 @@ fn a_slow_connection_outlasts_its_token() {
 #[test]
 fn a_hanging_request_for_the_rest_is_repeated() {
     with_trees_and_owners(async |fleet, _| {
-        fleet.server.set_script(|request| match request {
+        fleet.server.set_script(|request| match request.repetition {
             0 => Behavior::ResetAfter(CHUNK_LEN),
             1 => Behavior::Hang,
             _ => Behavior::Send,
         });
-        let time = crowd(&fleet, 2).await;
+        let time = crowd(fleet, 2).await;
         assert!(time < 15 * SECOND, "{time:?}");
     });
 }

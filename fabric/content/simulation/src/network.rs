@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use fabric_chunk::Stored;
+use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::claim::{Assignment, Claim};
 use fabric_content::outside::{DirectoryError, PeerError, PeerRead};
 use fabric_content::read::{Frame, Frames, RunError};
@@ -22,10 +23,12 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::world::{DIGEST, Node, World, id};
 
 /// A chunk crosses a link in so many pieces, so that concurrent chunks share the link as streams do.
-pub(crate) const PIECES: u32 = 4;
+pub const PIECES: u32 = 4;
+/// Maximum length of a piece.
+pub const PIECE_LEN: u64 = CHUNK_LEN / PIECES as u64;
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 /// The time after which a lost request is noticed.
-pub(crate) const LOST: Duration = Duration::from_secs(20);
+pub const LOST: Duration = Duration::from_secs(20);
 /// The frames that fit into the buffers of a connection.
 const BUFFERED: usize = 2;
 /// How long the directory lists a node that is dead.
@@ -34,48 +37,50 @@ const LEASE: Duration = Duration::from_secs(10);
 const MAX_HOLDERS: usize = 64;
 
 /// The copies that the directory knows.
-pub(crate) type Book = BTreeMap<Name, BTreeSet<NodeId>>;
+pub type Book = BTreeMap<Name, BTreeSet<NodeId>>;
 
-/// One direction of a node's uplink.
-pub(crate) struct Link {
+/// One direction of a link. Concurrent transfers share its bandwidth.
+pub struct Link {
     chunk_time: Duration,
-    /// When it is free, and the pieces that it has carried.
-    state: Mutex<(Instant, u32)>,
+    /// When it is free, and the bytes that it has carried.
+    state: Mutex<(Instant, u64)>,
 }
 
 impl Link {
-    pub(crate) fn new(chunk_time: Duration) -> Self {
+    pub fn new(chunk_time: Duration) -> Self {
         Self { chunk_time, state: Mutex::new((Instant::now(), 0)) }
     }
 
-    /// Queues a piece, and returns when it has passed.
-    fn queue(&self) -> Instant {
-        let (free_at, pieces) = &mut *self.state.lock().unwrap();
-        (*free_at, *pieces) = (Instant::now().max(*free_at) + self.chunk_time / PIECES, *pieces + 1);
+    /// Queues a piece of `len` bytes, and returns when it has passed.
+    fn queue(&self, len: u64) -> Instant {
+        let (free_at, carried) = &mut *self.state.lock().unwrap();
+        *free_at = Instant::now().max(*free_at) + self.chunk_time * len as u32 / CHUNK_LEN as u32;
+        *carried += len;
         *free_at
     }
 
-    pub(crate) fn chunks(&self) -> f64 {
-        f64::from(self.state.lock().unwrap().1) / f64::from(PIECES)
+    /// Returns the bytes that the link has carried, in chunks.
+    pub fn chunks(&self) -> f64 {
+        self.state.lock().unwrap().1 as f64 / CHUNK_LEN as f64
     }
 }
 
 /// Moves a chunk over links. It never arrives if one of the nodes stops meanwhile.
-pub(crate) async fn carry(links: &[&Link], nodes: &[&Node]) {
+pub async fn carry(links: &[&Link], nodes: &[&Node]) {
     for _ in 0..PIECES {
-        carry_piece(links, nodes).await;
+        carry_piece(links, nodes, PIECE_LEN).await;
     }
 }
 
-/// Like [`carry`], for one piece of a chunk.
-pub(crate) async fn carry_piece(links: &[&Link], nodes: &[&Node]) {
+/// Like [`carry`], for one piece of `len` bytes.
+pub async fn carry_piece(links: &[&Link], nodes: &[&Node], len: u64) {
     if nodes.iter().any(|node| node.is_stopped()) {
         std::future::pending().await
     }
     for node in nodes {
         node.scheduled().await;
     }
-    sleep_until(links.iter().map(|link| link.queue()).max().unwrap()).await;
+    sleep_until(links.iter().map(|link| link.queue(len)).max().unwrap()).await;
 }
 
 /// A run whose sender is ahead of its receiver by the buffers of a connection.
@@ -85,7 +90,7 @@ struct Connection {
     frames: mpsc::Receiver<Result<Frame, RunError>>,
 }
 
-pub(crate) fn connection<F: Future<Output = Option<()>> + Send + 'static>(
+pub fn connection<F: Future<Output = Option<()>> + Send + 'static>(
     send: impl FnOnce(mpsc::Sender<Result<Frame, RunError>>) -> F,
 ) -> Box<dyn Frames> {
     let (sender, frames) = mpsc::channel(BUFFERED);
@@ -100,9 +105,9 @@ impl Frames for Connection {
 }
 
 /// The rest of the world, as one node reaches it.
-pub(crate) struct Network {
-    pub(crate) world: World,
-    pub(crate) node: usize,
+pub struct Network {
+    pub world: World,
+    pub node: usize,
 }
 
 impl Network {
@@ -115,7 +120,7 @@ impl Network {
     }
 
     /// Sends a request, which may be lost, and waits for the answer.
-    pub(crate) async fn call<T>(
+    pub async fn call<T>(
         &self,
         to: &Node,
         within: Duration,
@@ -225,9 +230,23 @@ impl Peers for Network {
     }
 }
 
+/// Returns the nodes that have a record of one of these URLs or digests.
+fn holders_of_records(book: &Book, keys: &[Name]) -> Vec<NodeId> {
+    let mut holders = Vec::new();
+    for key in keys {
+        let prefix = fabric_web::record::prefix(key).unwrap();
+        let records = book.iter().filter(|(name, _)| name.as_name().starts_with(prefix.as_name()));
+        holders.extend(records.flat_map(|(_, nodes)| nodes));
+    }
+    holders
+}
+
 impl Directory for Network {
     fn holders<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<NodeId>, DirectoryError>> {
         Box::pin(async move {
+            if fabric_web::name::is_web(objects[0].as_name()) {
+                return Ok(holders_of_records(&*self.book().await?, objects));
+            }
             let names =
                 [objects[0].clone(), objects[0].as_name().numbered(ComponentType::SEGMENT, 0).unwrap()];
             let book = self.book().await?;

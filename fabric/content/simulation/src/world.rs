@@ -20,42 +20,42 @@ use crate::disk::Disk;
 use crate::network::{Book, Link, Network, carry, connection};
 
 /// The chunks of the largest object, and of the objects of the small world.
-pub(crate) const MAX_CHUNKS: u64 = 256;
+pub const MAX_CHUNKS: u64 = 256;
 const SMALL_CHUNKS: u64 = 4;
 const OBJECTS: u64 = 8;
 /// The time until an origin outside the fabric begins to answer.
 const ORIGIN_LATENCY: Duration = Duration::from_millis(100);
 /// The time of a chunk on a sound link.
-pub(crate) const CHUNK_TIME: Duration = Duration::from_millis(40);
+pub const CHUNK_TIME: Duration = Duration::from_millis(40);
 
 /// All chunks are slices of this, and differ by their addresses. So 1,000 nodes need no memory for them.
 static BYTES: LazyLock<Bytes> = LazyLock::new(|| {
     (CHUNK_LEN as u32).to_le_bytes().repeat((CHUNK_LEN / 4 + 1 + OBJECTS * MAX_CHUNKS) as usize).into()
 });
-pub(crate) static DIGEST: LazyLock<Digest> = LazyLock::new(|| Digest::of(&content_of(0, 0)));
+pub static DIGEST: LazyLock<Digest> = LazyLock::new(|| Digest::of(&content_of(0, 0)));
 
 fn content_of(object: u64, index: u64) -> Bytes {
     let start = 4 * (object * MAX_CHUNKS + index) as usize;
     BYTES.slice(start..start + 4 + CHUNK_LEN as usize)
 }
 
-pub(crate) fn is_content_of(fragment: &Fragment, object: u64, index: u64) -> bool {
+pub fn is_content_of(fragment: &Fragment, object: u64, index: u64) -> bool {
     fragment.data.as_ptr() == content_of(object, index)[4..].as_ptr()
 }
 
-pub(crate) fn id(node: usize) -> NodeId {
+pub fn id(node: usize) -> NodeId {
     NodeId::new(node as u64 + 1).unwrap()
 }
 
 /// A node's rack, and the time of a chunk on its way out and in.
-pub(crate) type Spec = (String, Duration, Duration);
+pub type Spec = (String, Duration, Duration);
 
-pub(crate) fn racks_of_two() -> Vec<Spec> {
+pub fn racks_of_two() -> Vec<Spec> {
     (0..6).map(|node| (format!("site/{}", node / 2), CHUNK_TIME, CHUNK_TIME)).collect()
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Faults {
+pub struct Faults {
     /// One of so many messages is lost, and one of so many chunks is damaged. 0: none.
     loss: u64,
     damage: u64,
@@ -64,17 +64,17 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    pub(crate) fn all() -> Self {
+    pub fn all() -> Self {
         Self { loss: 20, damage: 20, outages: true }
     }
 
-    pub(crate) fn none() -> Self {
+    pub fn none() -> Self {
         Self { loss: 0, damage: 0, outages: false }
     }
 }
 
 #[derive(Clone)]
-pub(crate) struct World(Arc<Shared>);
+pub struct World(Arc<Shared>);
 
 struct Shared {
     nodes: OnceLock<Vec<Node>>,
@@ -88,36 +88,36 @@ struct Shared {
     folder: OnceLock<usize>,
 }
 
-pub(crate) struct Node {
-    pub(crate) content: Content,
-    pub(crate) rack: Rack,
-    pub(crate) disk: Arc<Disk>,
-    pub(crate) up: Link,
-    pub(crate) down: Link,
+pub struct Node {
+    pub content: Content,
+    pub rack: Rack,
+    pub disk: Arc<Disk>,
+    pub up: Link,
+    pub down: Link,
     /// Counts what comes from other zones, and takes no time.
-    pub(crate) across_zones: Link,
+    pub across_zones: Link,
     stopped_at: Mutex<Option<Instant>>,
     /// The end of the node's current pause, which simulates an overloaded CPU.
-    pub(crate) starved_until: Mutex<Instant>,
-    pub(crate) is_old: AtomicBool,
+    pub starved_until: Mutex<Instant>,
+    pub is_old: AtomicBool,
     /// Requests that it has sent or answered, and the claims among those that it has answered.
-    pub(crate) messages: AtomicU64,
-    pub(crate) claims: AtomicU64,
+    pub messages: AtomicU64,
+    pub claims: AtomicU64,
     /// The times at which it has sent the last claim of a read.
-    pub(crate) last_claims: Mutex<Vec<Instant>>,
+    pub last_claims: Mutex<Vec<Instant>>,
 }
 
 impl Node {
-    pub(crate) fn is_stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.is_stopped_for(Duration::ZERO)
     }
 
-    pub(crate) fn is_stopped_for(&self, time: Duration) -> bool {
+    pub fn is_stopped_for(&self, time: Duration) -> bool {
         self.stopped_at.lock().unwrap().is_some_and(|at| at.elapsed() >= time)
     }
 
     /// Waits until the node gets CPU time.
-    pub(crate) async fn scheduled(&self) {
+    pub async fn scheduled(&self) {
         let until = *self.starved_until.lock().unwrap();
         if until > Instant::now() {
             tokio::time::sleep_until(until).await;
@@ -128,19 +128,19 @@ impl Node {
         *self.stopped_at.lock().unwrap() = is_stopped.then(Instant::now);
     }
 
-    pub(crate) fn zone(&self) -> &str {
+    pub fn zone(&self) -> &str {
         self.rack.as_str().split('/').next().unwrap()
     }
 }
 
 impl World {
     /// Six nodes with little room.
-    pub(crate) fn small(random: &mut fastrand::Rng, faults: Faults) -> Self {
+    pub fn small(random: &mut fastrand::Rng, faults: Faults) -> Self {
         Self::new(random, faults, racks_of_two(), 12)
     }
 
     /// `capacity` is the number of chunks on each disk.
-    pub(crate) fn new(random: &mut fastrand::Rng, faults: Faults, nodes: Vec<Spec>, capacity: usize) -> Self {
+    pub fn new(random: &mut fastrand::Rng, faults: Faults, nodes: Vec<Spec>, capacity: usize) -> Self {
         let world = Self(Arc::new(Shared {
             nodes: OnceLock::new(),
             faults: Mutex::new(faults),
@@ -174,17 +174,17 @@ impl World {
         world
     }
 
-    pub(crate) fn nodes(&self) -> &[Node] {
+    pub fn nodes(&self) -> &[Node] {
         self.0.nodes.get().unwrap()
     }
 
     /// Returns an object of so many chunks at its origin, as `node` reaches it.
-    pub(crate) fn object(&self, node: usize, object: u64, chunks: u64) -> Arc<dyn Origin> {
+    pub fn object(&self, node: usize, object: u64, chunks: u64) -> Arc<dyn Origin> {
         let (name, length) = (format!("/files/a/{object}/v=1").parse().unwrap(), chunks * CHUNK_LEN);
         Arc::new(Server { world: self.clone(), node, number: Some(object), object: Object { name, length } })
     }
 
-    pub(crate) fn read(
+    pub fn read(
         &self,
         node: usize,
         object: u64,
@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Begins reads from another origin, which never answers.
-    pub(crate) fn read_silent_origin(&self, node: usize, reads: u64) {
+    pub fn read_silent_origin(&self, node: usize, reads: u64) {
         for file in 0..reads {
             let name = format!("/files/silent/{file}/v=1").parse().unwrap();
             let origin = Arc::new(Server {
@@ -215,7 +215,7 @@ impl World {
     }
 
     /// Nodes, the directory and the origin go away and come back.
-    pub(crate) fn change_something(&self, random: &mut fastrand::Rng) {
+    pub fn change_something(&self, random: &mut fastrand::Rng) {
         if !self.faults().outages {
             return;
         }
@@ -229,16 +229,16 @@ impl World {
     }
 
     /// Cuts a node off from all others.
-    pub(crate) fn pause(&self, node: usize) {
+    pub fn pause(&self, node: usize) {
         self.nodes()[node].set_stopped(true);
     }
 
     /// Lets a node refuse claims, as earlier releases do.
-    pub(crate) fn make_old(&self, node: usize) {
+    pub fn make_old(&self, node: usize) {
         self.nodes()[node].is_old.store(true, Relaxed);
     }
 
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         *self.0.faults.lock().unwrap() = Faults::none();
         self.nodes().iter().for_each(|node| node.set_stopped(false));
         self.0.directory_is_away.store(false, Relaxed);
@@ -246,12 +246,12 @@ impl World {
     }
 
     /// Returns the chunks that the origin has sent.
-    pub(crate) fn origin_reads(&self) -> u64 {
+    pub fn origin_reads(&self) -> u64 {
         self.origin_link().chunks().ceil() as u64
     }
 
     /// Makes the origin a folder of a node.
-    pub(crate) fn set_folder(&self, node: usize) {
+    pub fn set_folder(&self, node: usize) {
         self.0.folder.set(node).unwrap();
     }
 
@@ -260,18 +260,18 @@ impl World {
     }
 
     /// `None` while the directory is unreachable.
-    pub(crate) fn book(&self) -> Option<MutexGuard<'_, Book>> {
+    pub fn book(&self) -> Option<MutexGuard<'_, Book>> {
         (!self.0.directory_is_away.load(Relaxed)).then(|| self.0.book.lock().unwrap())
     }
 
     /// The names that the directory knows.
-    pub(crate) fn published(&self) -> BTreeSet<(Name, NodeId)> {
+    pub fn published(&self) -> BTreeSet<(Name, NodeId)> {
         let book = self.0.book.lock().unwrap();
         book.iter().flat_map(|(name, nodes)| nodes.iter().map(|node| (name.clone(), *node))).collect()
     }
 
     /// The names that it should know: of each first chunk, and of each object with other chunks.
-    pub(crate) fn on_disks(&self) -> BTreeSet<(Name, NodeId)> {
+    pub fn on_disks(&self) -> BTreeSet<(Name, NodeId)> {
         let published =
             |chunk: Name| match chunk.as_name().components().last().unwrap().number(ComponentType::SEGMENT) {
                 Some(0) => chunk.clone(),
@@ -292,12 +292,12 @@ impl World {
         (odds > 0).then(|| self.0.random.lock().unwrap().u64(..odds) == 0)
     }
 
-    pub(crate) fn loses(&self) -> bool {
+    pub fn loses(&self) -> bool {
         self.happens(self.faults().loss) == Some(true)
     }
 
     /// `None` if this world damages no chunks.
-    pub(crate) fn damages(&self) -> Option<bool> {
+    pub fn damages(&self) -> Option<bool> {
         self.happens(self.faults().damage)
     }
 
@@ -306,11 +306,11 @@ impl World {
         sleep(Duration::from_millis(millis)).await;
     }
 
-    pub(crate) async fn network_delay(&self) {
+    pub async fn network_delay(&self) {
         self.takes(if self.faults().outages { 1..20 } else { 1..2 }).await;
     }
 
-    pub(crate) async fn disk_delay(&self) {
+    pub async fn disk_delay(&self) {
         if self.faults().outages {
             self.takes(0..30).await;
         }

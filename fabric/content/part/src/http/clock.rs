@@ -1,0 +1,15 @@
+//! The time of day, for lifetimes and for the expiry of tokens. All timeouts use tokio's clock instead.
+
+use std::time::SystemTime;
+
+/// The source of the time of day.
+#[derive(Clone, Copy)]
+pub(crate) struct WallClock(pub(super) fn() -> SystemTime);
+
+impl WallClock {
+    pub(super) const SYSTEM: Self = Self(SystemTime::now);
+
+    pub(super) fn now(self) -> SystemTime {
+        self.0()
+    }
+}

@@ -1,0 +1,29 @@
+//! The other nodes of the fleet, as the directory lists them.
+
+use fabric_content::Directory;
+use naming::{Name, NameRef, NodeId};
+
+use crate::peer::neighbours::Neighbours;
+
+pub(super) trait Members: Directory {
+    /// Whether this is the node's own id.
+    fn is_this(&self, node: NodeId) -> bool;
+    /// Returns those of `nodes` that live, without this one. The nearest come first.
+    fn living(&self, nodes: &[NodeId]) -> Vec<NodeId>;
+    /// Returns the names below `prefix` that nodes have published for their origins, each with its node.
+    fn origins(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)>;
+}
+
+impl Members for Neighbours {
+    fn is_this(&self, node: NodeId) -> bool {
+        self.is_this(node)
+    }
+
+    fn living(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        self.living(nodes.iter().copied()).into_iter().map(|holder| holder.node).collect()
+    }
+
+    fn origins(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)> {
+        self.origins(prefix).unwrap_or_default()
+    }
+}

@@ -1,0 +1,72 @@
+//! Six nodes run the product's [`Web`](super::Web) in one thread, on a simulated clock. Only its [`Outside`](super::Outside) is replaced.
+//!
+//! A seed always gives the same run. `SEEDS=100 cargo test -p content-part simulation` runs more seeds, and `SEED=17` runs one.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `downloads` | tests: large downloads finish through trees, spans and owners |
+//! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
+//! | `fleet` | the nodes |
+//! | `client` | sends requests, and compares the responses with those of direct access |
+//! | `peers` | the network between the nodes |
+//! | `web_server`, `file` | the origin with its faults, and its responses |
+
+mod client;
+mod downloads;
+mod file;
+mod fleet;
+mod further_requests;
+mod peers;
+mod web_server;
+
+use std::cell::Cell;
+use std::time::{Duration, UNIX_EPOCH};
+
+use content_simulation::seeds;
+use fastrand::Rng;
+use test_kit::size::sized;
+use tokio::time::Instant;
+
+use super::clock::WallClock;
+use fleet::Fleet;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The Unix time at which each run begins.
+const START_TIME: Duration = Duration::from_secs(1_800_000_000);
+/// The time of day, which follows the simulated clock.
+const CLOCK: WallClock = WallClock(|| UNIX_EPOCH + START_TIME + START.get().elapsed());
+/// The key of an origin with pooled disks.
+const POOLED: &str = "pool_disks = 'site'";
+
+thread_local! {
+    /// The start of the present run.
+    static START: Cell<Instant> = Cell::new(Instant::now());
+}
+
+/// Runs a story with one seed. `keys` are further lines for the `[[origin]]` of all nodes.
+fn simulate<T>(seed: u64, keys: &str, story: impl AsyncFn(&Fleet, Rng) -> T) -> T {
+    println!("seed {seed}, keys {keys:?}");
+    fastrand::seed(seed);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        START.set(Instant::now());
+        let mut random = Rng::with_seed(seed);
+        story(&Fleet::new(&mut random, keys), random).await
+    })
+}
+
+/// Like [`simulate`], for each seed.
+fn with_keys(keys: &str, story: impl AsyncFn(&Fleet, Rng)) {
+    for seed in seeds(sized(2, 8)) {
+        simulate(seed, keys, &story);
+    }
+}
+
+fn with_trees(story: impl AsyncFn(&Fleet, Rng)) {
+    with_keys("", story);
+}
+
+fn with_trees_and_owners(story: impl AsyncFn(&Fleet, Rng)) {
+    with_trees(&story);
+    with_keys(POOLED, &story);
+}
