@@ -9,7 +9,7 @@ use http::header::{self, HeaderMap, HeaderValue};
 use naming::Digest;
 
 use crate::fields::{has_directive, words};
-use crate::{Reason, Sha256, vendor};
+use crate::{Reason, Sha256, sharing, vendor};
 
 /// A file that has not changed for so long before a response has no other version with the same time (RFC 9110, section 8.8.2.2).
 const SETTLED: Duration = Duration::from_secs(60);
@@ -86,9 +86,7 @@ impl Validator {
             return Some(Self::Digest(digest));
         }
         if let Some(tag) = headers.get(header::ETAG) {
-            let bytes = tag.as_bytes();
-            let is_strong = bytes.len() > 2 && bytes.starts_with(b"\"") && bytes.ends_with(b"\"");
-            return is_strong.then(|| Self::Tag(tag.clone()));
+            return is_strong_tag(tag).then(|| Self::Tag(tag.clone()));
         }
         settled_time(headers).cloned().map(Self::Modified)
     }
@@ -124,6 +122,11 @@ impl Body {
         let encoding = self.encoding.as_ref().map_or(&[][..], HeaderValue::as_bytes);
         [&[kind], validator, b"\n", encoding, b"\n", &self.length.to_le_bytes()].concat()
     }
+}
+
+/// Whether an `ETag` is strong. One without quotes counts if it is a hash, as those of JFrog Artifactory are.
+pub fn is_strong_tag(tag: &HeaderValue) -> bool {
+    matches!(tag.as_bytes(), [b'"', _, .., b'"']) || sharing::is_hash(tag)
 }
 
 /// Whether a response has `Content-Length: 0`.
@@ -184,6 +187,9 @@ mod tests {
             (200, &[LENGTH, OLD, ("date", "Tue, 14 Nov 2023 22:14:19 GMT")], Err(NoValidator)),
             (200, &[LENGTH, OLD], Err(NoValidator)),
             (200, &[LENGTH, ("etag", "W/\"a\"")], Err(NoValidator)),
+            (200, &[LENGTH, ("etag", "da39a3ee5e6b4b0d3255bfef95601890afd80709")], Ok(0..10)),
+            (200, &[LENGTH, ("etag", "W/da39a3ee5e6b4b0d3255bfef95601890afd80709")], Err(NoValidator)),
+            (200, &[LENGTH, ("etag", "null")], Err(NoValidator)),
             (200, &[TAG], Err(NoLength)),
             (200, &[("content-length", "0"), TAG], Err(NoLength)),
             (206, &[TAG, ("content-range", "bytes 2-11/20")], Err(NoLength)),

@@ -55,7 +55,7 @@ pub fn is_personal(response: &HeaderMap) -> bool {
 }
 
 /// Whether an `ETag` is MD5, SHA-1 or SHA-2 in hexadecimal digits. S3 appends the number of parts of a multipart upload.
-fn is_hash(tag: &HeaderValue) -> bool {
+pub(crate) fn is_hash(tag: &HeaderValue) -> bool {
     let text = tag.to_str().unwrap_or_default().trim_matches('"');
     let text = text.strip_prefix("sha256:").unwrap_or(text);
     let (digits, parts) = text.split_once('-').unwrap_or((text, "1"));

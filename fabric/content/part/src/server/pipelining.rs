@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, header};
 use axum::response::Response;
 use fabric_web::Outcome;
+use fabric_web::body::is_strong_tag;
 
 /// Maximum wait of a body from the cache or a folder. It holds only memory, as it would for a slow client.
 const CACHED_WAIT: Duration = Duration::from_secs(60);
@@ -24,7 +25,7 @@ pub(super) fn max_wait(response: &Response) -> Duration {
 }
 
 fn is_resumable(headers: &HeaderMap) -> bool {
-    let has_strong_tag = headers.get(header::ETAG).is_some_and(|tag| tag.as_bytes().starts_with(b"\""));
+    let has_strong_tag = headers.get(header::ETAG).is_some_and(is_strong_tag);
     let has_ranges = headers.get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
     has_strong_tag && has_ranges && headers.contains_key(header::CONTENT_LENGTH)
 }
