@@ -100,7 +100,7 @@ impl Mirrors {
             let url = quote(&mirror.secret_url().into());
             text += &format!("[[origin]]\nname = '{}'\nurl = {url}\n{}", mirror.name, mirror.further_keys());
             text.extend(mirror.preset.kind().map(|kind| format!("kind = '{kind}'\n")));
-            if self.honor_max_age || (mirror.is_well_known() && !self.revalidate) {
+            if self.honor_max_age || (mirror.has_immutable_releases() && !self.revalidate) {
                 text += "honor_max_age = true\n";
             }
             if let Some(index) = with_port.iter().position(|other| *other == mirror) {

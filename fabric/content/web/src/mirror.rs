@@ -150,9 +150,13 @@ impl Mirror {
         &self.url[Position::BeforeHost..Position::AfterPort]
     }
 
-    /// Whether the server is a well-known public service. The patterns of Helm and S3 also match servers that replace files in place.
-    pub fn is_well_known(&self) -> bool {
-        !matches!(self.preset, Preset::Helm | Preset::S3) && self.preset.knows(self.host())
+    /// Whether the server is a well-known public service that never replaces a released file.
+    ///
+    /// PyTorch and NVIDIA upload wheels again. The patterns of Helm and S3 also match servers that replace files in place.
+    pub fn has_immutable_releases(&self) -> bool {
+        !matches!(self.preset, Preset::Helm | Preset::S3)
+            && !matches!(self.host(), PYTORCH | NVIDIA)
+            && self.preset.knows(self.host())
     }
 
     /// Returns the keys of the origin that its `kind` does not set, as lines of TOML.
