@@ -27,6 +27,10 @@ use super::breaker::Breaker;
 use super::recent::Recent;
 use super::{dial, trust};
 
+/// How long each address of an origin or a proxy may take to accept a connection. A full backlog delays that by seconds.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Like [`CONNECT_TIMEOUT`], for a registry. containerd pulls directly once the node has failed.
+const REGISTRY_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the other end of a silent connection is asked whether it still lives.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(30);
 
@@ -111,7 +115,8 @@ impl Connector {
 async fn open(uri: Uri, breaker: Option<Arc<Breaker>>) -> Result<TcpStream, BoxError> {
     let host = uri.host().unwrap_or_default();
     let port = uri.port_u16().unwrap_or(if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 });
-    let attempt = resolve_and_connect(host.trim_matches(['[', ']']).to_owned(), port);
+    let within = if breaker.is_some() { REGISTRY_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+    let attempt = resolve_and_connect(host.trim_matches(['[', ']']).to_owned(), port, within);
     let tcp = match breaker {
         Some(breaker) => breaker.guard(&format!("{host}:{port}"), attempt).await?,
         None => attempt.await?,
@@ -122,9 +127,9 @@ async fn open(uri: Uri, breaker: Option<Arc<Breaker>>) -> Result<TcpStream, BoxE
     Ok(tcp)
 }
 
-async fn resolve_and_connect(host: String, port: u16) -> io::Result<TcpStream> {
+async fn resolve_and_connect(host: String, port: u16, within: Duration) -> io::Result<TcpStream> {
     let addresses = lookup_host((host.as_str(), port)).await;
-    dial::connect(addresses.map_err(|error| io::Error::other(format!("{host}: {error}")))?).await
+    dial::connect(addresses.map_err(|error| io::Error::other(format!("{host}: {error}")))?, within).await
 }
 
 /// A proxy that cannot be reached, or that refuses a tunnel.
@@ -185,5 +190,27 @@ impl AsyncWrite for Counted {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_registry_is_given_up_soon_if_its_backlog_is_full() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let listener = socket.listen(0).unwrap();
+        let address = listener.local_addr().unwrap();
+        let _queued = std::net::TcpStream::connect(address).unwrap();
+        for (breaker, seconds) in [(None, 30), (Some(Arc::new(Breaker::new(Arc::default()))), 3)] {
+            let began = Instant::now();
+            assert!(open(format!("http://{address}/").parse().unwrap(), breaker).await.is_err());
+            assert_eq!(began.elapsed().as_secs(), seconds);
+        }
     }
 }

@@ -9,13 +9,14 @@ use futures_util::stream::FuturesUnordered;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// How long each address of an origin or a proxy may take to accept a connection.
-const CONNECT: Duration = Duration::from_secs(3);
 /// How long an attempt to connect runs alone, before the next address is tried too.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to the first address that answers. IPv4 and IPv6 take turns, as in RFC 8305.
-pub(super) async fn connect(addresses: impl IntoIterator<Item = SocketAddr>) -> io::Result<TcpStream> {
+/// Connects to the first address that answers `within` the given time. IPv4 and IPv6 take turns, as in RFC 8305.
+pub(super) async fn connect(
+    addresses: impl IntoIterator<Item = SocketAddr>,
+    within: Duration,
+) -> io::Result<TcpStream> {
     let (mut addresses, mut attempts) =
         (alternate(Vec::from_iter(addresses)).into_iter(), FuturesUnordered::new());
     let mut failure = io::Error::other("the host has no address");
@@ -23,7 +24,7 @@ pub(super) async fn connect(addresses: impl IntoIterator<Item = SocketAddr>) -> 
         attempts.extend(
             addresses
                 .next()
-                .map(|address| async move { timeout(CONNECT, TcpStream::connect(address)).await? }),
+                .map(|address| async move { timeout(within, TcpStream::connect(address)).await? }),
         );
         tokio::select! {
             Some(attempt) = attempts.next() => match attempt {
@@ -63,8 +64,8 @@ mod tests {
             (TcpSocket::new_v4().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let addresses = [closed.local_addr().unwrap(), listener.local_addr().unwrap()];
-        assert_eq!(connect(addresses).await.unwrap().peer_addr().unwrap(), addresses[1]);
-        assert!(connect([addresses[0]]).await.is_err());
-        assert!(connect([]).await.is_err());
+        assert_eq!(connect(addresses, Duration::MAX).await.unwrap().peer_addr().unwrap(), addresses[1]);
+        assert!(connect([addresses[0]], Duration::MAX).await.is_err());
+        assert!(connect([], Duration::MAX).await.is_err());
     }
 }
