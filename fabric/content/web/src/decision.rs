@@ -27,7 +27,7 @@ use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
 use crate::freshness::MUST_REVALIDATE;
 use crate::range::{self, Wanted};
-use crate::{Freshness, Reason, Record, Request, hub, immutable, name, seek, vendor};
+use crate::{Freshness, Reason, Record, Request, head, hub, immutable, name, seek, vendor};
 pub use evidence::{is_public, is_refusal, revokes};
 
 /// Maximum length of a cacheable body that each waiter may fetch for itself, after the first reader got another one.
@@ -385,9 +385,12 @@ pub fn may_have_lifetime(request: &Request) -> bool {
     request.rules.honor_max_age && !request.is_tag() && !request.is_signed()
 }
 
-/// Whether the cache can answer a request without the origin's bytes, and without its verdict on a condition.
+/// Whether the cache can answer a request without the origin's bytes or headers, and without its verdict on a condition.
 fn is_self_contained(request: &Request, cached: &Cached) -> bool {
-    cached.coverage == Coverage::Complete && !request.headers.contains_key(header::IF_UNMODIFIED_SINCE)
+    let record = &cached.selection.record;
+    cached.coverage == Coverage::Complete
+        && !head::lacks_headers(request, record.status, &record.headers)
+        && !request.headers.contains_key(header::IF_UNMODIFIED_SINCE)
 }
 
 /// Returns how the response to a client's own request is cached. `known` is the client's variant so far.

@@ -7,7 +7,7 @@ use crate::fields::words;
 use crate::{Record, Request};
 
 /// The header with the commit that a revision stands for.
-const COMMIT: &str = "x-repo-commit";
+pub(crate) const COMMIT: &str = "x-repo-commit";
 /// The hub redirects small files to paths that begin so.
 const SMALL_FILES: &str = "/api/resolve-cache/";
 

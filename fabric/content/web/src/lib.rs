@@ -22,6 +22,7 @@
 //! | [`vendor`], [`region`] | the headers of S3, Azure and Google Cloud Storage, and buckets in other regions |
 //! | [`registry`] | the login and the manifests of OCI registries |
 //! | [`namespace`] | the registry that containerd names, and patterns of hosts |
+//! | [`head`] | headers that an origin sends only for a `HEAD` |
 //! | [`hub`], [`npm`] | the URLs of a Hugging Face hub, and of npm's public registry |
 //! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
 //! | [`rules`] | the settings of an origin, and those of the known kinds |
@@ -38,6 +39,7 @@ pub mod credentials;
 pub mod decision;
 pub mod fields;
 pub mod freshness;
+pub mod head;
 pub mod hub;
 pub mod immutable;
 pub mod links;

@@ -112,8 +112,7 @@ impl Record {
             _ => begins_with(name, &OF_BODY),
         });
         headers.insert(header::CONTENT_LENGTH, body.length.into());
-        let counted = headers.iter().filter(|(name, _)| *name != fields::SPELLING);
-        if counted.map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > MAX_HEADERS {
+        if are_too_long(&headers) {
             return Err(Reason::LargeHeaders);
         }
         let is_index = body.validator == Validator::Weak;
@@ -287,6 +286,16 @@ impl Record {
         Some(record)
     }
 
+    /// Returns the record with further headers. `None` if they are too long, or would give the stored body another validator.
+    pub(crate) fn with_headers(&self, added: &HeaderMap) -> Option<Self> {
+        let mut record = self.clone();
+        for (name, value) in added {
+            record.headers.append(name, copy(value).ok()?);
+        }
+        let body = stored::body_of(&record.headers, self.body.validator == Validator::Weak)?;
+        (body == self.body && !are_too_long(&record.headers)).then_some(record)
+    }
+
     /// Whether the origin can confirm this version without sending it again.
     pub fn has_validator(&self) -> bool {
         self.body.validator != Validator::Weak
@@ -439,11 +448,16 @@ fn copy(value: &HeaderValue) -> Result<HeaderValue, Reason> {
     HeaderValue::from_bytes(value.as_bytes()).map_err(|_| Reason::Inconsistent)
 }
 
+fn are_too_long(headers: &HeaderMap) -> bool {
+    let counted = headers.iter().filter(|(name, _)| *name != fields::SPELLING);
+    counted.map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > MAX_HEADERS
+}
+
 fn base(request: &Request) -> Base {
     Base { node: request.node.clone(), front: request.front.clone() }
 }
 
-fn begins_with(name: &HeaderName, prefixes: &[&str]) -> bool {
+pub(crate) fn begins_with(name: &HeaderName, prefixes: &[&str]) -> bool {
     prefixes.iter().any(|prefix| name.as_str().starts_with(prefix))
 }
 
@@ -568,6 +582,12 @@ pub(crate) mod tests {
     fn index(request: &Request, fields: &[(&str, &str)]) -> Arc<Record> {
         let body = Body { validator: Validator::Weak, length: 0, encoding: None };
         Arc::new(Record::new(request, body, StatusCode::OK, &headers(fields)).unwrap())
+    }
+
+    #[test]
+    fn a_stored_index_whose_etag_has_no_quotes_stays_an_index() {
+        let record = index(&request("packages", "/a.whl", &[]), &[("etag", &"a".repeat(40))]);
+        assert_eq!(Record::decode(&record.encode()).unwrap(), *record);
     }
 
     /// Returns a page as version 0.4.0 stored it.

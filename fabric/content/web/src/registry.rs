@@ -17,7 +17,7 @@ use crate::fields::words;
 use crate::{Request, Sha256};
 
 /// The header with the digest of a manifest or a blob.
-pub(crate) const CONTENT_DIGEST: &str = "docker-content-digest";
+pub const CONTENT_DIGEST: &str = "docker-content-digest";
 /// The response to a token request during an outage. It gives no rights: the cache serves public images to anybody.
 const PLACEHOLDER_TOKEN: &str = r#"{"token":"smartswitch","access_token":"smartswitch","expires_in":60}"#;
 /// The lifetime of a token without `expires_in`, as the token specification of the reference registry sets it.

@@ -20,7 +20,7 @@ pub(crate) const LINKED: &str = "/_link/";
 /// The largest file that `huggingface_hub` reads over plain HTTP. It needs Xet for larger ones.
 const MAX_PLAIN_HTTP: u64 = 50_000_000_000;
 /// The `ETag` and the length of the body to which a hub redirects.
-const LINKED_TAG: &str = "x-linked-etag";
+pub(crate) const LINKED_TAG: &str = "x-linked-etag";
 const LINKED_SIZE: &str = "x-linked-size";
 
 /// The rules of an origin.

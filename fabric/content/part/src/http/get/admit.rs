@@ -6,7 +6,7 @@ use axum::http::Method;
 use fabric_content::FetchedFrom;
 use fabric_content::read::reserve_transfer;
 use fabric_web::decision::{self, Admission, Coverage, Selection};
-use fabric_web::{Outcome, Reason, Sha256};
+use fabric_web::{Outcome, Reason, Sha256, head};
 
 use super::index::{INDEX_BYTES, Index};
 use super::serve::{Answer, Get, Served};
@@ -23,7 +23,15 @@ impl Get<'_> {
         let Self { cache, request, stamp } = self;
         let http = &request.http;
         let is_head = request.http.method == Method::HEAD;
-        let known = cache.records.lookup(http).await;
+        let mut known = cache.records.lookup(http).await;
+        if let Some(old) = &known
+            && let Some(new) =
+                head::complete(http, old, fetched.response.status(), fetched.response.headers())
+        {
+            let new = Arc::new(new);
+            Box::pin(cache.records.insert(http, &new, request.began)).await;
+            known = Some(new);
+        }
         let Fetched { ref response, from, .. } = fetched;
         let admission = decision::admit(http, known.as_ref(), response.status(), response.headers());
         if is_head || http.digest().is_none() && cache.records.expected(http).is_some() {
