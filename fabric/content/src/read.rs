@@ -41,7 +41,7 @@ use futures_util::future::BoxFuture;
 
 use crate::chunk::CHUNK_LEN;
 use crate::parallel::ConnectionLimit;
-use crate::sources::{Attempt, AttemptError, Need, RetryPolicy, Sources};
+use crate::sources::{Attempt, AttemptError, Need, OriginBudget, Retries, Sources};
 use crate::{Content, FetchedFrom, Object, OriginError, Stripe};
 use download::Download;
 pub use download::Downloads;
@@ -113,6 +113,10 @@ pub trait Upstream: Send + Sync {
     /// Whether transfers are waiting for the node's own bandwidth limit. A second request would wait there too.
     fn is_throttled(&self) -> bool {
         false
+    }
+    /// Returns the origin's budget for retries and hedges. Without one, nothing is hedged.
+    fn budget(&self) -> Option<&OriginBudget> {
+        None
     }
     /// Returns the further connections to the origin, if it may get any.
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
@@ -245,12 +249,21 @@ impl Read {
             ..range.end.div_ceil(page).saturating_mul(page).min(self.object().length)
     }
 
-    /// Opens a run at the best source. Transient errors are retried for `timeout`.
+    fn origin_budget(&self) -> Option<&OriginBudget> {
+        self.resolved.upstream.as_ref()?.budget()
+    }
+
+    /// Allows retries of transient errors for `timeout`.
+    fn retries(&self, timeout: Duration) -> Retries<'_, ReadError> {
+        Retries::new(timeout, self.origin_budget())
+    }
+
+    /// Opens a run at the best source.
     async fn open(
         &self,
         range: Range<u64>,
         stripe: Option<Stripe>,
-        timeout: Duration,
+        retries: &mut Retries<'_, ReadError>,
     ) -> Result<Run, ReadError> {
         let upstream = self.upstream()?;
         let need = match stripe {
@@ -258,9 +271,8 @@ impl Read {
             None => Need::Range(range.clone()),
         };
         let last_resort = self.download.first_peer.get().copied();
-        let policy = RetryPolicy { timeout, hedges_if: Some(&|| true), last_resort };
         let send = |attempt| upstream.open(range.clone(), attempt);
-        let run = Box::pin(upstream.sources(range.start).open(need, policy, send)).await?;
+        let run = Box::pin(upstream.sources(range.start).open(need, retries, last_resort, send)).await?;
         self.download.note_sender(run.from);
         Ok(run)
     }

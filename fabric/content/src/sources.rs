@@ -6,10 +6,12 @@
 //! |---|---|
 //! | `search` | the order in which the sources of a range are tried |
 //! | `attempt` | one request to one source: pings it, follows the tree's moves, and reports faults |
-//! | `retries` | the limit of attempts, and the backoff between them |
-//! | `hedge` | the timing of second requests to an origin that stalls |
+//! | `retries` | the loop that repeats a failed request |
+//! | `hedge` | second requests to an origin that stalls |
+//! | `budget` | the limit that the retries and hedges of one origin share |
 
 mod attempt;
+mod budget;
 mod hedge;
 mod retries;
 mod search;
@@ -29,8 +31,8 @@ use crate::route::Routes;
 use crate::{Fault, Route, Stripe};
 pub(crate) use attempt::Loss;
 pub use attempt::{Attempt, PeerRole};
-pub(crate) use hedge::Hedge;
-pub use hedge::hedged;
+pub use budget::{MAX_PAUSE, OriginBudget};
+pub use hedge::Hedge;
 pub(crate) use retries::RETRY_TIMEOUT;
 pub use retries::Retries;
 use search::Search;
@@ -90,17 +92,6 @@ pub enum Need {
     Range(Range<u64>),
     /// One stripe of a range. The origin sends both.
     Stripe(Range<u64>, Stripe),
-}
-
-/// The measures against a failing origin. By default its first response or error is final, as it is with direct access.
-#[derive(Clone, Copy, Default)]
-pub struct RetryPolicy<'a> {
-    /// The time for which transient errors are retried.
-    pub timeout: Duration,
-    /// Decides for each attempt whether a request that the origin does not answer is sent again, while the first one stays open.
-    pub hedges_if: Option<&'a (dyn Fn() -> bool + Sync)>,
-    /// A peer to ask after all else has failed. It may still have a version that the origin no longer serves.
-    pub last_resort: Option<NodeId>,
 }
 
 /// The failure of an [`Attempt`].
@@ -165,39 +156,27 @@ impl Sources {
 
     /// Calls `send` for one source after the other, until one of them has the bytes.
     ///
+    /// The peer `last_resort` is asked after all else has failed. It may still have a version that the origin no longer serves.
+    ///
     /// # Errors
     /// Returns the last error if it is final, or if the limit of retries is reached.
     pub async fn open<T, E, F>(
         &self,
         need: Need,
-        policy: RetryPolicy<'_>,
+        retries: &mut Retries<'_, E>,
+        last_resort: Option<NodeId>,
         send: impl Fn(Attempt) -> F,
     ) -> Result<T, E>
     where
         F: Future<Output = Result<T, AttemptError<E>>>,
     {
         let search = Search::begin(self, need).await;
-        let mut retries = Retries::new(policy.timeout);
-        let error = loop {
-            let attempt = search.next().await;
-            let may_hedge = attempt.peer.is_none() && policy.hedges_if.is_some_and(|condition| condition());
-            let response = hedged(may_hedge, || send(attempt.clone()));
-            let failure = match attempt.watch(search.stripe(), response).await {
-                Some(Ok(opened)) => return Ok(opened),
-                Some(Err(failure)) => failure,
-                None => continue,
-            };
-            match failure.remedy {
-                Remedy::FailOver(fault) => attempt.report_unanswered(fault),
-                // The peers may have failed only because the origin did.
-                Remedy::Retry(_) => search.forget_failures(),
-                Remedy::GiveUp => {}
-            }
-            if !retries.wait(failure.remedy).await {
-                break failure.error;
-            }
+        let error = match retries.run(|| search.ask_next(&send)).await {
+            Ok(opened) => return Ok(opened),
+            Err(error) => error,
         };
-        if let Some(attempt) = policy.last_resort.and_then(|node| search.last_resort(node))
+        if !retries.is_overdrawn()
+            && let Some(attempt) = last_resort.and_then(|node| search.last_resort(node))
             && let Some(Ok(opened)) = attempt.watch(search.stripe(), send(attempt.clone())).await
         {
             return Ok(opened);

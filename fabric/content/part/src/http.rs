@@ -15,6 +15,7 @@
 //! | `cache` | the state that all requests share, with the cache lock and the downloads that have begun |
 //! | `upstream` | sends a request to the origin, or to a peer over TCP or QUIC |
 //! | `request` | a client's request |
+//! | `retry_policy` | whether the requests for one client are retried and hedged |
 //! | `sites` | the origins, with their recent permissions and their counters |
 //! | `origin` | the client of an origin |
 //! | `records` | cached responses without their bodies |
@@ -38,6 +39,7 @@ mod page;
 pub(crate) mod peers;
 mod records;
 mod request;
+mod retry_policy;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod sites;
@@ -206,7 +208,10 @@ impl Web {
         };
         let Served { outcome, mut response, facts } = answered
             .unwrap_or_else(|error| Served::new(Outcome::Bypass(error.reason()), error.into_response()));
-        get::point_at_blob(request, &mut response);
+        if let Outcome::Stale(reason) = outcome {
+            request.site.note_stale(reason);
+        }
+        get::describe_blob(request, &mut response);
         response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
         response.extensions_mut().insert(outcome);
         if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_))

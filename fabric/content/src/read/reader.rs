@@ -270,7 +270,7 @@ impl Reader {
         match reserve_transfer(read.content.budget(), &rest) {
             Some(memory) => {
                 let gap = read.gap(rest.clone()).await;
-                let run = read.open(gap.clone(), stripe, timeout).await?;
+                let run = read.open(gap.clone(), stripe, &mut read.retries(timeout)).await?;
                 if run.can_seek && stripe.is_none() {
                     self.gaps.get_or_insert_with(|| Gaps::after(gap.end)).restart(gap.end);
                 } else {
@@ -282,7 +282,7 @@ impl Reader {
             }
             // The peer gets its stripe elsewhere.
             None if stripe.is_some() => return Err(ReadError::NotCached),
-            None => self.relayed = Some(Box::new(read.open(rest, None, timeout).await?)),
+            None => self.relayed = Some(Box::new(read.open(rest, None, &mut read.retries(timeout)).await?)),
         }
         Ok(())
     }

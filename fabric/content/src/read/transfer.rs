@@ -216,9 +216,9 @@ impl Transfer {
         let mut run = match first {
             Some(run) => run,
             None if self.range.is_empty() => return Ok(()),
-            None => self.request(position, RETRY_TIMEOUT).await?,
+            None => self.request(position, &mut self.read.retries(RETRY_TIMEOUT)).await?,
         };
-        let mut hedge = Hedge::new();
+        let mut hedge = Hedge::default();
         loop {
             run.seek(position);
             if position > self.range.start {
@@ -248,6 +248,11 @@ impl Transfer {
                     return Err(Stop::Unwanted);
                 }
             };
+            if next.end - next.start == CHUNK_LEN
+                && let Some(budget) = self.hedge_budget(&run)
+            {
+                budget.hedges.note_chunk(began.elapsed());
+            }
             let finding = self.meter.observe(Instant::now(), next.end - next.start, began.elapsed());
             let (fragment, memory) = self.store(position, received, run.from).await?;
             // This must precede `advance`. After its last fragment a transfer has no fastest reader, and all seem to be left behind.

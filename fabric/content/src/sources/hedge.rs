@@ -1,64 +1,160 @@
-//! Second requests for bytes that the origin is slow to send. One connection may stall while all others are fast.
+//! Second requests for bytes that the origin is slow to send.
+//!
+//! One connection may stall while all others are fast. But if the link or the origin is the limit, a hedge only adds load. So few hedges
+//! begin at a time, and one that is slow too delays the further ones for the whole origin.
 
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use tokio::time::{sleep, timeout};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, sleep, timeout};
 
-/// The wait for one chunk or for the headers of a response after which a second request is sent.
+use super::OriginBudget;
+
+/// The shortest wait for one chunk or for the headers of a response after which a second request is sent.
 const MIN_DELAY: Duration = Duration::from_secs(5);
-/// The pause before a hedge that was not needed is considered again.
+/// The pause before a hedge that was not needed or not allowed is considered again.
 const RECHECK_PAUSE: Duration = Duration::from_millis(500);
+/// Maximum number of hedges of one origin that are in their trial.
+const MAX_TRIALS: usize = 2;
+/// The length of a trial. A hedge that takes longer counts as slow, and frees its permit.
+const TRIAL_TIME: Duration = Duration::from_secs(10);
+/// An origin keeps a longer delay for this multiple of that delay.
+const DELAY_TTL_FACTOR: u32 = 8;
 
-/// Sends a request. If `is_enabled`, sends it again whenever the response is late. Only the first request can end the wait with an error.
-///
-/// # Errors
-/// Returns the error of the first request.
-pub async fn hedged<T, E, F>(is_enabled: bool, send: impl Fn() -> F) -> Result<T, E>
-where
-    F: Future<Output = Result<T, E>>,
-{
-    let mut hedge = Hedge::new();
-    tokio::select! {
-        biased;
-        first = send() => first,
-        later = hedge.run(|| Some(send().map(Result::ok))), if is_enabled => Ok(later),
+/// The state that the hedges of one origin share.
+pub(crate) struct HedgeLimit {
+    trials: Semaphore,
+    /// The delay after the last slow hedge, and the time of that hedge.
+    raised_delay: Mutex<Option<(Duration, Instant)>>,
+}
+
+impl HedgeLimit {
+    pub(super) fn new() -> Self {
+        Self { trials: Semaphore::new(MAX_TRIALS), raised_delay: Mutex::default() }
+    }
+
+    fn delay(&self) -> Duration {
+        match *self.raised_delay.lock() {
+            Some((delay, since)) if since.elapsed() < DELAY_TTL_FACTOR * delay => delay,
+            _ => MIN_DELAY,
+        }
+    }
+
+    fn raise_delay(&self, delay: Duration) {
+        let delay = delay.max(self.delay());
+        *self.raised_delay.lock() = Some((delay, Instant::now()));
+    }
+
+    /// Notes the time in which the origin has sent a whole chunk. A short one shows that the link is not the limit.
+    pub(crate) fn note_chunk(&self, time: Duration) {
+        if time < MIN_DELAY / 2 {
+            *self.raised_delay.lock() = None;
+        }
     }
 }
 
-/// The delay of the next hedged request. It doubles with each one that is no faster, because the link may be the limit.
-pub(crate) struct Hedge {
+/// The hedging of one request, or of all chunks of one transfer.
+pub struct Hedge {
+    /// The delay for this transfer. One file may be slow while the origin's others are fast.
     delay: Duration,
 }
 
-impl Hedge {
-    pub(crate) fn new() -> Self {
+impl Default for Hedge {
+    fn default() -> Self {
         Self { delay: MIN_DELAY }
     }
+}
 
-    /// Sends one hedged request after the other, and returns the first result. The caller races this against the original request.
+impl Hedge {
+    /// Awaits `first`. While that is late, sends one hedged request after the other, as far as the `budget` allows. Without a budget,
+    /// sends none. Returns the earliest result.
     ///
-    /// `begin` returns `None` while no hedge is needed. Its future returns `None` if the request fails.
-    pub(crate) async fn run<T, F: Future<Output = Option<T>>>(&mut self, begin: impl Fn() -> Option<F>) -> T {
-        sleep(self.delay).await;
+    /// `second` returns `None` while no hedge is needed. Its future does nothing before it is polled, and returns `None` if it fails.
+    pub async fn race<T, F: Future<Output = Option<T>>>(
+        &mut self,
+        budget: Option<&OriginBudget>,
+        first: impl Future<Output = T>,
+        second: impl Fn() -> Option<F>,
+    ) -> T {
+        let Some(budget) = budget else { return first.await };
+        let before = self.delay;
+        let result = tokio::select! {
+            biased;
+            result = first => result,
+            result = self.repeat(budget, second) => result,
+        };
+        if self.delay > before {
+            budget.hedges.raise_delay(self.delay);
+        }
+        result
+    }
+
+    /// Sends hedged requests until one succeeds.
+    async fn repeat<T, F: Future<Output = Option<T>>>(
+        &mut self,
+        budget: &OriginBudget,
+        second: impl Fn() -> Option<F>,
+    ) -> T {
+        sleep(MIN_DELAY).await;
+        // This is a sum of steps, so that neither a paused reader nor a freeze of the process makes the origin look slow.
+        let mut waited = MIN_DELAY;
         loop {
-            let Some(request) = begin().map(Box::pin) else {
+            let Some(request) = second().map(Box::pin) else {
                 sleep(RECHECK_PAUSE).await;
                 continue;
             };
-            self.delay *= 2;
-            match timeout(self.delay, request).await {
+            let Some(permit) = self.permit(budget, waited).await else {
+                drop(request);
+                sleep(RECHECK_PAUSE).await;
+                waited += RECHECK_PAUSE;
+                continue;
+            };
+            // The longer delay stays if the first request wins, and so cancels this function.
+            let before = std::mem::replace(&mut self.delay, 2 * waited);
+            let limit = waited.max(TRIAL_TIME);
+            let began = Instant::now();
+            match self.send(budget, permit, request, limit).await {
                 Ok(Some(result)) => {
-                    self.delay = MIN_DELAY;
+                    if began.elapsed() < MIN_DELAY {
+                        self.delay = MIN_DELAY;
+                    }
+                    budget.refund();
                     return result;
                 }
                 // An error says nothing about the link.
                 Ok(None) => {
-                    self.delay /= 2;
-                    sleep(self.delay).await;
+                    self.delay = before;
+                    sleep(MIN_DELAY).await;
                 }
-                Err(_) => {}
+                Err(_) => waited += limit,
             }
         }
+    }
+
+    /// Returns the permit for a trial, if a request that has `waited` so long may be hedged now.
+    async fn permit<'a>(&self, budget: &'a OriginBudget, waited: Duration) -> Option<SemaphorePermit<'a>> {
+        if waited < self.delay.max(budget.hedges.delay()) {
+            return None;
+        }
+        let permit = budget.hedges.trials.try_acquire().ok()?;
+        budget.withdraw(Instant::now() + MIN_DELAY).await.then_some(permit)
+    }
+
+    /// Runs one hedged request for at most `limit`.
+    async fn send<F: Future + Unpin>(
+        &self,
+        budget: &OriginBudget,
+        permit: SemaphorePermit<'_>,
+        mut request: F,
+        limit: Duration,
+    ) -> Result<F::Output, Elapsed> {
+        if let Ok(result) = timeout(TRIAL_TIME, &mut request).await {
+            return Ok(result);
+        }
+        budget.hedges.raise_delay(self.delay);
+        drop(permit);
+        timeout(limit - TRIAL_TIME, request).await
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use naming::NodeId;
 
-use super::{Attempt, Layout, Need, PeerRole, Sources};
+use super::{Attempt, AttemptError, Layout, Need, PeerRole, Remedy, Sources};
 use crate::claim::Source;
 use crate::pool::Placement;
 use crate::span::{Location, Order};
@@ -54,8 +54,25 @@ impl<'a> Search<'a> {
         }
     }
 
+    /// Calls `send` for the best source, and notes its failure. A peer that is lost before its response is passed over.
+    pub(super) async fn ask_next<T, E, F>(&self, send: &impl Fn(Attempt) -> F) -> Result<T, AttemptError<E>>
+    where
+        F: Future<Output = Result<T, AttemptError<E>>>,
+    {
+        loop {
+            let attempt = self.next().await;
+            let Some(result) = attempt.watch(self.stripe(), send(attempt.clone())).await else { continue };
+            return result.inspect_err(|failure| match failure.remedy {
+                Remedy::FailOver(fault) => attempt.report_unanswered(fault),
+                // The peers may have failed only because the origin did.
+                Remedy::Retry(_) => self.forget_failures(),
+                Remedy::GiveUp => {}
+            });
+        }
+    }
+
     /// Returns the best source that has not failed.
-    pub(super) async fn next(&self) -> Attempt {
+    async fn next(&self) -> Attempt {
         let peer = match &self.sources.layout {
             Layout::Origin | Layout::Holders(_) => None,
             Layout::Owners(placement) => self.pool_member(placement).await,
@@ -80,7 +97,7 @@ impl<'a> Search<'a> {
     }
 
     /// Gives the peers outside the tree another chance for this range.
-    pub(super) fn forget_failures(&self) {
+    fn forget_failures(&self) {
         self.sources.history().failures.retain(|(_, start)| *start != self.range.start);
     }
 

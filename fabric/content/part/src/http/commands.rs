@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use fabric_content::Object;
 use fabric_content::extents::Extent;
@@ -124,8 +123,7 @@ impl Web {
                 cache.verified(request, record.body.digest()).await.unwrap_or(record).object.clone(),
             );
         }
-        let response =
-            cache.upstream.send(request, Method::HEAD, http.headers.clone(), Body::empty()).await.ok()?;
+        let response = cache.upstream.send(request, Method::HEAD, http.headers.clone()).await.ok()?;
         let (status, headers) = (response.status(), response.headers());
         Some(Record::new(http, Part::of(status, headers).ok()?.body, status, headers).ok()?.object)
     }

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use fabric_content::Object;
 use fabric_web::decision::{is_refusal, is_unavailable};
@@ -21,7 +20,7 @@ use super::get::public::{RECHECK, has_expired};
 use super::get::serve::{Answer, Served};
 use super::message::error::UpstreamError;
 use super::origin::client::STALL;
-use super::request::{ClientRequest, Role};
+use super::request::ClientRequest;
 
 /// Maximum length of the description of a revision that is read for its commit. It lists all files.
 const MAX_REVISION_BYTES: u64 = 16 << 20;
@@ -82,7 +81,7 @@ async fn answer_or_substitute(
 async fn answer_with_origin(cache: Arc<Cache>, request: Arc<ClientRequest>) -> Answer {
     let mut served = get::answer(&cache, &request).await?;
     if served.outcome == Outcome::Bypass(Reason::NotCached) {
-        let head = cache.upstream.send(&request, Method::HEAD, request.http.headers.clone(), Body::empty());
+        let head = cache.upstream.send(&request, Method::HEAD, request.http.headers.clone());
         if is_unavailable(head.await?.status()) {
             served.outcome = Outcome::Bypass(Reason::OriginError);
         }
@@ -162,9 +161,7 @@ async fn public_check(
     check.http.method = if needs_body { Method::GET } else { Method::HEAD };
     check.http.headers =
         fields::only(&check.http.headers, |name, _| matches!(*name, header::HOST | header::USER_AGENT));
-    // Like a peer's request, the check does not count as a client's traffic.
-    (check.role, check.is_from_peer, check.stripe) = (Role::Parent, true, None);
-    is_needed.then_some(check)
+    (is_needed && !request.site.state.budget.is_paused()).then(|| check.into_background())
 }
 
 /// Makes the public body of a listing hot, because clients with a token read only their own. Returns whether it is still cached.

@@ -7,7 +7,7 @@
 //! | `refreshes` | the queue of background revalidations |
 //! | `health`, `recent` | the circuit breaker for requests, and recent problems for the status |
 //! | `breaker` | the circuit breaker for connections to a registry |
-//! | `client` | sends one request |
+//! | `client` | sends one request, and notes rate limits |
 //! | `connections`, `connector`, `dial`, `trust` | connections, also through a proxy, and their certificates |
 
 mod breaker;
@@ -20,5 +20,5 @@ pub(crate) mod health;
 pub(crate) mod login;
 pub(crate) mod recent;
 mod redirect;
-mod refreshes;
+pub(crate) mod refreshes;
 pub(crate) mod trust;

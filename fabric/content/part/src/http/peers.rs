@@ -127,7 +127,8 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
         Some(version) => ByName::Version(Digest::from_bytes(version.try_into().ok()?)),
     };
     // Versions up to 0.4.0 lack the flag. They ask for a specific version only after the origin has answered.
-    request.is_answered_elsewhere = header.may_hedge || matches!(request.by_name, ByName::Version(_));
+    request.retry_policy.is_answered_elsewhere =
+        header.may_hedge || matches!(request.by_name, ByName::Version(_));
     (request.can_fetch_alone, request.owner) = (header.can_fetch_alone, NodeId::new(header.owner));
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);

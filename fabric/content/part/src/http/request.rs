@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
@@ -13,7 +12,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::pool::{Placement, SLICE_LEN};
-use fabric_content::sources::{Attempt, Requester, Sources};
+use fabric_content::sources::{Attempt, Requester, Retries, Sources};
 use fabric_content::{FetchedFrom, Stripe};
 use fabric_store::Keep;
 use fabric_web::body::Validator;
@@ -28,6 +27,7 @@ use super::message::fetched::{Fetched, PeerFacts, PeerResponse};
 use super::message::response::respond;
 use super::message::spelling::Spelling;
 use super::origin::exchange::Sender;
+use super::retry_policy::{self, RetryPolicy};
 use super::sites::{Site, Target};
 use crate::reply::{SOURCES, frame};
 
@@ -93,10 +93,7 @@ pub(crate) struct ClientRequest {
     pub(super) hops: Vec<NodeId>,
     /// The sources of the body, once a miss has needed them.
     pub(super) sources: OnceLock<Sources>,
-    /// The number of times that the origin has answered the request, or may have answered it at a peer. Outages do not count.
-    pub(super) answers: AtomicU32,
-    /// Whether a peer has forwarded this request after the origin had already responded to it at another node.
-    pub(super) is_answered_elsewhere: bool,
+    pub(super) retry_policy: RetryPolicy,
     /// The owner that a peer has named. The response then ends with its first slice.
     pub(super) owner: Option<NodeId>,
     /// Present if the origin is pooled.
@@ -144,8 +141,7 @@ impl ClientRequest {
             can_fetch_alone: false,
             hops: Vec::new(),
             sources: OnceLock::new(),
-            answers: AtomicU32::new(0),
-            is_answered_elsewhere: false,
+            retry_policy: RetryPolicy::default(),
             owner: None,
             placement: None,
         })
@@ -157,8 +153,14 @@ impl ClientRequest {
         let headers = fields::only(&self.http.headers, |name, _| fields::is_harmless(name));
         let path = path.to_owned();
         let query = query.map(str::to_owned);
-        Some(Self {
-            http: fabric_web::Request { path, query, headers, key, ..self.http.clone() },
+        let http = fabric_web::Request { path, query, headers, key, ..self.http.clone() };
+        Some(self.derive(http, former_key))
+    }
+
+    /// Returns a new request of the same client.
+    fn derive(&self, http: fabric_web::Request, former_key: Option<Name>) -> Self {
+        Self {
+            http,
             spelling: self.spelling.clone(),
             site: Arc::clone(&self.site),
             former_key,
@@ -166,12 +168,11 @@ impl ClientRequest {
             can_fetch_alone: false,
             hops: self.hops.clone(),
             sources: OnceLock::new(),
-            answers: AtomicU32::new(0),
-            is_answered_elsewhere: false,
+            retry_policy: RetryPolicy::default(),
             owner: None,
             placement: None,
             ..*self
-        })
+        }
     }
 
     /// Returns the node's own request for the same URL and variant: without credentials, conditions or a range.
@@ -181,8 +182,17 @@ impl ClientRequest {
         request.http.headers = fields::only(&request.http.headers, |name, _| {
             name != header::RANGE && !name.as_str().starts_with("if-")
         });
-        // Like a peer's request, it does not count as a client's traffic.
-        Some(Self { role: Role::Parent, is_from_peer: true, stripe: None, ..request })
+        Some(request.into_background())
+    }
+
+    /// Returns a copy of this request, for work that goes on after its client has been answered.
+    pub(super) fn detached(&self) -> Self {
+        self.derive(self.http.clone(), self.former_key.clone()).into_background()
+    }
+
+    /// Makes this a request that no client waits for. Like a peer's request, it does not count as a client's traffic.
+    pub(super) fn into_background(self) -> Self {
+        Self { role: Role::Parent, is_from_peer: true, stripe: None, ..self }
     }
 
     /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
@@ -210,17 +220,12 @@ impl ClientRequest {
 
     /// Notes that the origin has answered this request.
     pub(crate) fn note_answer(&self) {
-        self.answers.fetch_add(1, Ordering::Relaxed);
+        self.retry_policy.note_answer();
     }
 
-    /// Whether the origin has answered this request, other than with an outage. With direct access, the client would have its response by now.
-    pub(super) fn is_answered(&self) -> bool {
-        self.answers.load(Ordering::Relaxed) > 0
-    }
-
-    /// Whether a request that the origin leaves unanswered is sent again. Direct access would not have needed such a request.
-    pub(super) fn may_hedge(&self) -> bool {
-        self.is_answered() || self.is_answered_elsewhere
+    /// Returns the retries for the time before the status line.
+    pub(super) fn retries<E>(&self) -> Retries<'_, E> {
+        Retries::new(retry_policy::TIMEOUT, Some(&self.site.state.budget))
     }
 
     /// Returns the time of day at which the request arrived.
@@ -356,7 +361,8 @@ impl ClientRequest {
         let has_rules = self.site.server.is_some();
         // A node without the origin has its pages rewritten by its peer.
         let may_be_rewritten = facts.may_be_rewritten || !has_rules;
-        let facts = PeerFacts { has_rules, may_be_rewritten, is_answered: self.is_answered(), ..facts };
+        let facts =
+            PeerFacts { has_rules, may_be_rewritten, is_answered: self.retry_policy.is_answered(), ..facts };
         PeerResponse { response, facts }
     }
 

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `downloads` | tests: large downloads finish through trees, spans and owners |
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
+//! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |
 //! | `fleet` | the nodes |
 //! | `client` | sends requests, and compares the responses with those of direct access |
 //! | `peers` | the network between the nodes |
@@ -16,6 +17,7 @@ mod downloads;
 mod file;
 mod fleet;
 mod further_requests;
+mod origins;
 mod peers;
 mod web_server;
 

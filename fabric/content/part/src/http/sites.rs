@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::http::Uri;
-use fabric_web::{Rules, Sha256, name, npm};
+use fabric_content::sources::OriginBudget;
+use fabric_web::{Reason, Rules, Sha256, name, npm};
 use naming::{Component, Digest, Name, NodeId, Rack};
 use node_budget::Budget;
 use node_part::metrics::Metrics;
@@ -26,6 +27,7 @@ use super::origin::client::{Client, Dialer};
 use super::origin::exchange::Server;
 use super::origin::health::Health;
 use super::origin::recent::Recent;
+use super::origin::refreshes::Refreshes;
 use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::folder::descriptions::Descriptions;
@@ -59,6 +61,12 @@ pub(crate) struct Site {
 pub(super) struct State {
     pub(super) metrics: Arc<OriginMetrics>,
     pub(super) health: Health,
+    pub(super) budget: Arc<OriginBudget>,
+    pub(super) refreshes: Arc<Refreshes>,
+    /// Tells the status that responses were served stale.
+    stale: Arc<Recent>,
+    /// Tells the status that the origin limits the node.
+    rate_limit: Arc<Recent>,
     pub(super) limiter: Arc<Limiter>,
     /// Whether the disk has objects that version 0.1.0 has stored for this origin.
     pub(super) has_earlier_objects: OnceCell<bool>,
@@ -76,6 +84,21 @@ pub(crate) struct Target {
 }
 
 impl Site {
+    /// Notes for the status that a response was served stale.
+    pub(super) fn note_stale(&self, reason: Reason) {
+        let (cause, remedy) = match reason {
+            Reason::Timeout => {
+                ("is slow or hangs", "check its load, and repeat a job that has missed a new release")
+            }
+            Reason::OriginError => ("answers with errors", "check its health and its rate limit"),
+            _ => ("is unreachable", "check it, and this node's route to it"),
+        };
+        self.state.stale.note(format!(
+            "origin {} {cause}, so cached pages and files were served stale; {remedy}",
+            self.name
+        ));
+    }
+
     /// Returns the name under which the body with a digest is noted once it is checked.
     pub(super) fn digest_name(&self, digest: Option<Sha256>) -> Option<Name> {
         name::of_digest(&self.group, digest?).ok()
@@ -157,7 +180,12 @@ impl Sites {
         let identity = origin.identity(name);
         state.limiter.set(origin.bandwidth);
         let transport = self.dialer.transport(origin, Arc::clone(&state.limiter), self.budget.clone());
-        let client = Client { transport };
+        let client = Client {
+            transport,
+            budget: Arc::clone(&state.budget),
+            rate_limit: Arc::clone(&state.rate_limit),
+            clock: self.clock,
+        };
         Arc::new(Site {
             name: name.to_owned(),
             identity,
@@ -246,11 +274,13 @@ impl Sites {
         self.own().values().filter(is_refused).map(fault).collect()
     }
 
-    /// Names the recent requests that need another origin, or a route to theirs.
+    /// Names the recent problems of requests: stale responses, rate limits, and missing origins or routes.
     pub(crate) fn notes(&self) -> Vec<String> {
+        let states = Vec::from_iter(self.states.lock().values().cloned());
         self.own()
             .values()
             .filter_map(|site| site.server.as_ref()?.wrong_region.last())
+            .chain(states.iter().flat_map(|state| [state.stale.last(), state.rate_limit.last()]).flatten())
             .chain(self.unlisted.last())
             .chain(self.dialer.silent_host())
             .collect()

@@ -6,7 +6,6 @@ pub(super) mod tunnel;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
@@ -14,9 +13,9 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
 use fabric_content::claim::Demand;
 use fabric_content::pool::Placement;
-use fabric_content::sources::{Attempt, AttemptError, Need, PeerRole, Remedy, RetryPolicy, Sources, hedged};
+use fabric_content::sources::{Attempt, AttemptError, Hedge, Need, PeerRole, Remedy, Retries, Sources};
 use fabric_content::{Content, Fault, Object, Route, Stripe};
-use fabric_web::{Sha256, decision, fields, outcome, range, write};
+use fabric_web::{Sha256, decision, fields, head, outcome, range, write};
 use http_body_util::BodyExt as _;
 use naming::{Name, NodeId};
 use parking_lot::Mutex;
@@ -25,6 +24,7 @@ use tokio::time::timeout;
 use super::members::Members;
 use super::message::error::UpstreamError;
 use super::message::fetched::{Fetched, PeerResponse};
+use super::origin::exchange::Server;
 use super::records::Records;
 use super::request::{ByName, ClientRequest, Role};
 use super::sites::Sites;
@@ -65,10 +65,7 @@ impl Forwarder {
         let can_fetch_alone = request.site.server.is_some();
         let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
         let send = |attempt| Box::pin(self.send_attempt(tunneled, attempt));
-        // Hedging is allowed once the origin has responded. That may happen during an earlier attempt, when a peer revalidates its copy.
-        let may_hedge = || request.may_hedge();
-        let policy = RetryPolicy { hedges_if: Some(&may_hedge), ..RetryPolicy::default() };
-        Box::pin(sources.open(need, policy, send)).await
+        Box::pin(sources.open(need, &mut Retries::only_failover(), None, send)).await
     }
 
     /// Sends a request to the source of one attempt.
@@ -91,7 +88,7 @@ impl Forwarder {
         let fetched = match attempt.node() {
             Some(node) => self.ask_peer(node, tunneled).await?,
             None => {
-                let sent = self.toward_origin(tunneled, Body::empty()).await;
+                let sent = self.read_from_origin(tunneled).await;
                 sent.map_err(|error| AttemptError { error, remedy: Remedy::Retry(None) })?
             }
         };
@@ -123,7 +120,7 @@ impl Forwarder {
         if !body.is_end_stream() {
             return self.toward_origin(tunneled, body).await;
         }
-        hedged(request.may_hedge(), || self.toward_origin(tunneled, Body::empty())).await
+        self.read_from_origin(tunneled).await
     }
 
     /// Relays a write, and invalidates the URLs that it has changed before the client learns of its success.
@@ -162,19 +159,33 @@ impl Forwarder {
         request: &ClientRequest,
         method: Method,
         headers: HeaderMap,
-        body: Body,
     ) -> Result<Response, UpstreamError> {
-        if let Some(server) = &request.site.server {
-            let response = server.exchange(&request.http, request.sender(), method, headers, body).await?;
-            request.site.state.health.responded();
-            if !decision::is_unavailable(response.status()) {
-                request.note_answer();
-            }
-            return Ok(response);
+        // Most revalidations are a client's first request, and need no copy of their headers for a hedge.
+        if let Some(server) = &request.site.server
+            && !request.retry_policy.may_hedge()
+        {
+            return exchange(server, request, method, headers, Body::empty()).await;
         }
         let tunneled =
             Tunneled { method: &method, headers: &headers, ..Tunneled::unchanged(request, Role::Relay) };
-        Ok(Box::pin(self.through_peer(tunneled, body)).await?.response)
+        Ok(Box::pin(self.read_from_origin(tunneled)).await?.response)
+    }
+
+    /// Sends a safe request without a body toward the origin. Hedges it, unless it is the client's first one.
+    async fn read_from_origin(&self, tunneled: Tunneled<'_>) -> Result<Fetched, UpstreamError> {
+        let Tunneled { request, is_continuation, .. } = tunneled;
+        let may_hedge = is_continuation || request.retry_policy.may_hedge();
+        let budget = may_hedge.then_some(&*request.site.state.budget);
+        let send = || Box::pin(self.toward_origin(tunneled, Body::empty()));
+        let second = || async {
+            let fetched = send().await.ok()?;
+            let status = fetched.response.status();
+            // The token may have expired since the first request, which can still complete the download.
+            let has_failed =
+                decision::is_unavailable(status) || is_continuation && decision::is_refusal(status);
+            (!has_failed).then_some(Ok(fetched))
+        };
+        Hedge::default().race(budget, send(), || Some(second())).await
     }
 
     /// Makes this node the fetcher of a URL and of its body's digest, because other nodes may know only one of them.
@@ -280,13 +291,13 @@ impl Forwarder {
         tunneled: &Tunneled<'_>,
         body: Body,
     ) -> Result<PeerResponse, UpstreamError> {
-        let may_hedge = tunneled.request.may_hedge();
+        let policy = &tunneled.request.retry_policy;
+        let may_hedge = policy.may_hedge();
         // A peer that dies or is left may have had the origin's response.
-        let answers = &tunneled.request.answers;
-        answers.fetch_add(1, Ordering::Relaxed);
+        policy.note_answer();
         let answer = tunneled.send(&*self.tunnel, self.purges.executed(), node, may_hedge, body).await?;
         if !answer.facts.is_answered {
-            answers.fetch_sub(1, Ordering::Relaxed);
+            policy.retract_answer();
         }
         Ok(answer)
     }
@@ -311,16 +322,19 @@ impl Forwarder {
             && response.status() == StatusCode::OK
             && !response.headers().contains_key(header::CONTENT_LENGTH)
             && (http.has_links() || !facts.has_rules && http.resembles_page());
-        !(lacks || may_be_outdated || may_be_rewritten)
+        // Versions up to 0.5.0 answer a `HEAD` from any record.
+        let lacks_headers = outcome::is_unconfirmed(response.headers())
+            && head::lacks_headers(http, response.status(), response.headers());
+        !(lacks || may_be_outdated || may_be_rewritten || lacks_headers)
     }
 
     /// Sends a request to the origin, or to a peer that has the origin.
     async fn toward_origin(&self, tunneled: Tunneled<'_>, body: Body) -> Result<Fetched, UpstreamError> {
         let Tunneled { request, method, headers, .. } = tunneled;
-        if request.site.server.is_none() {
+        let Some(server) = &request.site.server else {
             return Box::pin(self.through_peer(tunneled, body)).await;
-        }
-        self.send(request, method.clone(), headers.clone(), body).await.map(Fetched::from_origin)
+        };
+        exchange(server, request, method.clone(), headers.clone(), body).await.map(Fetched::from_origin)
     }
 
     async fn through_peer(&self, tunneled: Tunneled<'_>, mut body: Body) -> Result<Fetched, UpstreamError> {
@@ -343,6 +357,22 @@ impl Forwarder {
         }
         Err(failure)
     }
+}
+
+/// Sends a request to the origin's server, and notes that it has responded.
+async fn exchange(
+    server: &Server,
+    request: &ClientRequest,
+    method: Method,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, UpstreamError> {
+    let response = server.exchange(&request.http, request.sender(), method, headers, body).await?;
+    request.site.state.health.responded();
+    if !decision::is_unavailable(response.status()) {
+        request.note_answer();
+    }
+    Ok(response)
 }
 
 fn may_use_peers(request: &ClientRequest) -> bool {

@@ -13,7 +13,7 @@ use super::Transfer;
 use crate::chunk::{self, CHUNK_LEN};
 use crate::read::plan::AHEAD_DIVISOR;
 use crate::read::{Fragment, Intent, Run, SEEK_BYTES, STALL, Upstream};
-use crate::sources::{Attempt, Need, RETRY_TIMEOUT, RetryPolicy, Sources};
+use crate::sources::{Attempt, RETRY_TIMEOUT};
 
 /// How long readers wait for a whole fragment before they get its start.
 const PARTIAL: Duration = Duration::from_millis(100);
@@ -121,9 +121,8 @@ impl Transfer {
     /// Opens a run at the origin for the rest of the transfer, and reads its first fragment `range`.
     async fn fetch_fragment(&self, upstream: &dyn Upstream, range: &Range<u64>) -> Option<(Run, Buffer)> {
         let rest = range.start..self.range.end;
-        let policy = RetryPolicy { timeout: RETRY_TIMEOUT, ..RetryPolicy::default() };
-        let send = |attempt| upstream.open(rest.clone(), attempt);
-        let mut run = Sources::default().open(Need::Range(rest.clone()), policy, send).await.ok()?;
+        let send = || upstream.open(rest.clone(), Attempt::default());
+        let mut run = self.read.retries(RETRY_TIMEOUT).run(send).await.ok()?;
         // The tree hears only of the run that wins.
         run.attempt = Attempt::default();
         let mut buffer = chunk::empty((range.end - range.start) as usize);

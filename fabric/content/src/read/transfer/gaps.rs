@@ -113,7 +113,7 @@ impl Gaps {
         let alone = read.download.request_lock(gap.start).try_lock_owned().ok()?;
         let read = Arc::clone(read);
         self.opening.spawn(async move {
-            let run = read.open(gap.clone(), None, EARLY_RETRY_TIMEOUT).await?;
+            let run = read.open(gap.clone(), None, &mut read.retries(EARLY_RETRY_TIMEOUT)).await?;
             // Without range requests, the run must first discard all earlier bytes. Only a token that may expire is worth that.
             if run.can_seek || has_urgent_slices(&read) {
                 fill_ahead(&read, gap, run, memory, Purpose::LaterGap { _slot: slot });
@@ -157,7 +157,8 @@ async fn open_first_gap(read: &Arc<Read>, range: Range<u64>) -> Result<u64, Read
     let Some(memory) = reserve_transfer(read.content.budget(), &(start..range.end)) else {
         return Ok(range.end);
     };
-    let run = read.open(gap.clone(), None, EARLY_RETRY_TIMEOUT.saturating_sub(began.elapsed())).await?;
+    let mut retries = read.retries(EARLY_RETRY_TIMEOUT.saturating_sub(began.elapsed()));
+    let run = read.open(gap.clone(), None, &mut retries).await?;
     if !run.can_seek {
         // Without range requests, each later gap would download all earlier bytes again. So this response fills all gaps.
         gap.end = range.end;

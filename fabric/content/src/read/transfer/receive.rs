@@ -1,7 +1,6 @@
 //! Receives one fragment, and replaces the run if it breaks off, if it stalls, or if its source is lost.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use fabric_chunk::Buffer;
 use tokio::time::timeout;
@@ -10,7 +9,7 @@ use super::bytes::Partial;
 use super::{MIN_CACHED_RUN, OPEN_TIMEOUT, Received, Stop, Transfer};
 use crate::chunk::CHUNK_LEN;
 use crate::read::{Body, ReadError, Run, RunError};
-use crate::sources::{Hedge, Loss, RETRY_TIMEOUT, Remedy, Retries};
+use crate::sources::{AttemptError, Hedge, Loss, OriginBudget, RETRY_TIMEOUT, Remedy, Retries};
 use crate::{Fault, Stripe};
 
 /// The shortest rest of a range for which a transfer splits into stripes.
@@ -42,20 +41,23 @@ impl Transfer {
             timeout(OPEN_TIMEOUT, self.try_replace(run)).await.unwrap_or(Ok(false))?;
         }
         self.follow_tree(run, range.start).await?;
-        let mut retries = Retries::new(RETRY_TIMEOUT);
+        let mut retries = self.read.retries(RETRY_TIMEOUT);
         loop {
             let before = run.rest.start;
             let attempt = run.attempt.clone();
             let stripes = self.followed_stripes(run, range.start);
             let is_origin_response = attempt.peer.is_none() && !self.read.is_framed();
             let is_open = !matches!(run.body, Body::Closed);
+            let budget = self.hedge_budget(run);
+            let first = self.take(run, range, partial, &mut retries);
+            let second = || {
+                let challenge = self.challenge(range)?;
+                Some(async { challenge.await.map(|(faster, bytes)| Ok(Event::Overtaken(faster, bytes))) })
+            };
             let event = tokio::select! {
                 biased;
-                event = self.take(run, range, partial) => event?,
+                event = hedge.race(budget, first, second) => event?,
                 loss = attempt.lost(stripes), if is_open => Event::Lost(loss),
-                (faster, bytes) = hedge.run(|| self.challenge(range)), if is_origin_response => {
-                    Event::Overtaken(faster, bytes)
-                }
             };
             match event {
                 Event::Received(received) => return Ok(received),
@@ -66,9 +68,9 @@ impl Transfer {
                     let remedy =
                         if is_origin_response { Remedy::Retry(None) } else { Remedy::FailOver(fault) };
                     if run.rest.start > before {
-                        retries = Retries::new(RETRY_TIMEOUT);
-                    } else if !retries.wait(remedy).await {
-                        return Err(ReadError::Broken.into());
+                        retries = self.read.retries(RETRY_TIMEOUT);
+                    } else {
+                        retries.note_failure(AttemptError { error: ReadError::Broken, remedy });
                     }
                     run.body = Body::Closed;
                 }
@@ -81,6 +83,11 @@ impl Transfer {
                 }
             }
         }
+    }
+
+    /// Returns the budget for hedges of a run. The run of a peer has none, because a peer is pinged instead.
+    pub(super) fn hedge_budget(&self, run: &Run) -> Option<&OriginBudget> {
+        if run.attempt.peer.is_some() { None } else { self.read.origin_budget() }
     }
 
     /// Applies the tree's changes since the last fragment: a split into stripes, or a move to another source.
@@ -131,7 +138,7 @@ impl Transfer {
 
     /// Replaces a run that still works. Returns `false` if the new request fails, and the run stays.
     async fn try_replace(&self, run: &mut Run) -> Result<bool, Stop> {
-        match self.request(run.rest.start, Duration::ZERO).await {
+        match self.request(run.rest.start, &mut Retries::only_failover()).await {
             Ok(new) => *run = new,
             Err(Stop::Failed(_)) => return Ok(false),
             Err(stop) => return Err(stop),
@@ -142,12 +149,16 @@ impl Transfer {
     /// Closes a run, and requests the bytes that it has not brought.
     async fn replace(&self, run: &mut Run) -> Result<(), Stop> {
         run.body = Body::Closed;
-        *run = self.request(run.rest.start, RETRY_TIMEOUT).await?;
+        *run = self.request(run.rest.start, &mut self.read.retries(RETRY_TIMEOUT)).await?;
         Ok(())
     }
 
-    /// Opens a run for the bytes from `position` on. Transient errors are retried for `timeout`.
-    pub(super) async fn request(&self, position: u64, timeout: Duration) -> Result<Run, Stop> {
+    /// Opens a run for the bytes from `position` on.
+    pub(super) async fn request(
+        &self,
+        position: u64,
+        retries: &mut Retries<'_, ReadError>,
+    ) -> Result<Run, Stop> {
         if let Some(stripe) = self.stripe
             && self.read.upstream()?.sources(position).leads_to_origin(stripe).await
         {
@@ -157,7 +168,7 @@ impl Transfer {
         if self.read.is_framed() && self.stripe.is_none() {
             range = self.read.gap(range).await;
         }
-        let run = self.read.open(self.read.align(range), self.stripe, timeout).await?;
+        let run = self.read.open(self.read.align(range), self.stripe, retries).await?;
         if self.stripe.is_some() && run.attempt.peer.is_none() {
             return Err(Stop::Regroup(&[None]));
         }
@@ -170,11 +181,12 @@ impl Transfer {
         run: &mut Run,
         range: &Range<u64>,
         partial: &mut Option<Partial>,
+        retries: &mut Retries<'_, ReadError>,
     ) -> Result<Event, Stop> {
         let broken = Event::Failed(RunError::Broken(Fault::BrokeOff));
         let event = match run.body {
             Body::Closed => {
-                self.replace(run).await?;
+                *run = self.request(run.rest.start, retries).await?;
                 Event::Progressed
             }
             Body::Frames(_) => match self.take_frame(run, range).await {

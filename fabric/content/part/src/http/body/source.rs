@@ -4,11 +4,10 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use fabric_content::parallel::ConnectionLimit;
 use fabric_content::read::{self, PartError, Parts, ReadError, Retention, Run, Upstream};
-use fabric_content::sources::{Attempt, AttemptError, Remedy, Sources};
+use fabric_content::sources::{Attempt, AttemptError, OriginBudget, Remedy, Sources};
 use fabric_content::{Fault, OriginError};
 use fabric_web::decision::{self, Selection};
 use fabric_web::{Part, fields};
@@ -71,6 +70,10 @@ impl Upstream for RangeFetcher {
         self.request.site.state.limiter.is_saturated()
     }
 
+    fn budget(&self) -> Option<&OriginBudget> {
+        Some(&self.request.site.state.budget)
+    }
+
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
         Some((&self.request.site.server.as_ref()?.parallel, self))
     }
@@ -80,17 +83,15 @@ impl Parts for RangeFetcher {
     fn are_useful(&self) -> bool {
         // The client of a range may leave at any byte. But a blob is of use only as a whole, even if it is requested as a range.
         let may_leave = self.selection.is_range && self.request.http.digest().is_none();
-        !may_leave && self.request.placement.is_none() && !self.cache.store.has_bypassed_drive()
+        !may_leave
+            && !self.request.site.state.budget.is_paused()
+            && self.request.placement.is_none()
+            && !self.cache.store.has_bypassed_drive()
     }
 
     fn open_part(&self, range: Range<u64>) -> BoxFuture<'_, Result<Run, PartError>> {
         Box::pin(async move {
-            let sent = self.cache.upstream.send(
-                &self.request,
-                Method::GET,
-                self.headers(&range, true),
-                Body::empty(),
-            );
+            let sent = self.cache.upstream.send(&self.request, Method::GET, self.headers(&range, true));
             let response = sent.await.or(Err(PartError::Refused))?;
             if matches!(response.status().as_u16(), 429 | 503) {
                 return Err(PartError::Throttled);
@@ -138,7 +139,12 @@ impl RangeFetcher {
     /// Sends a request for more bytes of this version. A peer needs no new permission for them.
     async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
         let by_name = ByName::Version(self.selection.record.body.version());
-        let tunneled = Tunneled { headers, by_name, ..Tunneled::unchanged(&self.request, Role::Client) };
+        let tunneled = Tunneled {
+            headers,
+            by_name,
+            is_continuation: true,
+            ..Tunneled::unchanged(&self.request, Role::Client)
+        };
         let sent = self.cache.upstream.send_attempt(tunneled, attempt.clone()).await;
         sent.map_err(|AttemptError { error, remedy }| AttemptError {
             error: OriginError::Unavailable(error.to_string()).into(),
@@ -150,7 +156,7 @@ impl RangeFetcher {
     async fn reject(&self, fetched: Fetched, attempt: &Attempt) -> AttemptError<ReadError> {
         let (head, _) = fetched.response.into_parts();
         if decision::is_unavailable(head.status) {
-            return refusal(head.status, Remedy::Retry(retry_after(&head.headers)));
+            return refusal(head.status, Remedy::Retry(retry_after(&head.headers, self.request.site.clock)));
         }
         // A peer may have another version than the origin.
         if head.status.is_success() && attempt.peer.is_some() {

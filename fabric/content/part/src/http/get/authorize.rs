@@ -3,9 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::http::{HeaderValue, Method, header};
-use fabric_content::sources::hedged;
 use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Selection, Verdict};
 use fabric_web::{Access, Outcome, Part, Reason, Record, permit};
 
@@ -153,11 +151,15 @@ impl Get<'_> {
         let cached = &found.cached;
         let record = &cached.selection.record;
         let may_serve_stale = decision::may_serve_stale(&request.http, cached, request.site.clock.now());
-        let revalidation = revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe);
+        let mut revalidation =
+            Box::pin(revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe));
         let result = if may_serve_stale {
-            request.site.state.health.guard(revalidation).await
+            request.site.state.health.watch(&mut revalidation).await.unwrap_or_else(|silence| {
+                self.finish_in_background(record, revalidation, silence);
+                Err(silence.into())
+            })
         } else {
-            Box::pin(revalidation).await
+            revalidation.await
         };
         let (reason, failure) = match result {
             Ok((Verdict::Confirmed { headers, renews }, fetched)) => {
@@ -234,7 +236,7 @@ impl Get<'_> {
 }
 
 /// Sends probes to the origin until one settles what the client gets.
-async fn revalidate(
+pub(super) async fn revalidate(
     cache: Arc<Cache>,
     request: Arc<ClientRequest>,
     cached: Cached,
@@ -242,11 +244,8 @@ async fn revalidate(
 ) -> Result<(Verdict, Fetched), UpstreamError> {
     let record = &cached.selection.record;
     loop {
-        let send = || {
-            let (method, headers) = probe.request(&request.http, record);
-            cache.upstream.send(&request, method, headers, Body::empty())
-        };
-        let response = hedged(request.may_hedge(), send).await?;
+        let (method, headers) = probe.request(&request.http, record);
+        let response = cache.upstream.send(&request, method, headers).await?;
         match decision::judge(&request.http, &cached, probe, response.status(), response.headers()) {
             Verdict::Retry(next) => {
                 discard(response).await;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::http::{HeaderMap, Method};
 use fabric_web::{Part, Record};
 
@@ -26,7 +25,7 @@ pub(super) async fn adopt(cache: &Cache, request: &ClientRequest) -> Option<()> 
     cache.store.list(file.as_name(), 1).await?.first()?;
     // That version read without a client's credentials, too.
     let anonymous = fabric_web::Request { headers: HeaderMap::new(), ..http.clone() };
-    let response = cache.upstream.send(request, Method::HEAD, HeaderMap::new(), Body::empty()).await.ok()?;
+    let response = cache.upstream.send(request, Method::HEAD, HeaderMap::new()).await.ok()?;
     let status = response.status();
     let headers = response.headers();
     let mut record = Record::new(&anonymous, Part::of(status, headers).ok()?.body, status, headers).ok()?;

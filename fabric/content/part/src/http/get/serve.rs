@@ -7,19 +7,20 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use fabric_content::read::ReadError;
-use fabric_content::sources::Retries;
+use fabric_content::sources::{AttemptError, Remedy};
 use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
 
-use super::{public, remedy_of_status, running_time};
+use super::{public, running_time};
 use crate::http::body::reader::BodyReader;
 use crate::http::cache::Cache;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::{Fetched, PeerFacts};
 use crate::http::message::response::{buffer, discard, respond};
 use crate::http::request::{ClientRequest, Role};
+use crate::http::retry_policy::remedy_of_status;
 use crate::http::sites::permits::{Permit, Stamp};
 use crate::reply::from_copy;
 
@@ -29,8 +30,6 @@ const MAX_RELAYED: usize = 128 << 10;
 const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum wait for the origin while a peer's response is open. Some servers answer one request at a time.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long transient errors are retried while a peer's response is open.
-const DIRECT_RETRY_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(crate) type Answer = Result<Served, UpstreamError>;
 
@@ -259,20 +258,17 @@ impl Get<'_> {
         {
             return relayed;
         }
-        let mut retries = Retries::new(DIRECT_RETRY_TIMEOUT);
-        // The peer may have given up its response while this node was frozen, so a freeze must not end the wait.
-        let repeat = || running_time::timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty()));
-        while let Some(Ok(direct)) = repeat().await {
-            if direct.response.status() == status {
-                return direct;
-            }
-            let remedy = remedy_of_status(&direct.response);
-            drop(direct);
-            if !retries.wait(remedy).await {
-                break;
-            }
-        }
-        relayed
+        let repeat = || async {
+            // The peer may have given up its response while this node was frozen, so a freeze must not end the wait.
+            let direct = running_time::timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty()));
+            let remedy = match direct.await {
+                Some(Ok(direct)) if direct.response.status() == status => return Ok(direct),
+                Some(Ok(direct)) => remedy_of_status(&direct.response, request.site.clock),
+                Some(Err(_)) | None => Remedy::GiveUp,
+            };
+            Err(AttemptError { error: (), remedy })
+        };
+        request.retries().run(repeat).await.unwrap_or(relayed)
     }
 }
 

@@ -7,10 +7,14 @@ use axum::body::{Body, HttpBody as _, to_bytes};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use fabric_content::sources::MAX_PAUSE;
 use futures_util::{StreamExt as _, stream};
+use headers::{Date, HeaderMapExt as _};
 use http_body_util::BodyExt as _;
 use node_budget::guarded;
 use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::http::clock::WallClock;
 
 /// The longest unwanted body that is read to keep its connection, and how long that may take.
 const MAX_DISCARDED: usize = 64 << 10;
@@ -68,8 +72,15 @@ pub(crate) fn counted(body: Body, memory: impl Send + Sync + 'static) -> Body {
     Body::new(body.map_frame(move |frame| frame.map_data(|data| guarded(data, Arc::clone(&memory)))))
 }
 
-/// Returns the pause that a response asks for. A date and 0 count as none, which leads to the usual backoff.
-pub(crate) fn retry_after(response: &HeaderMap) -> Option<Duration> {
-    let seconds = response.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
-    (seconds > 0).then(|| Duration::from_secs(seconds))
+/// Returns the pause that a response asks for. 0 and a past date count as none, which leads to the usual backoff.
+pub(crate) fn retry_after(response: &HeaderMap, clock: WallClock) -> Option<Duration> {
+    let text = response.get(header::RETRY_AFTER)?.to_str().ok()?;
+    let pause = match text.parse() {
+        Ok(seconds) => Duration::from_secs(seconds),
+        Err(_) => {
+            let now = response.typed_get::<Date>().map_or_else(|| clock.now(), Into::into);
+            httpdate::parse_http_date(text).ok()?.duration_since(now).ok()?
+        }
+    };
+    (!pause.is_zero()).then_some(pause.min(MAX_PAUSE))
 }

@@ -6,12 +6,16 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
+use fabric_content::sources::OriginBudget;
 use futures_util::future::BoxFuture;
 use node_budget::Budget;
 
+use super::recent::Recent;
 use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
+use crate::http::clock::WallClock;
 use crate::http::message::error::UpstreamError;
+use crate::http::message::response::retry_after;
 use crate::http::message::spelling::Spelling;
 
 /// How long an upload or a transfer may stand still.
@@ -60,10 +64,33 @@ pub(crate) trait Transport: Send + Sync {
 /// The client of one origin. All its requests pass here, also those for tokens and for the targets of redirects.
 pub(crate) struct Client {
     pub(crate) transport: Box<dyn Transport>,
+    pub(crate) budget: Arc<OriginBudget>,
+    /// Tells the status that the origin limits the node.
+    pub(crate) rate_limit: Arc<Recent>,
+    pub(crate) clock: WallClock,
 }
 
 impl Client {
+    /// Sends a request as it is, and notes if the response asks for a pause.
     pub(crate) async fn send(&self, outgoing: &Outgoing, body: Body) -> Result<Response, UpstreamError> {
-        self.transport.send(outgoing, body).await
+        let response = self.transport.send(outgoing, body).await?;
+        if matches!(response.status().as_u16(), 429 | 503) {
+            self.note_overload(outgoing.uri.host().unwrap_or_default(), &response);
+        }
+        Ok(response)
+    }
+
+    fn note_overload(&self, host: &str, response: &Response) {
+        let status = response.status().as_u16();
+        let pause = retry_after(response.headers(), self.clock);
+        self.budget.note_overload(pause);
+        // A 503 without a pause is an ordinary outage.
+        if status == 429 || pause.is_some() {
+            let problem = format!(
+                "{host} limits the rate of this node with status {status}, so background revalidations pause; \
+                 raise the node's quota there, or save requests with `honor_max_age`"
+            );
+            self.rate_limit.note_lasting(problem, pause.unwrap_or_default());
+        }
     }
 }

@@ -25,7 +25,6 @@ use super::client::{Client, EndsWithConnection, Outgoing};
 use super::login::Login;
 use super::recent::Recent;
 use super::redirect::follow;
-use super::refreshes::Refreshes;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::response::{buffer, respond};
 use crate::http::message::spelling::{self, Spelling};
@@ -47,7 +46,6 @@ pub(crate) struct Server {
     client: Client,
     pub(crate) login: Login,
     pub(crate) parallel: ConnectionLimit,
-    pub(crate) refreshes: Arc<Refreshes>,
     /// The time at which each repository last refused an anonymous request of the node.
     pub(crate) private: Cache<String, Instant>,
     /// The last check whether a repository is public, by the [fingerprint](Request::repository_fingerprint) of the pull that caused it,
@@ -88,7 +86,6 @@ impl Server {
     pub(crate) fn new(place: Place, client: Client, parallel_ranges: u64) -> Self {
         Self {
             parallel: ConnectionLimit::new(parallel_ranges),
-            refreshes: Refreshes::new(),
             login: Login::new(place.clone()),
             place,
             client,

@@ -6,7 +6,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::client::STALL;
 use crate::http::message::error::UpstreamError;
 
 /// How long such a request waits for the origin.
@@ -14,6 +13,23 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// While the origin hangs, one request in each `PROBE_INTERVAL` tries it, and waits for `PROBE_TIMEOUT`.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Maximum time for a request that no client waits for, including its body.
+pub(crate) const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The reason why a request has no result yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Silence {
+    /// The request was sent, and the timeout has passed.
+    Overdue,
+    /// The origin hangs, so the request was not sent.
+    NotSent,
+}
+
+impl From<Silence> for UpstreamError {
+    fn from(_: Silence) -> Self {
+        Self::Timeout(TIMEOUT)
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct Health {
@@ -34,23 +50,32 @@ impl Health {
         &self,
         request: impl Future<Output = Result<T, UpstreamError>> + Send + 'static,
     ) -> Result<T, UpstreamError> {
+        let mut request = Box::pin(request);
+        self.watch(&mut request).await.unwrap_or_else(|silence| {
+            if silence == Silence::Overdue {
+                tokio::spawn(timeout(BACKGROUND_TIMEOUT, request));
+            }
+            Err(silence.into())
+        })
+    }
+
+    /// Polls a request to the origin until a timeout. The caller can then complete it in the background.
+    pub(crate) async fn watch<T>(
+        &self,
+        request: &mut (impl Future<Output = Result<T, UpstreamError>> + Unpin),
+    ) -> Result<Result<T, UpstreamError>, Silence> {
         let began = Instant::now();
         let next = self.responses.load(Ordering::Relaxed) + 1;
         let hangs = self.overdue.load(Ordering::Relaxed) == next;
         if hangs && !self.may_probe(began) {
-            return Err(UpstreamError::Timeout(TIMEOUT));
+            return Err(Silence::NotSent);
         }
-        let mut request = Box::pin(request);
-        let result =
-            timeout(if hangs { PROBE_TIMEOUT } else { TIMEOUT }, &mut request).await.unwrap_or_else(|_| {
-                tokio::spawn(timeout(STALL, request));
-                Err(UpstreamError::Timeout(TIMEOUT))
-            });
+        let result = timeout(if hangs { PROBE_TIMEOUT } else { TIMEOUT }, request).await;
         // A connection that is refused at once costs nothing, and needs no breaker.
-        if result.is_err() && began.elapsed() >= PROBE_TIMEOUT {
+        if !matches!(result, Ok(Ok(_))) && began.elapsed() >= PROBE_TIMEOUT {
             self.overdue.fetch_max(next, Ordering::Relaxed);
         }
-        result
+        result.or(Err(Silence::Overdue))
     }
 
     fn may_probe(&self, now: Instant) -> bool {

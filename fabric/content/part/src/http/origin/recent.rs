@@ -14,15 +14,20 @@ pub(crate) struct Recent(Mutex<Option<(Instant, String)>>);
 impl Recent {
     /// Notes a text of the form `problem; remedy`. The log gets the first one of a series.
     pub(crate) fn note(&self, problem: String) {
+        self.note_lasting(problem, Duration::ZERO);
+    }
+
+    /// Like [`Self::note`], for a problem that is known to last for `duration`.
+    pub(crate) fn note_lasting(&self, problem: String, duration: Duration) {
         if self.last().is_none() {
             tracing::warn!("{problem}");
         }
-        *self.0.lock() = Some((Instant::now(), problem));
+        *self.0.lock() = Some((Instant::now() + duration.max(SHOWN), problem));
     }
 
     /// Returns the last problem, unless it is old.
     pub(crate) fn last(&self) -> Option<String> {
         let last = self.0.lock().clone();
-        last.filter(|(at, _)| at.elapsed() < SHOWN).map(|(_, problem)| problem)
+        last.filter(|(shown_until, _)| Instant::now() < *shown_until).map(|(_, problem)| problem)
     }
 }

@@ -4,12 +4,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fabric_content::sources::OriginBudget;
 use naming::Name;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::client::STALL;
+use super::health::BACKGROUND_TIMEOUT;
 
 /// Maximum number of revalidations that run at once.
 const MAX_RUNNING: usize = 16;
@@ -23,36 +24,48 @@ pub(crate) struct Refreshes {
     running: Semaphore,
 }
 
-impl Refreshes {
-    pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self { objects: Mutex::default(), running: Semaphore::new(MAX_RUNNING) })
+impl Default for Refreshes {
+    fn default() -> Self {
+        Self { objects: Mutex::default(), running: Semaphore::new(MAX_RUNNING) }
     }
+}
 
-    /// Queues the revalidation of an object, unless it has one already. Returns `false` if the queue is full.
+impl Refreshes {
+    /// Queues the revalidation of an object, unless it has one already or the origin needs a rest. Returns `false` if the queue is full.
     ///
-    /// `revalidation` returns whether it has renewed or ended the object's lifetime.
+    /// `revalidation` returns whether it has got the origin's verdict.
     pub(crate) fn start(
         self: &Arc<Self>,
+        budget: &Arc<OriginBudget>,
         object: &Name,
         revalidation: impl Future<Output = bool> + Send + 'static,
     ) -> bool {
         let mut objects = self.objects();
-        if objects.contains(object) {
+        if objects.contains(object) || !budget.allows_background() {
             return true;
         }
         if objects.len() >= MAX_QUEUED {
             return false;
         }
         objects.insert(object.clone());
-        tokio::spawn(Arc::clone(self).run(object.clone(), revalidation));
+        tokio::spawn(Arc::clone(self).run(Arc::clone(budget), object.clone(), revalidation));
         true
     }
 
-    async fn run(self: Arc<Self>, object: Name, revalidation: impl Future<Output = bool>) {
+    async fn run(
+        self: Arc<Self>,
+        budget: Arc<OriginBudget>,
+        object: Name,
+        revalidation: impl Future<Output = bool>,
+    ) {
         let permit = self.running.acquire().await;
-        let is_settled = timeout(STALL, revalidation).await.unwrap_or(false);
+        // The origin may have asked for a pause while this revalidation was queued.
+        let may_run = budget.allows_background() && budget.withdraw(Instant::now() + RETRY_PAUSE).await;
+        let is_settled = may_run && timeout(BACKGROUND_TIMEOUT, revalidation).await.unwrap_or(false);
         drop(permit);
-        if !is_settled {
+        if is_settled {
+            budget.refund();
+        } else {
             sleep(RETRY_PAUSE).await;
         }
         self.objects().remove(&object);
@@ -77,9 +90,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hits_in_an_outage_repeat_their_revalidation_only_after_a_pause() {
         static RUNS: AtomicUsize = AtomicUsize::new(0);
-        let refreshes = Refreshes::new();
+        let refreshes = Arc::<Refreshes>::default();
         for _ in 0..15 {
-            refreshes.start(&name(0), async {
+            refreshes.start(&Arc::default(), &name(0), async {
                 RUNS.fetch_add(1, Relaxed);
                 false
             });
@@ -90,9 +103,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_refuses_only_new_objects() {
-        let refreshes = Refreshes::new();
-        assert!((0..MAX_QUEUED).all(|number| refreshes.start(&name(number), pending())));
-        assert!(refreshes.start(&name(0), pending()));
-        assert!(!refreshes.start(&name(MAX_QUEUED), pending()));
+        let refreshes = Arc::<Refreshes>::default();
+        assert!((0..MAX_QUEUED).all(|number| refreshes.start(&Arc::default(), &name(number), pending())));
+        assert!(refreshes.start(&Arc::default(), &name(0), pending()));
+        assert!(!refreshes.start(&Arc::default(), &name(MAX_QUEUED), pending()));
     }
 }

@@ -40,10 +40,15 @@ impl Sites {
         self.patterns.read().iter().find_map(|patterns| {
             let create = || {
                 let origin = patterns.config.origin(registry).ok_or(())?;
-                // The registries share their counters and their bandwidth, but each fails alone.
-                let State { metrics, limiter, .. } = &*patterns.state;
-                let state =
-                    State { metrics: Arc::clone(metrics), limiter: Arc::clone(limiter), ..State::default() };
+                // The registries share their counters, their notes and their bandwidth, but each fails alone.
+                let State { metrics, limiter, stale, rate_limit, .. } = &*patterns.state;
+                let state = State {
+                    metrics: Arc::clone(metrics),
+                    limiter: Arc::clone(limiter),
+                    stale: Arc::clone(stale),
+                    rate_limit: Arc::clone(rate_limit),
+                    ..State::default()
+                };
                 Ok::<_, ()>(self.configured(
                     registry,
                     &origin,

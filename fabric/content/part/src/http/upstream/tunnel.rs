@@ -208,6 +208,8 @@ pub(crate) struct Tunneled<'a> {
     pub(crate) can_fetch_alone: bool,
     /// The owner of the first byte, if the origin is pooled.
     pub(crate) owner: Option<NodeId>,
+    /// Whether the request is for further bytes of a response that has begun.
+    pub(crate) is_continuation: bool,
 }
 
 impl<'a> Tunneled<'a> {
@@ -224,6 +226,7 @@ impl<'a> Tunneled<'a> {
             by_name: ByName::Never,
             can_fetch_alone: false,
             owner: None,
+            is_continuation: false,
         }
     }
 
@@ -236,8 +239,9 @@ impl<'a> Tunneled<'a> {
         may_hedge: bool,
         body: Body,
     ) -> Result<PeerResponse, UpstreamError> {
-        let Self { request, role, method, headers, expected, stripe, by_name, can_fetch_alone, owner } =
-            *self;
+        let Self {
+            request, role, method, headers, expected, stripe, by_name, can_fetch_alone, owner, ..
+        } = *self;
         let context = trace::question(node);
         let spelling = Box::pin(request.spelling.clone().into_list(headers)).await;
         let header = RequestHeader {

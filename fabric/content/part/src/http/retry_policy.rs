@@ -1,0 +1,56 @@
+//! Decides whether the requests for one client are retried and hedged.
+//!
+//! The first request to the origin is neither, because direct access would meet the same fault. Each further one is both.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use fabric_content::sources::Remedy;
+use fabric_web::decision;
+
+use super::clock::WallClock;
+use super::message::response::retry_after;
+
+/// How long transient errors are retried before the status line.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct RetryPolicy {
+    /// The number of times that the origin has answered the request, or may have answered it at a peer. Outages do not count.
+    answers: AtomicU32,
+    /// Whether a peer has forwarded the request after the origin had answered it. That peer retries, so this node only hedges.
+    pub(super) is_answered_elsewhere: bool,
+}
+
+impl RetryPolicy {
+    pub(super) fn note_answer(&self) {
+        self.answers.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Takes back an answer that was noted for a peer, because that peer has had none.
+    pub(super) fn retract_answer(&self) {
+        self.answers.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Whether the client would have its response by now with direct access. Transient errors are then retried.
+    pub(super) fn is_answered(&self) -> bool {
+        self.answers.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether a request that the origin leaves unanswered is sent again.
+    pub(super) fn may_hedge(&self) -> bool {
+        self.is_answered() || self.is_answered_elsewhere
+    }
+}
+
+/// Returns whether a further try may give a better response, and when.
+pub(super) fn remedy_of_status(response: &Response, clock: WallClock) -> Remedy {
+    match (response.status(), retry_after(response.headers(), clock)) {
+        // Docker Hub answers a `HEAD`, but no `GET` for hours.
+        (StatusCode::TOO_MANY_REQUESTS, None) => Remedy::GiveUp,
+        (status, pause) if decision::is_unavailable(status) => Remedy::Retry(pause),
+        _ => Remedy::GiveUp,
+    }
+}
