@@ -23,6 +23,7 @@ from .node_faults import disturb_forever
 from .results import Results
 from .server import Server
 from .settings import ORIGINS, Fault, Settings
+from .totals import judge_run
 from .workload import Workload
 
 # A run counts as hung if it is slower than this, apart from OVERTIME_S.
@@ -97,6 +98,8 @@ def main() -> int:
     for node in nodes:
         for line in node.panics():
             results.fail("panic", f"{node}: {line}")
+    for failure in judge_run(results.totals, history, settings.faults):
+        results.fail(failure, str(results.totals))
     results.write_history()
     results.print_summary()
     if options.logs:

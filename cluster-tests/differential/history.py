@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from .clock import Period
 from .files import File
-from .settings import Fault
+from .settings import Fault, Origin
 
 # Nodes forward this header, and do not take it for a credential. It links a request at the origin to a client's request.
 REQUEST_ID = "x-request-id"
@@ -24,6 +24,8 @@ class Exchange:
     sent_bytes: int = 0
     # Set only when the fault takes effect.
     fault: Fault | None = None
+    # Whether the fault is an error status, or a reset or a stall before the status line.
+    is_head_spoiled: bool = False
 
     def __str__(self) -> str:
         headers = "; ".join(f"{name}: {value}" for name, value in self.headers.items() if name not in ("host", "via"))
@@ -52,6 +54,13 @@ class History:
 
     def exchanges_in(self, file: File, period: Period) -> list[Exchange]:
         return [exchange for exchange in self.exchanges[file.path] if exchange.period.overlaps(period)]
+
+    def exchanges_at(self, origin: Origin, period: Period) -> list[Exchange]:
+        paths = [path for path in self.exchanges if path.startswith(f"/{origin.name}/")]
+        return [exchange for path in paths for exchange in self.exchanges[path] if exchange.period.overlaps(period)]
+
+    def all_exchanges(self) -> list[Exchange]:
+        return [exchange for of_file in self.exchanges.values() for exchange in of_file]
 
     def node_events_in(self, period: Period) -> list[NodeEvent]:
         return [event for event in self.node_events if event.period.overlaps(period)]

@@ -17,6 +17,8 @@ from .tokens import LEEWAY_S, parse_token
 MAX_WAIT_S = 20
 # `Date` and `Age` have whole seconds, so a lifetime may end this much later.
 ROUNDING_S = 1
+# The faults that delay a response, but do not end it.
+DELAYS = {Fault.STALL, Fault.TRICKLE}
 
 
 class Problem(StrEnum):
@@ -46,7 +48,7 @@ class Finding:
 
 
 def judge(download: Download, history: History) -> list[Finding]:
-    if problem := find_wrong_response(download):
+    if problem := find_wrong_response(download, history):
         return [Finding(problem)]
     problems = []
     if download.ending == Ending.CUT:
@@ -65,7 +67,7 @@ def has_error_status(download: Download) -> bool:
     return download.status in (401, 429) or download.status >= 500
 
 
-def find_wrong_response(download: Download) -> Problem | None:
+def find_wrong_response(download: Download, history: History) -> Problem | None:
     if download.status is None or has_error_status(download):
         return None
     if download.expected is None:
@@ -76,7 +78,7 @@ def find_wrong_response(download: Download) -> Problem | None:
         return Problem.WRONG_LENGTH
 
     is_public = download.request.file.access == Access.PUBLIC
-    if is_public and "stale-if-error" in download.headers.get("cache-status", ""):
+    if is_public and is_stale_after_failure(download, history):
         return None
     fresh = freshness_period(download)
     if not any(version.period.overlaps(fresh) for version in download.versions):
@@ -84,6 +86,17 @@ def find_wrong_response(download: Download) -> Problem | None:
     if not is_public and download.status < 400 and parse_token(download.request.headers).expires + LEEWAY_S < fresh.start:
         return Problem.EXPIRED_TOKEN
     return None
+
+
+def is_stale_after_failure(download: Download, history: History) -> bool:
+    """Returns whether the node says `stale-if-error`, and the origin has indeed failed during the request."""
+    file = download.request.file
+    cache_status = download.headers.get("cache-status", "")
+    if "stale-if-error/timeout" in cache_status:
+        # After one timeout, a node does not wait for the origin's other files either.
+        exchanges = history.exchanges_at(file.origin, download.period)
+        return any(exchange.fault == Fault.STALL and exchange.is_head_spoiled for exchange in exchanges)
+    return "stale-if-error" in cache_status and any(exchange.is_head_spoiled for exchange in history.exchanges_in(file, download.period))
 
 
 def freshness_period(download: Download) -> Period:
@@ -100,33 +113,52 @@ def find_excuse(problem: Problem, download: Download, history: History) -> Excus
     file = download.request.file
     events = history.node_events_in(download.period)
     own_node_faults = [event.fault for event in events if event.node == download.node]
-    if Fault.KILL in own_node_faults:
+    own = own_exchanges(download, history)
+    own_faults = [exchange.fault for exchange in own]
+    if Fault.KILL in own_node_faults and problem == Problem.CUT:
         return Excuse.NODE_DIED
-    if Fault.FREEZE in own_node_faults and problem != Problem.CUT:
+    # A freeze also uses up the time in which the node would have retried an error.
+    if Fault.FREEZE in own_node_faults and (problem == Problem.LONG_WAIT or (problem == Problem.ERROR and Fault.ERRORS in own_faults)):
         return Excuse.NODE_FROZEN
-
-    own_faults = [exchange.fault for exchange in own_exchanges(download, history)]
-    if own_faults and own_faults[0]:
+    if own and is_direct_effect(problem, download, own):
         return Excuse.SAME_AS_DIRECT
+    if problem == Problem.ERROR:
+        return Excuse.TOKEN_REFUSED if download.status == 401 and Fault.EXPIRE in own_faults else None
 
-    if problem == Problem.ERROR and download.status == 401 and Fault.EXPIRE in own_faults:
-        return Excuse.TOKEN_REFUSED
-
-    # A change excuses no error status, because the node could still have served the new version.
-    if problem != Problem.ERROR and file.has_changed_in(download.period):
+    # A change or an expired token only keeps a node from replacing a slow source. Neither is slow by itself.
+    has_frozen_node = any(event.fault == Fault.FREEZE for event in events)
+    if problem == Problem.LONG_WAIT and not (has_frozen_node or origin_faults(download, history) & DELAYS):
+        return None
+    if file.has_changed_in(download.period):
         return Excuse.CHANGED
     # An earlier change counts only if the source of the old version has failed. Otherwise a hit must have all its bytes.
-    if problem != Problem.ERROR and has_joined_spoiled_response(download, history):
+    if has_joined_spoiled_response(download, history):
         return Excuse.CHANGED
     has_lost_node = any(event.fault != Fault.UPGRADE for event in events)
     if problem == Problem.CUT and has_lost_node and file.has_changed_in(freshness_period(download)):
         return Excuse.CHANGED
 
     # No cache that shares transfers can finish here: it needs a new request, and has no valid credentials for one.
-    is_broken = has_lost_node or bool(origin_faults(download, history) - {Fault.EXPIRE})
+    exchanges = history.exchanges_in(file, download.period)
+    if problem == Problem.CUT and own and own[0].fault in DELAYS:
+        exchanges.remove(own[0])
+    is_broken = has_lost_node or any(exchange.fault not in (None, Fault.EXPIRE) for exchange in exchanges)
     if is_broken and is_token_refused(download, history):
         return Excuse.NO_TOKEN_TO_RESUME
     return None
+
+
+def is_direct_effect(problem: Problem, download: Download, own: list[Exchange]) -> bool:
+    """Returns whether the fault of the first of the client's `own` requests causes this problem with direct access too."""
+    first = own[0]
+    if problem == Problem.LONG_WAIT:
+        return first.fault in DELAYS
+    if problem == Problem.CUT:
+        return first.fault == Fault.RESET
+    # After a failover, the client gets the error of the last request.
+    is_from_origin = any(exchange.status == download.status for exchange in own)
+    is_reported_reset = download.status == 502 and any(exchange.fault == Fault.RESET and exchange.is_head_spoiled for exchange in own)
+    return first.is_head_spoiled and first.fault not in DELAYS and (is_from_origin or is_reported_reset)
 
 
 def has_joined_spoiled_response(download: Download, history: History) -> bool:

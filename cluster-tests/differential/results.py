@@ -9,6 +9,7 @@ from .download import Download
 from .history import History
 from .oracle import judge, origin_faults, own_exchanges
 from .tokens import parse_token
+from .totals import Totals
 
 # A failure lists the node events from this long before its request. An old process drains for some time after its upgrade.
 EVENTS_BEFORE_S = 30
@@ -20,8 +21,7 @@ class Results:
     def __init__(self, history: History, folder: Path) -> None:
         self.history = history
         self.folder = folder
-        self.requests = 0
-        self.received_bytes = 0
+        self.totals = Totals()
         # `counts[topic][value]` is a number of requests, such as `counts["statuses"]["206"]`.
         self.counts: dict[str, Counter[str]] = defaultdict(Counter)
         self.excused: Counter[str] = Counter()
@@ -31,8 +31,7 @@ class Results:
         (folder / "excused.log").touch()
 
     def record(self, download: Download) -> None:
-        self.requests += 1
-        self.received_bytes += download.received_bytes
+        self.totals.add(download)
         self.counts["protocols"][download.protocol] += 1
         self.counts["statuses"][str(download.status)] += 1
         self.counts["endings"][str(download.ending)] += 1
@@ -44,8 +43,8 @@ class Results:
                 self.append_log("excused.log", f"{kind}\n{describe(download, self.history)}\n")
             else:
                 self.fail(f"{finding.problem}: {circumstances(download, self.history)}", describe(download, self.history))
-        if self.requests % PROGRESS_REQUESTS == 0:
-            print(self.totals())
+        if self.totals.requests % PROGRESS_REQUESTS == 0:
+            print(self.progress())
 
     def fail(self, kind: str, details: str) -> None:
         self.failures[kind] += 1
@@ -57,8 +56,9 @@ class Results:
         with (self.folder / name).open("a") as log:
             print(text, file=log)
 
-    def totals(self) -> str:
-        return f"{self.requests} requests and {self.received_bytes // MIB} MiB in {now():.0f} s, with {self.failures.total()} failures"
+    def progress(self) -> str:
+        totals = self.totals
+        return f"{totals.requests} requests and {totals.received_bytes // MIB} MiB in {now():.0f} s, with {self.failures.total()} failures"
 
     def write_history(self) -> None:
         lines = [f"{exchange} {path}" for path, exchanges in self.history.exchanges.items() for exchange in exchanges]
@@ -66,7 +66,7 @@ class Results:
         self.append_log("history.log", "\n".join(sorted(lines)))
 
     def print_summary(self) -> None:
-        exchanges = [exchange for of_file in self.history.exchanges.values() for exchange in of_file]
+        exchanges = self.history.all_exchanges()
         print(f"origin: {len(exchanges)} requests, {sum(exchange.sent_bytes for exchange in exchanges) // MIB} MiB")
         print_counts("faults of the origin", Counter(exchange.fault for exchange in exchanges if exchange.fault))
         print_counts("faults of nodes", Counter(event.fault for event in self.history.node_events))
@@ -76,7 +76,7 @@ class Results:
             print(f"{title}: {kinds.total()}")
             for kind, count in sorted(kinds.items()):
                 print(f"{count:7} {kind}")
-        print(f"{'FAIL' if self.failures else 'PASS'}: {self.totals()}")
+        print(f"{'FAIL' if self.failures else 'PASS'}: {self.progress()}")
 
 
 def print_counts(topic: str, counts: Counter[str]) -> None:

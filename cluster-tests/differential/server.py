@@ -117,6 +117,7 @@ class Server:
         await asyncio.sleep(choices.choice(LATENCIES_S))
         if fault == Fault.ERRORS:
             exchange.fault = fault
+            exchange.is_head_spoiled = True
             await responder.send_head(error_response(choices))
             return
         if has_expired(exchange, first):
@@ -125,6 +126,7 @@ class Server:
             return
         # A quarter of the resets and stalls come before the status line.
         if fault in (Fault.RESET, Fault.STALL) and choices.random() < 0.25:
+            exchange.is_head_spoiled = True
             await responder.interrupt(fault)
             fault = None
 

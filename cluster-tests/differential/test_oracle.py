@@ -13,6 +13,7 @@ from .history import REQUEST_ID, Exchange, History, NodeEvent
 from .oracle import MAX_WAIT_S, Excuse, Finding, Problem, judge
 from .settings import Fault, Origin
 from .tokens import Token
+from .totals import Totals, judge_run
 
 LENGTH = 1000
 OWN_NODE = 1
@@ -162,6 +163,51 @@ class Oracle(unittest.TestCase):
         self.assertIsNone(self.excuse_for_cut())
         self.add_exchange("other", Fault.EXPIRE, authorization=token)
         self.assertEqual(self.excuse_for_cut(), Excuse.NO_TOKEN_TO_RESUME)
+
+    def test_a_delay_of_the_own_first_request_excuses_only_a_long_wait(self) -> None:
+        token = Token("alice").header()
+        for fault in [Fault.STALL, Fault.TRICKLE]:
+            self.history = History()
+            self.request(authorization=token)
+            self.add_exchange("own", fault)
+            self.add_exchange("own", Fault.EXPIRE, authorization=token)
+            self.assertIsNone(self.excuse_for_cut())
+            self.download.receive_head(502, {})
+            self.download.longest_wait_s = MAX_WAIT_S + 1
+            self.assertEqual(self.complete(b""), [Finding(Problem.ERROR), Finding(Problem.LONG_WAIT, Excuse.SAME_AS_DIRECT)])
+
+    def test_an_error_of_the_own_first_request_excuses_only_that_status(self) -> None:
+        self.request()
+        error = Exchange("node", "GET", {REQUEST_ID: "own"}, status=503, fault=Fault.ERRORS, is_head_spoiled=True)
+        self.history.exchanges[self.file.path].append(error)
+        self.assertIsNone(self.excuse_for_cut())
+        self.download.longest_wait_s = MAX_WAIT_S + 1
+        for status, excuse in [(503, Excuse.SAME_AS_DIRECT), (502, None)]:
+            self.download.receive_head(status, {})
+            self.assertEqual(self.complete(b""), [Finding(Problem.ERROR, excuse), Finding(Problem.LONG_WAIT)])
+
+    def test_a_stale_response_needs_a_failure_of_the_origin(self) -> None:
+        self.file.change(LENGTH)
+        for reason, fault in [("origin-error", Fault.ERRORS), ("timeout", Fault.STALL)]:
+            self.request()
+            body = self.respond()
+            self.download.headers["cache-status"] = f"smartswitch; fwd=stale; detail=stale-if-error/{reason}"
+            failure = Exchange("node", "GET", {}, Period(0, 0), fault=fault, is_head_spoiled=True)
+            self.history.exchanges[self.file.path] = [failure]
+            self.assertEqual(self.complete(body), [Finding(Problem.OLD_VERSION)])
+            failure.period = self.download.period
+            self.assertEqual(judge(self.download, self.history), [])
+
+    def test_a_run_needs_hits_and_faults(self) -> None:
+        failures = judge_run(Totals(requests=100), self.history, frozenset(Fault))
+        self.assertEqual(failures, ["too few hits", "no fault of the origin", "no fault of a node"])
+        self.add_exchange("own", Fault.RESET)
+        self.assertEqual(judge_run(Totals(requests=100, hits=20), self.history, frozenset([Fault.RESET])), [])
+
+    def test_a_run_must_spare_the_origin(self) -> None:
+        self.history.exchanges[self.file.path] = [Exchange("node", "GET", {}, sent_bytes=LENGTH)] * 3
+        failures = judge_run(Totals(requests=1, received_bytes=LENGTH, hits=1), self.history, frozenset())
+        self.assertEqual(failures, ["too many requests at the origin", "too many bytes from the origin"])
 
 
 if __name__ == "__main__":
