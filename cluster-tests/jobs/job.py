@@ -94,6 +94,8 @@ class Job(abc.ABC):
     serial_bytes = 0
     # Whether the job reads enough for the cap to matter. Only then does it also run without the cap.
     is_large = False
+    # The bandwidth that all connections share, if the job is to fill the link.
+    uplink_mbit_s: int | None = None
 
     @abc.abstractmethod
     def publish(self, site: Site) -> None:

@@ -9,6 +9,7 @@ import select
 import socket
 import struct
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 from ..web.presets.sandbox import Sandbox, Shell, wait
@@ -81,6 +82,20 @@ class Link(Shell):
             return False
 
         wait("an idle link", stays_idle)
+
+    def received_bytes(self) -> int:
+        """Returns the bytes that have come from the origin, with the headers of their packets."""
+        return int(self._counters().split(":")[1].split()[0])
+
+    @contextlib.contextmanager
+    def limited(self, mbit_s: int) -> Iterator[None]:
+        """Lets all connections of the origin share a bandwidth, behind a queue of 200 ms."""
+        # A burst below two frames makes the kernel split large segments, so that each packet's headers count.
+        self.run(f"{self.far} tc qdisc add dev far root tbf rate {mbit_s}mbit burst 3000 latency 200ms")
+        try:
+            yield
+        finally:
+            self.run(f"{self.far} tc qdisc del dev far root")
 
     def _counters(self) -> str:
         """Returns the kernel's line with the link's counts of packets and bytes."""

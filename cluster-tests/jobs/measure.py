@@ -4,7 +4,7 @@ import contextlib
 import shutil
 import sys
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from ..expectations import Failure, expect
@@ -17,7 +17,7 @@ from .link import ROUND_TRIP_S, Link
 from .origin import Origin, address_of
 from .peers import Peers
 from .proxy import Proxy, mirror_name
-from .table import PageHit, Result
+from .table import PageHit, Result, UplinkLoad
 from .workloads.packument import Packument
 
 # The cap for each connection of the origin.
@@ -49,7 +49,8 @@ class Round:
     def __init__(self, origin: Origin, binary: Path, jobs: list[Job], cap_mb_s: int | None) -> None:
         self.origin = origin
         self.sandbox = origin.sandbox
-        self.jobs = [job for job in jobs if not isinstance(job, Packument)]
+        self.jobs = [job for job in jobs if not isinstance(job, Packument) and not job.uplink_mbit_s]
+        self.uplink_jobs = [(job, job.uplink_mbit_s) for job in jobs if job.uplink_mbit_s]
         self.pages = [job for job in jobs if isinstance(job, Packument)]
         self.cap_mb_s = cap_mb_s
         self.proxy = Proxy(self.sandbox, jobs)
@@ -64,6 +65,8 @@ class Round:
                     yield self._measure_hits(page, "node warm", self.peers.url(self.peers.first, page), self.peers.first)
                 for job in self.jobs:
                     yield from self._first_columns(job)
+                for job, mbit_s in self.uplink_jobs:
+                    yield from self._on_full_uplink(job, mbit_s)
             # The restart also ends what two idle hours would end: connections, tokens and remembered permissions.
             with Clock(self.sandbox).ahead(self.origin.site, self.proxy, *self.peers.nodes), self._servers():
                 expect_ahead("127.0.0.1", 80)
@@ -92,6 +95,16 @@ class Round:
         for column in ["node cold", "node warm"]:
             yield self._measure(job, column, self.peers.url(self.peers.first, job))
         yield self._measure(job, "node from a peer", self.peers.url(self.peers.second, job))
+
+    def _on_full_uplink(self, job: Job, mbit_s: int) -> Iterator[UplinkLoad]:
+        link = self.origin.link
+        host = job.hosts[0]
+        urls = {"direct": host.url, "nginx cold": self.proxy.url(host), "node cold": self.peers.url(self.peers.first, job)}
+        with link.limited(mbit_s):
+            for column, url in urls.items():
+                before = link.received_bytes()
+                result = self._measure(job, column, url)
+                yield UplinkLoad(**asdict(result), link_bytes=link.received_bytes() - before)
 
     def _later_columns(self, job: Job) -> Iterator[Result]:
         # The node comes last. So a late revalidation falls into another job's measurement, where its host identifies it.

@@ -36,12 +36,23 @@ class PageHit(Result):
     body_bytes: int = 0
 
 
+@dataclass(frozen=True)
+class UplinkLoad(Result):
+    """A job that fills the link to the origin."""
+
+    # The bytes from the origin, with the headers of their packets.
+    link_bytes: int = 0
+
+
 def markdown(results: list[Result], runs: int) -> str:
-    jobs = [result for result in results if not isinstance(result, PageHit)]
+    jobs = [result for result in results if not isinstance(result, PageHit | UplinkLoad)]
+    loads = [result for result in results if isinstance(result, UplinkLoad)]
     hits = [result for result in results if isinstance(result, PageHit)]
     parts = [_caption(runs)]
     if jobs:
         parts.append(_job_table(jobs))
+    if loads:
+        parts.append(_uplink_table(loads))
     if hits:
         parts.append(_page_table(hits))
     return "\n".join(parts)
@@ -55,6 +66,19 @@ def _job_table(results: list[Result]) -> str:
     lines = [["job", "cap per connection", *columns], ["---", "---", *["---:"] * len(columns)]]
     for title, row in rows.items():
         lines.append([*title, *(_cell([result for result in row if result.column == column]) for column in columns)])
+    return _table(lines)
+
+
+def _uplink_table(loads: list[UplinkLoad]) -> str:
+    rows: dict[tuple[str, str], list[UplinkLoad]] = {}
+    for load in loads:
+        rows.setdefault((f"{load.job}: {load.workload}", load.column), []).append(load)
+    link_bytes = {title: statistics.median(run.link_bytes for run in runs) for title, runs in rows.items()}
+    lines = [["job on a full uplink", "path", "time", "bytes on the link", "times those of direct access"], ["---", "---", *["---:"] * 3]]
+    for (job, column), runs in rows.items():
+        carried = link_bytes[job, column]
+        direct = link_bytes[job, "direct"]
+        lines.append([job, column, _cell(runs), f"{carried / 1e6:.1f} MB", f"{carried / direct:.2f}" if direct else ""])
     return _table(lines)
 
 

@@ -6,6 +6,7 @@ from . import apt, cargo, containerd, curl, duckdb, go, huggingface, npm, packum
 JOBS: list[Job] = [
     pip.Pip(),
     uv.Uv(),
+    uv.UvOnFullUplink(),
     npm.Npm(),
     apt.Apt(),
     cargo.Cargo(),
