@@ -22,35 +22,60 @@ const MAX_TRIALS: usize = 2;
 const TRIAL_TIME: Duration = Duration::from_secs(10);
 /// An origin keeps a longer delay for this multiple of that delay.
 const DELAY_TTL_FACTOR: u32 = 8;
+/// How long a fast chunk shows that the link is not the limit. A connection that dies right after it gets a permit within this time.
+const FAST_TTL: Duration = MIN_DELAY.saturating_add(TRIAL_TIME);
 
 /// The state that the hedges of one origin share.
 pub(crate) struct HedgeLimit {
     trials: Semaphore,
-    /// The delay after the last slow hedge, and the time of that hedge.
-    raised_delay: Mutex<Option<(Duration, Instant)>>,
+    link: Mutex<LinkState>,
+}
+
+/// The last evidence about the link to an origin.
+#[derive(Clone, Copy)]
+enum LinkState {
+    Unknown,
+    /// A chunk has arrived quickly.
+    Fast {
+        since: Instant,
+    },
+    /// A hedge was slow too, so further ones wait for `delay`.
+    Slow {
+        since: Instant,
+        delay: Duration,
+    },
+}
+
+impl LinkState {
+    fn delay(self) -> Duration {
+        match self {
+            Self::Slow { since, delay } if since.elapsed() < DELAY_TTL_FACTOR * delay => delay,
+            _ => MIN_DELAY,
+        }
+    }
 }
 
 impl HedgeLimit {
     pub(super) fn new() -> Self {
-        Self { trials: Semaphore::new(MAX_TRIALS), raised_delay: Mutex::default() }
+        Self { trials: Semaphore::new(MAX_TRIALS), link: Mutex::new(LinkState::Unknown) }
     }
 
     fn delay(&self) -> Duration {
-        match *self.raised_delay.lock() {
-            Some((delay, since)) if since.elapsed() < DELAY_TTL_FACTOR * delay => delay,
-            _ => MIN_DELAY,
+        self.link.lock().delay()
+    }
+
+    /// Notes a slow hedge. Beside a fast chunk, it shows only that its own file is slow.
+    fn raise_delay(&self, delay: Duration) {
+        let mut link = self.link.lock();
+        if !matches!(*link, LinkState::Fast { since } if since.elapsed() < FAST_TTL) {
+            *link = LinkState::Slow { since: Instant::now(), delay: delay.max(link.delay()) };
         }
     }
 
-    fn raise_delay(&self, delay: Duration) {
-        let delay = delay.max(self.delay());
-        *self.raised_delay.lock() = Some((delay, Instant::now()));
-    }
-
-    /// Notes the time in which the origin has sent a whole chunk. A short one shows that the link is not the limit.
+    /// Notes the time in which the origin has sent a whole chunk.
     pub(crate) fn note_chunk(&self, time: Duration) {
         if time < MIN_DELAY / 2 {
-            *self.raised_delay.lock() = None;
+            *self.link.lock() = LinkState::Fast { since: Instant::now() };
         }
     }
 }

@@ -73,20 +73,22 @@ fn many_connections_that_die_together_are_replaced() {
 
 #[test]
 fn files_that_always_trickle_leave_hedges_for_others() {
-    with_trees(async |fleet, mut random| {
-        fleet.server.set_script(|request| match (request.path, request.repetition) {
-            (LARGE_FILE, 0) => Behavior::TrickleAfter(CHUNK_LEN),
-            (LARGE_FILE, _) => Behavior::Send,
-            _ => Behavior::TrickleAfter(0),
+    for start_s in [3, 10, 37, 67] {
+        with_trees(async |fleet, _| {
+            fleet.server.set_script(|request| match (request.path, request.repetition) {
+                (LARGE_FILE, 0) => Behavior::TrickleAfter(CHUNK_LEN),
+                (LARGE_FILE, _) => Behavior::Send,
+                _ => Behavior::TrickleAfter(0),
+            });
+            let hopeless = publish(fleet, "/{}", 2, File::public(300_000));
+            let other = async {
+                sleep(start_s * SECOND).await;
+                fleet.download(0, 0..2 * CHUNK_LEN).await
+            };
+            let (_, time) = tokio::join!(fetch_all(fleet, &hopeless), other);
+            assert!(time < 30 * SECOND, "{time:?}");
         });
-        let hopeless = publish(fleet, "/{}", 2, File::public(300_000));
-        let other = async {
-            sleep(random.u32(..80) * SECOND).await;
-            fleet.download(0, 0..2 * CHUNK_LEN).await
-        };
-        let (_, time) = tokio::join!(fetch_all(fleet, &hopeless), other);
-        assert!(time < 30 * SECOND, "{time:?}");
-    });
+    }
 }
 
 #[test]
