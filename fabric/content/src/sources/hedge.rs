@@ -22,8 +22,8 @@ const MAX_TRIALS: usize = 2;
 const TRIAL_TIME: Duration = Duration::from_secs(10);
 /// An origin keeps a longer delay for this multiple of that delay.
 const DELAY_TTL_FACTOR: u32 = 8;
-/// How long a fast chunk shows that the link is not the limit. A connection that dies right after it gets a permit within this time.
-const FAST_TTL: Duration = MIN_DELAY.saturating_add(TRIAL_TIME);
+/// How long a fast chunk shows that the link is not the limit.
+const FAST_TTL: Duration = Duration::from_secs(15);
 
 /// The state that the hedges of one origin share.
 pub(crate) struct HedgeLimit {
@@ -84,11 +84,13 @@ impl HedgeLimit {
 pub struct Hedge {
     /// The delay for this transfer. One file may be slow while the origin's others are fast.
     delay: Duration,
+    /// Whether the running hedge is the first one since the transfer became slow. Later ones tell nothing new about the link.
+    probes_link: bool,
 }
 
 impl Default for Hedge {
     fn default() -> Self {
-        Self { delay: MIN_DELAY }
+        Self { delay: MIN_DELAY, probes_link: false }
     }
 }
 
@@ -104,16 +106,20 @@ impl Hedge {
         second: impl Fn() -> Option<F>,
     ) -> T {
         let Some(budget) = budget else { return first.await };
-        let before = self.delay;
         let result = tokio::select! {
             biased;
             result = first => result,
             result = self.repeat(budget, second) => result,
         };
-        if self.delay > before {
+        self.report_slow_probe(budget);
+        result
+    }
+
+    /// Passes the delay on to the origin, if a hedge has probed the link and has not won quickly.
+    fn report_slow_probe(&mut self, budget: &OriginBudget) {
+        if std::mem::take(&mut self.probes_link) {
             budget.hedges.raise_delay(self.delay);
         }
-        result
     }
 
     /// Sends hedged requests until one succeeds.
@@ -138,22 +144,27 @@ impl Hedge {
             };
             // The longer delay stays if the first request wins, and so cancels this function.
             let before = std::mem::replace(&mut self.delay, 2 * waited);
+            self.probes_link = before == MIN_DELAY;
             let limit = waited.max(TRIAL_TIME);
             let began = Instant::now();
             match self.send(budget, permit, request, limit).await {
                 Ok(Some(result)) => {
                     if began.elapsed() < MIN_DELAY {
-                        self.delay = MIN_DELAY;
+                        *self = Self::default();
                     }
                     budget.refund();
                     return result;
                 }
                 // An error says nothing about the link.
                 Ok(None) => {
-                    self.delay = before;
+                    *self = Self { delay: before, probes_link: false };
                     sleep(MIN_DELAY).await;
                 }
-                Err(_) => waited += limit,
+                Err(_) => {
+                    waited += limit;
+                    // Other transfers may be waiting for the permit.
+                    sleep(2 * RECHECK_PAUSE).await;
+                }
             }
         }
     }
@@ -169,7 +180,7 @@ impl Hedge {
 
     /// Runs one hedged request for at most `limit`.
     async fn send<F: Future + Unpin>(
-        &self,
+        &mut self,
         budget: &OriginBudget,
         permit: SemaphorePermit<'_>,
         mut request: F,
@@ -178,7 +189,7 @@ impl Hedge {
         if let Ok(result) = timeout(TRIAL_TIME, &mut request).await {
             return Ok(result);
         }
-        budget.hedges.raise_delay(self.delay);
+        self.report_slow_probe(budget);
         drop(permit);
         timeout(limit - TRIAL_TIME, request).await
     }
