@@ -64,9 +64,13 @@ fn run_after(
     listen::raise_open_files();
     tls::install_provider();
     memory::detect_limit(true)?;
-    let threads = node_budget::threads::count()?;
     let mirrors = Mirrors::new(options)?;
     let (file, problems) = configure(options, mirrors.as_ref(), predecessor.and_then(Predecessor::rollback))?;
+    let switch = fabric_switch::Config::read(&file.document());
+    if let Some(switch) = &switch {
+        fabric_switch::cores::reserve(&switch.cores);
+    }
+    let threads = node_budget::threads::count()?;
     predecessor.iter().try_for_each(|old| old.take_over(&file, &problems, version))?;
     capabilities::drop_unneeded(&file.document());
     let config = Config::read(&file.document());
@@ -95,14 +99,13 @@ fn run_after(
         shared: Shared::default(),
     };
     let (gatherer, calls) = Gatherer::prepare(&mut wiring);
-    let is_switch = fabric_switch::Config::read(&file.document()).is_some();
     let starter = Starter::prepare(&file, wiring, sender)?;
     let reloader =
         Arc::new(Reloader::new(options.config.clone(), file, problems, starter, registry, telemetry.log()));
 
     let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     runtime.spawn(Heartbeat::new("main runtime").beat_forever());
-    watchdog::start(if is_switch { Scope::Vital } else { Scope::All })?;
+    watchdog::start(if switch.is_some() { Scope::Vital } else { Scope::All })?;
     runtime.spawn(gather::serve(calls, Arc::clone(&reloader)));
     let explain =
         |serves: &[String]| mirrors.iter().for_each(|mirrors| mirrors.explain(serves, telemetry.format));

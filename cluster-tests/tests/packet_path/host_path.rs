@@ -1,9 +1,12 @@
-//! The node's own address, through the TAP toward its kernel.
+//! The node's own address, through the TAP toward its kernel, and the cores of the host's threads.
 
 use crate::support::{IN_TIME, get, ping, pool_client, set, smart};
 use cluster_tests::admin::AdminClient;
 use cluster_tests::rack::{ADMIN, Driver, NODE_ADDRESS};
 use cluster_tests::wait;
+use nix::sched::sched_getaffinity;
+use nix::unistd::Pid;
+use std::fs;
 use std::net::SocketAddrV4;
 
 #[test]
@@ -34,4 +37,18 @@ fn the_node_answers_at_its_own_address() {
         let status = rack.stop_switch().unwrap().unwrap();
         assert!(status.success(), "SIGTERM drains: {status}");
     }
+}
+
+#[test]
+fn only_the_worker_runs_on_its_core() {
+    let rack = smart(Driver::AfXdp, 1).configure(|config| config.dataplane.cores = vec![1]).build().unwrap();
+    let mut on_core = Vec::new();
+    for thread in fs::read_dir(format!("/proc/{}/task", rack.switch_process_id().unwrap())).unwrap() {
+        let thread = thread.unwrap();
+        let id = Pid::from_raw(thread.file_name().to_str().unwrap().parse().unwrap());
+        if sched_getaffinity(id).is_ok_and(|cores| cores.is_set(1).unwrap()) {
+            on_core.push(fs::read_to_string(thread.path().join("comm")).unwrap());
+        }
+    }
+    assert_eq!(on_core, ["worker-0\n"]);
 }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[dataplane]`, and `address`, `mac`, `vlan` and `gateway` of `[node]` |
+//! | [`cores`] | keeps the node's other threads off the workers' cores |
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
 //! | [`intercept`] | hands connections to real servers to the node's own parts, also on a Linux bridge or router |
@@ -21,6 +22,7 @@
 
 pub mod clock;
 pub mod config;
+pub mod cores;
 #[cfg(feature = "dpdk")]
 mod egress;
 pub mod external;
@@ -76,7 +78,7 @@ pub trait Functions: Send + Sync {
     /// Makes the functions of one worker.
     fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>>;
 
-    /// Returns the counters of the functions, which the switch shows in its status and metrics. Called once.
+    /// Returns the counters of the functions, which the switch shows in its status and metrics. A reload can change them.
     fn counters(&self) -> Vec<CounterSet> {
         Vec::new()
     }
