@@ -7,7 +7,7 @@ use std::net::{SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
 use cluster_tests::kafka::{Broker, Settings, kcat};
-use cluster_tests::rack::{Driver, Rack};
+use cluster_tests::rack::{ADMIN, Driver, Rack, smartswitch_binary};
 use cluster_tests::wait;
 use support::smart;
 
@@ -19,6 +19,20 @@ const LAST: &str = r#"<3>errors: {"level": "error", "status": 599, "last": true}
 fn rack(filters: &'static str) -> Rack {
     let builder = smart(Driver::AfXdp, 1).host("receiver");
     builder.configure(move |config| config.more = filters.parse().unwrap()).build().unwrap()
+}
+
+/// Replaces the node's filters by a reload.
+fn reload(rack: &Rack, filters: &str) {
+    let file = rack.directory().join("smartswitch.toml");
+    let mut config: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
+    config.remove("filter");
+    std::fs::write(&file, format!("{config}\n{filters}")).unwrap();
+    let binary = smartswitch_binary().unwrap();
+    let report = rack
+        .switch_host()
+        .exec(binary.to_str().unwrap(), &["reload", "--admin", &ADMIN.to_string()])
+        .unwrap();
+    assert!(!report.contains("restart"), "{report}");
 }
 
 /// Datagrams that all queues on the way have room for.
@@ -90,6 +104,23 @@ fn only_matching_datagrams_reach_their_receiver() {
 }
 
 #[test]
+fn a_reload_adds_changes_and_removes_filters() {
+    let rack = rack("");
+    let filter =
+        |name: &str, word: &str| format!("[[filter]]\nname = '{name}'\nport = 514\ncontains = '{word}'\n");
+    let matched = || rack.admin().metrics().unwrap().sum("filter_matched");
+    let lines = ["error", "status", "last"].map(str::to_owned);
+    reload(&rack, &filter("a", "error"));
+    assert_eq!(pass(&rack, 514, 0, &lines), ["error"]);
+    reload(&rack, &filter("a", "status"));
+    assert_eq!(pass(&rack, 514, 0, &lines), ["status"]);
+    assert_eq!(matched(), 4.0, "a changed filter continues its counters");
+    reload(&rack, &filter("b", "last"));
+    assert_eq!(pass(&rack, 514, 0, &lines), ["last"]);
+    assert_eq!(matched(), 2.0, "a removed filter has no metrics");
+}
+
+#[test]
 fn matching_datagrams_become_records() {
     let rack = rack(
         "[kafka]\nbrokers = [\"127.0.0.1:19092\"]\n\
@@ -113,4 +144,11 @@ fn matching_datagrams_become_records() {
         records == expected
     });
     assert!(is_whole.is_ok(), "{records}{}{}", rack.admin().status().unwrap(), rack.switch_log());
+
+    kcat(namespace, &["-b", &broker.address, "-P", "-t", "other"], "first\n").unwrap();
+    reload(&rack, "[[filter]]\nname = 'syslog'\nport = 514\ncontains = 'error'\ntopic = 'other'\n");
+    pass(&rack, 514, 0, &[]);
+    let read = || kcat(namespace, &["-b", &broker.address, "-C", "-e", "-t", "other"], "").unwrap();
+    wait::until_true("the record in the new topic", PATIENCE, || read() == format!("first\n{LAST}\n"))
+        .unwrap();
 }

@@ -102,9 +102,14 @@ impl Mailbox {
         self.is_closed.store(true, Ordering::Relaxed);
     }
 
+    /// Returns `true` after [`close`](Self::close).
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
     /// Copies a datagram into the mailbox. Returns `false` if that is full or closed.
     fn put(&self, datagram: &[u8]) -> bool {
-        if self.is_closed.load(Ordering::Relaxed) {
+        if self.is_closed() {
             return false;
         }
         let Some(mut memory) = self.free.pop() else { return false };
@@ -163,17 +168,50 @@ impl WorkerFilter {
     }
 }
 
+/// The filters that a worker applies at its next tick. Neither side takes a lock.
+pub struct PendingFilters(ArrayQueue<Vec<WorkerFilter>>);
+
+impl Default for PendingFilters {
+    fn default() -> Self {
+        Self(ArrayQueue::new(1))
+    }
+}
+
+impl PendingFilters {
+    /// Sets the worker's next filters, in place of any that it has not applied yet.
+    pub fn set(&self, filters: Vec<WorkerFilter>) {
+        self.0.force_push(filters);
+    }
+
+    /// Returns `true` if the worker uses the last filters that were set for all further packets.
+    pub fn is_applied(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 /// All filters on one worker.
 pub struct DatagramFilters {
     filters: Vec<WorkerFilter>,
+    pending: Arc<PendingFilters>,
     /// The node's own address. Datagrams to it end here if they have become records.
     own: Option<Ipv4Addr>,
 }
 
 impl DatagramFilters {
-    /// The filters of a node with the address `own`.
-    pub fn new(filters: Vec<WorkerFilter>, own: Option<Ipv4Addr>) -> Self {
-        Self { filters, own }
+    /// Starts with the filters in `pending`, and follows its changes. `own` is the node's address.
+    pub fn new(pending: Arc<PendingFilters>, own: Option<Ipv4Addr>) -> Self {
+        Self { filters: pending.0.pop().unwrap_or_default(), pending, own }
+    }
+
+    /// Replaces the filters if new ones are pending. A filter that publishes where an old one did continues its counters.
+    fn apply_pending(&mut self) {
+        let Some(mut filters) = self.pending.0.pop() else { return };
+        for new in &mut filters {
+            if let Some(old) = self.filters.iter().find(|old| Arc::ptr_eq(&old.published, &new.published)) {
+                new.counters = old.counters.clone();
+            }
+        }
+        self.filters = filters;
     }
 
     fn decide(&mut self, frame: &[u8]) -> Verdict {
@@ -192,11 +230,18 @@ impl DatagramFilters {
 
 impl<P: PacketBuf> NetworkFunction<P> for DatagramFilters {
     fn process(&mut self, burst: &mut Burst<P>, _: &mut dyn Context<P>) {
+        if self.filters.is_empty() {
+            return;
+        }
         for index in burst.maybe_udp() {
             let Some(packet) = burst.undecided(index) else { continue };
             let verdict = self.decide(packet.bytes());
             burst.decide(index, verdict);
         }
+    }
+
+    fn tick(&mut self, _: &mut dyn Context<P>) {
+        self.apply_pending();
     }
 
     fn publish(&mut self) {
@@ -238,7 +283,9 @@ mod tests {
         let filter = Arc::new(Filter { port: 514, receiver: Some(RECEIVER), conditions });
         let published = Published::new::<FilterCounters>();
         let filter = WorkerFilter::new(filter, Some(Arc::clone(&mailbox)), published);
-        (DatagramFilters::new(vec![filter], Some(own)), mailbox)
+        let pending = Arc::<PendingFilters>::default();
+        pending.set(vec![filter]);
+        (DatagramFilters::new(pending, Some(own)), mailbox)
     }
 
     #[test]

@@ -84,7 +84,7 @@ pub struct Switch {
     /// Set to have the first worker announce the node's addresses.
     pub(crate) is_announcement_due: Arc<AtomicBool>,
     pub(crate) workers: Vec<RunningWorker>,
-    pub(crate) counters: Vec<CounterSet>,
+    functions: Vec<Arc<dyn Functions>>,
     chain: Option<Arc<Chain<Packet>>>,
     kernel_rules: Vec<RuleMap>,
     pool: Mempool,
@@ -140,8 +140,6 @@ impl Switch {
         host.iter().try_for_each(Host::configure)?;
         functions.iter().for_each(|functions| functions.maintain(clock.now()));
         let chain = chain(&config);
-        let external =
-            chain.iter().flat_map(|chain| &chain.functions).map(|function| function.counters.clone());
         let mut switch = Self {
             notes,
             clock,
@@ -152,7 +150,7 @@ impl Switch {
             stations,
             is_announcement_due: Arc::default(),
             workers: Vec::new(),
-            counters: functions.iter().flat_map(|functions| functions.counters()).chain(external).collect(),
+            functions: functions.clone(),
             chain,
             kernel_rules: kernel.iter().map(|kernel| kernel.rules.clone()).collect(),
             pool,
@@ -216,6 +214,13 @@ impl Switch {
             self.workers.push(RunningWorker { core, published, activity, thread: Some(thread) });
         }
         Ok(())
+    }
+
+    /// Returns the counters of all functions, including the external ones.
+    pub(crate) fn counters(&self) -> impl Iterator<Item = CounterSet> {
+        let external =
+            self.chain.iter().flat_map(|chain| &chain.functions).map(|function| function.counters.clone());
+        self.functions.iter().flat_map(|functions| functions.counters()).chain(external)
     }
 
     /// Returns the handle by which external functions exchange packets and rules with the workers; `None` without such functions.

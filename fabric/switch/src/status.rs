@@ -104,7 +104,7 @@ mod of_switch {
             let workers: Vec<_> = (0..).zip(&self.workers).map(|(id, worker)| describe(id, worker)).collect();
             status.set("workers", &workers);
             let functions: BTreeMap<_, _> =
-                self.counters.iter().map(|set| (name_of(set), set.totals())).collect();
+                self.counters().map(|set| (name_of(&set), set.totals())).collect();
             status.set("functions", &functions);
             status.set("ports", &self.describe_ports());
             status.set("stations", &self.stations.snapshot(self.clock.now()).count());
@@ -113,7 +113,7 @@ mod of_switch {
         fn metrics(&self, metrics: &mut Metrics) {
             self.collect_workers(metrics);
             self.collect_ports(metrics);
-            self.counters.iter().for_each(|set| collect_function(set, metrics));
+            self.counters().for_each(|set| collect_function(&set, metrics));
             let stations = self.stations.snapshot(self.clock.now()).count() as f64;
             metrics.gauge("smartswitch_stations", "Stations that the switch knows.", &[], stations);
         }

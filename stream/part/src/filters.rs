@@ -1,126 +1,65 @@
 //! `[[filter]]`: filters of datagrams on the packet path, with their counters.
 
+mod config;
 pub mod kind;
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
+use fabric_dataplane::worker::TICK;
 use fabric_switch::{Functions, Packet};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use node_part::config::values::name;
-use node_part::config::{Document, Reader};
+use node_part::config::Document;
+use node_part::config::difference::first_key;
 use node_part::metrics::Metrics;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use stream::datagram::{Condition, DatagramFilters, Filter, FilterCounters, Mailbox, WorkerFilter};
+use stream::datagram::{DatagramFilters, FilterCounters, Mailbox, PendingFilters, WorkerFilter};
+use tokio::sync::watch;
 
-use crate::config::{Config, topic_name};
+pub use config::FilterConfig;
 
-/// Datagrams that wait for Kafka at most.
-const WAITING: usize = 8192;
+/// Maximum number of datagrams that wait for one topic.
+const MAX_WAITING: usize = 8192;
+/// Maximum time that a reload waits for the workers. A stalled worker applies the filters when it continues.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `[[filter]]`
-#[derive(Clone, Debug)]
-pub struct FilterConfig {
-    name: String,
-    filter: Arc<Filter>,
-    /// The topic that gets what matches.
-    topic: Option<String>,
-}
-
-impl FilterConfig {
-    /// Reads all filters.
-    pub fn read(document: &Document<'_>, kafka: Option<&Config>) -> Vec<Self> {
-        let mut filters: Vec<Self> = Vec::new();
-        for table in document.tables("filter", "[[filter]]") {
-            if !document.has("dataplane") {
-                document.error(&table.span, "[[filter]] needs the packet path", "add [dataplane]");
-            }
-            let span = table.span.clone();
-            let Some(filter) = filter(table, document) else { continue };
-            if filters.iter().any(|other| other.name == filter.name) {
-                let message = format!("there are two filters `{}`", filter.name);
-                document.error(&span, message, "give each a name of its own");
-            }
-            let views = kafka.iter().flat_map(|kafka| &kafka.views);
-            if let Some(view) =
-                views.map(|view| &view.topic).find(|view| Some(*view) == filter.topic.as_ref())
-            {
-                document.error(
-                    &span,
-                    format!("`{view}` is a view, which nobody writes to"),
-                    "name its source",
-                );
-            }
-            filters.push(filter);
-        }
-        filters
-    }
-}
-
-fn filter(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<FilterConfig> {
-    let name = name(&mut table);
-    let name = table.required("name", "\"errors\"", name);
-    let port = table.integer("port", 1..=65_535);
-    let port = table.required("port", "514", port);
-    let receiver = table.parsed::<Ipv4Addr>("receiver", "an IPv4 address such as \"10.0.1.9\"");
-    let conditions = conditions(&mut table);
-    let to = table.text("topic").and_then(|topic| topic_name(&table, topic));
-    if to.is_some() && !document.has("kafka") {
-        let span = table.span.clone();
-        table.error(&span, "`topic` in [[filter]] needs Kafka", "add [kafka]");
-    }
-    table.finish_with(|table| {
-        if conditions.is_empty() {
-            let remedy = "add `contains`, `bytes` or `field`; several must all be true";
-            table.error(&table.span, "the filter has no condition", remedy);
-        }
-        let receiver = receiver.map(|receiver| receiver.value);
-        let filter = Filter { port: port?.value as u16, receiver, conditions };
-        Some(FilterConfig { name: name?.value, filter: Arc::new(filter), topic: to })
-    })
-}
-
-fn conditions(table: &mut Reader<'_, '_>) -> Vec<Condition> {
-    let contains = table.text("contains").map(|text| Condition::contains(&text.value));
-    let offset = table.integer("offset", 0..=9000).map_or(0, |offset| offset.value as usize);
-    let bytes = table.text("bytes").map(|bytes| Condition::Bytes(offset, bytes.value.into_bytes()));
-    let field = table.text("field");
-    let is = table.text("is");
-    let [least, most] =
-        ["at_least", "at_most"].map(|key| table.float(key, f64::MIN).map(|limit| limit.value));
-    let value = match (&field, is, least, most) {
-        (None, None, None, None) => None,
-        (Some(field), Some(text), None, None) => Some(Condition::text(&field.value, &text.value)),
-        (Some(field), None, least, most) if least.is_some() || most.is_some() => {
-            let range = least.unwrap_or(f64::MIN)..=most.unwrap_or(f64::MAX);
-            Some(Condition::number(&field.value, range))
-        }
-        _ => {
-            let span = table.span.clone();
-            let remedy = "give `field` with `is` for a text, or with `at_least` and `at_most` for a number";
-            table.error(&span, "the condition on a field is not complete", remedy);
-            None
-        }
-    };
-    [contains, bytes, value].into_iter().flatten().collect()
-}
+/// The mailbox of each topic that gets datagrams.
+pub type Mailboxes = BTreeMap<String, Arc<Mailbox>>;
 
 /// The filters of a node.
 pub struct Filters {
-    filters: Vec<Running>,
+    filters: Mutex<Vec<Running>>,
+    mailboxes: watch::Sender<Mailboxes>,
+    /// `pending[worker]` passes new filters to that worker.
+    pending: Vec<Arc<PendingFilters>>,
     /// The node's address on the switch.
     own: Option<Ipv4Addr>,
+    mtu: u16,
 }
 
 struct Running {
     config: FilterConfig,
     mailbox: Option<Arc<Mailbox>>,
     counters: CounterSet,
+}
+
+impl Running {
+    fn on_worker(&self, worker: WorkerId) -> WorkerFilter {
+        WorkerFilter::new(
+            Arc::clone(&self.config.filter),
+            self.mailbox.clone(),
+            self.counters.of_worker(worker),
+        )
+    }
 }
 
 /// A filter in `/api/status`.
@@ -137,22 +76,59 @@ pub(crate) struct FilterStatus {
 impl Filters {
     /// Makes the filters for all workers of a switch.
     pub fn new(filters: Vec<FilterConfig>, switch: &fabric_switch::Config) -> Self {
-        let running = |config: FilterConfig| Running {
-            mailbox: config.topic.is_some().then(|| Arc::new(Mailbox::new(WAITING, switch.mtu.into()))),
-            counters: CounterSet {
-                by_worker: false,
-                ..CounterSet::new::<FilterCounters>("filter", Some(&config.name), switch.cores.len())
-            },
-            config,
+        let part = Self {
+            filters: Mutex::default(),
+            mailboxes: watch::Sender::default(),
+            pending: switch.cores.iter().map(|_| Arc::default()).collect(),
+            own: switch.address.map(|address| address.addr()),
+            mtu: switch.mtu,
         };
-        let own = switch.address.map(|address| address.addr());
-        Self { filters: filters.into_iter().map(running).collect(), own }
+        part.mailboxes.send_replace(part.replace(filters));
+        part
     }
 
-    /// Returns the topics that get datagrams, with what waits for them.
-    pub fn topics(&self) -> Vec<(String, Arc<Mailbox>)> {
-        let topic = |running: &Running| Some((running.config.topic.clone()?, running.mailbox.clone()?));
-        self.filters.iter().filter_map(topic).collect()
+    /// Returns the mailboxes of the topics, which change with each reload.
+    pub fn mailboxes(&self) -> watch::Receiver<Mailboxes> {
+        self.mailboxes.subscribe()
+    }
+
+    /// Passes new filters to the workers, and returns their mailboxes. A name keeps its counters, and a topic keeps its mailbox.
+    fn replace(&self, configs: Vec<FilterConfig>) -> Mailboxes {
+        let mut mailboxes = Mailboxes::new();
+        let mut filters = Vec::new();
+        for config in configs {
+            let mailbox = config.topic.as_ref().map(|topic| {
+                Arc::clone(mailboxes.entry(topic.clone()).or_insert_with(|| self.mailbox_for(topic)))
+            });
+            filters.push(Running { counters: self.counters_for(&config.name), mailbox, config });
+        }
+        for (worker, pending) in (0..).map(WorkerId).zip(&self.pending) {
+            pending.set(filters.iter().map(|filter| filter.on_worker(worker)).collect());
+        }
+        *self.filters.lock() = filters;
+        mailboxes
+    }
+
+    fn mailbox_for(&self, topic: &str) -> Arc<Mailbox> {
+        let existing = self.mailboxes.borrow().get(topic).cloned();
+        existing.unwrap_or_else(|| Arc::new(Mailbox::new(MAX_WAITING, self.mtu.into())))
+    }
+
+    fn counters_for(&self, name: &str) -> CounterSet {
+        if let Some(existing) = self.filters.lock().iter().find(|filter| filter.config.name == name) {
+            return existing.counters.clone();
+        }
+        CounterSet {
+            by_worker: false,
+            ..CounterSet::new::<FilterCounters>("filter", Some(name), self.pending.len())
+        }
+    }
+
+    fn wait_for_workers(&self) {
+        let deadline = Instant::now() + APPLY_TIMEOUT;
+        while !self.pending.iter().all(|pending| pending.is_applied()) && Instant::now() < deadline {
+            thread::sleep(TICK);
+        }
     }
 
     fn describe(&self) -> Vec<FilterStatus> {
@@ -168,21 +144,18 @@ impl Filters {
                 lost: count("lost"),
             }
         };
-        self.filters.iter().map(describe).collect()
+        self.filters.lock().iter().map(describe).collect()
     }
 }
 
 impl Functions for Filters {
     fn of_worker(&self, worker: WorkerId) -> Vec<Box<dyn NetworkFunction<Packet>>> {
-        let of_worker = |Running { config, mailbox, counters }: &Running| {
-            WorkerFilter::new(Arc::clone(&config.filter), mailbox.clone(), counters.of_worker(worker))
-        };
-        let filters: Vec<WorkerFilter> = self.filters.iter().map(of_worker).collect();
-        if filters.is_empty() { Vec::new() } else { vec![Box::new(DatagramFilters::new(filters, self.own))] }
+        let pending = Arc::clone(&self.pending[usize::from(worker.0)]);
+        vec![Box::new(DatagramFilters::new(pending, self.own))]
     }
 
     fn counters(&self) -> Vec<CounterSet> {
-        self.filters.iter().map(|filter| filter.counters.clone()).collect()
+        self.filters.lock().iter().map(|filter| filter.counters.clone()).collect()
     }
 }
 
@@ -198,6 +171,22 @@ impl Part for Filters {
     /// The switch shows the counters.
     fn metrics(&self, _: &mut Metrics) {}
 
+    fn reloads(&self, path: &str, _: &Document<'_>) -> bool {
+        first_key(path) == "filter"
+    }
+
+    fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
+        let mailboxes = self.replace(FilterConfig::read(new));
+        // Workers fill the mailbox of a removed topic until they have the new filters.
+        self.wait_for_workers();
+        for (topic, old) in self.mailboxes.send_replace(mailboxes.clone()) {
+            if !mailboxes.contains_key(&topic) {
+                old.close();
+            }
+        }
+        Ok(())
+    }
+
     /// The filters run on the workers, until the switch ends.
     fn run(self: Arc<Self>, mut draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
         async move {
@@ -205,30 +194,5 @@ impl Part for Filters {
             Ok(())
         }
         .boxed()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn problems(filter: &str) -> Vec<String> {
-        let text = format!("[dataplane]\n[[filter]]\nname = \"errors\"\nport = 514\n{filter}");
-        let document = Document::parse("node.toml", &text);
-        _ = document.table("dataplane");
-        FilterConfig::read(&document, None);
-        document.finish().into_iter().map(|problem| problem.message).collect()
-    }
-
-    #[test]
-    fn mistakes_are_reported() {
-        assert_eq!(problems("contains = \"error\"\n"), [""; 0]);
-        assert_eq!(problems("bytes = \"<3>\"\nfield = \"level\"\nis = \"error\"\n"), [""; 0]);
-        assert_eq!(problems("field = \"status\"\nat_least = 500\n"), [""; 0]);
-        assert_eq!(problems(""), ["the filter has no condition"]);
-        let incomplete = problems("contains = \"error\"\nfield = \"status\"\n");
-        assert_eq!(incomplete, ["the condition on a field is not complete"]);
-        let topic = problems("contains = \"error\"\ntopic = \"errors\"\n");
-        assert_eq!(topic, ["`topic` in [[filter]] needs Kafka"]);
     }
 }

@@ -56,9 +56,16 @@ impl Kind for Kafka {
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let opened = Config::read(document).map(Opened::open).transpose()?;
         let Some((opened, channels)) = opened.zip(self.channels.take()) else { return Ok(None) };
-        let topics = filters(wiring).as_ref().map_or_else(Vec::new, |filters| filters.topics());
+        let mailboxes = filters(wiring).as_ref().map(|filters| filters.mailboxes());
         let directory = directory(wiring);
-        Ok(Some(Arc::new(KafkaPart::new(opened, &wiring.node, &wiring.budget, directory, channels, topics))))
+        Ok(Some(Arc::new(KafkaPart::new(
+            opened,
+            &wiring.node,
+            &wiring.budget,
+            directory,
+            channels,
+            mailboxes,
+        ))))
     }
 }
 

@@ -78,9 +78,8 @@ use node_part::status::Status;
 use node_part::tls::Acceptor;
 use node_part::{BoxError, Draining, GRACE, Part};
 use parking_lot::Mutex;
-use stream::datagram::Mailbox;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{sleep, timeout};
 
@@ -130,8 +129,8 @@ pub struct KafkaPart {
     admission: Admission,
     /// Tells that there are other views or credentials.
     reloaded: Notify,
-    /// Topics that get datagrams, with what waits for them.
-    datagrams: Vec<(String, Arc<Mailbox>)>,
+    /// The datagrams that wait for their topics. `None` without a packet path.
+    datagrams: Option<watch::Receiver<filters::Mailboxes>>,
     /// Taken when the part begins to serve.
     channels: Mutex<Option<Channels>>,
 }
@@ -159,7 +158,7 @@ impl KafkaPart {
         budget: &Budget,
         directory: Option<Arc<Directory>>,
         channels: Channels,
-        datagrams: Vec<(String, Arc<Mailbox>)>,
+        datagrams: Option<watch::Receiver<filters::Mailboxes>>,
     ) -> Self {
         let Opened { config, ports, registry, tls, access, views } = opened;
         let cluster = Arc::new(Cluster::new(config.brokers.clone(), access));
@@ -212,12 +211,11 @@ impl KafkaPart {
         let part = Arc::clone(&self);
         background.spawn(async move { part.relay.peers.meet(&part.relay.cluster, || part.group()).await });
         let mut writers = JoinSet::new();
-        for (topic, mailbox) in self.datagrams.clone() {
+        if let Some(mailboxes) = self.datagrams.clone() {
             let cluster = Arc::clone(&self.relay.cluster);
-            writers.spawn(records::write(
+            writers.spawn(records::write_all(
                 cluster,
-                topic,
-                mailbox,
+                mailboxes,
                 Arc::clone(&self.retries),
                 draining.clone(),
             ));

@@ -12,11 +12,14 @@ use node_budget::unix_time;
 use node_part::Draining;
 use node_part::retries::Retries;
 use stream::datagram::Mailbox;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::BoxError;
 use crate::cluster::{Cluster, topic_name};
 use crate::codes::TOO_LARGE;
+use crate::filters::Mailboxes;
 
 /// The version in which the node writes: it names topics.
 const PRODUCE: i16 = 9;
@@ -29,23 +32,45 @@ const SEND: Duration = Duration::from_secs(4);
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Writes datagrams until the node drains and none is left. While Kafka does not take them, they wait, and further ones are lost and
-/// counted.
-pub(crate) async fn write(
+/// Runs a writer for each mailbox, also for those that a reload adds, until the node drains.
+pub(crate) async fn write_all(
     cluster: Arc<Cluster>,
-    topic: String,
-    mailbox: Arc<Mailbox>,
+    mut mailboxes: watch::Receiver<Mailboxes>,
     retries: Arc<Retries>,
-    draining: Draining,
+    mut draining: Draining,
 ) {
+    let mut writers = JoinSet::new();
+    let mut started = Mailboxes::new();
+    loop {
+        started.retain(|_, mailbox| !mailbox.is_closed());
+        for (topic, mailbox) in mailboxes.borrow_and_update().iter() {
+            if started.insert(topic.clone(), Arc::clone(mailbox)).is_none() {
+                writers.spawn(write(
+                    Arc::clone(&cluster),
+                    topic.clone(),
+                    Arc::clone(mailbox),
+                    Arc::clone(&retries),
+                ));
+            }
+        }
+        tokio::select! {
+            Ok(()) = mailboxes.changed() => {}
+            Some(_) = writers.join_next() => {}
+            _ = draining.wait_for(|draining| *draining) => break,
+        }
+    }
+    started.values().for_each(|mailbox| mailbox.close());
+    while writers.join_next().await.is_some() {}
+}
+
+/// Writes datagrams until the mailbox is closed and empty. While Kafka does not take them, they wait, and further ones are lost and
+/// counted.
+async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mailbox>, retries: Arc<Retries>) {
     let task = format!("datagrams for {topic}");
     // Each batch goes to the next partition, so that one without a leader does not hold up the others.
     let mut turn = 0;
     loop {
-        let is_last = *draining.borrow();
-        if is_last {
-            mailbox.close();
-        }
+        let is_last = mailbox.is_closed();
         let mut waiting = vec![take(&mailbox)];
         if waiting[0].is_empty() {
             if is_last {
@@ -75,9 +100,11 @@ pub(crate) async fn write(
                 Ok(Err(error)) => error,
                 Err(_) => "no answer in time".into(),
             };
-            if *draining.borrow() {
+            if mailbox.is_closed() {
                 let count = records.len();
-                tracing::error!(%error, topic, count, "datagrams are lost: Kafka does not take them, and the node ends");
+                tracing::error!(%error, topic, count, "datagrams are lost: Kafka does not take them, and their filter has ended");
+                // The fault ends with the filter.
+                retries.succeed(&task);
                 return;
             }
             let remedy = "check that the topic exists, and allow the node `Write` on it";

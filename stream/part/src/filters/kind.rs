@@ -28,12 +28,12 @@ impl Kind for Datagrams {
     }
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
-        Box::new(config(document))
+        Box::new(FilterConfig::read(document))
     }
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         let Some(switch) = fabric_switch::Config::read(document) else { return Ok(()) };
-        let part = Arc::new(Filters::new(config(document), &switch));
+        let part = Arc::new(Filters::new(FilterConfig::read(document), &switch));
         add_functions(wiring, Arc::clone(&part) as _);
         *filters(wiring) = Some(part);
         Ok(())
@@ -42,8 +42,4 @@ impl Kind for Datagrams {
     fn open(&mut self, _: &Document<'_>, wiring: &mut Wiring) -> Opening {
         Ok(filters(wiring).clone().map(|part| part as _))
     }
-}
-
-fn config(document: &Document<'_>) -> Vec<FilterConfig> {
-    FilterConfig::read(document, crate::Config::read(document).as_ref())
 }
