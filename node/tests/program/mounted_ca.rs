@@ -179,3 +179,13 @@ fn long_a_certificate_is_renewed_before_it_expires() {
     let renewed = wait("a new certificate", || Some(node.metric(EXPIRES)).filter(|end| *end >= first + 10.0));
     assert!(renewed < first + 30.0);
 }
+
+#[test]
+fn a_registered_node_without_a_replica_reloads_its_peers() {
+    let cluster = Cluster::new();
+    let _directory = cluster.start("directory");
+    let cache = cluster.start("cache");
+    cluster.shell(r#"printf '[[fabric.peer]]\nid = "2"\naddress = "127.0.0.1:1"\n' >>cache.toml"#);
+    wait("the registration", || (!cache.run("reload --dry-run", 0).contains("restart")).then_some(()));
+    assert_has(&cache.run("reload", 0), &["changes that took effect: 2"]);
+}

@@ -374,11 +374,16 @@ impl Directory {
         Ok(())
     }
 
-    /// Returns whether a reload can take on `fabric`: the node had none, or it differs only in its peers. A node that waits for a
+    /// Returns `true` once the node has a replica or has registered. It then learns the members from the directory.
+    fn has_found_directory(&self) -> bool {
+        self.waiting.borrow().is_none() || self.epoch.borrow().is_some()
+    }
+
+    /// Returns whether a reload can take on `fabric`: the node had none, or it differs only in its peers. A node that has found no
     /// directory keeps asking the peers that it was started with.
     fn takes(&self, fabric: &Fabric) -> bool {
         let takes_peers =
-            |known: &Fabric| known.place.peers == fabric.place.peers || self.waiting.borrow().is_none();
+            |known: &Fabric| known.place.peers == fabric.place.peers || self.has_found_directory();
         let running = self.fabric.borrow().clone();
         let Some(running) = running else {
             return self.unconnected().as_ref().is_none_or(|(wanted, _)| takes_peers(wanted));
@@ -448,7 +453,7 @@ impl Part for Directory {
     fn reloads(&self, path: &str, new: &Document<'_>) -> bool {
         // Founders matter only until there is a directory.
         if path == "directory.founders" {
-            return self.waiting.borrow().is_none();
+            return self.has_found_directory();
         }
         let new = Config::read(new, self.node).and_then(|config| config.fabric);
         path.starts_with("fabric.") && new.is_some_and(|fabric| self.takes(&fabric))
