@@ -99,8 +99,12 @@ pub(super) fn socket_folder(path: &Path) -> Result<(), String> {
 fn may_write(existing: &Path, folder: &Path) -> Result<(), String> {
     // The dot makes it fail for a file.
     eaccess(&existing.join("."), AccessFlags::W_OK | AccessFlags::X_OK).map_err(|error| {
+        let remedy = match error {
+            nix::Error::EROFS => "add the folder to `ReadWritePaths` of the service and restart it, or mount its drive for writing",
+            _ => "make the folder, and give it to the node's user",
+        };
         format!(
-            "cannot write to {}: {}; make the folder, and give it to the node's user",
+            "cannot write to {}: {}; {remedy}",
             folder.display(),
             error.desc()
         )

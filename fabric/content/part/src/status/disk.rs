@@ -14,7 +14,7 @@ pub(crate) fn faults(store: &Status) -> impl Iterator<Item = String> {
     store.drives.iter().filter(|drive| !drive.is_loading).filter_map(move |DiskStatus { path, bypassed, .. }| {
         let (path, reason) = (path.display(), bypassed.as_ref()?);
         Some(format!(
-            "the disk {path} is bypassed, and {effect}: {reason}; check `dmesg`, `df` and the folder's owner"
+            "the disk {path} is bypassed, and {effect}: {reason}; check `dmesg`, `df`, the folder's owner, and `ReadWritePaths` of the service"
         ))
     })
 }

@@ -60,7 +60,7 @@ impl Health {
         let hangs = state.probing.is_some_and(|start| start.elapsed() > TIMEOUT);
         let failure = state.failure.as_deref().or(hangs.then_some("syncing takes too long"))?;
         Some(format!(
-            "the disk {} fails, and items that leave memory are lost: {failure}; check `dmesg`, `df` and the folder's owner",
+            "the disk {} fails, and items that leave memory are lost: {failure}; check `dmesg`, `df`, the folder's owner, and `ReadWritePaths` of the service",
             self.folder.display()
         ))
     }
