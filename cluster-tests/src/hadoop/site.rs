@@ -203,7 +203,12 @@ impl Site {
 
     /// Runs `smartswitch hdfs`, and returns what it prints.
     pub fn command(&self, arguments: &[&str]) -> String {
+        self.smartswitch("hdfs", arguments)
+    }
+
+    /// Runs a subcommand of `smartswitch` for the node, and returns what it prints.
+    pub fn smartswitch(&self, subcommand: &str, arguments: &[&str]) -> String {
         let mut command = Command::new(smartswitch_binary().unwrap());
-        run(command.args(["hdfs", "--admin", &format!("{BRIDGE}:9311")]).args(arguments), "").unwrap()
+        run(command.args([subcommand, "--admin", &format!("{BRIDGE}:9311")]).args(arguments), "").unwrap()
     }
 }

@@ -95,7 +95,13 @@ fn clients_get_the_same_bytes_from_the_bridge() {
     client.run("-mkdir /new");
     client.write("-put", &second, "/new/a");
     client.write("-put", &first[..100], "/new/b");
+    let holders = site.smartswitch("where", &["hdfs:///new"]);
+    assert!(holders.contains(&format!("DataNode   {SERVERS}:9866")) && !holders.contains('%'), "{holders}");
     let printed = site.command(&["prefetch", "/new"]);
+    for path in ["hdfs://cluster/new", "/new/b"] {
+        let holders = site.smartswitch("where", &[path]);
+        assert!(holders.contains("in memory") && holders.contains(": 100 %"), "{holders}");
+    }
     assert!(printed.contains("/new: 2 files are here"), "{printed}");
     let origin = site.count("origin_bytes");
     assert!(client.read("/new/a") == second);

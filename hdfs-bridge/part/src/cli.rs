@@ -3,9 +3,11 @@
 use std::error::Error;
 
 use clap::{Args, Subcommand};
+use content_part::cli::hdfs::default_user;
 use hdfs_bridge::bypass::Bypass;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use node_part::admin::{Admin, AdminOption, say};
+use node_part::report::Traffic;
 use node_part::terminal::Escaped;
 use serde::Deserialize;
 
@@ -55,11 +57,7 @@ pub fn hdfs(options: &HdfsOptions) -> Result<(), Box<dyn Error>> {
     let admin = options.admin.client();
     match &options.command {
         Command::Status { json } => status(&admin, *json),
-        Command::Prefetch { path, user } => {
-            let user = user.clone().or_else(|| std::env::var("HADOOP_USER_NAME").ok());
-            let user = user.or_else(|| std::env::var("USER").ok()).unwrap_or_else(|| "root".to_owned());
-            prefetch(&admin, path, user)
-        }
+        Command::Prefetch { path, user } => prefetch(&admin, path, user.clone().unwrap_or_else(default_user)),
     }
 }
 
@@ -97,12 +95,15 @@ fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
         say(format_args!("{}", serde_json::to_string(&status)?));
         return Ok(());
     }
-    let saved = status.served_bytes.saturating_sub(status.origin_bytes + status.peer_bytes);
+    let HdfsStatus { served_bytes, origin_bytes, peer_bytes, .. } = status;
+    let traffic = Traffic { served_bytes, origin_bytes, peer_bytes, ..Traffic::default() };
+    let saved = traffic.spared_bytes();
     let percent = saved * 100 / status.served_bytes.max(1);
     say(format_args!("cluster {}: {} connections", status.cluster, status.connections));
     say(format_args!("  read here        {:>12}", HumanBytes(status.served_bytes).to_string()));
     say(format_args!("  from DataNodes   {:>12}", HumanBytes(status.origin_bytes).to_string()));
     say(format_args!("  from other nodes {:>12}", HumanBytes(status.peer_bytes).to_string()));
+    say(format_args!("  from the cache   {:>12}", HumanBytes(traffic.cache_bytes()).to_string()));
     say(format_args!("  saved            {:>12}  {percent} %", HumanBytes(saved).to_string()));
     if status.ahead_bytes > 0 {
         let [fetched, used] =

@@ -49,13 +49,9 @@ impl Kind for Hdfs {
         let content = content_part::kind::content(wiring)
             .as_ref()
             .ok_or("it waits for the part `content`, which keeps its blocks")?;
-        let part = Arc::new(HdfsPart::new(
-            Opened::open(config)?,
-            rack,
-            content.content(),
-            content.store(),
-            interceptor,
-        ));
+        let part =
+            HdfsPart::new(Opened::open(config)?, rack, content.content(), content.store(), interceptor);
+        let part = Arc::new(HdfsPart { census: Some(Arc::clone(content)), ..part });
         part.content.accept_tickets("hdfs", Arc::downgrade(&part) as _);
         let prefix = Name::of([b"hdfs", part.config.cluster.as_bytes()].map(Component::generic))?;
         content.set_policy(prefix, part.config.policy);

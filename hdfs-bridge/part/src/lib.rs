@@ -28,6 +28,8 @@
 //! | `origin` | reads blocks from the real DataNodes |
 //! | `login` | logins of clients, and at DataNodes |
 //! | `prefetch` | fetches whole files that nobody has read yet |
+//! | `whereabouts` | the nodes that have the blocks of a path |
+//! | `walk` | lists the files below a path |
 //! | `namenode` | the node's own calls to NameNodes |
 //! | `footprint` | the most memory that the bridge can take |
 //! | `wire` | connections, and messages on them |
@@ -53,7 +55,9 @@ mod reading;
 mod reads;
 mod status;
 mod versions;
+mod walk;
 mod web;
+mod whereabouts;
 mod wire;
 
 use std::net::SocketAddr;
@@ -61,6 +65,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use content_part::ContentPart;
 use fabric_content::Content;
 use fabric_store::Store;
 use fabric_switch::intercept::{Interceptor, Service};
@@ -137,6 +142,8 @@ pub struct HdfsPart {
     config: Config,
     content: Content,
     store: Store,
+    /// The part that asks all nodes for their cached chunks.
+    census: Option<Arc<ContentPart>>,
     interceptor: Interceptor,
     admission: Admission,
     web: Arc<Server>,
@@ -170,6 +177,7 @@ impl HdfsPart {
             config,
             content,
             store,
+            census: None,
             interceptor,
             blocks: Blocks::default(),
             versions: Versions::default(),
@@ -239,7 +247,7 @@ impl Part for HdfsPart {
     }
 
     fn routes(self: Arc<Self>) -> Router {
-        prefetch::routes(self)
+        prefetch::routes(Arc::clone(&self)).merge(whereabouts::routes(self))
     }
 
     /// The part owns no files, so its requests finish beside the new process.

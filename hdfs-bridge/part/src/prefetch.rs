@@ -21,12 +21,8 @@ use crate::ahead::Reader;
 use crate::blocks::{Known, Located};
 use crate::namenode::NameNodeClient;
 use crate::reading::Reading;
+use crate::walk::Walk;
 use crate::wire::invalid;
-
-/// A folder in a listing.
-const FOLDER: u32 = 1;
-/// Folders that are still to be listed, at most.
-const MAX_FOLDERS: usize = 100_000;
 
 #[derive(Deserialize)]
 struct PrefetchQuery {
@@ -61,9 +57,7 @@ struct Prefetch {
     namenode: NameNodeClient,
     user: String,
     reader: Reader,
-    folders: VecDeque<String>,
-    /// Files that are listed, with their lengths.
-    files: VecDeque<(String, u64)>,
+    walk: Walk,
     /// Blocks of the file that is being fetched.
     blocks: VecDeque<Known>,
     /// The room of the reply with these blocks.
@@ -102,9 +96,16 @@ impl Prefetch {
     async fn begin(part: Arc<HdfsPart>, path: &str, user: &str) -> io::Result<Self> {
         let mut namenode = connect(&part, user, path).await?;
         let reader = namenode.reader("smartswitch-prefetch").await?;
-        let (folders, files, blocks) = ([path.to_owned()].into(), VecDeque::new(), VecDeque::new());
-        let (user, progress) = (user.to_owned(), Progress::default());
-        Ok(Self { part, namenode, user, reader, folders, files, blocks, room: None, progress })
+        Ok(Self {
+            part,
+            namenode,
+            user: user.to_owned(),
+            reader,
+            walk: Walk::new(path),
+            blocks: VecDeque::new(),
+            room: None,
+            progress: Progress::default(),
+        })
     }
 
     /// Goes on behind a file or a folder that cannot be read. It may have been deleted meanwhile.
@@ -124,43 +125,16 @@ impl Prefetch {
         if let Some(block) = self.blocks.pop_front() {
             self.fetch(block).await.map_err(io::Error::other)?;
             self.progress.files += u64::from(self.blocks.is_empty());
-        } else if let Some((file, length)) = self.files.pop_front() {
+        } else if let Some((file, length)) = self.walk.files.pop_front() {
             self.locate(&file, length).await?;
             self.progress.file = file;
-        } else if let Some(folder) = self.folders.pop_front() {
-            self.list(&folder).await?;
+        } else if let Some(folder) = self.walk.folders.pop_front() {
+            self.walk.list(&mut self.namenode, &folder, &self.part.config.paths).await?;
+            self.progress.listed = self.walk.listed_bytes;
         } else {
             self.progress.is_done = true;
         }
         Ok(())
-    }
-
-    async fn list(&mut self, folder: &str) -> io::Result<()> {
-        let mut after = Vec::new();
-        loop {
-            let (entries, remaining) = self.namenode.list(folder, &after).await?;
-            for entry in &entries {
-                let name = String::from_utf8_lossy(&entry.name);
-                let path = if name.is_empty() {
-                    folder.to_owned()
-                } else {
-                    format!("{}/{name}", folder.trim_end_matches('/'))
-                };
-                if entry.kind == FOLDER {
-                    self.folders.push_back(path);
-                } else if entry.length > 0 && self.part.config.paths.has(Some(&path)) {
-                    self.progress.listed += entry.length;
-                    self.files.push_back((path, entry.length));
-                }
-            }
-            if self.folders.len() > MAX_FOLDERS {
-                return Err(io::Error::other("there are too many folders: prefetch some of them at a time"));
-            }
-            match entries.last() {
-                Some(last) if remaining > 0 => after = last.name.to_vec(),
-                _ => return Ok(()),
-            }
-        }
     }
 
     /// Finds the blocks of a file that the bridge serves.

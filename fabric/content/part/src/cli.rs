@@ -2,6 +2,7 @@
 
 mod client;
 mod collections;
+pub mod hdfs;
 mod jobs;
 mod list;
 mod location;

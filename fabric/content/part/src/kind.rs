@@ -103,7 +103,7 @@ enum Command {
     Forget(cli::ForgetOptions),
     /// List the files of a folder, or the cached files of an HTTP origin.
     Ls(cli::PathOptions),
-    /// Show which nodes have copies of a file, or which memcached server has a key: /mc/POOL/KEY.
+    /// Show which nodes have a file or hdfs:///PATH, or which memcached server has /mc/POOL/KEY.
     Where(cli::PathOptions),
 }
 

@@ -76,6 +76,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC};
 pub use channels::Channels;
 pub use config::Config;
 pub use server::frontend::zero_copy::ZeroCopy;
+pub use status::Holders;
 
 use config::{DiskPolicy, Place};
 use folder::files::{Files, OwnOrigins, open_origins};

@@ -72,6 +72,15 @@ pub(crate) struct Whereabouts {
     pub(crate) origins: Vec<String>,
 }
 
+/// The nodes that have cached chunks of an object.
+#[derive(Debug, Default)]
+pub struct Holders {
+    /// The number of chunks, by the id of the node that has them.
+    pub copies: BTreeMap<String, u64>,
+    /// The nodes in `copies` that have no disk.
+    pub in_memory: BTreeSet<String>,
+}
+
 #[derive(Deserialize)]
 struct Asked {
     name: String,
@@ -258,6 +267,18 @@ impl ContentPart {
         object(name, file).map_err(|error| error.to_string())
     }
 
+    /// Asks all nodes how much of an object they have cached. Only an operator's command may cause that.
+    pub async fn holders(&self, object: &Name) -> Holders {
+        let mut holders = Holders::default();
+        for (node, holding) in self.census(object).await {
+            holders.copies.insert(node.to_string(), holding.chunks);
+            if holding.is_in_memory {
+                holders.in_memory.insert(node.to_string());
+            }
+        }
+        holders
+    }
+
     async fn whereabouts(&self, Asked { name, query }: &Asked) -> Result<Whereabouts, String> {
         let slash = if name.ends_with('/') { "/" } else { "" };
         let suffix = query.as_ref().map_or_else(|| slash.to_owned(), |query| format!("{slash}?{query}"));
@@ -267,10 +288,7 @@ impl ContentPart {
             return Err(format!("{name} is no file: names of files begin with {}", self.files.root()));
         }
         let object = self.object_of(name, &suffix).await?;
-        let holdings = self.census(&object.name).await;
-        let copies = holdings.iter().map(|(node, holding)| (node.to_string(), holding.chunks)).collect();
-        let in_memory = holdings.iter().filter(|(_, holding)| holding.is_in_memory);
-        let in_memory = in_memory.map(|(node, _)| node.to_string()).collect();
+        let Holders { copies, in_memory } = self.holders(&object.name).await;
         let origins = self.files.nodes_with_origin(name).unwrap_or_default();
         let mut origins: Vec<String> = origins.iter().map(|holder| holder.node.to_string()).collect();
         if self.files.is_own(name) {

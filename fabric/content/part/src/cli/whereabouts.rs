@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::location::{Location, parse_url};
-use super::{NAMED, PathOptions};
+use super::{NAMED, PathOptions, hdfs};
 use crate::status::Whereabouts;
 
 /// The part of `/api/fleet` that names the nodes.
@@ -32,6 +32,22 @@ struct Member {
 /// # Errors
 /// If there is no such file.
 pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
+    if let Some(path) = hdfs::path_of_url(&options.path) {
+        return hdfs::copies_of_blocks(options, path);
+    }
+    let Err(error) = file_or_key(options) else { return Ok(()) };
+    if !options.path.starts_with('/') || !has_hdfs(&options.node.admin.client()) {
+        return Err(error);
+    }
+    hdfs::copies_of_blocks(options, &options.path)
+        .map_err(|second| format!("{error}\nas a path in HDFS: {second}").into())
+}
+
+fn has_hdfs(admin: &Admin) -> bool {
+    admin.get::<Value>("/api/status", &[]).is_ok_and(|status| status["hdfs"].is_object())
+}
+
+fn file_or_key(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     let location = Location::find(&options.node.admin.client(), &options.path)?;
     let as_path = || copies_of_file(options, &location);
     let path = location.path.trim_start_matches('/');
@@ -82,7 +98,7 @@ fn copies_of_file(options: &PathOptions, location: &Location) -> Result<(), Box<
 }
 
 /// Returns the name and the rack of each node, by its id. The result is empty if the node does not tell them.
-fn node_names(admin: &Admin) -> BTreeMap<String, String> {
+pub(super) fn node_names(admin: &Admin) -> BTreeMap<String, String> {
     let fleet: Fleet = admin.get("/api/fleet", &[]).unwrap_or_default();
     fleet.nodes.into_iter().map(|Member { id, name, rack }| (id, format!("{name} ({rack})"))).collect()
 }
