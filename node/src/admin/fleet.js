@@ -86,9 +86,16 @@ const treeCard = ({ label, length, branches }, index, members) => {
     firstHidden === undefined ? null : moreButton(id, readers));
 };
 
+/** Traffic with both bytes and keys gets a second line for the keys. @type {(traffic: Counters) => Child} */
+const hitRatioCell = traffic => {
+  const ratio = percent(...hitRatio(traffic));
+  if (!traffic.served_bytes || !traffic.lookups) return ratio;
+  return node("div", {}, ratio, node("div", { class: "soft" }, `keys ${percent(traffic.hits, traffic.lookups)}`));
+};
+
 /** Returns the cells from `Req/s` on. @type {(traffic: Counters, requests: number) => Child[]} */
 const trafficCells = (traffic, requests) =>
-  [short(requests), percent(...hitRatio(traffic)), ...[traffic.served_bytes, spared(traffic)].map(value => traffic.served_bytes ? bytes(value) : "–")];
+  [short(requests), hitRatioCell(traffic), ...[traffic.served_bytes, spared(traffic)].map(value => traffic.served_bytes ? bytes(value) : "–")];
 
 /** @type {(member: Member, own: string, rates: Rates) => Child[]} */
 const memberRow = (member, own, rates) => {

@@ -34,6 +34,14 @@ fn unwell_nodes_and_their_zones_come_first_and_an_older_node_is_not_unwell() {
 }
 
 #[test]
+fn a_node_that_serves_bytes_and_keys_has_both_hit_ratios() {
+    let mut report = reader([0; 2]);
+    report.traffic.insert("memcached".to_owned(), Traffic { lookups: 10, hits: 9, ..Traffic::default() });
+    let rows = text::nodes(&[&fleet([Answer::Report(report)]).nodes[0]]);
+    assert!(rows[1].contains("75.0 % of bytes, 90.0 % of keys"), "{rows:?}");
+}
+
+#[test]
 fn a_tree_has_the_origin_and_holders_as_roots() {
     let fleet = fleet([[0, 0], [1, 3], [2, 2], [9, 9]].map(reader).map(Answer::Report));
     let lines = text::summary(&fleet);

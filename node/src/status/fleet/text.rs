@@ -150,11 +150,14 @@ fn figures(traffic: &Traffic) -> Vec<String> {
     figures
 }
 
-/// Returns the hit ratio of bytes, or that of lookups if no bytes were served.
+/// Returns the hit ratio of bytes or of keys. The sum of several services can have both.
 pub(crate) fn hit_ratio(traffic: &Traffic) -> String {
-    match traffic.served_bytes {
-        0 => percent(traffic.hits, traffic.lookups),
-        served => percent(traffic.spared_bytes(), served),
+    let of_bytes = percent(traffic.spared_bytes(), traffic.served_bytes);
+    let of_keys = percent(traffic.hits, traffic.lookups);
+    match (traffic.served_bytes, traffic.lookups) {
+        (0, _) => of_keys,
+        (_, 0) => of_bytes,
+        _ => format!("{of_bytes} of bytes, {of_keys} of keys"),
     }
 }
 
