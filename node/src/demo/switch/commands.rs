@@ -27,6 +27,8 @@ pub(super) fn offer(racks: &Racks, folder: &Path) -> io::Result<()> {
     let collector = second.client_address();
     let node1 = first.node_address();
     let node2 = second.node_address();
+    let vip = VIP.ip();
+    let port = VIP.port();
     say_lines(format!(
         r"
 Try these as root in another terminal:
@@ -36,6 +38,8 @@ Try these as root in another terminal:
   # Write and read a key over UDP.
   memcache 'set greeting 0 0 5\r\nhello'
   memcache 'get greeting'
+  # Read it over TCP at the same address, as any stock client does.
+  printf 'gets greeting\r\nquit\r\n' | on client1 nc {vip} {port}
   # Download a large file in each rack, and see where it came from.
   on client1 curl -fsS -D - -o /dev/null http://{node1}:{FILES_PORT}/{ORIGIN}/{MODEL} | grep x-cache
   on client2 curl -fsS -D - -o /dev/null http://{node2}:{FILES_PORT}/{ORIGIN}/{MODEL} | grep x-cache

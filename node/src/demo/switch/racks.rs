@@ -54,6 +54,8 @@ pub(super) struct Rack {
 pub(super) struct Server {
     pub(super) host: Host,
     pub(super) mac: String,
+    /// The address at which the switch reaches it over TCP.
+    address: SocketAddrV4,
 }
 
 impl Racks {
@@ -118,7 +120,14 @@ impl Rack {
             host.ip(&format!("address add {}/32 dev lo", VIP.ip()))?;
             host.set("ipv4/conf/all/arp_ignore", "1")?;
             host.set("ipv4/conf/all/arp_announce", "2")?;
-            servers.push(Server { host, mac });
+            // The server listens on all addresses, so its routes choose the source of its UDP replies.
+            host.ip(&format!("route replace {}/24 dev eth0 src {}", address(number, 0), VIP.ip()))?;
+            host.ip(&format!("route replace default via {} src {}", address(number, ROUTER), VIP.ip()))?;
+            servers.push(Server {
+                host,
+                mac,
+                address: SocketAddrV4::new(address(number, 10 + index), VIP.port()),
+            });
         }
         Ok(Self { number, node, client, servers })
     }
@@ -212,12 +221,15 @@ contains = "{FILTER_WORD}"
 [[pool]]
 name = "users"
 vip = "{vip}"
+listen = "{VIP}"
 coherence = "node"  # No other node has this pool. With leases, a new fleet would cache nothing in its first seconds.
 clients = ["10.0.0.0/16"]
 "#
         );
-        for Server { host: Host { name, .. }, mac } in &self.servers {
-            text += &format!("\n[[pool.server]]\nname = \"{name}\"\nmac = \"{mac}\"\nport = \"{name}\"\n");
+        for Server { host: Host { name, .. }, mac, address } in &self.servers {
+            text += &format!(
+                "\n[[pool.server]]\nname = \"{name}\"\naddress = \"{address}\"\nmac = \"{mac}\"\nport = \"{name}\"\n"
+            );
         }
         text
     }
@@ -226,6 +238,7 @@ clients = ["10.0.0.0/16"]
 impl Server {
     fn configuration(&self, fleet: &Fleet, id: usize) -> Result<String, String> {
         let name = &self.host.name;
+        let port = self.address.port();
         let data = quote_path(&fleet.data_folder(id))?;
         Ok(format!(
             r#"[node]
@@ -233,7 +246,7 @@ name = "{name}"
 data = {data}
 
 [embedded]
-listen = "{VIP}"
+listen = "0.0.0.0:{port}"
 clients = ["10.0.0.0/16"]
 "#
         ))

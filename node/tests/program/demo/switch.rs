@@ -40,6 +40,7 @@ fn root_each_step_is_answered_by_the_right_party_and_the_commands_work() {
         &printed,
         &["STORED", "VALUE greeting 0 5\r\nhello", "x-cache: origin", "x-cache: node", "pool_hits_total"],
     );
+    assert_eq!(printed.matches("hello\r\nEND").count(), 2, "over UDP and over TCP: {printed}");
     demo.process.wait_line("client2 received: ", DEADLINE).unwrap();
     let output = demo.process.output();
     let (_, received) = output.split_once("ready: ").unwrap();
