@@ -4,7 +4,6 @@
   hosts: smartswitch
   gather_facts: false
   become: true
-  any_errors_fatal: true
   tasks:
     - name: Check the ids
       ansible.builtin.assert:

@@ -14,7 +14,7 @@
         quiet: true
     - name: Look for data
       ansible.builtin.stat:
-        path: /var/lib/smartswitch/directory
+        path: "{{ node_data }}/directory"
       register: data
     - name: Refuse to replace data
       ansible.builtin.assert:
@@ -22,7 +22,7 @@
         fail_msg: This node has a directory. The beginning of restore.yml shows how to delete it on all nodes.
         quiet: true
     - name: Make certificates
-      ansible.builtin.include_role:
+      ansible.builtin.import_role:
         name: node
         tasks_from: certificates
     - name: Install and configure
@@ -52,17 +52,15 @@
       ansible.builtin.command:
         cmd: >-
           runuser -u smartswitch --
-          smartswitch directory restore /var/lib/smartswitch/backup --config /etc/smartswitch/node.toml --data /var/lib/smartswitch
-        creates: /var/lib/smartswitch/directory
+          smartswitch directory restore /var/lib/smartswitch/backup --config /etc/smartswitch/node.toml --data {{ node_data | quote }}
+        creates: "{{ node_data }}/directory"
     - name: Remove the copy
       ansible.builtin.file:
         path: /var/lib/smartswitch/backup
         state: absent
     - name: Start the node
-      ansible.builtin.systemd:
-        name: smartswitch
-        enabled: true
-        state: started
+      ansible.builtin.import_role:
+        name: node
 
 - name: Start the others, which join it
   ansible.builtin.import_playbook: site.yml

@@ -1,2 +1,2 @@
-# Addresses of Alertmanagers, such as 10.0.0.5:9093. They send the alerts to people.
+# meta/argument_specs.yml describes these variables.
 monitoring_alertmanagers: []

@@ -21,3 +21,4 @@
     enabled: true
     state: reloaded
   changed_when: false
+  when: not ansible_check_mode

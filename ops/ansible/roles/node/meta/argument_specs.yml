@@ -13,3 +13,48 @@ argument_specs:
       smartswitch_gateway:
         description: Router through which a node that is the switch of its rack reaches other racks.
         type: str
+      smartswitch_address:
+        description: Address and port of the node for other nodes. A switch defaults to its address in the rack, and other nodes to ansible_host.
+        type: str
+      smartswitch_open_port:
+        description: Whether that port is opened for UDP and TCP in firewalld or ufw.
+        type: bool
+      smartswitch_config:
+        description: Sections of node.toml for all nodes.
+        type: dict
+      smartswitch_config_rack:
+        description: Sections for the nodes of one rack. Lists are joined, and entries with the same name are merged.
+        type: dict
+      smartswitch_config_host:
+        description: Sections for one host, which are merged last.
+        type: dict
+      smartswitch_package:
+        description: Path of the Debian package, on the machine that runs Ansible.
+        type: str
+      smartswitch_program:
+        description: The binary that makes certificates, on the machine that runs Ansible.
+        type: str
+      smartswitch_pki:
+        description: Folder of the CA and of all keys, on the machine that runs Ansible. It must stay secret.
+        type: str
+      smartswitch_renew_days:
+        description: Certificates are renewed when fewer days are left.
+        type: int
+      smartswitch_restart:
+        description: Whether a running node may be restarted or upgraded. If not, the play fails for each node that needs it.
+        type: bool
+      smartswitch_timeout_s:
+        description: Maximum time of each wait for a node, or for the quorum.
+        type: int
+      smartswitch_virtual_address:
+        description: An IPv4 address with its prefix length, which keepalived moves between the nodes of a rack. Empty for none.
+        type: str
+      smartswitch_virtual_interface:
+        description: The interface for the virtual address. Empty for the one that has an address in the same subnet.
+        type: str
+      smartswitch_virtual_router_id:
+        description: The VRRP router id, from 1 to 255. No other VRRP group on the same network may use it.
+        type: raw
+      smartswitch_virtual_check:
+        description: URL of the health check that a node must pass to hold the virtual address.
+        type: str

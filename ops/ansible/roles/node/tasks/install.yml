@@ -3,12 +3,16 @@
     src: "{{ smartswitch_package }}"
     dest: /var/cache/smartswitch.deb
     mode: "0644"
+  diff: false
+  register: node_package
 - name: Install the package
   ansible.builtin.apt:
     deb: /var/cache/smartswitch.deb
     allow_downgrade: true
     # The first start waits for the configuration, and update.yml upgrades one node at a time.
     policy_rc_d: 101
+  # A dry run has not copied the file.
+  when: not (ansible_check_mode and node_package is changed)
 - name: Install nftables for interception
   ansible.builtin.apt:
     name: nftables
@@ -31,6 +35,14 @@
     - {src: "{{ smartswitch_certificate }}.key", dest: node.key}
   loop_control:
     label: "{{ item.dest }}"
+  # A diff would show the private key.
+  diff: false
+  when: not (ansible_check_mode and node_new_certificate is changed)
+- name: Prepare the folders that the node writes to
+  ansible.builtin.import_tasks: folders.yml
+  vars:
+    node_own_folders: "{{ smartswitch_sections | smartswitch_own_folders }}"
+    node_shared_folders: "{{ smartswitch_sections | smartswitch_shared_folders }}"
 # The ports of a switch are not prepared yet, so a full check would refuse them. update.yml does it later.
 - name: Find out whether this release can check only the text of a switch's configuration
   ansible.builtin.command: smartswitch check --help
