@@ -35,7 +35,7 @@ BUILD_FAST_DRIVER = ops/cargo build --profile fast --workspace --features cluste
 # `ops/setup soak` installs h11 and h2 for the differential test.
 DIFFERENTIAL := env PYTHONPATH=$(CACHE)/differential/python python3 -B -m cluster-tests.differential
 
-.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-hdfs bench-stream fuzz
+.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-hdfs bench-racks bench-stream fuzz
 
 help: ## List the targets.
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -107,6 +107,7 @@ test-all: check setup-test-all ## `check`, and all tests at full size, with the 
 	@ops/step 'Run clippy without DPDK' ops/cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
 	@RUSTDOCFLAGS="-D warnings" ops/step 'Check the API documentation' ops/cargo doc $(LINTS) --quiet --no-deps
 	@ops/step 'Run its examples' ops/cargo test $(LINTS) --quiet --doc
+	@ops/step 'Build the last release' ops/releases 689c7ef2
 	@FULL_SIZE=1 ops/step 'Run all tests' $(NEXTEST) --tests --features cluster-tests/bench --ignore-default-filter
 	@ops/step 'Test the oracle of the differential test' python3 -B -m cluster-tests.differential.test_oracle
 	@ops/step 'Run a short differential test' $(DIFFERENTIAL) $(FAST) --requests 2000
@@ -153,9 +154,9 @@ rack: setup-rack build ## Build one rack with real memcached servers in network 
 	$(BUILD) --bin rack
 	$(dir $(FAST))rack
 
-lab: setup-lab ## Deploy three racks with Ansible, to Debian hosts on this machine that a person can play with. Needs root.
-	$(BUILD_WITHOUT_DPDK)
-	ops/lab/hosts 3 ops/lab/play $(FAST)
+lab: setup-racks ## Deploy three racks of switches with Ansible, with Hadoop and memcached, to play in. SMARTSWITCH_BIN=FILE takes that binary. Needs root.
+	$(if $(SMARTSWITCH_BIN),,$(BUILD))
+	ops/lab/hosts 4 /usr/bin/python3 -B -m cluster-tests.racks.lab $(or $(SMARTSWITCH_BIN),$(FAST))
 
 fabric: setup-test ## Build three racks that share their files, with slow links between them, to play with. Needs root.
 	$(PROGRAMS)
@@ -196,6 +197,10 @@ bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. ONLY_JOB=1 for the job alone, JSON=FILE for scripts.
 	$(PROGRAMS)
 	$(RELEASE)/bench-hdfs $(if $(ONLY_JOB),--only-job) $(if $(JSON),--json $(JSON))
+
+bench-racks: setup-racks ## The latency of memcached in the racks of `lab`, with and without a Hadoop job, beside a Linux bridge. SMARTSWITCH_BIN=FILE builds nothing. Needs root.
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
+	ops/lab/hosts 3 /usr/bin/python3 -B -m cluster-tests.racks.latency $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
 
 bench-stream: setup-bench ## Kafka through nodes beside direct access, and the bytes between racks. JSON=FILE for scripts.
 	$(PROGRAMS)

@@ -1,4 +1,4 @@
-# The hosts of `make lab`. $LAB is the folder of the lab.
+# The hosts of the test `deployment`. $LAB is the folder of the lab.
 smartswitch:
   vars:
     ansible_ssh_common_args: -F {{ lookup('env', 'LAB') }}/ssh

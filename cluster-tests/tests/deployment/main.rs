@@ -7,6 +7,7 @@ mod load;
 mod manual;
 mod package;
 mod prometheus;
+mod racks;
 mod switch;
 
 use std::net::TcpStream;

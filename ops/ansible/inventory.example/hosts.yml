@@ -1,3 +1,4 @@
+# Nodes beside the racks' own switches. ../switches.example has nodes that are the switches.
 # One group for each rack. An id belongs to the data of a node: a node that lost its disk gets a new one.
 smartswitch:
   children:

@@ -1,0 +1,68 @@
+"""An operator's inventory, the package, and runs of `site.yml`."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+from ..expectations import expect
+from .machines import LAB, ROOT, SCRATCH, run
+
+FOLDER = SCRATCH / "racks"
+PACKAGE = SCRATCH / "smartswitch.deb"
+PLAYBOOK = ["ansible-playbook", "-i", str(FOLDER), str(ROOT / "ops/ansible/site.yml")]
+
+
+def pack(binary: Path, package: Path) -> None:
+    run("env", "COMPRESSION=none", ROOT / "ops/package/build", binary, package)
+
+
+def write(name: str, content: object) -> None:
+    file = FOLDER / name
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(json.dumps(content, indent=2))
+
+
+def prepare(binary: Path) -> None:
+    """Packs the binary, and tells the inventory where it is and how to reach the hosts."""
+    pack(binary, PACKAGE)
+    variables = {
+        "ansible_ssh_common_args": f"-F {LAB}/ssh",
+        "ansible_control_path_dir": str(SCRATCH),
+        "ansible_pipelining": True,
+        "ansible_python_interpreter": "/usr/bin/python3",
+        "smartswitch_package": str(PACKAGE),
+        "smartswitch_program": str(binary.resolve()),
+    }
+    write("group_vars/all/lab.json", variables)
+
+
+def copy_example(binary: Path) -> None:
+    """Takes the example as it is, but with small caches, because all hosts share one machine."""
+    shutil.copytree(ROOT / "ops/ansible/switches.example", FOLDER)
+    prepare(binary)
+    write("group_vars/all/sizes.json", {"smartswitch_config_host": {"content": {"memory": "256MiB", "capacity": "1GiB"}}})
+
+
+def edit(name: str, old: str, new: str) -> None:
+    text = (FOLDER / name).read_text()
+    expect(old in text, f"{name} lacks `{old}`")
+    (FOLDER / name).write_text(text.replace(old, new))
+
+
+def play(*options: str, failing: tuple[str, ...] = ()) -> str:
+    """Runs the playbook, and returns its output. It must fail for exactly the hosts in `failing`, and show no key."""
+    print("site.yml", *options, flush=True)
+    log = SCRATCH / "site.log"
+    with open(log, "w") as file:
+        environment = os.environ | {"ANSIBLE_NOCOLOR": "1", "LC_ALL": "C.UTF-8"}
+        result = subprocess.run([*PLAYBOOK, *options], env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file, check=False)
+    output = log.read_text()
+    failed = tuple(re.findall(r"^(\S+) +: ok=.*(?:unreachable|failed)=[1-9]", output, re.MULTILINE))
+    expect(failed == failing, f"{output}\nthe playbook has failed for {failed}, and should for {failing}")
+    expect(bool(result.returncode) == bool(failing), f"{output}\nthe playbook has exited with {result.returncode}")
+    expect("PRIVATE KEY" not in output, "the playbook has printed a private key")
+    expect("to parse" not in output, f"{output}\nAnsible has taken other files for inventories")
+    return output

@@ -1,0 +1,70 @@
+"""The cables and addresses that `ops/ansible/switches.example` expects."""
+
+import json
+
+from .machines import namespace, on, run
+
+VIP = "10.0.1.100"
+CACHES = {"cache1": "10.0.1.11", "cache2": "10.0.1.12"}
+HADOOP = "10.0.100.1"
+COLLECTOR = "10.0.101.1"
+
+
+def build(racks: int) -> None:
+    add_machine("router")
+    on("router", "sysctl -w net.ipv4.ip_forward=1")
+    for machine, address in ("hadoop", HADOOP), ("collector", COLLECTOR):
+        plug(machine, address, "router", machine)
+        on("router", f"ip address add {gateway(address)}/24 dev {machine}; ip link set {machine} up")
+    for rack in range(1, racks + 1):
+        switch = f"tor{rack}"
+        client = f"10.0.{rack}.1"
+        name_namespace(switch)
+        on("router", f"ip link add rack{rack} up type veth peer name eth1 netns {namespace(switch)}")
+        on("router", f"ip address add {gateway(client)}/24 dev rack{rack}")
+        plug(f"client{rack}", client, switch, "eth2")
+    for (machine, address), port in zip(CACHES.items(), ["eth3", "eth4"], strict=True):
+        plug(machine, address, "tor1", port)
+        # Direct server return: each server has the virtual address, and none answers ARP for it.
+        on(machine, f"ip address add {VIP}/32 dev lo; sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2")
+
+
+def bytes_to(link: str) -> int:
+    """Returns the bytes that the router has sent to a machine, or over the uplink of a rack such as `rack1`."""
+    return counters(link)["tx"]["bytes"]
+
+
+def bytes_from(link: str) -> int:
+    """Like `bytes_to`, but for the other direction."""
+    return counters(link)["rx"]["bytes"]
+
+
+def counters(link: str) -> dict[str, dict[str, int]]:
+    return json.loads(on("router", f"ip -json -stats link show {link}"))[0]["stats64"]
+
+
+def gateway(address: str) -> str:
+    return address.rsplit(".", 1)[0] + ".253"
+
+
+def add_machine(machine: str) -> None:
+    run("ip", "netns", "add", namespace(machine))
+    on(machine, "ip link set lo up")
+
+
+def name_namespace(host: str) -> None:
+    """Gives a name to the network namespace of a host, so that cables can lead there."""
+    inode = on(host, "stat --dereference --format=%i /proc/1/ns/net").strip()
+    listed = run("lsns", "--type=net", "--raw", "--noheadings", "--output=NS,PID")
+    pids = dict(line.split(" ") for line in listed.splitlines())
+    run("ip", "netns", "attach", namespace(host), pids[inode])
+
+
+def plug(machine: str, address: str, switch: str, port: str) -> None:
+    """Adds a machine at a port. Its MAC address ends with the last two bytes of its IP address."""
+    add_machine(machine)
+    mac = "02:00:00:00:" + ":".join(f"{int(byte):02x}" for byte in address.split(".")[2:])
+    on(machine, f"ip link add eth0 address {mac} up type veth peer name {port} netns {namespace(switch)}")
+    on(machine, f"ip address add {address}/24 dev eth0")
+    # Hadoop looks up names. Without a route to a name server, that fails at once.
+    on(machine, f"ip route add 10.0.0.0/16 via {gateway(address)}")

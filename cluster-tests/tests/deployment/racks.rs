@@ -1,0 +1,40 @@
+//! Runs the programs in `cluster-tests/racks`, which deploy fleets with `site.yml`.
+
+use std::process::Command;
+
+use cluster_tests::rack::smartswitch_binary;
+
+use crate::lab::{ops, run};
+
+/// Debian's Python, which has the clients that apt installs.
+const PYTHON: &str = "/usr/bin/python3";
+/// The last release.
+const RELEASE: &str = "689c7ef2";
+
+fn passes(hosts: usize, program: &str, arguments: &[&str]) {
+    let mut lab = Command::new(ops().join("lab/hosts"));
+    lab.current_dir(ops().join("..")).arg(hosts.to_string());
+    lab.args([PYTHON, "-B", "-m"]).arg(format!("cluster-tests.racks.{program}"));
+    assert!(lab.arg(smartswitch_binary().unwrap()).args(arguments).status().unwrap().success());
+}
+
+#[test]
+fn long_switches_serve_hadoop_memcached_and_a_stream_through_changes() {
+    let built = run(Command::new(ops().join("releases")).arg(RELEASE));
+    let (_, release) = built.trim().split_once('=').unwrap();
+    passes(4, "test_example", &[release]);
+}
+
+#[test]
+fn long_the_playbook_reports_failures_and_protects_the_fleet() {
+    passes(3, "test_failures", &[]);
+}
+
+#[test]
+fn the_role_decides_correctly_and_documents_its_variables() {
+    run(Command::new(PYTHON).current_dir(ops().join("..")).args([
+        "-B",
+        "-m",
+        "cluster-tests.racks.test_role",
+    ]));
+}

@@ -1,0 +1,46 @@
+# The rack's router, behind the uplink.
+smartswitch_gateway: "{{ rack_network }}.253"
+# AF_XDP ports need no huge pages. Remove this line if you give NICs to DPDK.
+packet_path_huge_pages: 0
+
+# The configuration of all nodes, in the words of node.toml (`smartswitch help config`).
+smartswitch_config:
+  node:
+    address: "{{ rack_network }}.254/24"   # Clients and other nodes use this address.
+  admin:
+    listen: 0.0.0.0:9311                   # 127.0.0.1:9311 must work: the playbooks use it.
+    allow: [127.0.0.0/8, 10.77.0.0/24]
+
+  dataplane:
+    cores: [1]
+    host_interface: ss0
+    port:
+      - {name: uplink, device: "net_af_xdp0,iface=eth1"}
+      - {name: clients, device: "net_af_xdp1,iface=eth2"}
+
+  content:
+    listen: "{{ rack_network }}.254:9340"
+    clients: ["{{ rack_network }}.0/24"]
+    disk: /mnt/nvme0/smartswitch
+    capacity: 80%
+
+  # Hadoop's clients connect to the NameNode as before, and the node intercepts them.
+  hdfs:
+    cluster: prod
+    namenodes: [10.0.100.1:8020]
+    intercept: true
+    data: "{{ rack_network }}.254:9866"
+    clients: ["{{ rack_network }}.0/24"]
+
+  # All racks share this pool, and each node caches its hot keys. host_vars/tor1.yml gives it a virtual address in the servers' rack.
+  pool:
+    - name: web
+      listen: 0.0.0.0:11211
+      clients: ["{{ rack_network }}.0/24"]
+      server:
+        - {name: cache1, address: 10.0.1.11:11211}
+        - {name: cache2, address: 10.0.1.12:11211}
+
+  # Only the syslog lines with this word leave a rack.
+  filter:
+    - {name: syslog, port: 514, contains: error}

@@ -1,0 +1,11 @@
+# Racks whose nodes are their switches. docs/racks.md explains this inventory, and `make lab` deploys it.
+# `ansible_host` is in the management network, because a node's address in its rack exists only while the node runs.
+# `rack_network` belongs to this example: group_vars/smartswitch.yml derives the rack's addresses from it.
+monitoring:
+  hosts:
+    tor1:
+smartswitch:
+  hosts:
+    tor1: {ansible_host: 10.77.0.1, smartswitch_id: "1", smartswitch_rack: row1/rack1, rack_network: 10.0.1}
+    tor2: {ansible_host: 10.77.0.2, smartswitch_id: "2", smartswitch_rack: row1/rack2, rack_network: 10.0.2}
+    tor3: {ansible_host: 10.77.0.3, smartswitch_id: "3", smartswitch_rack: row1/rack3, rack_network: 10.0.3}
