@@ -68,7 +68,8 @@ def new_drives_wait_for_a_safe_restart() -> None:
 
     on("tor3", "systemctl mask --now smartswitch")
     output = play(*SHORT_WAITS, failing=("tor1", "tor2", "tor3"))
-    expect(output.count("needs this voter") == 2, output)
+    for host in "tor1", "tor2":
+        expect(f"{host} needs a restart for: service. directory: the quorum" in output, output)
     expect(processes("tor1", "tor2") == before, "a node has restarted")
 
     # The third voter returns. It has no drives, so that the test needs less space.
