@@ -146,7 +146,7 @@ impl<'a> NameRef<'a> {
     /// # Errors
     /// If it becomes too large.
     pub fn numbered(self, kind: ComponentType, number: u64) -> Result<Name, NameError> {
-        self.child(Component::typed(kind, &tlv::integer(number))?)
+        self.child(Component::typed(kind, tlv::shortest_form(&number.to_be_bytes()))?)
     }
 
     /// Appends the NDN Name element.

@@ -78,13 +78,18 @@ pub fn read_element(bytes: &[u8], at: usize) -> Read<'_, (u64, &[u8])> {
 
 /// A non-negative integer as an element's value: 1, 2, 4 or 8 bytes.
 pub fn integer(number: u64) -> Vec<u8> {
-    let skip = match number {
+    shortest_form(&number.to_be_bytes()).to_vec()
+}
+
+/// Like [`integer`], but borrows from the big-endian `bytes` of the number.
+pub(crate) fn shortest_form(bytes: &[u8; 8]) -> &[u8] {
+    let skip = match u64::from_be_bytes(*bytes) {
         0..=0xff => 7,
         0x100..=0xffff => 6,
         0x1_0000..=0xffff_ffff => 4,
         _ => 0,
     };
-    number.to_be_bytes()[skip..].to_vec()
+    &bytes[skip..]
 }
 
 /// The non-negative integer that `value` holds in its shortest form, if it does.
