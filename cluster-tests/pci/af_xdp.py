@@ -15,7 +15,6 @@ from .waiting import eventually
 INTERFACE = "port"
 # A burst fits into each ring on its path, so that even a slow node has no reason to drop a frame.
 BURST_FRAMES = 100
-# Each burst takes many seconds on the emulated CPU.
 BURSTS = 10
 JUMBO_MTU = 9000
 
@@ -60,7 +59,8 @@ def switch_on_af_xdp(guest: Guest, interface_mtu: int) -> Iterator[tuple[Host, H
 def expect_replies_to_a_burst(client: Host, node: Host) -> None:
     """Sends pings that fill their frames. The kernel counts them, because `ping` does not wait for late replies."""
     sent_before, answered_before = echo_counters(client)
-    client.run(f"ping -q -c {BURST_FRAMES} -l {BURST_FRAMES} -s 1472 {node.address} || true")
+    # Without `-i 0`, ping sends the rest of an interrupted preload at one frame a second.
+    client.run(f"ping -q -i 0 -c {BURST_FRAMES} -l {BURST_FRAMES} -s 1472 {node.address} || true")
 
     def expect_all_replies() -> None:
         sent, answered = echo_counters(client)
