@@ -161,7 +161,7 @@ impl Lender {
             return None;
         }
         let address = bytes.as_ptr().addr();
-        // The chunk starts less than one mapping before the address, so it is in one of two shards.
+        // Chunks are sharded by their first byte, which is at most `MAPPING` bytes earlier. So two shards must be searched.
         [address, address.saturating_sub(MAPPING)].into_iter().find_map(|near| {
             let frozen = shard(near).read();
             let (_, lender) = frozen.range(..=address).next_back()?;

@@ -92,7 +92,7 @@ impl Filters {
         self.mailboxes.subscribe()
     }
 
-    /// Passes new filters to the workers, and returns their mailboxes. A name keeps its counters, and a topic keeps its mailbox.
+    /// Passes new filters to the workers, and returns their mailboxes. Existing filters keep their counters and queued datagrams.
     fn replace(&self, configs: Vec<FilterConfig>) -> Mailboxes {
         let mut mailboxes = Mailboxes::new();
         let mut filters = Vec::new();

@@ -14,7 +14,7 @@ use super::OriginBudget;
 
 /// The shortest wait for one chunk or for the headers of a response after which a second request is sent.
 const MIN_DELAY: Duration = Duration::from_secs(5);
-/// The pause before a hedge that was not needed or not allowed is considered again.
+/// The interval at which a late request checks whether it needs a hedge, and may send one.
 const RECHECK_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of hedges of one origin that are in their trial.
 const MAX_TRIALS: usize = 2;

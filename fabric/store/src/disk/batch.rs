@@ -1,4 +1,4 @@
-//! The bytes of one write, in whole blocks.
+//! Collects chunks for one write to the disk, which must consist of whole blocks.
 //!
 //! A long chunk is written from its own memory. Direct I/O needs aligned addresses, so padding gives the chunk the same offset in a block
 //! on disk as it has in memory. Only its ends are copied, like all of a short chunk.

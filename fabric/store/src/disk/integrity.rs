@@ -31,7 +31,7 @@ impl Integrity {
         }
     }
 
-    /// Returns the hashes for a new row.
+    /// Returns the checksum and the digest that the index stores for a newly written chunk.
     pub(super) fn of(name: NameRef<'_>, chunk: &Chunk) -> Self {
         if !is_paged(chunk.bytes.len()) {
             return Self::Digest(chunk.digest());

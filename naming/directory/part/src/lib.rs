@@ -379,7 +379,7 @@ impl Directory {
         self.waiting.borrow().is_none() || self.epoch.borrow().is_some()
     }
 
-    /// Returns whether a reload can take on `fabric`: the node had none, or it differs only in its peers. A node that has found no
+    /// Returns whether a reload can apply `fabric`: the node had none, or it differs only in its peers. A node that has found no
     /// directory keeps asking the peers that it was started with.
     fn takes(&self, fabric: &Fabric) -> bool {
         let takes_peers =

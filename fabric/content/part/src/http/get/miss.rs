@@ -102,7 +102,7 @@ impl Get<'_> {
         }
     }
 
-    /// Decides how much a miss shares with other readers. The first `round` is 1.
+    /// Decides whether a miss waits for an equal request, or sends its own. The first `round` is 1.
     fn begin_round(self, miss: Miss, round: usize) -> State {
         let Self { cache, request, .. } = self;
         if request.role == Role::Holder {
