@@ -74,7 +74,7 @@ package-no-dpdk: setup-sockets ## Build smartswitch-no-dpdk.deb, which has no pa
 	$(BUILD_RELEASE) --no-default-features
 	ops/package/build $(RELEASE)/smartswitch smartswitch-no-dpdk.deb
 
-image: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Build smartswitch-image.tar, an OCI image for the Helm chart. Needs no Docker. SMARTSWITCH_BIN=FILE takes that binary.
+image: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Build smartswitch-image.tar, an OCI image for the Helm chart, and its tag in smartswitch-image.tag. Needs no Docker. SMARTSWITCH_BIN=FILE takes that binary.
 	@ops/setup image
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE) --no-default-features)
 	ops/container/build $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) smartswitch-image.tar

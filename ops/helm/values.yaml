@@ -1,6 +1,7 @@
 # docs/kubernetes.md explains the chart. ci/all-values.yaml has an example of each value.
 
 # Required. The image from `make image`, with its registry and its tag or digest.
+# Use the tag in smartswitch-image.tag, which differs for each build. If you reuse a tag, the machines keep running the old image.
 image: ""
 imagePullPolicy: IfNotPresent
 # Each entry is {name: SECRET}.

@@ -69,7 +69,7 @@ automountServiceAccountToken: false
 {{- end }}
 
 {{- define "smartswitch.image" -}}
-image: {{ required "`image` is required: run `make image`, push the result, and pass --set image=REGISTRY/smartswitch:TAG" .Values.image | quote }}
+image: {{ required "`image` is required: run `make image`, push the result, and pass --set image=REGISTRY/smartswitch:TAG, with the tag in smartswitch-image.tag" .Values.image | quote }}
 imagePullPolicy: {{ .Values.imagePullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
