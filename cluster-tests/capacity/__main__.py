@@ -9,9 +9,9 @@ import shutil
 import sys
 from pathlib import Path
 
-from ..soak.isolation import isolate
-from ..soak.machines import create_switch
-from ..web.presets.sandbox import Sandbox
+from ..rig.isolation import isolate
+from ..rig.machines import create_switch
+from ..rig.sandbox import Sandbox
 from . import summary
 from .replay import measure
 from .server import start_origin

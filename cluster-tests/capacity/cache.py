@@ -3,8 +3,8 @@
 import abc
 import contextlib
 
-from ..soak.machines import Machine
-from ..soak.origins import MIB
+from ..rig.machines import Machine
+from ..rig.origins import MIB
 
 RACKS = 4
 MEMORY_BYTES = 64 * MIB

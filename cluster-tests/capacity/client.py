@@ -4,10 +4,10 @@ import ctypes
 import http.client
 from contextlib import closing
 
-from ..expectations import expect
-from ..soak.nodes import FILES_PORT
-from ..soak.origins import is_content
-from ..web.presets.sandbox import TIMEOUT_S
+from ..rig.expectations import expect
+from ..rig.nodes import FILES_PORT
+from ..rig.origins import is_content
+from ..rig.sandbox import TIMEOUT_S
 from .cache import Cache
 
 LIBC = ctypes.CDLL(None)

@@ -12,12 +12,12 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..expectations import expect
-from ..jobs import nginx
-from ..soak.machines import mount_tmpfs
-from ..soak.nodes import FILES_PORT
-from ..soak.origins import HOST, MIB
-from ..web.presets.sandbox import Sandbox, Shell, wait
+from ..rig import nginx
+from ..rig.expectations import expect
+from ..rig.machines import mount_tmpfs
+from ..rig.nodes import FILES_PORT
+from ..rig.origins import HOST, MIB
+from ..rig.sandbox import Sandbox, Shell, wait
 from . import traffic
 from .cache import MEMORY_BYTES, USABLE_DISK_BYTES, Cache
 

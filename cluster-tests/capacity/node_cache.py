@@ -4,10 +4,10 @@ import contextlib
 import json
 from pathlib import Path
 
-from ..expectations import expect
-from ..soak.nodes import BaseNode
-from ..soak.origins import HOST, MIB
-from ..web.presets.sandbox import TIMEOUT_S
+from ..rig.expectations import expect
+from ..rig.nodes import BaseNode
+from ..rig.origins import HOST, MIB
+from ..rig.sandbox import TIMEOUT_S
 from .cache import MEMORY_BYTES, RACKS, RAW_DISK_BYTES, Cache
 
 # The threads that write new and rescued chunks. The counter of the whole process would include writes to sockets.

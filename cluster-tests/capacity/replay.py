@@ -4,8 +4,8 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from ..soak.origins import MIB
-from ..web.presets.sandbox import wait
+from ..rig.origins import MIB
+from ..rig.sandbox import wait
 from . import belady, traffic
 from .cache import MEMORY_BYTES, RACKS, RAW_DISK_BYTES, Cache
 from .client import download

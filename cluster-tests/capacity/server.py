@@ -3,7 +3,7 @@
 import multiprocessing
 import socketserver
 
-from ..soak import origins
+from ..rig import origins
 
 
 class Server(socketserver.ThreadingTCPServer):

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from ..soak.machines import mount_tmpfs, run
-from ..web.presets.sandbox import Sandbox, wait
+from ..rig.machines import mount_tmpfs, run
+from ..rig.sandbox import Sandbox, wait
 from .cache import RACKS, Cache
 from .nginx_cache import NginxCache
 from .node_cache import NodeCache

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple
 
-from ..soak.origins import MIB
+from ..rig.origins import MIB
 from .cache import RACKS, USABLE_DISK_BYTES
 
 FILE_BYTES = 4 * MIB

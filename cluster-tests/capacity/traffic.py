@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from ..soak.machines import Machine
+from ..rig.machines import Machine
 
 
 def sent_by_origin() -> int:

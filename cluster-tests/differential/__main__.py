@@ -15,7 +15,7 @@ import traceback
 from http.client import HTTPException
 from pathlib import Path
 
-from ..soak.isolation import isolate
+from ..rig.isolation import isolate
 from .files import Catalog
 from .fleet import CacheNode, start_fleet
 from .history import History

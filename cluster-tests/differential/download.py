@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from ..soak.origins import is_content
+from ..rig.origins import is_content
 from .clock import Period, now
 from .direct import Response, direct_response, validator
 from .files import File, Version

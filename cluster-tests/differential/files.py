@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from email.utils import formatdate
 from enum import StrEnum
 
-from ..soak.origins import MIB, SLICE, content
+from ..rig.origins import MIB, SLICE, content
 from .clock import Period, now
 from .settings import MAX_AGE_S, Fault, Origin, Settings
 from .tokens import ANONYMOUS

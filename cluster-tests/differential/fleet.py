@@ -4,10 +4,10 @@ import json
 import subprocess
 from pathlib import Path
 
-from ..soak.machines import create_switch, mount_tmpfs, run
-from ..soak.nodes import BaseNode, Successor
-from ..soak.origins import HOST
-from ..soak.status import NOTICE_S, wait_until
+from ..rig.machines import create_switch, mount_tmpfs, run
+from ..rig.nodes import BaseNode, Successor
+from ..rig.origins import HOST
+from ..rig.status import NOTICE_S, wait_until
 from .settings import REMEMBER_S, Origin
 
 # The number of cache directories of each node. Node 4 caches only in memory, and so owns no slice of the disk pool.

@@ -4,7 +4,7 @@ import asyncio
 import itertools
 import signal
 
-from ..soak.status import wait_until
+from ..rig.status import wait_until
 from .clock import now
 from .fleet import CacheNode
 from .history import History, NodeEvent

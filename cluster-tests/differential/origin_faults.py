@@ -4,7 +4,7 @@ import math
 import random
 import sys
 
-from ..soak.origins import MIB
+from ..rig.origins import MIB
 from .clock import now
 from .direct import parse_range
 from .files import File

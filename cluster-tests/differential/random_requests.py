@@ -2,7 +2,7 @@
 
 import random
 
-from ..soak.origins import MIB, SLICE
+from ..rig.origins import MIB, SLICE
 from .clock import now
 from .download import Request
 from .files import Access, File

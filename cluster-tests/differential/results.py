@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict
 from pathlib import Path
 
-from ..soak.origins import MIB
+from ..rig.origins import MIB
 from .clock import now, timestamp
 from .download import Download
 from .history import History

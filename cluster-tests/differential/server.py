@@ -9,7 +9,7 @@ from email.utils import formatdate
 
 import h11
 
-from ..soak.origins import HOST, content
+from ..rig.origins import HOST, content
 from .clock import now
 from .direct import Response, direct_response, validator
 from .files import Catalog, File

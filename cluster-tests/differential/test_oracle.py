@@ -3,7 +3,7 @@
 import unittest
 from unittest.mock import patch
 
-from ..soak.origins import content
+from ..rig.origins import content
 from . import download
 from .clock import Period, now
 from .direct import direct_response

@@ -7,8 +7,8 @@ import random
 import socket
 from dataclasses import replace
 
-from ..soak.nodes import FILES_PORT
-from ..soak.origins import MIB
+from ..rig.nodes import FILES_PORT
+from ..rig.origins import MIB
 from .download import Download, Ending, Protocol, Request
 from .files import FIRST_LARGE_FILE, Catalog, File, random_length
 from .fleet import CacheNode

@@ -9,7 +9,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from ..soak.isolation import isolate
+from ..rig.isolation import isolate
 from . import table
 from .job import PROGRAMS, PYTHON_PACKAGES
 from .measure import measure_all

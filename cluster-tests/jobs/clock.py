@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..expectations import expect
-from ..web.presets.sandbox import TIMEOUT_S, Sandbox, Shell
+from ..rig.expectations import expect
+from ..rig.sandbox import TIMEOUT_S, Sandbox, Shell
 
 AHEAD_S = 2 * 3600
 

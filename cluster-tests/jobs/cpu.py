@@ -5,8 +5,8 @@ import ctypes
 import time
 from pathlib import Path
 
-from ..expectations import expect
-from ..web.presets.sandbox import Shell
+from ..rig.expectations import expect
+from ..rig.sandbox import Shell
 
 
 def cpu_seconds(server: Shell) -> float:

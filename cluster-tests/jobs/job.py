@@ -7,8 +7,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..expectations import expect
-from ..web.presets.sandbox import CACHE, Sandbox, Shell
+from ..rig.expectations import expect
+from ..rig.sandbox import CACHE, Sandbox, Shell
 
 MIB = 1 << 20
 # The modification time of all files. A recent `Last-Modified` would be a weak validator.

@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..web.presets.sandbox import Sandbox, Shell, wait
+from ..rig.sandbox import Sandbox, Shell, wait
 
 ROUND_TRIP_S = 0.1
 # The address of clients and caches.

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from ..expectations import Failure, expect
-from ..web.presets.nodes import SHARED_PORT
-from ..web.presets.sandbox import Sandbox, Shell
+from ..rig.expectations import Failure, expect
+from ..rig.sandbox import Sandbox, Shell
+from ..rig.web.nodes import SHARED_PORT
 from .clock import Clock, expect_ahead
 from .cpu import cpu_seconds
 from .job import Client, Job

@@ -2,8 +2,8 @@
 
 import contextlib
 
-from ..web.presets.sandbox import Sandbox
-from . import nginx
+from ..rig import nginx
+from ..rig.sandbox import Sandbox
 from .job import Host, Job, Site
 from .link import FAR_HTTP1, FAR_HTTP2, Link
 

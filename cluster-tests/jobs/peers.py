@@ -4,8 +4,8 @@ import contextlib
 import shutil
 from pathlib import Path
 
-from ..web.presets.nodes import SHARED_PORT, Node, connected
-from ..web.presets.sandbox import Sandbox
+from ..rig.sandbox import Sandbox
+from ..rig.web.nodes import SHARED_PORT, Node, connected
 from .job import Job
 
 # The keys of every `[[origin]]`. The table's caption names them.

@@ -3,8 +3,8 @@
 import contextlib
 import shutil
 
-from ..web.presets.sandbox import Sandbox, Shell
-from . import nginx
+from ..rig import nginx
+from ..rig.sandbox import Sandbox, Shell
 from .job import Host, Job
 
 # The key has no query, because the signature in a CDN's URL changes with each redirect.

@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from ..expectations import Failure
-from ..soak.isolation import isolate
+from ..rig.expectations import Failure
+from ..rig.isolation import isolate
 from . import cgroups, failures, lifecycle, managed
 from .cluster import Cluster
 from .commands import run

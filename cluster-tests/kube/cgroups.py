@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ..expectations import Failure
-from ..pci.waiting import eventually
+from ..rig.expectations import Failure
+from ..rig.waiting import eventually
 
 # The weight of four threads, one for each machine. By default the whole cluster would count as one thread, and starve beside a build.
 CPU_SHARES = 4096

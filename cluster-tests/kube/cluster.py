@@ -13,8 +13,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..expectations import expect
-from ..pci.waiting import eventually
+from ..rig.expectations import expect
+from ..rig.waiting import eventually
 from . import cgroups
 from .commands import TIMEOUT_S, run
 

@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from ..expectations import Failure, expect
+from ..rig.expectations import Failure, expect
 
 # Maximum time for a command, or for the cluster to reach a state. The machine may be busy.
 TIMEOUT_S = 300

@@ -10,7 +10,7 @@ import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..expectations import expect
+from ..rig.expectations import expect
 from .commands import run
 
 # The registry behind all names in files/nginx.conf.

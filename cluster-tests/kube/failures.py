@@ -1,7 +1,7 @@
 """Checks in which machines and pods fail. Nobody helps the release to recover."""
 
-from ..expectations import expect
-from ..pci.waiting import eventually
+from ..rig.expectations import expect
+from ..rig.waiting import eventually
 from . import workloads
 from .cluster import CONFIG_PATH
 from .commands import TIMEOUT_S, get, run

@@ -3,8 +3,8 @@
 import json
 from concurrent.futures import ThreadPoolExecutor
 
-from ..expectations import Failure, expect
-from ..pci.waiting import eventually
+from ..rig.expectations import Failure, expect
+from ..rig.waiting import eventually
 from . import workloads
 from .cluster import CONFIG_PATH, TWO_FOLDERS, Containerd
 from .commands import TIMEOUT_S, run

@@ -1,7 +1,7 @@
 """Checks with the settings and the timing of managed clusters."""
 
-from ..expectations import expect
-from ..pci.waiting import eventually
+from ..rig.expectations import expect
+from ..rig.waiting import eventually
 from . import workloads
 from .cluster import CONFIG_PATH, Machine
 from .commands import TIMEOUT_S, get, run

@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from ..expectations import expect
-from ..pci.waiting import eventually
+from ..rig.expectations import expect
+from ..rig.waiting import eventually
 from .cluster import Cluster, Machine
 from .commands import TIMEOUT_S, get, run
 from .content import Origins

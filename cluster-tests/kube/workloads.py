@@ -3,7 +3,7 @@
 import json
 from urllib.parse import urlsplit
 
-from ..expectations import Failure, expect
+from ..rig.expectations import Failure, expect
 from .cluster import Machine
 from .commands import TIMEOUT_S, get, run
 from .content import Sample

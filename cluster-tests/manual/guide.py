@@ -5,7 +5,7 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
-from .. import expectations
+from ..rig import expectations
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = 120

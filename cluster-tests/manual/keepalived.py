@@ -13,9 +13,9 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-from ..soak.isolation import isolate
-from ..soak.machines import Machine, create_switch, mount_tmpfs, run
-from ..soak.origins import HOST, MAX_LENGTH, MIB, Origins, content
+from ..rig.isolation import isolate
+from ..rig.machines import Machine, create_switch, mount_tmpfs, run
+from ..rig.origins import HOST, MAX_LENGTH, MIB, Origins, content
 from .guide import DEADLINE_S, ROOT, blocks, wait
 
 ADDRESS, PORT = "10.0.0.250", 9340

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
-from ..expectations import Failure
-from ..soak.isolation import isolate
+from ..rig.expectations import Failure
+from ..rig.isolation import isolate
 from . import access, af_xdp, bond, rack, service, switching, vlan, watchdog
 from .guest import IMAGE, Guest, Kernel
 

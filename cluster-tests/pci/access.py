@@ -1,6 +1,6 @@
 """The package gives the service access to its ports, and `smartswitch check` names what is missing."""
 
-from ..expectations import expect
+from ..rig.expectations import expect
 from . import rack, service
 from .guest import Guest
 from .hosts import host

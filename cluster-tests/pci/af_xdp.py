@@ -5,12 +5,12 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ..expectations import expect
+from ..rig.expectations import expect
+from ..rig.waiting import eventually
 from . import rack, service
 from .guest import Guest
 from .hosts import Host, host
 from .rack import VIRTIO
-from .waiting import eventually
 
 INTERFACE = "port"
 # A burst fits into each ring on its path, so that even a slow node has no reason to drop a frame.

@@ -2,12 +2,12 @@
 
 import json
 
-from ..expectations import expect
+from ..rig.expectations import expect
+from ..rig.waiting import eventually
 from . import service
 from .guest import Guest
 from .hosts import Host, host
 from .rack import MEMBERS, VIRTIO, Cable
-from .waiting import eventually
 
 # A fair hash leaves one of two members without a flow once in 2^31 runs.
 FLOWS = 32

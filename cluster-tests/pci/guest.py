@@ -9,7 +9,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from ..expectations import expect
+from ..rig.expectations import expect
 
 IMAGE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "smartswitch/pci-guest"
 # The block device from which the guest reads the attached file.

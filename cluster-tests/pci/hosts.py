@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from ..rig.waiting import TIMEOUT_S, eventually
 from .guest import Guest
-from .waiting import TIMEOUT_S, eventually
 
 # A file of this size needs many bursts of full segments.
 FILE_BYTES = 1 << 20

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from ..expectations import expect
+from ..rig.expectations import expect
 from .guest import ATTACHMENT, Guest
 from .hosts import Host
 

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ..expectations import expect
+from ..rig.expectations import expect
+from ..rig.waiting import eventually
 from . import service
 from .guest import Guest
 from .hosts import Host, host
 from .rack import MEMBERS, Cable
-from .waiting import eventually
 
 SECTIONS = """
 [content]

@@ -1,11 +1,11 @@
 """systemd's watchdog replaces a frozen node, and leaves a healthy one alone."""
 
-from ..expectations import expect
+from ..rig.expectations import expect
+from ..rig.waiting import eventually
 from . import service
 from .guest import Guest
 from .hosts import host
 from .rack import VIRTIO
-from .waiting import eventually
 
 WATCHDOG_S = 10
 # Maximum time until a frozen node is replaced. It is below the unit's TimeoutStopSec, so a signal without effect fails the check.

@@ -5,7 +5,7 @@ import random
 import shutil
 from collections import Counter
 
-from ..expectations import Failure, expect, wait
+from ..rig.expectations import Failure, expect, wait
 from .machines import SCRATCH, TOOLS, on, run, start
 
 COMMAND = TOOLS / "hadoop"

@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from ..expectations import expect
+from ..rig.expectations import expect
 from .machines import LAB, ROOT, SCRATCH, run
 
 FOLDER = SCRATCH / "racks"

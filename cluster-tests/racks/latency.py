@@ -17,7 +17,7 @@ from pathlib import Path
 
 from pymemcache import Client, HashClient
 
-from ..expectations import expect
+from ..rig.expectations import expect
 from . import inventory, memcached, network
 from .hadoop import Hadoop
 from .machines import inside, on

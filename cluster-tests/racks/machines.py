@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ..expectations import expect
+from ..rig.expectations import expect
 
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = ROOT / "ops/lab/bin"

@@ -7,7 +7,7 @@ from threading import Event
 
 from pymemcache import Client, MemcacheError
 
-from ..expectations import expect, wait
+from ..rig.expectations import expect, wait
 from .machines import inside, start
 from .network import CACHES, VIP
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from itertools import cycle
 from threading import Event
 
-from ..expectations import expect, wait
+from ..rig.expectations import expect, wait
 from .machines import inside
 from .network import COLLECTOR
 

@@ -8,7 +8,7 @@ import re
 import sys
 from pathlib import Path
 
-from ..expectations import expect, wait
+from ..rig.expectations import expect, wait
 from . import inventory, memcached, network
 from .hadoop import LOG_BYTES, Hadoop
 from .inventory import play

@@ -7,7 +7,7 @@ import json
 import sys
 from pathlib import Path
 
-from ..expectations import expect, wait
+from ..rig.expectations import expect, wait
 from . import inventory
 from .inventory import play
 from .machines import SCRATCH, on, processes, run

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from ..soak.isolation import isolate
+from ..rig.isolation import isolate
 from . import commands, directory, folders, hdfs, pools, records, refusal, web
 from .fleet import FAILURES, NEW, OLDEST_PEER, V0_4, Fleet, Member, Release
 from .upgrade import upgrade_under_load

@@ -9,10 +9,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from .. import expectations
-from ..soak.clients import WrongAnswer
-from ..soak.nodes import FILES_PORT, NUMBERS, Node, start_nodes
-from ..soak.origins import HOST, MIB
+from ..rig import expectations
+from ..rig.clients import WrongAnswer
+from ..rig.nodes import FILES_PORT, NUMBERS, Node, start_nodes
+from ..rig.origins import HOST, MIB
 from .server import URL, Server
 
 Version = tuple[int, ...]

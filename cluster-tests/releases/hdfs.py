@@ -7,8 +7,8 @@ import subprocess
 from pathlib import Path
 from random import randbytes
 
-from ..soak.machines import run
-from ..soak.origins import HOST
+from ..rig.machines import run
+from ..rig.origins import HOST
 from .fleet import LENGTH, Fleet, Member, wait
 
 JARS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "smartswitch/hadoop/jars"

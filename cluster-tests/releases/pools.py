@@ -3,8 +3,8 @@
 import socket
 from functools import partial
 
-from ..soak.nodes import POOL_PORT
-from ..soak.origins import HOST, MEMCACHED_PORTS
+from ..rig.nodes import POOL_PORT
+from ..rig.origins import HOST, MEMCACHED_PORTS
 from .fleet import DEADLINE_S, Fleet, Member, wait
 
 # Each check uses several keys, because a key decides its server and its home node.

@@ -7,7 +7,7 @@ import threading
 from collections import Counter
 from dataclasses import dataclass, field
 
-from ..soak import origins
+from ..rig import origins
 
 PORT = 8080
 URL = f"http://{origins.HOST}:{PORT}"

@@ -6,8 +6,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import randbytes
 
-from ..soak.clients import Client, FolderFiles, Key, Keys, LargeFiles, SmallFiles, WebFiles
-from ..soak.report import Report
+from ..rig.clients import Client, FolderFiles, Key, Keys, LargeFiles, SmallFiles, WebFiles
+from ..rig.report import Report
 from .fleet import FAILURES, V0_4, Fleet, Member, wait
 from .server import File
 from .web import assert_sent_once

@@ -6,8 +6,8 @@ import threading
 from contextlib import ExitStack
 from random import randbytes
 
-from ..soak.nodes import FILES_PORT
-from ..soak.origins import MIB
+from ..rig.nodes import FILES_PORT
+from ..rig.origins import MIB
 from .fleet import LENGTH, Fleet, Member
 from .server import URL, File
 

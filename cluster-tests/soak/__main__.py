@@ -16,15 +16,15 @@ from collections.abc import Callable
 from http.client import HTTPException
 from pathlib import Path
 
-from ..expectations import wait
-from .clients import HANG_S, Client, start_clients
+from ..rig.clients import HANG_S, Client, start_clients
+from ..rig.expectations import wait
+from ..rig.isolation import isolate
+from ..rig.nodes import Node, start_nodes
+from ..rig.origins import Origins
+from ..rig.report import Report
+from ..rig.status import wait_healthy
 from .faults import FAULTS, Scene
-from .isolation import isolate
-from .nodes import Node, start_nodes
 from .operations import departure, restore, upgrade
-from .origins import Origins
-from .report import Report
-from .status import wait_healthy
 
 Step = Callable[[Scene], None]
 STEPS = [upgrade, departure, *FAULTS, restore]

@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from .machines import Drive, run
-from .nodes import Node
-from .origins import HOST, MIB, Origins
-from .status import wait_named
+from ..rig.machines import Drive, run
+from ..rig.nodes import Node
+from ..rig.origins import HOST, MIB, Origins
+from ..rig.status import wait_named
 
 # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH, from linux/ext4.h.
 SHUTDOWN, WITHOUT_FLUSH = 0x8004587D, struct.pack("I", 2)

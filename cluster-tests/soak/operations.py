@@ -7,12 +7,12 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
-from .clients import HANG_S
+from ..rig.clients import HANG_S
+from ..rig.machines import run
+from ..rig.nodes import FILES_PORT, STOP_S, Node
+from ..rig.origins import MAX_LENGTH, MIB, content
+from ..rig.status import members, wait_named, wait_until
 from .faults import Scene
-from .machines import run
-from .nodes import FILES_PORT, STOP_S, Node
-from .origins import MAX_LENGTH, MIB, content
-from .status import members, wait_named, wait_until
 
 
 def upgrade(scene: Scene) -> None:

@@ -79,7 +79,7 @@ pub fn java(namespace: Option<&str>, class: &str, arguments: &[&str]) -> Result<
     Ok(command)
 }
 
-/// Runs a client in Python, Go or JavaScript: one of the files in `cluster-tests/kafka/clients`. Returns what it prints.
+/// Runs a client in Python, Go or JavaScript: one of the files in `cluster-tests/clients/kafka/programs`. Returns what it prints.
 ///
 /// # Errors
 /// [`RackError::Command`] if it fails.
@@ -93,7 +93,7 @@ pub fn client(file: &str, arguments: &[&str], input: &str) -> Result<String, Rac
 /// [`RackError::Missing`] if its language is not installed.
 pub fn client_in(namespace: Option<&str>, file: &str) -> Result<Command, RackError> {
     let clients = cache().join("kafka-clients");
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("kafka/clients").join(file);
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/kafka/programs").join(file);
     let mut command = match source.extension().and_then(|extension| extension.to_str()) {
         Some("py") => command(namespace, "python3")?,
         Some("js") => command(namespace, "node")?,

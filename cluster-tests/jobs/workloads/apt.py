@@ -1,8 +1,8 @@
 """`apt-get update` and the download of packages from Debian's archive, over plain HTTP with pipelining."""
 
-from ...web.presets.samples import sha256
+from ...rig.nginx import header, location
+from ...rig.web.samples import sha256
 from ..job import Client, Host, Job, Site, payloads
-from ..nginx import header, location
 
 ARCHIVE = Host("deb.debian.org", scheme="http", has_http2=False)
 COUNT, SIZE_KB = 30, 100

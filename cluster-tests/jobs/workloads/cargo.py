@@ -3,11 +3,11 @@
 import subprocess
 from pathlib import Path
 
-from ...web.presets.hosts.archives import tar_gz
-from ...web.presets.messages import to_json
-from ...web.presets.samples import sha256
+from ...rig.nginx import header, location
+from ...rig.web.hosts.archives import tar_gz
+from ...rig.web.messages import to_json
+from ...rig.web.samples import sha256
 from ..job import Client, Host, Job, Site, payloads
-from ..nginx import header, location
 
 INDEX, FILES = Host("index.crates.io", has_links=True, needs_http2=True), Host("static.crates.io", needs_http2=True)
 COUNT, SIZE_KB = 60, 40

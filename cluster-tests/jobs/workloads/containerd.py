@@ -2,12 +2,12 @@
 
 from urllib.parse import urlsplit
 
-from ...web.presets.clients.images import containerd_daemon
-from ...web.presets.hosts.registries import OCI
-from ...web.presets.messages import to_json
-from ...web.presets.samples import sha256
+from ...rig.nginx import etag, header, location
+from ...rig.web.clients.images import containerd_daemon
+from ...rig.web.hosts.registries import OCI
+from ...rig.web.messages import to_json
+from ...rig.web.samples import sha256
 from ..job import MIB, Client, Host, Job, Site, noise
-from ..nginx import etag, header, location
 
 REGISTRY = Host("registry-1.docker.io", immutable_paths="/sha256:")
 TOKENS, CDN = Host("auth.docker.io"), Host("production.cloudflare.docker.com")

@@ -1,7 +1,7 @@
 """curl downloads one large file from a CDN."""
 
+from ...rig.nginx import header
 from ..job import MIB, Client, Host, Job, Site, noise
-from ..nginx import header
 
 CDN = Host("downloads.example")
 SIZE_MIB = 256

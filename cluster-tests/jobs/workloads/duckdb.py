@@ -2,7 +2,7 @@
 
 import shlex
 
-from ...expectations import expect
+from ...rig.expectations import expect
 from ..job import PYTHON_PACKAGES, Client, Host, Job, Site
 
 BUCKET = Host("bucket.example", has_http2=False, immutable_paths="^/", is_sliced=True)

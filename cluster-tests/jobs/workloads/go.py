@@ -3,11 +3,11 @@
 import base64
 import hashlib
 
-from ...web.presets.hosts.archives import zipped
-from ...web.presets.messages import to_json
-from ...web.presets.samples import sha256
+from ...rig.nginx import header
+from ...rig.web.hosts.archives import zipped
+from ...rig.web.messages import to_json
+from ...rig.web.samples import sha256
 from ..job import Client, Host, Job, Site, payloads
-from ..nginx import header
 
 PROXY = Host("go-modules.example")
 COUNT = 15

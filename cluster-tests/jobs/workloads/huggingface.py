@@ -1,11 +1,11 @@
 """`snapshot_download` of a public model. Small files redirect within the hub, and weights to signed URLs of a CDN."""
 
-from ...web.presets.clients import PYTHON_CLIENTS
-from ...web.presets.hosts.hub import COMMIT, git_id
-from ...web.presets.messages import to_json
-from ...web.presets.samples import sha256
+from ...rig.nginx import etag, header, location
+from ...rig.web.clients import PYTHON_CLIENTS
+from ...rig.web.hosts.hub import COMMIT, git_id
+from ...rig.web.messages import to_json
+from ...rig.web.samples import sha256
 from ..job import MIB, Client, Host, Job, Site, noise
-from ..nginx import etag, header, location
 
 HUB, CDN = Host("huggingface.co", immutable_paths="/[0-9a-f]{40}"), Host("us.aws.cdn.hf.co", immutable_paths="^/")
 MODEL = "team/model"

@@ -4,10 +4,10 @@ import base64
 import hashlib
 import json
 
-from ...web.presets.hosts.archives import tar_gz
-from ...web.presets.messages import to_json
+from ...rig.nginx import header, location
+from ...rig.web.hosts.archives import tar_gz
+from ...rig.web.messages import to_json
 from ..job import Client, Host, Job, Site, payloads
-from ..nginx import header, location
 
 # npm itself points the links of this host at its configured registry.
 REGISTRY = Host("registry.npmjs.org")

@@ -3,10 +3,10 @@
 import base64
 import gzip
 
-from ...expectations import expect
-from ...web.presets.messages import to_json
+from ...rig.expectations import expect
+from ...rig.nginx import header
+from ...rig.web.messages import to_json
 from ..job import Client, Host, Job, Site, noise
-from ..nginx import header
 
 SIZE_MB = 10
 

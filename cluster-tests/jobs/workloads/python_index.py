@@ -1,10 +1,10 @@
 """An index like PyPI, for pip and uv. A second host has the wheels, and their metadata as separate files (PEP 658)."""
 
-from ...web.presets.hosts.archives import wheel_metadata, zipped
-from ...web.presets.messages import to_json
-from ...web.presets.samples import sha256
+from ...rig.nginx import header
+from ...rig.web.hosts.archives import wheel_metadata, zipped
+from ...rig.web.messages import to_json
+from ...rig.web.samples import sha256
 from ..job import Host, Job, Site, payloads
-from ..nginx import header
 
 
 class InstallWheels(Job):

@@ -160,7 +160,7 @@ impl Hadoop {
         self.python(configuration, &["-c", program, path])
     }
 
-    /// Runs Python with the clients in `hadoop/requirements.txt`, and returns what it prints.
+    /// Runs Python with the clients in `clients/hadoop/requirements.txt`, and returns what it prints.
     pub fn python(&self, configuration: &str, arguments: &[&str]) -> Vec<u8> {
         let mut command = Command::new(find_program("python3").unwrap());
         command.args(arguments).env("no_proxy", "*").env("PYTHONPATH", cache().join("hadoop/python"));
@@ -223,7 +223,7 @@ impl Hadoop {
         namespace: Option<&str>,
         at: SocketAddr,
     ) -> Shell {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("hadoop/Shell.java");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/hadoop/Shell.java");
         let (address, port) = (at.ip().to_string(), at.port().to_string());
         self.start(name, configuration, namespace, &[source.to_str().unwrap(), &address, &port]);
         let stream = wait::until("the shell", PATIENCE, || TcpStream::connect(at).ok()).unwrap();
@@ -262,7 +262,7 @@ impl Shell {
         self.stream.get_ref().set_read_timeout(Some(timeout)).unwrap();
     }
 
-    /// Runs a command of `hdfs dfs`, such as `-ls /`, or of `hadoop/Shell.java`, and returns its output.
+    /// Runs a command of `hdfs dfs`, such as `-ls /`, or of `clients/hadoop/Shell.java`, and returns its output.
     pub fn run(&mut self, command: &str) -> String {
         let (code, output) = self.attempt(command);
         assert_eq!(code, 0, "{command}: {output}");

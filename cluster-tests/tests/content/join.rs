@@ -221,7 +221,7 @@ fn long_the_commands_of_the_tutorial_work_as_they_are_written() {
          docker-registry serve registry.yml > registry.log 2>&1 &
          python3 '",
         env!("CARGO_MANIFEST_DIR"),
-        "/web/image.py' app"
+        "/clients/web/image.py' app"
     ));
     let push = "skopeo --insecure-policy copy --dest-tls-verify=false oci:app:1 docker://registry.example:5000/team/app:1";
     registry.wait_for(push, |_| true);

@@ -70,7 +70,7 @@ fn long_spark_reads_from_the_node() {
     site.hadoop.flags[0] = "-Xmx512m".to_owned();
     // Spark asks for the address of the machine's name, which this network does not know.
     site.hadoop.environment.push(("SPARK_LOCAL_IP", "127.0.0.1".to_owned()));
-    site.hadoop.compile("spark/Words.java");
+    site.hadoop.compile("clients/spark/Words.java");
     let results = ["client", "direct"].map(|configuration| {
         let served = site.count("served_bytes");
         let words =
@@ -85,7 +85,7 @@ fn long_spark_reads_from_the_node() {
     assert_eq!(counts, ["(be,800000)\n(not,400000)\n(or,400000)\n(to,800000)\n"; 2]);
 
     // An executor works on without the node, and comes back to it.
-    site.hadoop.compile("spark/Rereads.java");
+    site.hadoop.compile("clients/spark/Rereads.java");
     site.hadoop.start("executor", "returning", None, &["Rereads", "/text"]);
     site.wait_served(|| {});
     site.kill_node();

@@ -29,7 +29,7 @@ fn content(seed: u64) -> Vec<u8> {
 
 /// Runs Python's clients of WebHDFS at the node.
 fn check_web(site: &Site) {
-    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/hadoop/web.py");
+    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/hadoop/web.py");
     site.hadoop.python("client", &[program, &BRIDGE.to_string()]);
 }
 

@@ -29,7 +29,7 @@ fn long_webhdfs_keeps_the_contract_of_a_file_system() {
     assert!(status.contains("reads over WebHDFS that a DataNode served"), "{status}");
 
     site.hadoop.release = "hadoop-contract";
-    site.hadoop.compile("hadoop-contract/Contract.java");
+    site.hadoop.compile("clients/hadoop-contract/Contract.java");
     let [direct, bridged] =
         [namenode, node].map(|url| site.hadoop.run("contract", "keys", &["Contract", &url]));
     let differences: Vec<_> =

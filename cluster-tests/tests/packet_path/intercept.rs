@@ -312,7 +312,7 @@ fn memcached(switching: Switching) {
         [&first, &second].iter().for_each(|server| wait_state(&racks.admin(rack), server, "intercepted"));
     }
     let (client, admin) = (racks.host(2, 1), racks.admin(2));
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python/spread.py");
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/memcached/python/spread.py");
     let spread =
         |host: &Host, action| host.exec("/usr/bin/python3", &[script, action, &first, &second]).unwrap();
     let hits = || admin.metrics().unwrap().sum("hits");

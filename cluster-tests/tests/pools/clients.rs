@@ -1,4 +1,4 @@
-//! Clients that people use, unchanged: the scripts of `clients`, against memcached itself, the node's embedded store, and
+//! Clients that people use, unchanged: the scripts of `clients/memcached`, against memcached itself, the node's embedded store, and
 //! a pool of two servers behind the node.
 
 use std::path::Path;
@@ -158,13 +158,13 @@ fn embedded(directory: &Path) -> Result<Service, RackError> {
 }
 
 impl Language {
-    /// Runs a script below `clients` with these environment variables. It has to end well.
+    /// Runs a script below `clients/memcached` with these environment variables. It has to end well.
     pub(crate) fn run(&self, script: &str, variables: &[(&str, &str)], directory: &Path) {
         let mut command = Command::new(find_program(self.command[0]).unwrap());
         // Cargo runs tests where their package is.
         command
             .args(&self.command[1..])
-            .arg(Path::new("clients").join(script))
+            .arg(Path::new("clients/memcached").join(script))
             .envs(variables.iter().copied());
         let mut process = Process::start("client", directory, &mut command).unwrap();
         let (status, log) = (process.wait_end(DEADLINE).unwrap(), process.log_tail());

@@ -1,6 +1,6 @@
 """Takes each preset of `smartswitch run --mirror` and its real client through the same life. Needs root.
 
-rows.py is the table, and life.py has the stages. hosts/ has the mocks of the public hosts, and clients/ runs the clients.
+rows.py is the table, and life.py has the stages. rig/web/hosts has the mocks of the public hosts, and rig/web/clients runs the clients.
 """
 
 import argparse
@@ -9,9 +9,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from . import sandbox
-from .hosts import HOSTS, OPEN_TO_CLIENTS
-from .internet import Internet
+from ...rig import sandbox
+from ...rig.web.hosts import HOSTS, OPEN_TO_CLIENTS
+from ...rig.web.internet import Internet
 from .life import Life
 from .report import Report
 from .rows import ROWS

@@ -8,15 +8,15 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from ...expectations import Failure, expect
-from .clients import Machine
-from .hosts.files import FILLER_MIB
-from .internet import Internet
-from .nodes import CAPACITY_MIB, MEMORY_MIB, Mirror, Node, peers_like
+from ...rig.expectations import Failure, expect
+from ...rig.sandbox import CommandFailed, Sandbox
+from ...rig.web.clients import Machine
+from ...rig.web.hosts.files import FILLER_MIB
+from ...rig.web.internet import Internet
+from ...rig.web.nodes import CAPACITY_MIB, MEMORY_MIB, Mirror, Node, peers_like
+from ...rig.web.samples import PAYLOAD_BYTES, sample_for
 from .report import Report
 from .rows import ROWS, Row
-from .samples import PAYLOAD_BYTES, sample_for
-from .sandbox import CommandFailed, Sandbox
 
 # The bytes that an origin may send for a sample that is not cached.
 ONE_COPY = range(PAYLOAD_BYTES, PAYLOAD_BYTES * 105 // 100)

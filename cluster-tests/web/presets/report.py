@@ -3,8 +3,8 @@
 import textwrap
 from collections import defaultdict
 
-from ...expectations import Failure
-from .internet import Exchange
+from ...rig.expectations import Failure
+from ...rig.web.internet import Exchange
 
 # Maximum number of lines that a failure shows of the client's output, and of the origin's requests.
 MAX_LINES = 8

@@ -1,14 +1,14 @@
-"""The table. A new preset needs a row here, a mock in hosts/, and a function in clients/."""
+"""The table. A new preset needs a row here, a mock in rig/web/hosts, and a function in rig/web/clients."""
 
 from dataclasses import dataclass, field
 
-from .clients import Client, files, images, models, packages
-from .clients.models import HuggingfaceHub
-from .hosts.files import ACCESS_KEY
-from .hosts.hub import TOKEN
-from .hosts.registries import LOGIN
-from .nodes import Mirror
-from .samples import sample_for
+from ...rig.web.clients import Client, files, images, models, packages
+from ...rig.web.clients.models import HuggingfaceHub
+from ...rig.web.hosts.files import ACCESS_KEY
+from ...rig.web.hosts.hub import TOKEN
+from ...rig.web.hosts.registries import LOGIN
+from ...rig.web.nodes import Mirror
+from ...rig.web.samples import sample_for
 
 
 @dataclass

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records where client libraries put keys: `python3 record_clients.py`, in this directory.
 
-Needs `memcached`, the Debian packages that `cluster-tests/clients/README.md` lists, and the ports below free on the loopback. xmemcached
+Needs `memcached`, the Debian packages that `cluster-tests/clients/memcached/README.md` lists, and the ports below free on the loopback. xmemcached
 comes from Maven. Each library stores every key of keys.txt, and then each server is asked which of them it has. Writes one file for
 each setting.
 """
@@ -12,7 +12,7 @@ import subprocess
 import tempfile
 import time
 
-CLIENTS = "../../../cluster-tests/clients/"
+CLIENTS = "../../../cluster-tests/clients/memcached/"
 PHP = ["/usr/bin/php", CLIENTS + "php/placement.php"]
 PYTHON = ["/usr/bin/python3", CLIENTS + "python/placement.py"]
 RUBY = ["/usr/bin/ruby", CLIENTS + "ruby/placement.rb"]

@@ -67,7 +67,7 @@ pub(crate) fn get(url: &str, headers: Headers) -> Received {
     send("GET", url, headers, b"")
 }
 
-/// A user's shell in an empty home folder. `$PROGRAMS` is the folder `cluster-tests/web`.
+/// A user's shell in an empty home folder. `$PROGRAMS` is the folder `cluster-tests/clients/web`.
 pub(crate) struct Shell {
     pub(crate) home: PathBuf,
 }
@@ -112,7 +112,7 @@ impl Shell {
             }
         }
         command.current_dir(&self.home).env("HOME", &self.home).env("PYTHONPATH", cache().join("web/python"));
-        command.env("PROGRAMS", concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-tests/web"));
+        command.env("PROGRAMS", concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-tests/clients/web"));
         command
     }
 

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
+from ...sandbox import CACHE
 from ..hosts.hub import COMMIT, WEIGHTS, files, small_file_location
-from ..sandbox import CACHE
 from . import PYTHON_CLIENTS, Machine
 
 JAVASCRIPT = """

@@ -4,10 +4,10 @@ import contextlib
 import json
 import re
 
-from ....expectations import expect
+from ...expectations import expect
+from ...sandbox import Shell
 from ..hosts.registries import has_operator_token
 from ..samples import payload, sha256
-from ..sandbox import Shell
 from . import Machine
 
 UNUSED_PLUGINS = ["grpc.v1.cri", "internal.v1.opt", "snapshotter.v1.aufs", "snapshotter.v1.overlayfs"]

@@ -3,7 +3,7 @@
 import re
 from dataclasses import dataclass
 
-from ...expectations import Failure
+from ..expectations import Failure
 
 
 @dataclass

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from ..expectations import Failure, wait
+from .expectations import Failure, wait
 
 # Maximum time for a condition to become true. The emulated CPU is slow, and the machine may be busy.
 TIMEOUT_S = 90

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from ....expectations import expect
+from ...expectations import expect
+from ...sandbox import CACHE, Sandbox, Shell
 from ..samples import payload
-from ..sandbox import CACHE, Sandbox, Shell
 from ..settings import Settings
 
 # The line of a script that lets Python find the clients that `ops/setup` has installed.

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from ... import expectations
-from ...expectations import Failure, expect
+from . import expectations
+from .expectations import Failure, expect
 
 # The address of all hosts for a node. Clients get another one, so a mock knows who is asking.
 FOR_NODES = "127.0.0.2"

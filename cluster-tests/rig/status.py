@@ -5,7 +5,7 @@ import subprocess
 from functools import partial
 from typing import Any
 
-from ..expectations import wait
+from .expectations import wait
 from .nodes import Node
 
 # Maximum time until the status shows a change. A lost directory takes about half a minute.

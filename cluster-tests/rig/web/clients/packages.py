@@ -3,10 +3,10 @@
 import subprocess
 from pathlib import Path
 
-from ....expectations import expect
+from ...expectations import expect
+from ...sandbox import CACHE
 from ..hosts import checksums
 from ..hosts.archives import jar
-from ..sandbox import CACHE
 from . import Machine
 
 # The line of a script that puts helm, conda, micromamba and pixi into the PATH.

@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from ..sandbox import FOR_CLIENTS, Sandbox
 from .messages import Host, Request, Response, negotiate
-from .sandbox import FOR_CLIENTS, Sandbox
 
 
 @dataclass

@@ -8,9 +8,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import SplitResult, urlsplit
 
-from ...expectations import expect
+from ..expectations import expect
+from ..sandbox import TIMEOUT_S, Sandbox, Shell, wait
 from . import settings
-from .sandbox import TIMEOUT_S, Sandbox, Shell, wait
 
 SHARED_PORT = 9340
 ADMIN_PORT = 9000

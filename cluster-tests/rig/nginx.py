@@ -2,7 +2,7 @@
 
 import contextlib
 
-from ..web.presets.sandbox import Sandbox, Shell
+from .sandbox import Sandbox, Shell
 
 
 def running(sandbox: Sandbox, shell: Shell, directives: str, prefix: str = "") -> contextlib.AbstractContextManager[None]:
