@@ -30,8 +30,13 @@ CORES_ARE_LIGHT := ! cargo tree --prefix none $(CORES:%=-p %) | grep -E '^(raft-
 RELEASE := $(CARGO_TARGET_DIR)/release
 # Builds the node, and the program of cluster-tests that has the name of the target.
 PROGRAMS = $(BUILD_RELEASE) -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
-# Builds only that program, without optimization, for a node that is already built. It chooses the features of `BUILD`.
-BUILD_FAST_DRIVER = ops/cargo build --profile fast --workspace --features cluster-tests/bench --bin $@ --test example
+# With SMARTSWITCH_BIN, a benchmark builds only that program, its driver, in this profile. In `fast` it chooses the features of `BUILD`.
+DRIVER = fast
+DRIVER_PACKAGES = $(if $(filter fast,$(DRIVER)),--workspace --test example,-p cluster-tests)
+BUILD_DRIVER = ops/cargo build --profile $(DRIVER) $(DRIVER_PACKAGES) --features cluster-tests/bench --bin $@
+BUILD_BENCH = $(if $(SMARTSWITCH_BIN),$(BUILD_DRIVER),$(PROGRAMS))
+BENCH_FOLDER = $(if $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/$(DRIVER),$(RELEASE))
+BENCH = $(BENCH_FOLDER)/$@ $(if $(JSON),--json $(JSON)) $(ARGS)
 # `ops/setup soak` installs h11 and h2 for the differential test.
 DIFFERENTIAL := env PYTHONPATH=$(CACHE)/differential/python python3 -B -m cluster-tests.differential
 
@@ -124,7 +129,7 @@ test-debian-13: setup-test-debian-13 ## Build and test in a root of Debian 13, a
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	ops/debian-13/test $(or $(SMARTSWITCH_BIN),$(FAST))
 
-test-releases: setup-test ## Run this code beside the last two releases, and see it refuse the one before. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
+test-releases: setup-test ## Run this code beside the last two releases, and see it refuse 0.2.0. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	released=$$(ops/releases $(RELEASES)) && \
 	  python3 -B -m cluster-tests.releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(FAST)) $$released
@@ -163,48 +168,46 @@ fabric: setup-test ## Build three racks that share their files, with slow links 
 	$(RELEASE)/fabric
 
 bench-memswitch: setup-bench ## Capacity and latency beside testpmd, twemproxy and no middle box. ONLY=defaults for one section, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
-ifeq ($(SMARTSWITCH_BIN),)
-	$(PROGRAMS)
-	$(RELEASE)/bench-memswitch $(if $(JSON),--json $(JSON)) $(ONLY:%=--only %) $(ARGS)
-else
-	$(BUILD_FAST_DRIVER)
-	$(CARGO_TARGET_DIR)/fast/bench-memswitch $(if $(JSON),--json $(JSON)) $(ONLY:%=--only %) $(ARGS)
-endif
+	$(BUILD_BENCH)
+	$(BENCH) $(ONLY:%=--only %)
 
-bench-memcached: setup-bench ## Cost and latency of a middle box for clients over TCP, beside twemproxy. JSON=FILE for scripts; PART=zipf for one part.
-	$(PROGRAMS)
-	$(RELEASE)/bench-memcached $(if $(JSON),--json $(JSON)) $(if $(PART),--part $(PART))
+# These drivers generate the load, so an unoptimized one would be the bottleneck.
+bench-memcached bench-directory: DRIVER = release
 
-bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then beside etcd. JSON=FILE for scripts; NAMES=N for a larger one.
-	$(PROGRAMS) --features cluster-tests/etcd -p directory-simulation --bin simulate-directory
-	SEEDS=10000 $(RELEASE)/simulate-directory
-	$(RELEASE)/bench-directory $(if $(JSON),--json $(JSON)) $(if $(NAMES),--names $(NAMES))
+bench-memcached: setup-bench ## Cost and latency of a middle box for clients over TCP, beside twemproxy. PART=zipf for one part, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+	$(BUILD_BENCH)
+	$(BENCH) $(if $(PART),--part $(PART))
+
+bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then beside etcd. NAMES=N for a larger one, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+	$(BUILD_BENCH) --features cluster-tests/etcd -p directory-simulation --bin simulate-directory
+	SEEDS=10000 $(BENCH_FOLDER)/simulate-directory
+	$(BENCH) $(if $(NAMES),--names $(NAMES))
 
 bench-fabric: setup-bench ## Files beside nginx, the growth of costs, a crowd beside libtorrent, and pooled disks. ONLY=growth for one case, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
 	$(if $(SMARTSWITCH_BIN),,$(PROGRAMS))
 ifneq ($(ONLY),capacity)
-	$(if $(SMARTSWITCH_BIN),$(BUILD_FAST_DRIVER))
-	$(if $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/fast,$(RELEASE))/bench-fabric $(if $(JSON),--json $(JSON)) $(patsubst %,--only %,$(filter-out capacity,$(ONLY))) $(ARGS)
+	$(if $(SMARTSWITCH_BIN),$(BUILD_DRIVER))
+	$(BENCH) $(patsubst %,--only %,$(filter-out capacity,$(ONLY)))
 endif
 ifneq ($(filter capacity,$(or $(ONLY),capacity)),)
-	python3 -B -m cluster-tests.capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json)
+	python3 -B -m cluster-tests.capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json) $(filter --save,$(ARGS))
 endif
 
-bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3, JSON=FILE; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
+bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
-	python3 -B -m cluster-tests.jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON))
+	python3 -B -m cluster-tests.jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
 
-bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. ONLY_JOB=1 for the job alone, JSON=FILE for scripts.
-	$(PROGRAMS)
-	$(RELEASE)/bench-hdfs $(if $(ONLY_JOB),--only-job) $(if $(JSON),--json $(JSON))
+bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. ONLY_JOB=1 for the job alone, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+	$(BUILD_BENCH)
+	$(BENCH) $(if $(ONLY_JOB),--only-job)
 
-bench-racks: setup-racks ## The latency of memcached in the racks of `lab`, with and without a Hadoop job, beside a Linux bridge. SMARTSWITCH_BIN=FILE builds nothing. Needs root.
+bench-racks: setup-racks ## The latency of memcached in the racks of `lab`, with and without a Hadoop job, beside a Linux bridge. ARGS=--save; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
-	ops/lab/hosts 3 /usr/bin/python3 -B -m cluster-tests.racks.latency $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
+	ops/lab/hosts 3 /usr/bin/python3 -B -m cluster-tests.racks.latency $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ARGS)
 
-bench-stream: setup-bench ## Kafka through nodes beside direct access, and the bytes between racks. JSON=FILE for scripts.
-	$(PROGRAMS)
-	$(RELEASE)/bench-stream $(if $(JSON),--json $(JSON))
+bench-stream: setup-bench ## Kafka through nodes beside direct access, and the bytes between racks. JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+	$(BUILD_BENCH)
+	$(BENCH)
 
 .PHONY: metrics
 metrics: setup-test ## Write docs/metrics.md anew, from what the binary exports. Needs root.

@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 from ..rig.isolation import isolate
+from ..rig.results import ResultFile, add_save_option
 from . import table
 from .job import PROGRAMS, PYTHON_PACKAGES
 from .measure import measure_all
@@ -25,6 +26,7 @@ def main() -> int:
     parser.add_argument("--only", action="append", choices=sorted({job.name for job in JOBS}), help="run this job; may be repeated")
     parser.add_argument("--json", type=Path, metavar="FILE", help="save each measurement")
     parser.add_argument("--runs", type=int, default=3, metavar="N", help="print the medians of N runs (default: 3)")
+    add_save_option(parser)
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.runs < 1:
@@ -38,6 +40,7 @@ def main() -> int:
     if not options.folder:
         return isolate("jobs", RUN_TIMEOUT_S * options.runs)
 
+    file = ResultFile("jobs", parser.prog, options.binary)
     jobs = [job for job in JOBS if not options.only or job.name in options.only]
     results: list[table.Result] = []
     try:
@@ -48,7 +51,9 @@ def main() -> int:
         print(table.markdown(results, options.runs))
         if options.json:
             options.json.write_text(table.as_json(results))
-    return int(any(result.seconds is None for result in results))
+    failed = any(result.seconds is None for result in results)
+    file.write(table.markdown(results, options.runs), save=options.save and not failed)
+    return int(failed)
 
 
 sys.exit(main())

@@ -6,9 +6,9 @@ First the rack's switch is a Linux bridge, no node runs, and the client shards i
 the same hosts, and the client uses the virtual address. The client sends one get at a time, and pauses between two.
 """
 
+import argparse
 import os
 import statistics
-import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -18,10 +18,14 @@ from pathlib import Path
 from pymemcache import Client, HashClient
 
 from ..rig.expectations import expect
+from ..rig.results import ResultFile, add_save_option
 from . import inventory, memcached, network
 from .hadoop import Hadoop
 from .machines import inside, on
 
+PROGRAM = "ops/lab/hosts 3 /usr/bin/python3 -m cluster-tests.racks.latency"
+HEAD = """| switch | round | beside | median, µs | p99, µs | gets | load |
+| --- | ---: | --- | ---: | ---: | ---: | ---: |"""
 ROUNDS = 3
 IDLE_S = 10
 PAUSE_S = 0.001
@@ -46,7 +50,9 @@ def latencies_us(client: Client | HashClient, activity: Callable[[], None]) -> l
     return samples
 
 
-def measure(switch: str, client: Client | HashClient, hadoop: Hadoop) -> None:
+def measure(switch: str, client: Client | HashClient, hadoop: Hadoop) -> list[str]:
+    """Prints and returns the table's rows for one switch."""
+    rows = []
     activities = {"no job": lambda: time.sleep(IDLE_S), "job": lambda: hadoop.run_job(1)}
     with inside("client1"):
         for key in KEYS:
@@ -54,22 +60,32 @@ def measure(switch: str, client: Client | HashClient, hadoop: Hadoop) -> None:
         for number in range(1, ROUNDS + 1):
             for name, activity in activities.items():
                 samples = latencies_us(client, activity)
-                figures = f"median {statistics.median(samples):5.0f} µs, p99 {statistics.quantiles(samples, n=100)[98]:6.0f} µs"
-                print(f"{switch:<12}  round {number}  {name:<6}  {figures}, {len(samples)} gets, load {os.getloadavg()[0]:.1f}", flush=True)
+                median = statistics.median(samples)
+                p99 = statistics.quantiles(samples, n=100)[98]
+                rows.append(f"| {switch} | {number} | {name} | {median:.0f} | {p99:.0f} | {len(samples)} | {os.getloadavg()[0]:.1f} |")
+                print(rows[-1], flush=True)
+    return rows
 
 
 def main() -> None:
+    parser = argparse.ArgumentParser(prog=PROGRAM, description=__doc__)
+    parser.add_argument("binary", type=Path, help="the smartswitch binary")
+    add_save_option(parser)
+    options = parser.parse_args()
+    file = ResultFile("racks", PROGRAM, options.binary)
     network.build(racks=3)
     memcached.start_servers()
     on("tor1", "ip link add rack up type bridge; for port in eth1 eth2 eth3 eth4; do ip link set $port master rack up; done")
     hadoop = Hadoop()
     direct = HashClient([(address, memcached.PORT) for address in network.CACHES.values()], no_delay=True)
-    measure("Linux bridge", direct, hadoop)
+    print(HEAD)
+    rows = measure("Linux bridge", direct, hadoop)
     direct.close()
     on("tor1", "ip link delete rack")
-    inventory.copy_example(Path(sys.argv[1]))
+    inventory.copy_example(options.binary)
     inventory.play()
-    measure("node", memcached.connect(network.VIP), hadoop)
+    rows += measure("node", memcached.connect(network.VIP), hadoop)
+    file.write("\n".join([HEAD, *rows]), save=options.save)
 
 
 if __name__ == "__main__":

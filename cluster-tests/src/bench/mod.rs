@@ -8,7 +8,7 @@
 //! | [`machine`] | where it was measured |
 //! | [`progress`] | what a person sees while it takes long |
 //! | [`report`] | what a benchmark found: printed, and kept |
-//! | [`results`] | the head of a report, and its file |
+//! | [`results`] | the head of a result file |
 //! | [`rounds`] | samples and failures, by round |
 //! | [`selection`] | which points are measured, and for how long |
 //! | [`spread`] | the middle and the extremes of some rounds |

@@ -63,7 +63,7 @@ fn main() -> Result<(), Failure> {
         measure(nodes::Nodes::found(), &arguments, &mut report)?;
     }
     report.compare();
-    Ok(arguments.output.publish(&report, "directory")?)
+    Ok(arguments.output.publish(&report)?)
 }
 
 /// Measures one round of a system.

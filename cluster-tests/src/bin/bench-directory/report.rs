@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_tests::bench::report;
+use cluster_tests::bench::report::{self, Section};
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::{self, Spread};
 use cluster_tests::bench::table::Table;
@@ -85,10 +85,11 @@ impl report::Report for Report {
         &self.run
     }
 
-    fn tables(&self) -> Vec<Table> {
-        vec![
+    fn sections(&self) -> Vec<Section> {
+        let tables = [
             table("Names a second", &self.names_per_s),
             table("Milliseconds from kill -9 of the leader to new writes", &self.outage_ms),
-        ]
+        ];
+        vec![Section::new("directory", tables)]
     }
 }

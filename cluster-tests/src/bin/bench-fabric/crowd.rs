@@ -4,6 +4,7 @@ use std::error::Error;
 use std::fs;
 use std::time::Duration;
 
+use cluster_tests::bench::report::Section;
 use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use cluster_tests::crowd::{Crowd, Fault, ORIGIN, Origin};
@@ -13,6 +14,7 @@ use crate::report::NODE;
 
 /// The numbers of racks.
 pub(crate) const SIZES: [usize; 3] = [4, 16, 48];
+pub(crate) const DEFAULT_UPLINK_MBIT: u32 = 20;
 /// The crowd of this size also reads from a distant origin and from a folder, and loses a node.
 const ALL_CASES_AT: usize = 16;
 /// The nodes of larger crowds have only memory, because each disk reserves 1 GiB.
@@ -152,8 +154,20 @@ fn cpu_ticks() -> Result<Ticks, Box<dyn Error>> {
 }
 
 impl Crowds {
-    pub(crate) fn table(&self) -> Table {
-        let Self { uplink_mbit, file_mib, transfer_s, rows, .. } = self;
+    /// Returns a section for each number of racks. A rate other than the default is part of its name.
+    pub(crate) fn sections(&self) -> impl Iterator<Item = Section> {
+        self.rows.chunk_by(|one, next| one.case.racks == next.case.racks).map(|rows| {
+            let racks = rows[0].case.racks;
+            let name = match self.uplink_mbit {
+                DEFAULT_UPLINK_MBIT => format!("fabric-crowd-{racks}"),
+                mbit => format!("fabric-crowd-{racks}-at-{mbit}-mbit"),
+            };
+            Section::new(&name, [self.table(rows)])
+        })
+    }
+
+    fn table(&self, rows: &[Row]) -> Table {
+        let Self { uplink_mbit, file_mib, transfer_s, .. } = self;
         let title = format!(
             "A crowd reads a new file of {file_mib} MiB over uplinks of {uplink_mbit} Mbit/s; T = {transfer_s:.1} s; one round"
         );

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, Revalidation, in_turn, random_file};
 use crate::report::{NGINX, NODE, Report, Sample};
-use crate::{idle, reader};
+use crate::{Case, idle, reader};
 
 /// The node with memory for the files of all rounds, as nginx has in the page cache.
 const LARGE: u64 = FIRST;
@@ -45,7 +45,7 @@ pub(crate) fn measure(
         fs::hard_link(&file, files.join(&other_name))?;
         idle::wait_quiet(&full)?;
         for &(program, cache) in in_turn(&[(NODE, &full), (NGINX, &caches[1].1)], round) {
-            report.add("cold, full cache", program, read(cache, &other_name, 1)?);
+            report.add(Case::Large, "cold, full cache", program, read(cache, &other_name, 1)?);
         }
         idle::wait_quiet(&full)?;
         let name = &round.to_string();
@@ -53,21 +53,21 @@ pub(crate) fn measure(
         let published = [LARGE, SMALL].map(|node| ground.published(node));
         for (case, readers) in [("cold", 1), ("hot, one reader", 1), ("hot", MANY)] {
             for (program, cache) in in_turn(&caches, round) {
-                report.add(case, program, read(cache, name, readers)?);
+                report.add(Case::Large, case, program, read(cache, name, readers)?);
             }
         }
         ground.wait_published(LARGE, published[0] + mib);
-        report.add("from the neighbour", NODE, read_through(&[&small, &caches[0].1], name, 1)?);
-        report.add("from the neighbour", "iperf3", iperf(&ground)?);
+        report.add(Case::Large, "from the neighbour", NODE, read_through(&[&small, &caches[0].1], name, 1)?);
+        report.add(Case::Large, "from the neighbour", "iperf3", iperf(&ground)?);
         // Chunks that came faster than the disk writes, and have left the memory, are kept at a later read.
         ground.fleet.wait("the file on disk", |_| {
             read(&small, name, 1).ok().filter(|_| ground.published(SMALL) >= published[1] + mib)
         });
         ground.empty_page_cache()?;
         for &(program, cache) in in_turn(&[(NODE, &small), (NGINX, &caches[1].1)], round) {
-            report.add("from disk", program, read(cache, name, 1)?);
+            report.add(Case::Large, "from disk", program, read(cache, name, 1)?);
         }
-        report.add("from disk", "fio", fio(&file, mib)?);
+        report.add(Case::Large, "from disk", "fio", fio(&file, mib)?);
     }
     Ok(())
 }

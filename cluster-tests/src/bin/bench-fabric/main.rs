@@ -67,13 +67,13 @@ struct Arguments {
     #[arg(long, default_values_t = crowd::SIZES)]
     racks: Vec<usize>,
     /// Rate of each uplink in a crowd, in Mbit/s. Lower it if the CPUs are the limit.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = crowd::DEFAULT_UPLINK_MBIT)]
     uplink_mbit: u32,
     #[command(subcommand)]
     hidden: Option<Hidden>,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Case {
     /// Bytes between racks, in a simulation.
     Spine,
@@ -181,8 +181,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     bar.finish_and_clear();
     report.compare();
-    // The results of some cases do not replace those of a whole run.
-    let chosen = only.iter().filter_map(Case::to_possible_value);
-    output.publish(&report, &chosen.fold("fabric".to_owned(), |name, case| name + "-" + case.get_name()))?;
+    output.publish(&report)?;
     Ok(())
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use cluster_tests::bench::comparison::Comparison;
-use cluster_tests::bench::report;
+use cluster_tests::bench::report::{self, Section};
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
+use crate::Case;
 use crate::costs::Costs;
 use crate::crowd::Crowds;
 use crate::growth::Growth;
@@ -65,6 +66,9 @@ pub(crate) struct Report {
     ranges: BTreeMap<&'static str, BTreeMap<&'static str, Passes>>,
     /// Files of 4 KB, by case and program.
     small_files: BTreeMap<String, BTreeMap<&'static str, Requests>>,
+    /// The section that measured each key of `small_files`.
+    #[serde(skip)]
+    small_sections: BTreeMap<String, Case>,
     /// Pulls of the image, by the origin's place and by program.
     image: BTreeMap<&'static str, BTreeMap<&'static str, Pulls>>,
 }
@@ -127,6 +131,8 @@ pub(crate) struct SpineBytes {
 /// All rounds of one program in one case.
 #[derive(Debug, Serialize)]
 struct Row {
+    #[serde(skip)]
+    section: Case,
     case: &'static str,
     program: &'static str,
     gb_per_s: Vec<f64>,
@@ -155,15 +161,16 @@ impl Report {
             rows,
             ranges,
             small_files,
+            small_sections: BTreeMap::new(),
             image,
         }
     }
 
     /// Adds a round with the large file.
-    pub(crate) fn add(&mut self, case: &'static str, program: &'static str, sample: Sample) {
+    pub(crate) fn add(&mut self, section: Case, case: &'static str, program: &'static str, sample: Sample) {
         let known = self.rows.iter().position(|row| (row.case, row.program) == (case, program));
         let at = known.unwrap_or_else(|| {
-            self.rows.push(Row { case, program, gb_per_s: Vec::new(), cpu_s_per_gb: Vec::new() });
+            self.rows.push(Row { section, case, program, gb_per_s: Vec::new(), cpu_s_per_gb: Vec::new() });
             self.rows.len() - 1
         });
         self.rows[at].gb_per_s.push(sample.gb_per_s);
@@ -187,7 +194,8 @@ impl Report {
     }
 
     /// Adds a round with small files.
-    pub(crate) fn add_small(&mut self, case: &str, program: &'static str, measured: Measured) {
+    pub(crate) fn add_small(&mut self, section: Case, case: &str, program: &'static str, measured: Measured) {
+        self.small_sections.insert(case.to_owned(), section);
         let rounds = self.small_files.entry(case.to_owned()).or_default().entry(program).or_default();
         let requests = (measured.bytes / FILE_BYTES) as f64;
         rounds.requests_per_s.push(requests / measured.seconds);
@@ -265,6 +273,47 @@ impl Report {
         ways.map(|(way, bytes)| (way, 100.0 * bytes as f64 / READ_BYTES as f64)).into()
     }
 
+    fn speed_table(&self, section: Case) -> Table {
+        let heads = ["case", "program", "GB/s", "CPU seconds per GB", "relative to nginx"];
+        let mut speeds = Table::new("A file", &heads);
+        for row in self.rows.iter().filter(|row| row.section == section) {
+            let ratio = match (row.program, row.case) {
+                (NODE, "hot") => &self.ratio_to_nginx.hot,
+                (NODE, "cold") => &self.ratio_to_nginx.cold,
+                (NODE, "hot, one reader") => &self.ratio_to_nginx.hot_one_reader,
+                (NODE, "cold, full cache") => &self.ratio_to_nginx.cold_full_cache,
+                (NODE, "from disk") => &self.ratio_to_nginx.from_disk,
+                _ => &None,
+            };
+            let ratio = show_ratio(ratio.as_ref());
+            let (speed, cpu) = (show(&row.gb_per_s, 2), show(&row.cpu_s_per_gb, 2));
+            speeds.row([row.case.to_owned(), row.program.to_owned(), speed, cpu, ratio]);
+        }
+        speeds
+    }
+
+    fn spine_table(&self) -> Table {
+        let mut spine = Table::new("Bytes between racks", &["way", "share of all bytes that are read"]);
+        self.shares()
+            .into_iter()
+            .for_each(|(way, share)| spine.row([way.to_owned(), format!("{share:.1} %")]));
+        spine
+    }
+
+    fn interests_table(&self) -> Table {
+        let heads = ["program", "M packets/s", "of macswap"];
+        let mut capacity = Table::new(
+            "Interests on one core (net_pcap, 4096 Interests by Zipf 0.99, files of 32 B)",
+            &heads,
+        );
+        if let Some(Capacity { hit_mpps, macswap_mpps, of_macswap }) = &self.capacity {
+            let ratio = show_ratio(of_macswap.as_ref());
+            capacity.row(["testpmd macswap".to_owned(), format!("{macswap_mpps:.2}"), "1.00".to_owned()]);
+            capacity.row(["SmartSwitch, answered".to_owned(), format!("{hit_mpps:.2}"), ratio]);
+        }
+        capacity
+    }
+
     fn ranges_table(&self) -> Table {
         let heads = [
             "pass",
@@ -293,7 +342,7 @@ impl Report {
         table
     }
 
-    fn small_table(&self) -> Table {
+    fn small_table(&self, section: Case) -> Table {
         let heads = [
             "case",
             "program",
@@ -304,6 +353,9 @@ impl Report {
         ];
         let mut table = Table::new("Files of 4 KB", &heads);
         for (case, programs) in &self.small_files {
+            if self.small_sections[case] != section {
+                continue;
+            }
             for (&program, Requests { requests_per_s, cpu_us_per_request }) in programs {
                 let speed = Spread::of_ratios(requests_per_s, &programs[NGINX].requests_per_s);
                 table.row([
@@ -367,54 +419,31 @@ impl report::Report for Report {
         &self.run
     }
 
-    fn tables(&self) -> Vec<Table> {
-        let heads = ["case", "program", "GB/s", "CPU seconds per GB", "relative to nginx"];
-        let mut speeds = Table::new("A file", &heads);
-        for row in &self.rows {
-            let ratio = match (row.program, row.case) {
-                (NODE, "hot") => &self.ratio_to_nginx.hot,
-                (NODE, "cold") => &self.ratio_to_nginx.cold,
-                (NODE, "hot, one reader") => &self.ratio_to_nginx.hot_one_reader,
-                (NODE, "cold, full cache") => &self.ratio_to_nginx.cold_full_cache,
-                (NODE, "from disk") => &self.ratio_to_nginx.from_disk,
-                _ => &None,
-            };
-            let ratio = show_ratio(ratio.as_ref());
-            let (speed, cpu) = (show(&row.gb_per_s, 2), show(&row.cpu_s_per_gb, 2));
-            speeds.row([row.case.to_owned(), row.program.to_owned(), speed, cpu, ratio]);
-        }
-        let mut spine = Table::new("Bytes between racks", &["way", "share of all bytes that are read"]);
-        self.shares()
-            .into_iter()
-            .for_each(|(way, share)| spine.row([way.to_owned(), format!("{share:.1} %")]));
-        let heads = ["program", "M packets/s", "of macswap"];
-        let mut capacity = Table::new(
-            "Interests on one core (net_pcap, 4096 Interests by Zipf 0.99, files of 32 B)",
-            &heads,
-        );
-        if let Some(Capacity { hit_mpps, macswap_mpps, of_macswap }) = &self.capacity {
-            let ratio = show_ratio(of_macswap.as_ref());
-            capacity.row(["testpmd macswap".to_owned(), format!("{macswap_mpps:.2}"), "1.00".to_owned()]);
-            capacity.row(["SmartSwitch, answered".to_owned(), format!("{hit_mpps:.2}"), ratio]);
-        }
-        let tables = [speeds, self.ranges_table(), self.small_table(), self.image_table(), capacity, spine];
-        let crowd = self.crowd.as_ref().map(Crowds::table);
+    fn sections(&self) -> Vec<Section> {
         let segments = self
             .first_segments
             .as_ref()
             .zip(self.segments.as_ref())
             .map(|(first, repeated)| crate::segments::table(first, repeated));
-        self.costs
-            .iter()
-            .flat_map(Costs::tables)
-            .chain(self.bytes.as_ref().map(Comparison::table))
-            .chain(tables)
-            .chain(self.growth.iter().flat_map(Growth::tables))
-            .chain(self.threads.as_ref().map(Scaling::table))
-            .chain(segments)
-            .chain(crowd)
-            .filter(|table| !table.is_empty())
-            .collect()
+        let mut sections = vec![
+            Section::new("fabric-costs", self.costs.iter().flat_map(Costs::tables)),
+            Section::new("fabric-bytes", self.bytes.as_ref().map(Comparison::table)),
+            Section::new("fabric-large", [self.speed_table(Case::Large)]),
+            Section::new("fabric-host-port", [self.speed_table(Case::HostPort)]),
+            Section::new("fabric-ranges", [self.ranges_table()]),
+            Section::new("fabric-small", [self.small_table(Case::Small)]),
+            Section::new("fabric-folder", [self.small_table(Case::Folder)]),
+            Section::new("fabric-far", [self.small_table(Case::Far)]),
+            Section::new("fabric-small-costs", [self.small_table(Case::SmallCosts)]),
+            Section::new("fabric-image", [self.image_table()]),
+            Section::new("fabric-interests", [self.interests_table()]),
+            Section::new("fabric-spine", [self.spine_table()]),
+            Section::new("fabric-growth", self.growth.iter().flat_map(Growth::tables)),
+            Section::new("fabric-threads", self.threads.as_ref().map(Scaling::table)),
+            Section::new("fabric-segments", segments),
+        ];
+        sections.extend(self.crowd.iter().flat_map(Crowds::sections));
+        sections
     }
 
     fn failures(&self) -> Vec<&str> {

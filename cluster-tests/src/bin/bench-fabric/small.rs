@@ -12,7 +12,7 @@ use crate::idle::Meter;
 use crate::lone::{LoneNode, Settings};
 use crate::reader::Measured;
 use crate::report::{LONE_NODE, NGINX, NODE, Report};
-use crate::{ROUND_TRIP, reader};
+use crate::{Case, ROUND_TRIP, reader};
 
 pub(crate) const FILE_BYTES: u64 = 4096;
 pub(crate) const HOT_FILES: usize = 100;
@@ -33,7 +33,7 @@ pub(crate) fn hot(files: &Path, rounds: usize, report: &mut Report) -> Result<()
     for round in 0..rounds {
         for (setting, program, cache) in in_turn(&arms, round) {
             let measured = read_hot(cache, &new_files(files, HOT_FILES)?, HOT_READERS)?;
-            report.add_small(&format!("hot, {setting}"), program, measured);
+            report.add_small(Case::Small, &format!("hot, {setting}"), program, measured);
         }
     }
     Ok(())
@@ -57,7 +57,7 @@ pub(crate) fn folder(files: &Path, rounds: usize, report: &mut Report) -> Result
     thread::sleep(SETTLED);
     for round in 0..rounds {
         for &(program, cache) in in_turn(&[(NODE, &node), (NGINX, &nginx)], round) {
-            report.add_small("hot, folder", program, read_hot(cache, &paths, HOT_READERS)?);
+            report.add_small(Case::Folder, "hot, folder", program, read_hot(cache, &paths, HOT_READERS)?);
         }
     }
     Ok(())
@@ -89,8 +89,8 @@ pub(crate) fn far(files: &Path, rounds: usize, report: &mut Report) -> Result<()
         for ((setting, program, cache), meter) in in_turn(&pairs, round) {
             let paths = new_files(files, FAR_FILES)?;
             let read = || reader::read(cache.address, &paths);
-            report.add_small(&format!("20 ms, first, {setting}"), program, meter.writes(read)?);
-            report.add_small(&format!("20 ms, repeated, {setting}"), program, meter.reads(read)?);
+            report.add_small(Case::Far, &format!("20 ms, first, {setting}"), program, meter.writes(read)?);
+            report.add_small(Case::Far, &format!("20 ms, repeated, {setting}"), program, meter.reads(read)?);
         }
     }
     Ok(())

@@ -7,9 +7,9 @@ use std::path::Path;
 use crate::ground::{Cache, Ground, LEAST_MEMORY_BYTES, fresh_paths, in_turn, random_file};
 use crate::idle::{self, Meter};
 use crate::lone::{LoneNode, Settings};
-use crate::reader;
 use crate::report::{LONE_NODE, NGINX, Report};
 use crate::small::{FILE_BYTES, HOT_FILES, HOT_READERS, read_hot};
+use crate::{Case, reader};
 
 const THREE_NODES: &str = "SmartSwitch, sum of three nodes";
 const FILE: &str = "small";
@@ -75,12 +75,17 @@ pub(crate) fn measure(
             let shares = || arm.addresses.iter().zip(new.chunks(new.len().div_ceil(arm.addresses.len())));
             let measured =
                 meter.writes(|| shares().map(|(address, share)| reader::read(*address, share)).sum())?;
-            report.add_small("full cache, first read", arm.program, measured);
+            report.add_small(Case::SmallCosts, "full cache, first read", arm.program, measured);
         }
         let hot = fresh_paths("hot", HOT_FILES, FILE);
         for (case, readers) in [("full cache, hit", HOT_READERS), ("full cache, hit, one reader", 1)] {
             for (arm, meter) in in_turn(&pairs, round) {
-                report.add_small(case, arm.program, meter.net(read_hot(&arm.cache, &hot, readers)?));
+                report.add_small(
+                    Case::SmallCosts,
+                    case,
+                    arm.program,
+                    meter.net(read_hot(&arm.cache, &hot, readers)?),
+                );
             }
         }
     }

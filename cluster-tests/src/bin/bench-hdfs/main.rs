@@ -77,7 +77,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     })?;
     bar.finish_and_clear();
     report.compare();
-    arguments.output.publish(&report, if arguments.only_job { "hdfs-job" } else { "hdfs" })?;
+    arguments.output.publish(&report)?;
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! What is printed and saved.
 
-use cluster_tests::bench::report;
+use cluster_tests::bench::report::{self, Section};
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
@@ -159,7 +159,7 @@ impl report::Report for Report {
         &self.run
     }
 
-    fn tables(&self) -> Vec<Table> {
+    fn sections(&self) -> Vec<Section> {
         let heads = [
             "case",
             "server",
@@ -197,6 +197,6 @@ impl report::Report for Report {
             let share = format!("{:.1} %", spine_share * 100.0);
             jobs.row([(*from).to_owned(), run.to_string(), format!("{seconds:.1}"), share]);
         }
-        if self.rows.is_empty() { vec![jobs] } else { vec![reads, jobs] }
+        vec![Section::new("hdfs-reads", [reads]), Section::new("hdfs-job", [jobs])]
     }
 }

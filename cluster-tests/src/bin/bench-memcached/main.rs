@@ -126,14 +126,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     if wanted(Part::Zipf) {
         results.zipf = Some(zipf::measure(&plan, &cores)?);
     }
-    let name = match arguments.part {
-        Some(Part::HotTcp) => "memcached-hot-tcp",
-        Some(Part::Racks) => "memcached-racks",
-        Some(Part::Zipf) => "memcached-zipf",
-        _ if arguments.full => "memcached-full",
-        _ => "memcached",
-    };
-    arguments.output.publish(&results, name)?;
+    arguments.output.publish(&results)?;
     Ok(())
 }
 

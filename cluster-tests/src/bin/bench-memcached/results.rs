@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cluster_tests::bench::comparison::Comparison;
-use cluster_tests::bench::report::Report;
+use cluster_tests::bench::report::{Report, Section};
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::rounds::{Failures, Rounds};
 use cluster_tests::bench::spread::{Spread, show};
@@ -152,14 +152,15 @@ impl Report for Results {
         &self.run
     }
 
-    fn tables(&self) -> Vec<Table> {
-        let mut tables = vec![self.ratio_table(), self.cost_table(), self.whole_table()];
-        tables.retain(|table| !table.is_empty());
-        tables.extend(
-            [&self.disk, &self.racks, &self.copies, &self.zipf].into_iter().flatten().map(Comparison::table),
-        );
-        tables.extend(self.hot_tcp.as_ref().map(|hot_tcp| hot_tcp.rows.table()));
-        tables
+    fn sections(&self) -> Vec<Section> {
+        vec![
+            Section::new("memcached-proxy", [self.ratio_table(), self.cost_table(), self.whole_table()]),
+            Section::new("memcached-disk", self.disk.as_ref().map(Comparison::table)),
+            Section::new("memcached-racks", self.racks.as_ref().map(Comparison::table)),
+            Section::new("memcached-copies", self.copies.as_ref().map(Comparison::table)),
+            Section::new("memcached-zipf", self.zipf.as_ref().map(Comparison::table)),
+            Section::new("memcached-hot-tcp", self.hot_tcp.as_ref().map(|hot_tcp| hot_tcp.rows.table())),
+        ]
     }
 
     fn failures(&self) -> Vec<&str> {

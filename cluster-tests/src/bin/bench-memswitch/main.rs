@@ -101,16 +101,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         sizes: keep(&mut failures, "sizes", wanted(Section::Sizes).then(|| rack::sizes::measure(&plan))),
         failures,
     };
-    Ok(arguments.output.publish(&report, &name(&arguments.only))?)
+    Ok(arguments.output.publish(&report)?)
 }
 
 /// A section that fails leaves the others' results standing.
 fn keep<T>(failures: &mut Vec<String>, section: &str, result: Option<Result<T, impl Display>>) -> Option<T> {
     result?.map_err(|error| failures.push(format!("{section}: {error}"))).ok()
-}
-
-/// What the files of a run are called: runs of some sections do not replace a whole one of the same day.
-fn name(only: &[Section]) -> String {
-    let sections = only.iter().filter_map(|section| section.to_possible_value());
-    sections.fold("memswitch".to_owned(), |name, section| name + "-" + section.get_name())
 }

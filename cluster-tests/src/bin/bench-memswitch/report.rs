@@ -1,9 +1,8 @@
 //! What is printed and saved.
 
 use cluster_tests::bench::comparison::Comparison;
-use cluster_tests::bench::report;
+use cluster_tests::bench::report::{self, Section};
 use cluster_tests::bench::results::Run;
-use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
 use crate::capacity::Capacity;
@@ -44,16 +43,16 @@ impl report::Report for Report {
         &self.run
     }
 
-    fn tables(&self) -> Vec<Table> {
-        let mut tables = Vec::new();
-        tables.extend(self.defaults.as_ref().map(|defaults| defaults.rows.table()));
-        tables.extend(self.capacity.as_ref().map(Capacity::table));
+    fn sections(&self) -> Vec<Section> {
         let twemproxy = self.rack.as_ref().and_then(RackResults::twemproxy_capacity);
-        tables.extend(self.flood.as_ref().map(|flood| flood.table(twemproxy)));
-        tables.extend(self.guests.as_ref().map(Comparison::table));
-        tables.extend(self.rack.iter().flat_map(RackResults::tables));
-        tables.extend(self.sizes.as_ref().map(Comparison::table));
-        tables
+        vec![
+            Section::new("memswitch-defaults", self.defaults.as_ref().map(|defaults| defaults.rows.table())),
+            Section::new("memswitch-capacity", self.capacity.as_ref().map(Capacity::table)),
+            Section::new("memswitch-flood", self.flood.as_ref().map(|flood| flood.table(twemproxy))),
+            Section::new("memswitch-guests", self.guests.as_ref().map(Comparison::table)),
+            Section::new("memswitch-rack", self.rack.iter().flat_map(RackResults::tables)),
+            Section::new("memswitch-sizes", self.sizes.as_ref().map(Comparison::table)),
+        ]
     }
 
     fn failures(&self) -> Vec<&str> {

@@ -52,7 +52,12 @@ struct Arguments {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let mut report = Report::begin(arguments.rounds);
-    report.filter_mrps = filter::measure()?;
+    // The filter runs inside this program, not in the node's binary.
+    if cfg!(debug_assertions) {
+        eprintln!("skipped: the filter needs a release build of bench-stream");
+    } else {
+        report.filter_mrps = Some(filter::measure()?);
+    }
     let lines = lines(arguments.records);
     // Each round has a topic of its own, so that nothing is in memory.
     let (fleet, broker) = Fleet::with_kafka("bench-stream", false, |fleet, broker| {
@@ -78,7 +83,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     bar.finish_and_clear();
     report.compare();
-    arguments.output.publish(&report, "stream")?;
+    arguments.output.publish(&report)?;
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use cluster_tests::bench::report;
+use cluster_tests::bench::report::{self, Section};
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
@@ -31,8 +31,8 @@ pub(crate) struct Report {
     ratio_to_direct: Ratios,
     /// Bytes between racks, relative to direct access of the same consumers.
     spine_share: Shares,
-    /// Millions of records a second that one processor filters.
-    pub(crate) filter_mrps: Speeds,
+    /// Millions of records a second that one processor filters. Only an optimized driver measures it.
+    pub(crate) filter_mrps: Option<Speeds>,
     /// How long records are on their way to another rack, at 10,000 records a second.
     delays: BTreeMap<&'static str, Delays>,
     rows: Vec<Row>,
@@ -130,7 +130,7 @@ impl report::Report for Report {
         &self.run
     }
 
-    fn tables(&self) -> Vec<Table> {
+    fn sections(&self) -> Vec<Section> {
         let heads =
             ["case", "way", "million records/s", "MB between racks", "CPU seconds per million records"];
         let mut speeds = Table::new("Kafka", &heads);
@@ -159,10 +159,14 @@ impl report::Report for Report {
             delays.row([(*way).to_owned(), show(median, 1), show(percentile_99, 1)]);
         }
         let mut filter = Table::new("Filter on one processor", &["predicate", "million records/s"]);
-        let Speeds { text, number, both } = self.filter_mrps;
-        for (name, speed) in [("a text", text), ("a number", number), ("both", both)] {
-            filter.row([name.to_owned(), format!("{speed:.1}")]);
+        if let Some(Speeds { text, number, both }) = self.filter_mrps {
+            for (name, speed) in [("a text", text), ("a number", number), ("both", both)] {
+                filter.row([name.to_owned(), format!("{speed:.1}")]);
+            }
         }
-        vec![speeds, compared, delays, filter]
+        vec![
+            Section::new("stream-kafka", [speeds, compared, delays]),
+            Section::new("stream-filter", [filter]),
+        ]
     }
 }
