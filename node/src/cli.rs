@@ -230,7 +230,7 @@ pub fn execute(version: &'static str) -> Result<ExitCode, Box<dyn Error>> {
     let command = match matches.subcommand_name() {
         None => Command::Run(cli.run),
         Some(_) if cli.run != RunOptions::default() => {
-            let message = "options of a node stand before a command; write them after it, as in `smartswitch run --config FILE`";
+            let message = "the node's options must follow the command, as in `smartswitch run --config FILE`";
             refuse(ErrorKind::ArgumentConflict, message)
         }
         Some(name) => match commands_of_parts().find(|commands| (commands.has)(name)) {

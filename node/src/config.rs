@@ -153,7 +153,7 @@ fn telemetry(mut table: Reader<'_, '_>) -> Telemetry {
     }
     let sample = table.float("sample", 0.0);
     if let Some(sample) = sample.as_ref().filter(|sample| sample.value > 1.0) {
-        let message = format!("a `sample` of {} is more than all requests", sample.value);
+        let message = format!("a `sample` of {} is greater than 1", sample.value);
         table.error(&sample.span, message, "give a share from 0 to 1, such as 0.001");
     }
     let keys = table.word("keys", &[("hash", TracedKeys::Hash), ("plain", TracedKeys::Plain)]);

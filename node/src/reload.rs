@@ -163,7 +163,7 @@ impl Reloader {
         let document = file.document();
         self.rights.read_token(Config::read(&document).admin.token_file.as_deref());
         for error in tls::renew_all() {
-            tracing::warn!(%error, "a certificate stays as it was");
+            tracing::warn!(%error, "reloading a certificate failed; the old one stays in use");
         }
         let certificates = certificates::read(&document);
         *self.registry.certificates() = certificates;

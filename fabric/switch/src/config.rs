@@ -281,8 +281,8 @@ fn gateway(document: &Document<'_>, host: Option<Ipv4Net>) -> Option<Ipv4Addr> {
 pub fn mac(table: &mut Reader<'_, '_>) -> Option<Located<MacAddr>> {
     let mac = table.parsed::<MacAddr>("mac", "a MAC address such as \"02:00:00:00:00:01\"")?;
     if mac.value.is_multicast() || mac.value.0 == [0; 6] {
-        let message = format!("{} is the address of no single station", mac.value);
-        table.error(&mac.span, message, "give a station's own address; its first byte is even");
+        let message = format!("{} is not a unicast MAC address", mac.value);
+        table.error(&mac.span, message, "give a unicast address, whose first byte is even");
         return None;
     }
     Some(mac)

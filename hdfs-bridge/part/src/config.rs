@@ -64,7 +64,7 @@ impl Config {
         let table = document.table("hdfs")?;
         if !document.has("content") {
             let remedy = "add [content], with `memory` or `disk` for the blocks";
-            document.error(&table.span, "[hdfs] has no place for blocks without [content]", remedy);
+            document.error(&table.span, "[hdfs] needs [content] to cache blocks", remedy);
         }
         read(table, document)
     }
@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn mistakes_are_reported() {
         let expected = [
-            "1: [hdfs] has no place for blocks without [content]",
+            "1: [hdfs] needs [content] to cache blocks",
             "1: `cluster` is missing in [hdfs]",
             "2: `nn1` is no address of a NameNode",
             "3: clients cannot connect to 0.0.0.0:9866: the NameNode's replies name `data`",

@@ -184,7 +184,8 @@ impl BlockOrigin {
         let (start, end) = format.align(range.start, range.end - range.start, self.length());
         let len = (end - start) as usize;
         if len as u64 > CHUNK_LEN || format.appendix_len(len) > MAX_APPENDIX {
-            let text = "its checksums are for too many or too few bytes: `dfs.bytes-per-checksum` is from 64 to 1 MiB";
+            let text =
+                "its checksum size is not supported: `dfs.bytes-per-checksum` must be from 64 to 1 MiB";
             return Err(OriginError::Unavailable(text.to_owned()));
         }
         let chunk = transfer.chunk(len).await.map_err(|error| data_nodes.note_failure(node, &error))?;

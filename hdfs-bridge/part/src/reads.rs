@@ -41,7 +41,7 @@ const MAX_STATUS: usize = 64;
 const LOGIN: u16 = u16::from_be_bytes([MAGIC[0], MAGIC[1]]);
 
 /// Why a client has to ask the NameNode first.
-const UNKNOWN: &str = "the NameNode has not given this token for this block here";
+const UNKNOWN: &str = "this block token was not issued through this node";
 
 /// Serves a connection: one request after the other.
 pub(crate) async fn serve(part: Arc<HdfsPart>, client: TcpStream, mut draining: Draining) -> io::Result<()> {
@@ -78,7 +78,7 @@ pub(crate) async fn serve(part: Arc<HdfsPart>, client: TcpStream, mut draining: 
 
 async fn log_in(part: &HdfsPart, mut client: Stream) -> io::Result<(Stream, Credentials)> {
     if client.read_u16().await?.to_be_bytes() != MAGIC[2..] {
-        return Err(invalid("a login begins with another number"));
+        return Err(invalid("the SASL handshake has a wrong magic number"));
     }
     login::accept(part, client).await
 }

@@ -261,7 +261,7 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
         (
             "\"02:00:00:00:00:02\"",
             "\"01:00:00:00:00:02\"",
-            "f:31:7: error: 01:00:00:00:00:02 is the address of no single station",
+            "f:31:7: error: 01:00:00:00:00:02 is not a unicast MAC address",
         ),
         ("\"02:00:00:00:00:02\"", "\"02-00\"", "f:31:7: error: `mac` in [[pool.server]]: "),
         ("name = \"mc2\"", "name = \"mc1\"", "f:30:8: error: two servers of pool `web` are called `mc1`"),
@@ -439,7 +439,7 @@ fn frontends_and_limits_that_do_not_fit_are_named_with_a_remedy() {
         (
             "listen = ",
             "clients = [\"10.0.0.0/8\"]\nvip = \"10.0.0.100\"\nlisten = ",
-            "f:5:7: error: `vip` and `password_file` exclude one another: over UDP everybody would be served without",
+            "f:5:7: error: `vip` and `password_file` exclude one another: UDP has no login and no TLS, so clients could bypass this setting",
         ),
     ] {
         assert_problem(&TCP_POOL.replacen(original, replaced, 1), expected);
@@ -576,12 +576,12 @@ fn what_is_wrong_with_routes_is_told() {
         (
             "prefix = \"user:\"",
             "prefix = \"\"",
-            "f:18:10: error: a `prefix` of 0 bytes is the beginning of no key\n  remedy: give 1 to 250 bytes, such as \"user:\"",
+            "f:18:10: error: a `prefix` of 0 bytes is empty or longer than any key\n  remedy: give 1 to 250 bytes, such as \"user:\"",
         ),
         (
             "name = \"users\"",
             "name = \"users\"\nmax_value = \"1KiB\"",
-            "f:7:1: error: `max_value` in [[pool]] is for clients of an address of its own\n  remedy: write it in the [[route]] that leads to the pool, or add `listen = \"127.0.0.1:11211\"`",
+            "f:7:1: error: `max_value` in [[pool]] applies only to a pool with its own `listen`\n  remedy: write it in the [[route]] that leads to the pool, or add `listen = \"127.0.0.1:11211\"`",
         ),
         (
             "listen = \"127.0.0.1:11211\"",
@@ -636,12 +636,12 @@ fn replicas_are_read_and_checked() {
     assert_eq!(destination("replicas = [\"web\"]\nreads = \"fastest\"").reads, Reads::Fastest);
     let text = with_prefix("replicas = [\"web\"]\nreads = \"fastest\"");
     let text = text.replace("name = \"web\"", "name = \"web\"\ncache = 0");
-    let expected = "f:20:13: error: pool `web` has `cache = 0`, and `reads = \"fastest\"` leads to it\n  remedy: give it a cache: it counts the writes that a read must not miss";
+    let expected = "f:20:13: error: pool `web` has `cache = 0`, and `reads = \"fastest\"` leads to it\n  remedy: remove `cache = 0`: the route needs the cache to detect concurrent writes";
     assert_whole_problem(&text, expected);
     let refilled = "replicas = [\"web\"]\nfailover_on_miss = true";
     assert!(destination(refilled).failover_on_miss);
     for (key, remedy) in [
-        ("cache = 0", "give it a cache: it counts the writes that a read must not miss"),
+        ("cache = 0", "remove `cache = 0`: the route needs the cache to detect concurrent writes"),
         (
             "auto_eject = true",
             "remove `auto_eject`: an ejected server returns with old values, and replicas stand in for each other",
@@ -763,7 +763,7 @@ fn a_shadow_is_read_and_checked() {
     for (keys, expected) in [
         (
             "shadow = \"web\"\nshadow_share = 1.5",
-            "f:20:16: error: a `shadow_share` of 1.5 is more than all keys\n  remedy: give a share from 0 to 1, such as 0.01",
+            "f:20:16: error: a `shadow_share` of 1.5 is greater than 1\n  remedy: give a share from 0 to 1, such as 0.01",
         ),
         (
             "shadow_share = 0.5",
@@ -854,17 +854,17 @@ fn what_is_wrong_with_a_member_is_said() {
         ("key = \"2a.key\"", "", "f:7:1: error: `key` is missing in [fabric]"),
         ("id = \"3\"\n", "id = \"2\"\n", "f:19:6: error: node 0000000000000002 is there twice"),
         ("id = \"3\"\n", "id = \"2a\"\n", "f:19:6: error: node 000000000000002a is this node"),
-        ("\"2\"]", "\"2\", \"7\"]", "f:23:12: warning: 4 founders bear no more losses than 3"),
-        ("\"2\"]", "\"7\"]", "f:23:12: error: it is not said where founder 0000000000000007 is"),
+        ("\"2\"]", "\"2\", \"7\"]", "f:23:12: warning: 4 founders tolerate no more failures than 3"),
+        ("\"2\"]", "\"7\"]", "f:23:12: error: founder 0000000000000007 has no address"),
         ("\"2\"]", "\"3\"]", "f:23:24: error: node 0000000000000003 is there twice"),
-        ("\"2\"]", "\"2\"]\nreplicas = 4", "f:24:12: error: 4 replicas bear no more losses than 3"),
+        ("\"2\"]", "\"2\"]\nreplicas = 4", "f:24:12: error: 4 replicas tolerate no more failures than 3"),
     ] {
         assert_problem(&MEMBER.replacen(original, replaced, 1), expected);
     }
     let fabric = "[fabric]\nlisten = \"10.0.0.1:1\"\nca = \"a\"\ncertificate = \"b\"\nkey = \"c\"\n";
     for (other, expected) in [
         ("[embedded]\n", "f:1:1: warning: [fabric] connects nothing"),
-        ("[directory]\n", "f:1:1: warning: without [[fabric.peer]] this node asks nobody"),
+        ("[directory]\n", "f:1:1: warning: without [[fabric.peer]] this node cannot find"),
     ] {
         let found = parse(&format!("{fabric}{other}")).problems;
         assert!(found.len() == 1 && found[0].to_string().starts_with(expected), "{found:?}");

@@ -142,7 +142,9 @@ impl Writer<'_> {
         if listen.ip().is_loopback() {
             self.value("clients", vec!["127.0.0.0/8", "::1/128"]);
         } else {
-            self.note("twemproxy serves everybody, and so do these `clients`: name the networks of yours");
+            self.note(
+                "twemproxy serves everybody, so `clients` allows all addresses; restrict it to your networks",
+            );
             self.value("clients", vec!["0.0.0.0/0", "::/0"]);
         }
         Ok(())

@@ -150,7 +150,7 @@ fn check_and_run_find_missing_files_beside_other_errors() {
 fn a_node_runs_without_a_command() {
     let path = file("no-command", "[embedded]\nlisten = \"nowhere\"\n");
     assert_has(&run(&["-c", &path], 1).stderr, &[&format!("{path}:2:10: error: `listen`")]);
-    assert_has(&run(&["-c", &path, "check", &path], 2).stderr, &["write them after it"]);
+    assert_has(&run(&["-c", &path, "check", &path], 2).stderr, &["must follow the command"]);
     run(&["--log", "warn", "check", &path], 1);
 }
 

@@ -138,8 +138,7 @@ impl Config {
         let server_tls = server_tls(&mut table, "kafka.");
         let user = user(&mut table);
         if server_tls.as_ref().is_some_and(|tls| tls.identity.is_some()) && !table.has("sasl") {
-            let message =
-                "brokers would take all clients for the node, by the `certificate` in [kafka.server_tls]";
+            let message = "brokers would authenticate all clients as the node, because of the `certificate` in [kafka.server_tls]";
             let remedy = "use a SASL_SSL listener of the brokers and add [kafka.sasl], or remove `certificate` and `key`";
             table.error(&table.span, message, remedy);
         }
@@ -378,8 +377,7 @@ mod tests {
         document.check_machine();
         assert_eq!(document.finish()[0].message, "`where` is no predicate: there is no function `startWith`");
         let tls = "[kafka.server_tls]\nca = \"/ca\"\ncertificate = \"/c\"\nkey = \"/k\"\n";
-        let certificate =
-            "1: brokers would take all clients for the node, by the `certificate` in [kafka.server_tls]";
+        let certificate = "1: brokers would authenticate all clients as the node, because of the `certificate` in [kafka.server_tls]";
         assert_eq!(problems(&(head.to_owned() + tls)), [certificate]);
     }
 }

@@ -127,7 +127,7 @@ impl Connection {
         let scram = login.scram(&nonce);
         let (second, expected) = scram.second(&self.authenticate(scram.first()).await?)?;
         if self.authenticate(second).await? != expected {
-            return Err("the broker does not know the password either: it may be a false one".into());
+            return Err("the broker's SCRAM signature is wrong, so it may be an impostor".into());
         }
         Ok(())
     }

@@ -226,7 +226,7 @@ impl Neighbours {
         let found = self.call(node, cluster, view, request).await;
         found
             .inspect_err(|error| {
-                tracing::info!(%node, %error, "a node does not filter for this one, which reads from the broker for now");
+                tracing::info!(%node, %error, "a peer cannot filter records, so this node reads from the broker for now");
                 self.silent.lock().insert((node, view.id), Instant::now());
             })
             .ok()

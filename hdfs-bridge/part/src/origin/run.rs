@@ -73,7 +73,7 @@ impl Frames for BlockRun {
             let request_end = end.min((last / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN));
             let checked = self.block.read(&(start..end.min(around.end)), request_end, &mut self.open).await?;
             if checked.range.start < around.start || checked.range.end > around.end {
-                let text = "checksums that do not begin where chunks do cannot be kept";
+                let text = "checksums that are not aligned with chunks cannot be cached";
                 return Err(OriginError::Unavailable(text.to_owned()).into());
             }
             (self.rest.start, self.used_at) = (checked.range.end, Instant::now());

@@ -79,7 +79,7 @@ fn packet_path(
         let is_used = ["filter", "origin", "hdfs"].iter().any(|section| document.has(section))
             || config.pools.iter().any(Pool::is_intercepted);
         if !is_used && switch.functions.is_empty() && !has_machines {
-            let remedy = "add [[pool]] with `vip`, if it is to know memcached, too";
+            let remedy = "add [[pool]] with `vip`, if the switch should also serve memcached";
             document.warn(&switch.places.section, "[dataplane] without a [[pool]] is a plain switch", remedy);
         }
         return;
@@ -93,7 +93,7 @@ fn packet_path(
     if let Some(place) = switch.places.packet_buffers.as_ref().filter(|_| given < needed) {
         let message =
             format!("{given} packet buffers are fewer than the {needed} that queues and pools may hold");
-        let remedy = format!("remove the key, or give {needed}: while none is free, no port receives");
+        let remedy = format!("remove the key, or give {needed}: ports drop packets while no buffer is free");
         document.warn(place, message, remedy);
     }
     if let Some(place) = &switch.places.mtu
@@ -127,7 +127,7 @@ fn pool(
             && (other.vip, other.vlan) == (pool.vip, pool.vlan)
         {
             let message = format!("pools `{}` and `{}` both have {vip}", other.name, pool.name);
-            let remedy = "give each its own address: fragments do not name the port";
+            let remedy = "give each pool its own `vip`, because IP fragments have no UDP port";
             document.error(place, message, remedy);
         }
     }
@@ -209,17 +209,17 @@ fn destination(config: &Config, to: &Destination, places: &DestinationPlaces, do
 fn leads_to(config: &Config, name: &str, place: &Span, document: &Document<'_>) {
     match config.pools.iter().find(|pool| pool.name == name) {
         Some(pool) if pool.is_intercepted() => {
-            let message = format!("pool `{name}` is intercepted: no route leads there");
+            let message = format!("pool `{name}` is intercepted, so a route cannot use it");
             document.error(place, message, "remove `intercept` from the pool, or name another one");
         }
         Some(pool) if pool.tcp.is_some() => {}
         Some(_) => {
-            let message = format!("pool `{name}` is on the packet path alone: no route leads there");
+            let message = format!("pool `{name}` is on the packet path alone, so a route cannot use it");
             document.error(place, message, "give the pool a `listen`, and its servers an `address`");
         }
         None if config.embedded_pools.iter().any(|pool| pool.name == name) => {
             let message =
-                format!("pool `{name}` is the node's own store on the packet path: no route leads there");
+                format!("pool `{name}` is the node's own store on the packet path, so a route cannot use it");
             let remedy = "name a pool whose server has the address of [embedded]";
             document.error(place, message, remedy);
         }
@@ -250,18 +250,22 @@ fn servers(pool: &Pool, earlier: &[Pool], spans: &PoolPlaces, document: &Documen
         let before = &pool.servers[..index];
         if before.iter().any(|other| other.name == server.name) {
             let message = format!("two servers of pool `{}` are called `{}`", pool.name, server.name);
-            document.error(&place.name, message, "give each its own name: the distribution hashes it");
+            document.error(
+                &place.name,
+                message,
+                "give each server its own name, because keys are placed by its hash",
+            );
         }
         let (Some(mac), Some(mac_place)) = (server.mac, &place.mac) else { continue };
         if let Some(other) = before.iter().find(|other| other.mac == server.mac) {
             let message = format!("servers `{}` and `{}` both have {mac}", other.name, server.name);
-            document.error(mac_place, message, "give each its own MAC address: it tells them apart");
+            document.error(mac_place, message, "give each server its own MAC address");
         }
         let elsewhere =
             earlier.iter().filter(|other| other.vlan == pool.vlan).flat_map(|other| &other.servers);
         if elsewhere.into_iter().any(|other| other.mac == server.mac && other.port != server.port) {
             let message = format!("{mac} is behind another port in another pool");
-            document.error(mac_place, message, "a station is behind one port");
+            document.error(mac_place, message, "give this server the same `port` in all pools");
         }
     }
 }

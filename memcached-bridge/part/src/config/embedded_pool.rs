@@ -90,7 +90,7 @@ pub(super) fn check(
         (config.embedded_pools.iter().zip(&places.embedded_pools).next(), switch)
         && usize::from(switch.mtu) < REPLY_PACKET_BYTES
     {
-        let message = format!("full replies of pool `{}` do not pass an `mtu` of {}", pool.name, switch.mtu);
+        let message = format!("full replies of pool `{}` exceed an `mtu` of {}", pool.name, switch.mtu);
         let remedy = format!("use at least {REPLY_PACKET_BYTES} in [dataplane]");
         document.error(switch.places.mtu.as_ref().unwrap_or(&spans.name), message, remedy);
     }
@@ -112,13 +112,17 @@ fn addresses(
         }
         if (vip, vlan) == (Some(pool.vip), pool.vlan) {
             let message = format!("pools `{name}` and `{}` both have {}", pool.name, pool.vip);
-            let remedy = "give each its own address: fragments do not name the port";
+            let remedy = "give each pool its own `vip`, because IP fragments have no UDP port";
             document.error(&spans.vip, message, remedy);
         }
     }
     if let Some(other) = earlier.first() {
         let message = format!("pools `{}` and `{}` have the same items", other.name, pool.name);
-        document.warn(&spans.name, message, "a node has one store; two pools are two addresses of it");
+        document.warn(
+            &spans.name,
+            message,
+            "remove one, unless the node's only store should have two addresses",
+        );
     }
 }
 
@@ -140,7 +144,7 @@ fn secrets(embedded: &Embedded, pool: &EmbeddedPool, spans: &EmbeddedPoolPlaces,
     {
         if is_there {
             let message = format!(
-                "pool `{}` and `{key}` in [embedded] exclude one another: over UDP everybody would be served without",
+                "pool `{}` and `{key}` in [embedded] exclude one another: UDP has no login and no TLS, so clients could bypass this setting",
                 pool.name
             );
             document.error(&spans.vip, message, "remove one of them");
@@ -160,11 +164,13 @@ fn host_path(
     let (name, vip, port) = (&pool.name, pool.vip, pool.port);
     let found = format!("{vip}:{port}");
     if switch.host_interface.is_none() || pool.vlan != switch.vlan {
-        let message = format!("pool `{name}` answers datagrams in one packet, not TCP nor fragments");
+        let message = format!("pool `{name}` serves only unfragmented UDP requests, and no TCP");
         let remedy = match pool.vlan.filter(|_| pool.vlan != switch.vlan) {
-            Some(vlan) => format!("those go to `host_interface`, which needs `vlan = {vlan}` in [node]"),
+            Some(vlan) => {
+                format!("TCP and fragments go to `host_interface`, which needs `vlan = {vlan}` in [node]")
+            }
             None => format!(
-                "for those, add `host_interface = \"ss0\"` to [dataplane] and `listen = \"{found}\"` to [embedded]"
+                "to serve TCP and fragments, add `host_interface = \"ss0\"` to [dataplane] and `listen = \"{found}\"` to [embedded]"
             ),
         };
         return document.warn(&spans.vip, message, remedy);
@@ -176,7 +182,8 @@ fn host_path(
     }
     let is_let_in = |client: &IpNet| embedded.clients.iter().any(|network| network.contains(client));
     if let Some(client) = pool.clients.iter().find(|client| !is_let_in(client)) {
-        let message = format!("pool `{name}` serves {client} over UDP, [embedded] does not over TCP");
+        let message =
+            format!("pool `{name}` serves {client} over UDP, but [embedded] refuses that client over TCP");
         document.warn(&spans.clients, message, "add it to `clients` in [embedded], too");
     }
 }

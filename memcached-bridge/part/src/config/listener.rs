@@ -84,8 +84,8 @@ fn socket_mode(table: &mut Reader<'_, '_>, listen: Option<&Located<Address>>) ->
     let Some(mode) = mode else { return SOCKET_MODE };
     let bits = u32::from_str_radix(&mode.value, 8).ok().filter(|bits| *bits <= 0o777);
     if bits.is_none() {
-        let message = format!("`{}` are no permissions of a file", mode.value);
-        table.error(&mode.span, message, "give them as `chmod` takes them, such as \"0660\"");
+        let message = format!("`{}` is not a valid file mode", mode.value);
+        table.error(&mode.span, message, "give an octal mode as for `chmod`, such as \"0660\"");
     }
     bits.unwrap_or(SOCKET_MODE)
 }
@@ -113,9 +113,14 @@ pub(super) fn is_nowhere_open(
 ) {
     for key in NOT_ON_PATH.iter().filter(|key| table.has(key)) {
         if let Some(vip) = vip {
-            let message =
-                format!("`vip` and `{key}` exclude one another: over UDP everybody would be served without");
-            table.error(&vip.span, message, "serve the pool over TCP alone, or remove the other");
+            let message = format!(
+                "`vip` and `{key}` exclude one another: UDP has no login and no TLS, so clients could bypass this setting"
+            );
+            table.error(
+                &vip.span,
+                message,
+                "remove `vip` to serve the pool only over TCP, or remove this setting",
+            );
         }
     }
     let listens = table.has("listen") || tcp.is_some_and(|tcp| tcp.frontend.is_some());
@@ -152,7 +157,7 @@ const OF_A_DOOR: [&str; 11] = [
 /// Refuses limits for clients in a pool that clients reach only by a route.
 pub(super) fn says_nothing_without_frontend(table: &Reader<'_, '_>) {
     for key in OF_A_DOOR.iter().filter(|key| table.has(key)) {
-        let message = format!("`{key}` in [[pool]] is for clients of an address of its own");
+        let message = format!("`{key}` in [[pool]] applies only to a pool with its own `listen`");
         let remedy =
             "write it in the [[route]] that leads to the pool, or add `listen = \"127.0.0.1:11211\"`";
         table.error(&table.span, message, remedy);

@@ -99,7 +99,7 @@ pub(super) fn read(
             let remedy = match &pool.vip {
                 Some(_) => "add [[pool.server]] with `name` and `mac`",
                 None => {
-                    "add [[pool.server]] with `name` and `address`, or `servers` with the place of a list"
+                    "add [[pool.server]] with `name` and `address`, or `servers` with the URL of a server list"
                 }
             };
             table.error(&name.span, format!("pool `{}` has no server", name.value), remedy);
@@ -150,7 +150,7 @@ fn hash_tag(table: &mut Reader<'_, '_>) -> Option<[u8; 2]> {
 }
 
 fn hash_skip(table: &mut Reader<'_, '_>) -> Vec<String> {
-    let prefixes = table.parsed_list::<String>("hash_skip", "beginnings of keys, such as \"app:\",");
+    let prefixes = table.parsed_list::<String>("hash_skip", "key prefixes, such as \"app:\",");
     let prefixes = prefixes.map(|prefixes| prefixes.value).unwrap_or_default();
     prefixes.into_iter().map(|prefix| prefix.value).collect()
 }

@@ -67,7 +67,8 @@ fn prefix(
     let prefix = prefix.filter(|prefix| {
         let fits = (1..=MAX_PREFIX).contains(&prefix.value.len());
         if !fits {
-            let message = format!("a `prefix` of {} bytes is the beginning of no key", prefix.value.len());
+            let message =
+                format!("a `prefix` of {} bytes is empty or longer than any key", prefix.value.len());
             table.error(&prefix.span, message, format!("give 1 to {MAX_PREFIX} bytes, such as \"user:\""));
         }
         fits
@@ -153,7 +154,7 @@ fn shadow_share(table: &mut Reader<'_, '_>, has_shadow: bool) -> f64 {
         let remedy = "add `shadow = \"test\"`, or remove `shadow_share`";
         table.error(&share.span, "`shadow_share` without `shadow` means nothing", remedy);
     } else if share.value > 1.0 {
-        let message = format!("a `shadow_share` of {} is more than all keys", share.value);
+        let message = format!("a `shadow_share` of {} is greater than 1", share.value);
         table.error(&share.span, message, "give a share from 0 to 1, such as 0.01");
     }
     share.value
@@ -169,7 +170,7 @@ pub(super) fn same_servers(
     let copies = to.replicas.iter().map(|pool| (pool, "it holds no second copy"));
     let spares = to.failover.iter().map(|pool| (pool, "it fails with them"));
     let older = to.warm_from.iter().map(|pool| (pool, "there is nothing to fetch"));
-    let shadows = to.shadow.iter().map(|(pool, _)| (pool, "it gets no writes of its own"));
+    let shadows = to.shadow.iter().map(|(pool, _)| (pool, "they would get each mirrored write twice"));
     let others = copies.chain(spares).chain(older).chain(shadows);
     let pool = |name: &str| config.pools.iter().find(|pool| pool.name == name);
     let mut before = vec![&to.pool];
@@ -205,7 +206,7 @@ pub(super) fn tracked_copies(
         let Some(pool) = config.pools.iter().find(|pool| pool.name == *name) else { continue };
         if pool.cache.is_none() {
             let message = format!("pool `{name}` has `cache = 0`, and `{setting}` leads to it");
-            let remedy = "give it a cache: it counts the writes that a read must not miss";
+            let remedy = "remove `cache = 0`: the route needs the cache to detect concurrent writes";
             document.error(place, message, remedy);
         } else if pool.is_coherent() {
             let message = format!("`{setting}` leads to pool `{name}`, which other nodes may serve, too");

@@ -11,7 +11,7 @@ use super::types::{Pool, Server};
 /// memcached's port.
 const PORT: u16 = 11_211;
 /// Examples for messages.
-const EXPECTED: &str = "the place of a list, such as \"dns://memcached.example:11211\", \"srv://_memcached._tcp.example\" or \"elasticache://cluster.example:11211\"; or name each server in [[pool.server]]";
+const EXPECTED: &str = "the URL of a server list, such as \"dns://memcached.example:11211\", \"srv://_memcached._tcp.example\" or \"elasticache://cluster.example:11211\"; or name each server in [[pool.server]]";
 
 /// The place of a list of servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub enum PlaceError {
     Host(String),
     #[error("`{0}` is no port")]
     Port(String),
-    #[error("`{0}` is an address, which has no others in DNS")]
+    #[error("`{0}` is an address, but a DNS name is needed")]
     Address(String),
     #[error("SRV records have the ports of the servers, so `srv://` takes none")]
     PortOfRecords,

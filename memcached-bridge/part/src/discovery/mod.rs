@@ -232,7 +232,7 @@ fn note(pool: &str, source: &Source, problems: &Mutex<Problems>, problem: Option
             tracing::warn!(pool, %source, problem, "no new list of servers: the pool keeps those that it has");
         }
         None if problems.lookup.is_some() => {
-            tracing::info!(pool, %source, "the list of servers can be had again")
+            tracing::info!(pool, %source, "the list of servers is available again")
         }
         _ => {}
     }

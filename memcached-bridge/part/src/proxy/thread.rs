@@ -134,7 +134,7 @@ async fn serve(
         let listeners = match opened {
             Ok(listeners) => listeners,
             Err(error) => {
-                tracing::error!(%error, "a thread cannot listen for the pools as they are now; it serves those of before");
+                tracing::error!(%error, "a thread cannot listen for the reloaded pools, and keeps its previous configuration");
                 _ = next.serving.listen_error.set(error.to_string());
                 continue;
             }

@@ -242,7 +242,7 @@ fn watch(admin: &Admin, prefix: &Name, json: bool) -> Result<(), Box<dyn Error>>
         }
         Ok(())
     })?;
-    Err("the watch ended: the node stops, or tells changes faster than they are read".into())
+    Err("the watch ended: the node is stopping, or changes arrived faster than they were read".into())
 }
 
 fn add(admin: &Admin, node: &str, replace: Option<&str>, json: bool) -> Result<(), Box<dyn Error>> {

@@ -136,8 +136,7 @@ fn fabric(document: &Document<'_>, mut table: Reader<'_, '_>, node: NodeId) -> O
     if let (Some(listen), None, false) = (&listen, &address, table.has("address"))
         && listen.value.ip().is_unspecified()
     {
-        let remedy =
-            "add `address = \"HOST:PORT\"`: the one address of them at which other nodes reach this one";
+        let remedy = "add `address = \"HOST:PORT\"`: the address at which other nodes reach this node";
         table.error(&listen.span, format!("others cannot reach {}", listen.value), remedy);
     }
     table.finish_with(|table| {
@@ -261,14 +260,14 @@ fn directory(mut table: Reader<'_, '_>, fabric: Option<Fabric>) -> (Config, Opti
 fn check_founders(table: &Reader<'_, '_>, founders: &Located<Vec<Located<NodeId>>>) {
     let count = founders.value.len();
     if !(1..=MAX_FOUNDERS).contains(&count) {
-        let message = format!("a directory does not begin with {count} nodes");
+        let message = format!("a directory cannot have {count} founders");
         table.error(
             &founders.span,
             message,
             format!("name 1 to {MAX_FOUNDERS}: three or five, in different racks"),
         );
     } else if count.is_multiple_of(2) {
-        let message = format!("{count} founders bear no more losses than {}", count - 1);
+        let message = format!("{count} founders tolerate no more failures than {}", count - 1);
         table.warn(&founders.span, message, "name three or five");
     }
     for (place, founder) in founders.value.iter().enumerate() {
@@ -299,7 +298,7 @@ fn check(
             .is_some_and(|fabric| fabric.place.peers.is_empty() && fabric.peers_file.is_none())
     {
         let message =
-            "without [[fabric.peer]] this node asks nobody whether it was a member, if its disk is lost";
+            "without [[fabric.peer]] this node cannot find its existing directory after it loses its disk";
         document.warn(&section.unwrap_or_default(), message, "add the other nodes once there are some");
     }
     let unknown = |id: &&NodeId| **id != own && peers.is_none_or(|peers| !peers.contains_key(id));
@@ -307,6 +306,6 @@ fn check(
         && let Some(id) = founders.iter().find(unknown)
     {
         let remedy = "add [fabric], and [[fabric.peer]] with its `id` and `address`";
-        document.error(&place, format!("it is not said where founder {id} is"), remedy);
+        document.error(&place, format!("founder {id} has no address"), remedy);
     }
 }

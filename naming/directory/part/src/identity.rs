@@ -72,7 +72,7 @@ pub(super) async fn keep(directory: Arc<Directory>) {
                 && !directory.nodes.borrow().contains_key(&location.node)
                 && let Err(error) = endpoint.set_addresses(location.node, &location.addresses)
             {
-                tracing::warn!(%error, node = %location.node, "a node's addresses are not noted");
+                tracing::warn!(%error, node = %location.node, "a node's addresses cannot be recorded");
             }
         }
     }

@@ -103,7 +103,7 @@ const FAREWELL: Duration = Duration::from_millis(500);
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum OpenError {
-    #[error("there is no place for the directory's data: give `data` in [node], or --data")]
+    #[error("the directory has no data folder: give `data` in [node], or --data")]
     NoPlace,
     #[error("this node has left its fleet by `smartswitch leave`; to let it rejoin, run `smartswitch join` or delete {}", .0.display())]
     Left(PathBuf),

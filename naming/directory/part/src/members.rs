@@ -34,7 +34,7 @@ pub enum MembersError {
     )]
     Unknown { node: NodeId },
     #[error(
-        "node {node} says of no address where members reach it: it runs without [fabric]; give it one, and this node, too"
+        "node {node} has no address for other members, because it runs without [fabric]; both nodes need that section"
     )]
     Alone { node: NodeId },
     #[error("a node does not replace itself")]

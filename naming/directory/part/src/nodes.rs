@@ -59,7 +59,9 @@ pub(super) async fn watch(directory: Arc<Directory>) {
         };
         match client.watch_registrations(seen).await {
             Ok(()) => return,
-            Err(error) => tracing::warn!(%error, "the directory does not tell yet where nodes are"),
+            Err(error) => {
+                tracing::warn!(%error, "the addresses of nodes cannot be read from the directory yet")
+            }
         }
         locate_members(&directory).await;
         sleep(client.backoff(began)).await;
@@ -149,7 +151,7 @@ pub(super) async fn keep_addresses(directory: Arc<Directory>) {
         addresses.remove(&directory.node);
         for (node, addresses) in addresses {
             if let Err(error) = endpoint.set_addresses(node, &addresses) {
-                tracing::warn!(%error, %node, "a node's addresses are not noted");
+                tracing::warn!(%error, %node, "a node's addresses cannot be recorded");
             }
         }
         let changed = tokio::select! {

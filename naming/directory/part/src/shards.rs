@@ -47,7 +47,8 @@ pub(super) fn shards(table: &mut Reader<'_, '_>) -> Shards {
     let default = Shards::default();
     let replicas = table.integer("replicas", 1..=MAX_REPLICAS);
     if let Some(replicas) = replicas.as_ref().filter(|replicas| replicas.value.is_multiple_of(2)) {
-        let message = format!("{} replicas bear no more losses than {}", replicas.value, replicas.value - 1);
+        let message =
+            format!("{} replicas tolerate no more failures than {}", replicas.value, replicas.value - 1);
         table.error(&replicas.span, message, "give an odd number, such as 3");
     }
     let replace_after =

@@ -72,19 +72,23 @@ fn what_does_not_fit_is_said_with_a_remedy() {
         (
             "cores = [1]",
             "cores = [1]\nmtu = 1400",
-            "error: full replies of pool `web` do not pass an `mtu` of 1400",
+            "error: full replies of pool `web` exceed an `mtu` of 1400",
         ),
-        ("host_interface = \"ss0\"\n", "", "warning: pool `web` answers datagrams in one packet, not TCP"),
+        (
+            "host_interface = \"ss0\"\n",
+            "",
+            "warning: pool `web` serves only unfragmented UDP requests, and no TCP",
+        ),
         (
             "store =",
             "vlan = 7\nstore =",
-            "remedy: those go to `host_interface`, which needs `vlan = 7` in [node]",
+            "remedy: TCP and fragments go to `host_interface`, which needs `vlan = 7` in [node]",
         ),
         ("10.0.0.100:11211", "127.0.0.1:11211", "warning: nobody listens on 10.0.0.100:11211 over TCP"),
         (
             "listen = \"10.0.0.100:11211\"\nclients = [\"10.0.0.0/24\"]",
             "listen = \"0.0.0.0:11211\"",
-            "warning: pool `web` serves 10.0.0.0/24 over UDP, [embedded] does not",
+            "warning: pool `web` serves 10.0.0.0/24 over UDP, but [embedded] refuses",
         ),
         ("[[pool]]", &format!("{pool}[[pool]]"), "error: two pools are called `web`"),
         ("[[pool]]", &format!("{pool}[[pool]]"), "error: pools `web` and `web` both have 10.0.0.100"),

@@ -34,7 +34,7 @@ fn what_cannot_be_intercepted_is_reported() {
         (format!("{POOL}listen = \"127.0.0.1:1\"\n"), "`intercept` and `listen` exclude one another"),
         (
             format!("{POOL}[[route]]\nname = \"r\"\nlisten = \"127.0.0.1:1\"\npool = \"web\"\n"),
-            "no route leads there",
+            "a route cannot use it",
         ),
         (POOL.replace("mc2:11211", "unix:/run/a"), "cannot be intercepted"),
         (POOL.replace("mc2:11211", "[fd00::1]:11211"), "cannot be intercepted"),

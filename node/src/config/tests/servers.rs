@@ -37,7 +37,7 @@ fn what_is_wrong_with_a_list_or_a_socket_is_said() {
         (tcp, "server = [{ name = \"a\", address = \"unix:a\" }]", "`unix:a` is no address of a server"),
         (tcp, &format!("socket_mode = \"0660\"\n{SERVER}"), "`socket_mode` is for a Unix socket"),
         ("unix:web.sock", SERVER, "a Unix socket needs a path that begins with `/`"),
-        (unix, &format!("socket_mode = \"0990\"\n{SERVER}"), "`0990` are no permissions of a file"),
+        (unix, &format!("socket_mode = \"0990\"\n{SERVER}"), "`0990` is not a valid file mode"),
         (
             unix,
             &format!("clients = [\"10.0.0.0/24\"]\n{SERVER}"),

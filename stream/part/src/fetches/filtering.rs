@@ -71,7 +71,7 @@ impl Fetches {
             tracing::error!(
                 topic = view.topic,
                 before = chunk.next,
-                "a view lacks batches that cannot be read"
+                "a view skips batches that cannot be read"
             );
         }
         let kept = Amount { records: filtered.kept as u64, bytes: filtered.batches.len() as u64 };

@@ -39,7 +39,7 @@ impl FilterConfig {
             {
                 document.error(
                     &span,
-                    format!("`{view}` is a view, which nobody writes to"),
+                    format!("`{view}` is a view, and views are read-only"),
                     "name its source",
                 );
             }

@@ -61,7 +61,7 @@ impl ContentPart {
             (report.length, report.is_share) = (bytes_in(share), true);
         }
         if report.length > self.config.capacity() {
-            return Err("it is larger than the room for copies: raise `capacity` in [content]".into());
+            return Err("it is larger than the cache: raise `capacity` in [content]".into());
         }
         report.capacity = Some(self.config.capacity());
         // Keeps the beginning of the file while the rest arrives.

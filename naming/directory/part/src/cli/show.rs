@@ -126,7 +126,7 @@ pub(super) fn entry(mark: &str, entry: &Entry) {
         What::Record { key, version, length } => {
             format!("{}, version {version}, {length} bytes", key.escape_debug())
         }
-        What::Split => "these names and those behind are another shard's now".to_owned(),
+        What::Split => "the names from here on have moved to another shard".to_owned(),
     };
     say(format_args!("{mark}{}  {what}", entry.name));
 }
