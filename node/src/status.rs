@@ -86,7 +86,7 @@ impl PartStatus {
     /// Describes the part for people: one line, and one more for each trouble, fault, note and detail.
     pub fn lines(&self) -> Vec<String> {
         let state = match (self.runs, self.faults.is_empty()) {
-            (true, _) => self.serves.join(", "),
+            (true, _) => self.services(),
             (false, true) => "not started".to_owned(),
             (false, false) => "not running".to_owned(),
         };
@@ -96,6 +96,15 @@ impl PartStatus {
         let details = self.details.iter().map(|detail| format!("  {detail}"));
         let head = std::iter::once(format!("{:<10} {state}", self.name));
         head.chain(troubles).chain(faults).chain(notes).chain(details).collect()
+    }
+
+    /// Lists what the part serves, without repeating the part's name at the start.
+    fn services(&self) -> String {
+        let list = self.serves.join(", ");
+        match list.split_once(' ') {
+            Some((first, rest)) if first.eq_ignore_ascii_case(&self.name) => rest.to_owned(),
+            _ => list,
+        }
     }
 }
 
@@ -260,5 +269,23 @@ impl Registry {
         self.certificates().iter().for_each(|certificate| certificate.collect(&mut metrics));
         self.parts().iter().for_each(|part| part.metrics(&mut metrics));
         metrics
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_names_its_part_once() {
+        for (name, serves, line) in [
+            ("memcached", "memcached [::1]:11211 (tcp)", "memcached  [::1]:11211 (tcp)"),
+            ("memcached", "pool memcached [::1]:11211", "memcached  pool memcached [::1]:11211"),
+            ("kafka", "Kafka [::1]:9092", "kafka      [::1]:9092"),
+        ] {
+            let serves = vec![serves.to_owned()];
+            let part = PartStatus { name: name.to_owned(), runs: true, serves, ..PartStatus::default() };
+            assert_eq!(part.lines(), [line]);
+        }
     }
 }

@@ -114,7 +114,7 @@ const trafficTiles = (services, rates) => {
   const total = totalOf(Object.values(services));
   const requests = tile("Requests", `${short(rates.latest().requests)} /s`, `${short(total.requests)} in all`);
   const ofKeys = `${short(total.hits)} of ${short(total.lookups)} lookups`;
-  const note = total.lookups ? `of bytes; memcached ${percent(total.hits, total.lookups)}` : "of the bytes served";
+  const note = total.lookups ? `of bytes; memcached ${percent(total.hits, total.lookups)}` : "of bytes since the start";
   const ratio = tile("Hit ratio", percent(...hitRatio(total)), total.lookups && !total.served_bytes ? ofKeys : note);
   if (!hasBytes(services)) return [requests, ratio];
   return [requests, tile("Throughput", `${bytes(rates.latest().served_bytes)}/s`, "to clients"), ratio,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use memcached_part::status::{LatencyStatus, PoolStatus, ServerStatus};
+use node_part::report::Traffic;
 use serde::Serialize;
 
 use super::Status;
@@ -17,6 +18,12 @@ pub(super) struct Rates {
     pub(super) requests: f64,
     /// Requests by service, such as `files` or `kafka`. memcached has its rates by pool and by command instead.
     pub(super) services: BTreeMap<String, f64>,
+    /// Hit ratio of each service's bytes, from 0 to 1. Services that served nothing are not in it.
+    pub(super) service_hit_ratio: BTreeMap<String, f64>,
+    /// Share of each pool's requests that the node answered itself. Pools without a request are not in it.
+    pub(super) pool_hit_ratio: BTreeMap<String, f64>,
+    /// Share of the embedded server's reads that found their key. `None` without a read.
+    pub(super) embedded_hit_ratio: Option<f64>,
     /// Packets received by port.
     pub(super) received: BTreeMap<String, f64>,
     /// Packets sent by port.
@@ -47,9 +54,7 @@ impl Rates {
         let traffic = super::parts::traffic(before, after, seconds.max(1e-3));
         let mut rates = Rates { seconds, traffic, ..Rates::default() };
         for (service, traffic) in after.traffic.iter().filter(|(service, _)| *service != "memcached") {
-            let per_second = rate(before.traffic.get(service).map(|old| old.requests), traffic.requests);
-            rates.requests += per_second;
-            rates.services.insert(service.clone(), per_second);
+            rates.add_service(service, traffic, before.traffic.get(service), rate);
         }
         for port in &after.ports {
             let old = before.ports.iter().find(|old| old.name == port.name);
@@ -62,6 +67,9 @@ impl Rates {
         }
         if let Some(embedded) = &after.embedded {
             let old = before.embedded.as_ref();
+            let hits = rate(old.map(|old| old.hits), embedded.hits);
+            let misses = rate(old.map(|old| old.misses), embedded.misses);
+            rates.embedded_hit_ratio = share(hits, hits + misses);
             for (name, count) in &embedded.commands {
                 let per_second = rate(old.and_then(|old| old.commands.get(name).copied()), *count);
                 rates.requests += per_second;
@@ -69,6 +77,24 @@ impl Rates {
             }
         }
         rates
+    }
+
+    fn add_service(
+        &mut self,
+        name: &str,
+        traffic: &Traffic,
+        old: Option<&Traffic>,
+        rate: impl Fn(Option<u64>, u64) -> f64,
+    ) {
+        let requests = rate(old.map(|old| old.requests), traffic.requests);
+        self.requests += requests;
+        self.services.insert(name.to_owned(), requests);
+        let served = rate(old.map(|old| old.served_bytes), traffic.served_bytes);
+        let fetched = rate(old.map(|old| old.origin_bytes), traffic.origin_bytes);
+        // A node that reads ahead fetches more than it serves.
+        if let Some(ratio) = share((served - fetched).max(0.0), served) {
+            self.service_hit_ratio.insert(name.to_owned(), ratio);
+        }
     }
 
     fn add_pool(
@@ -81,7 +107,8 @@ impl Rates {
             (name.clone(), rate(old.and_then(|old| old.counters.get(name).copied()), *count))
         });
         let counters: BTreeMap<String, f64> = counters.collect();
-        self.requests += counters.get("hits").copied().unwrap_or(0.0);
+        let hits = counters.get("hits").copied().unwrap_or(0.0);
+        let mut requests = hits;
         for server in &pool.servers {
             let histogram = |pool: &PoolStatus, server: &ServerStatus| LatencyStatus {
                 ends_us: pool.latency.ends_us.clone(),
@@ -96,8 +123,12 @@ impl Rates {
                 Latency::between(old.as_ref().map(|(_, latency)| latency), &histogram(pool, server));
             self.server_latency.extend(latency.map(|latency| (name.clone(), latency)));
             let per_second = rate(old.map(|(old, _)| old.requests), server.requests);
-            self.requests += per_second;
+            requests += per_second;
             self.servers.insert(name, per_second);
+        }
+        self.requests += requests;
+        if let Some(ratio) = share(hits, requests) {
+            self.pool_hit_ratio.insert(pool.name.clone(), ratio);
         }
         self.pools.insert(pool.name.clone(), counters);
         let latency = Latency::between(old.map(|old| &old.latency), &pool.latency);
@@ -105,12 +136,15 @@ impl Rates {
     }
 }
 
+fn share(part: f64, whole: f64) -> Option<f64> {
+    (whole > 0.0).then(|| part / whole)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::status::NodeStatus;
     use memcached_part::status::EmbeddedStatus;
-    use node_part::report::Traffic;
 
     fn status(uptime_seconds: f64, gets: u64) -> Status {
         let commands = BTreeMap::from([("cmd_get".to_owned(), gets)]);

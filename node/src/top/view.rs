@@ -12,7 +12,6 @@ use super::Status;
 use super::latency::Latency;
 use super::rates::Rates;
 use super::scroll::Scroll;
-use crate::status::fleet::text::hit_ratio;
 
 /// Draws the part of the view that `scroll` shows. `wrong` says why the status is not new.
 pub(super) fn draw(
@@ -68,10 +67,9 @@ fn paint(line: String) -> Line<'static> {
 /// Everything as lines of text.
 pub(super) fn lines(status: &Status, rates: &Rates) -> Vec<String> {
     let mut lines = vec![headline(status), format!("{} requests/s", count(rates.requests))];
-    for (service, traffic) in &status.traffic {
-        if let Some(rate) = rates.services.get(service) {
-            lines.push(format!("  {service:<20} {:>9}/s, hit ratio {}", count(*rate), hit_ratio(traffic)));
-        }
+    for (service, rate) in &rates.services {
+        let hit_ratio = percent(rates.service_hit_ratio.get(service).copied());
+        lines.push(format!("  {service:<20} {:>9}/s, hit ratio {hit_ratio}", count(*rate)));
     }
     lines.extend(super::parts::lines(status, &rates.traffic));
     if let Some(embedded) = &status.embedded {
@@ -126,7 +124,7 @@ fn embedded_lines(embedded: &EmbeddedStatus, rates: &Rates) -> Vec<String> {
             used as f64 / f64::from(1 << 20),
             embedded.evictions,
             embedded.connections,
-            ratio(embedded.hits, embedded.misses),
+            percent(rates.embedded_hit_ratio),
         ),
     ];
     if let Some(disk) = &embedded.disk {
@@ -155,13 +153,11 @@ fn route_lines(route: &RouteStatus) -> Vec<String> {
 }
 
 fn pool_lines(pool: &PoolStatus, rates: &Rates) -> Vec<String> {
-    let hits = pool.counters.get("hits").copied().unwrap_or(0);
-    let sent: u64 = pool.servers.iter().map(|server| server.requests).sum();
     let mut lines = vec![
         format!("pool {} {}", pool.name, pool.vip),
         format!(
             "  answered here {}, cache {} values, {:.1} of {:.1} MiB",
-            ratio(hits, sent),
+            percent(rates.pool_hit_ratio.get(&pool.name).copied()),
             pool.cache.entries,
             pool.cache.bytes as f64 / f64::from(1 << 20),
             pool.cache.capacity as f64 / f64::from(1 << 20),
@@ -201,10 +197,10 @@ fn quantiles(latency: Option<&Latency>) -> String {
     format!("{p50} (p50), {p99} (p99)")
 }
 
-fn ratio(part: u64, rest: u64) -> String {
-    match part + rest {
-        0 => "-".to_owned(),
-        whole => format!("{:.1} %", part as f64 * 100.0 / whole as f64),
+fn percent(ratio: Option<f64>) -> String {
+    match ratio {
+        None => "-".to_owned(),
+        Some(ratio) => format!("{:.1} %", ratio * 100.0),
     }
 }
 
@@ -231,6 +227,7 @@ mod tests {
     use crossterm::event::KeyCode;
     use fabric_switch::status::PortStatus;
     use memcached_part::status::{LatencyStatus, ServerStatus};
+    use node_part::report::Traffic;
 
     fn busy() -> Status {
         let down = Some("connection refused".to_owned());
@@ -296,6 +293,34 @@ mod tests {
         let text = shown(&busy());
         assert!(text.contains("servers answer in - (p50), - (p99)"), "{text}");
         assert_eq!([time(999.0), time(1_234.0), time(51_200.0)], ["999 µs", "1.2 ms", "51 ms"]);
+    }
+
+    /// Returns a node whose files, pool and embedded server each have these counters.
+    fn with_hits(uptime_seconds: f64, hits: u64, misses: u64) -> Status {
+        let mut status = busy();
+        status.node.uptime_seconds = uptime_seconds;
+        let files = Traffic { served_bytes: hits + misses, origin_bytes: misses, ..Traffic::default() };
+        status.traffic.insert("files".to_owned(), files);
+        status.pools[0].counters.insert("hits".to_owned(), hits);
+        status.pools[0].servers[0].requests = misses;
+        status.embedded = Some(EmbeddedStatus { hits, misses, ..EmbeddedStatus::default() });
+        status
+    }
+
+    #[test]
+    fn hit_ratios_are_of_the_last_interval() {
+        let before = with_hits(10.0, 10, 1000);
+        for (case, after, expected) in [
+            ("only hits", with_hits(12.0, 50, 1000), "100.0 %"),
+            ("some misses", with_hits(12.0, 40, 1010), "75.0 %"),
+            ("idle", with_hits(12.0, 10, 1000), "-"),
+            ("restarted", with_hits(1.0, 1, 3), "25.0 %"),
+        ] {
+            let text = lines(&after, &Rates::between(&before, &after)).join("\n");
+            for label in ["/s, hit ratio", "connections, hit ratio", "answered here"] {
+                assert!(text.contains(&format!("{label} {expected}")), "{case}: {text}");
+            }
+        }
     }
 
     #[test]

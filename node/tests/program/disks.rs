@@ -121,7 +121,7 @@ fn root_a_dead_drive_is_reported_while_the_node_serves_from_memory() {
     let node = Node::start_file(&file);
     assert_has(
         &node.run("status", 0),
-        &["disk: 0 of 64 MiB used", "disk: 0 of 896 MiB used", "I/O errors: 0"],
+        &["disk: 0 of 64 MiB used", "disk: 0 of 896 MiB allocated, data: 0.0 MiB", "I/O errors: 0"],
     );
     // EXT4_IOC_SHUTDOWN: the filesystem answers everything with an I/O error from now on.
     place.shell(r#"python3 -c 'import fcntl, os; fcntl.ioctl(os.open("drive", 0), 0x8004587D, (2).to_bytes(4, "little"))'"#);

@@ -58,7 +58,7 @@ fn memcached_serves_without_the_certificate_of_the_fabric_and_the_folder_of_an_o
     for metric in ["smartswitch_part_troubles", "smartswitch_part_faults"] {
         wait(metric, || (node.metric(metric) == 0.0).then_some(()));
     }
-    assert_has(&node.run("status", 0), &["directory 127.0.0.1:"]);
+    assert_has(&node.run("status", 0), &["directory  127.0.0.1:"]);
     assert_has(&check(0), &["the `certificate` in [fabric], expires at"]);
 }
 

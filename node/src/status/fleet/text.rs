@@ -151,7 +151,7 @@ fn figures(traffic: &Traffic) -> Vec<String> {
 }
 
 /// Returns the hit ratio of bytes or of keys. The sum of several services can have both.
-pub(crate) fn hit_ratio(traffic: &Traffic) -> String {
+fn hit_ratio(traffic: &Traffic) -> String {
     let of_bytes = percent(traffic.spared_bytes(), traffic.served_bytes);
     let of_keys = percent(traffic.hits, traffic.lookups);
     match (traffic.served_bytes, traffic.lookups) {

@@ -36,16 +36,19 @@ pub(crate) fn note(store: &Status) -> Option<String> {
 }
 
 /// Describes the fill of the disk, and what has happened to it since the start.
+///
+/// Space is allocated in whole regions, so it can be much more than the data.
 pub(crate) fn detail(store: &Status) -> Option<String> {
-    let DiskStatus { capacity, used_bytes, chunks, bypasses, is_short_of_space, .. } =
+    let DiskStatus { capacity, bytes, used_bytes, chunks, bypasses, is_short_of_space, .. } =
         *store.disk.as_ref()?;
     let Counters { evicted, disk_errors, damaged, index_resets, refetched_bytes, .. } = store.counters;
     Some(format!(
-        "disk: {} of {} MiB used{}, chunks: {chunks}, evicted: {evicted}, damaged: {damaged}, I/O errors: {disk_errors}, \
+        "disk: {} of {} MiB allocated{}, data: {:.1} MiB, chunks: {chunks}, evicted: {evicted}, damaged: {damaged}, I/O errors: {disk_errors}, \
          bypasses: {bypasses}, index resets: {index_resets}, refetched after eviction: {} MiB",
         used_bytes >> 20,
         capacity >> 20,
         if is_short_of_space { " (the filesystem has less than `capacity`)" } else { "" },
+        bytes as f64 / f64::from(1 << 20),
         refetched_bytes >> 20
     ))
 }
