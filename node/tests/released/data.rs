@@ -21,6 +21,8 @@
 //! |---|---|
 //! | `joined/1` | the issuer, whose ledger has a revoked token and a revoked node |
 //! | `joined/2` | a cache with a sparse object and a pin |
+//!
+//! The archives of 0.4.0 and 0.5.0 have all of this, and the nodes that [`super::fleets`] describes.
 
 use std::fs;
 use std::path::PathBuf;
@@ -58,8 +60,28 @@ fn the_data_of_0_3_0_opens() {
 }
 
 #[test]
-fn the_ranges_and_the_pin_of_0_3_0_open() {
-    let (data, (_origin, address)) = (Data::unpack("0.3.0"), origin::start());
+fn the_data_of_0_4_0_opens() {
+    assert_caches_and_directories("0.4.0");
+}
+
+#[test]
+fn the_data_of_0_5_0_opens() {
+    assert_caches_and_directories("0.5.0");
+}
+
+#[test]
+fn ranges_pins_and_ledgers_open() {
+    for release in ["0.3.0", "0.4.0", "0.5.0"] {
+        println!("release {release}");
+        let data = Data::unpack(release);
+        assert_ranges_and_pin(&data);
+        assert_ledger(&data);
+        fs::remove_dir_all(data.folder).unwrap();
+    }
+}
+
+fn assert_ranges_and_pin(data: &Data) {
+    let (_origin, address) = origin::start();
     let sections = stores(&data.folder.join("joined/2/data"), "127.0.0.1:0");
     let text = format!(
         "{ALONE}{sections}[[origin]]\nname = \"packages\"\nkind = \"packages\"\n\
@@ -72,21 +94,15 @@ fn the_ranges_and_the_pin_of_0_3_0_open() {
         let mut response = agent().get(&url).header("range", format!("bytes={first}-{last}")).call().unwrap();
         assert!(response.body_mut().read_to_vec().unwrap() == whole[first..=last], "from byte {first}");
     }
-    // The pin lasts a year.
-    let expiry_s = data.expected["joined"]["time"].as_u64().unwrap() + 364 * 86_400;
-    if UNIX_EPOCH.elapsed().unwrap().as_secs() < expiry_s {
+    if data.is_younger_than_a_year() {
         assert!(node.metric("smartswitch_content_pinned_bytes") >= 1_100_000.0);
     }
-    drop(node);
-    fs::remove_dir_all(data.folder).unwrap();
 }
 
-#[test]
-fn the_ledger_of_0_3_0_opens() {
-    let data = Data::unpack("0.3.0");
-    let (file, expected) = (data.folder.join("joined/1/etc/node.toml"), &data.expected["joined"]);
+fn assert_ledger(data: &Data) {
+    let file = data.configuration("joined/1/etc/node.toml");
+    let expected = &data.expected["joined"];
     let mut text = fs::read_to_string(&file).unwrap();
-    text = text.replace(expected["folder"].as_str().unwrap(), data.folder.to_str().unwrap());
     for port in [6364, 6365, 9311, 9340] {
         text = text.replace(&format!("127.35.0.1:{port}"), &free_address().unwrap().to_string());
     }
@@ -98,7 +114,6 @@ fn the_ledger_of_0_3_0_opens() {
     for kind in ["tokens", "nodes"] {
         assert_eq!(revoked(&ledger[kind]), revoked(&expected["ledger"][kind]), "{kind}");
     }
-    fs::remove_dir_all(data.folder).unwrap();
 }
 
 /// Checks the data that each release since 0.2.0 has.
@@ -146,20 +161,35 @@ fn read(node: &Node, &File(path, length, headers, asked): &File) -> Option<Strin
 }
 
 /// The unpacked data of a release.
-struct Data {
-    folder: PathBuf,
-    expected: Value,
+pub(super) struct Data {
+    pub(super) folder: PathBuf,
+    pub(super) expected: Value,
     addresses: [String; 3],
 }
 
 impl Data {
-    fn unpack(release: &str) -> Self {
+    pub(super) fn unpack(release: &str) -> Self {
         let (folder, archive) = (fresh_directory(), released(release).join("data.tar.gz"));
         // The files get the time of now, because items are dropped after an hour.
         said(Command::new("tar").arg("-xzmf").arg(archive).current_dir(&folder), 0);
         let expected = serde_json::from_slice(&fs::read(folder.join("expected.json")).unwrap()).unwrap();
         (1..=3).for_each(|id| _ = run(&folder, &format!("pki node pki --id {id} --renew --days 1")));
         Self { folder, expected, addresses: [(); 3].map(|()| free_address().unwrap().to_string()) }
+    }
+
+    /// Points the paths in a stored configuration at the unpacked data, and returns its file.
+    pub(super) fn configuration(&self, path: &str) -> PathBuf {
+        let file = self.folder.join(path);
+        let old_folder = self.expected["joined"]["folder"].as_str().unwrap();
+        let text = fs::read_to_string(&file).unwrap();
+        fs::write(&file, text.replace(old_folder, self.folder.to_str().unwrap())).unwrap();
+        file
+    }
+
+    /// Returns whether the pins, TTLs and certificates of joined nodes are still valid. They last a year.
+    pub(super) fn is_younger_than_a_year(&self) -> bool {
+        let expiry_s = self.expected["joined"]["time"].as_u64().unwrap() + 364 * 86_400;
+        UNIX_EPOCH.elapsed().unwrap().as_secs() < expiry_s
     }
 
     /// Starts one of the three nodes, with the stores that it had.

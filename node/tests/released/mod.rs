@@ -1,19 +1,26 @@
-//! What was released goes on to work. The folders `0.1.0` to `0.3.0` have what these releases offered and stored. Their files never
-//! change.
+//! Compatibility with all releases. The folder of each release has its interfaces and the data that it stored. These files never change.
 
 mod data;
+mod fleets;
 mod interfaces;
 mod origin;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::sched::{CloneFlags, unshare};
 use serde_json::Value;
 
 use crate::support::{DEADLINE, Node, SMARTSWITCH, said};
 
 fn released(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(file)
+}
+
+/// Moves this thread into a new network namespace, in which all ports of the loopback interface are free.
+fn enter_own_network() {
+    unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
+    said(Command::new("ip").args(["link", "set", "lo", "up"]), 0);
 }
 
 /// Runs a command in a folder. Spaces part its words.

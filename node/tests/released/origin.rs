@@ -20,8 +20,14 @@ pub(super) const TAGGED: File =
     File("tagged.txt?version=2", 5000, &[("etag", "\"t-2\""), ("content-type", "text/x-tagged")], &[]);
 pub(super) const PRIVATE: File =
     File("private.txt", 5002, &[("etag", "\"p-1\"")], &[("authorization", "Bearer reader")]);
-/// Release 0.3.0 has stored some ranges of this file. Its URL has no `/files`.
+/// Releases since 0.3.0 have stored some ranges of this file. Its URL has no `/files`.
 pub(super) const SPARSE: File = File("sparse.txt", 5_000_000, &[("etag", "\"1\"")], &[]);
+/// This file is spread over the pooled disks of two nodes.
+pub(super) const POOLED: File = File("pooled/pooled.txt", 68_000_000, &[("etag", "\"1\"")], &[]);
+/// This file was purged while the node that has it was down.
+pub(super) const PURGED: File = File("plain/purged.txt", 4000, &[("etag", "\"1\"")], &[]);
+/// This file was purged, and then fetched again.
+pub(super) const REFETCHED: File = File("plain/again.txt", 4000, &[("etag", "\"1\"")], &[]);
 const DIGEST: &str = "sha-256=:4ovru9Sme2aAw8jQrue+fZL9PBhZiTRTjWcxxPS/6Fs=:";
 /// One file for each way to name a body. Release 0.1.0 has stored the first two.
 pub(super) const FILES: [File; 8] = [
@@ -53,10 +59,20 @@ pub(super) fn content(path: &str, length: usize) -> Vec<u8> {
 
 /// Starts the origin, which ends with its runtime. It also answers requests to a proxy.
 pub(super) fn start() -> (Runtime, SocketAddr) {
+    start_at("127.0.0.1:0")
+}
+
+/// Like [`start`], but at the address that a stored configuration names.
+pub(super) fn start_at(address: &str) -> (Runtime, SocketAddr) {
+    serve(address, Router::new().fallback(answer))
+}
+
+/// Starts an HTTP server, which ends with its runtime.
+pub(super) fn serve(address: &str, routes: Router) -> (Runtime, SocketAddr) {
     let runtime = Runtime::new().unwrap();
-    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let listener = runtime.block_on(tokio::net::TcpListener::bind(address)).unwrap();
     let address = listener.local_addr().unwrap();
-    runtime.spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+    runtime.spawn(axum::serve(listener, routes).into_future());
     (runtime, address)
 }
 
@@ -64,7 +80,7 @@ async fn answer(request: Request) -> Response {
     let target =
         request.uri().path_and_query().unwrap().as_str().trim_start_matches("/files").strip_prefix('/');
     let Some(&File(path, length, headers, _)) =
-        FILES.iter().chain([&SPARSE]).find(|file| Some(file.0) == target)
+        FILES.iter().chain([&SPARSE, &POOLED, &PURGED, &REFETCHED]).find(|file| Some(file.0) == target)
     else {
         return StatusCode::NOT_FOUND.into_response();
     };
