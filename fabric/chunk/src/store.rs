@@ -11,9 +11,13 @@ use crate::{Chunk, Excerpt, Keep, Stored, Tier};
 pub trait Store: Send + Sync {
     /// Returns a chunk from memory.
     fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk>;
-    /// Whether a chunk is in memory. A store that counts uses does not count this one.
+    /// Like [`Self::in_memory`], but a store that counts uses does not count this one.
+    fn peek(&self, name: NameRef<'_>) -> Option<Chunk> {
+        self.in_memory(name)
+    }
+    /// Whether a chunk is in memory. Counts as no use.
     fn is_in_memory(&self, name: NameRef<'_>) -> bool {
-        self.in_memory(name).is_some()
+        self.peek(name).is_some()
     }
     /// Returns a chunk from memory or disk. A damaged chunk is none.
     fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>>;

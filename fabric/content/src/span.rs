@@ -11,7 +11,7 @@ use prost::Message;
 use crate::chunk::CHUNK_LEN;
 use crate::claim::{Malformed, Source, WireSource, decode_names};
 
-/// The shortest span. A shorter range follows the tree, and is looked up only after holders have lacked bytes.
+/// The shortest span. A shorter range follows the tree, and is looked up only if it is a gap, or if holders have lacked bytes.
 pub const MIN_SPAN: u64 = 2 * CHUNK_LEN;
 
 /// Asks the arbiter where a node should get a large byte range. The answer is a [`Location`].

@@ -5,6 +5,7 @@ use std::ops::Range;
 use futures_util::future::BoxFuture;
 use naming::{Name, NameRef};
 
+use crate::policy::Key;
 use crate::{Chunk, Excerpt, Keep, Store, Stored, Tier};
 
 impl fabric_chunk::Store for Store {
@@ -12,8 +13,8 @@ impl fabric_chunk::Store for Store {
         Self::room_ahead(self)
     }
 
-    fn is_in_memory(&self, name: NameRef<'_>) -> bool {
-        Self::is_in_memory(self, name)
+    fn peek(&self, name: NameRef<'_>) -> Option<Chunk> {
+        Self::peek(self, Key::of(name), name)
     }
 
     fn in_memory(&self, name: NameRef<'_>) -> Option<Chunk> {

@@ -127,7 +127,7 @@ impl Store {
         self.peek(Key::of(name), name).is_some()
     }
 
-    fn peek(&self, key: Key, name: NameRef<'_>) -> Option<Chunk> {
+    pub(crate) fn peek(&self, key: Key, name: NameRef<'_>) -> Option<Chunk> {
         self.0.memory.get(key, name).or_else(|| self.0.drives.queued(name))
     }
 

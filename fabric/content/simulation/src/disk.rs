@@ -62,6 +62,11 @@ impl Disk {
         self.state.lock().unwrap().disk.chunks.keys().cloned().collect()
     }
 
+    /// Empties the memory, as other downloads would.
+    pub fn evict_memory(&self) {
+        self.state.lock().unwrap().memory = Fifo::default();
+    }
+
     /// Frees all chunks. A world has reference cycles, and would otherwise keep them until the process ends.
     pub fn clear(&self) {
         *self.state.lock().unwrap() = State::default();

@@ -219,6 +219,12 @@ impl Objects {
         Fragment::of(self.store.in_memory(name.as_name())?, FetchedFrom::Memory, range)
     }
 
+    /// Returns a whole chunk if it is in memory. The store counts no use.
+    pub(super) fn peek_chunk(&self, object: &Object, index: u64) -> Option<Fragment> {
+        let entry = self.store.peek(object.chunk(index).ok()?.as_name())?;
+        Fragment::of(entry, FetchedFrom::Memory, &chunk_around(object, index * CHUNK_LEN))
+    }
+
     /// Returns a fragment in memory that has all of `range`: its chunk, or a shorter extent.
     pub(crate) fn in_memory_around(&self, object: &Object, range: &Range<u64>) -> Option<Fragment> {
         let chunk = Some(chunk_around(object, range.start)).filter(|chunk| range.end <= chunk.end)?;

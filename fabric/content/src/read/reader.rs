@@ -62,6 +62,7 @@ impl Reader {
             position.join_transfers(Arc::clone(upstream));
         }
         let read = Arc::new(Read { content: content.clone(), resolved, download });
+        transfer::hold_borrowed(&read);
         // With pooled disks, the next slices are requested ahead of the reader. That hides their owners' round trips to the origin.
         let first_end = read.first_slice(rest.clone()).end;
         let gaps = (first_end < end && !read.is_framed()).then(|| Gaps::after(first_end));

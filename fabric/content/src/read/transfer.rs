@@ -35,6 +35,7 @@ use crate::sources::{Hedge, RETRY_TIMEOUT};
 use crate::{FetchedFrom, OriginError, Stripe};
 use ahead::{Ahead, Purpose};
 pub(super) use gaps::Gaps;
+pub(super) use slow_reader::hold_borrowed;
 
 /// Close a run if its remainder is cached and at least this long.
 const MIN_CACHED_REST: u64 = 64 << 10;
@@ -364,6 +365,8 @@ impl Transfer {
         from: FetchedFrom,
     ) -> Result<(), ReadError> {
         if let Some(data @ [_, ..]) = partial.as_ref().map(|partial| chunk::filled(&partial.buffer)) {
+            // A reader that arrives meanwhile must not rely on this transfer for the rest.
+            self.progress.truncate(start + data.len() as u64);
             let mut buffer = chunk::empty(data.len());
             buffer.extend_from_slice(data);
             self.store(start, Received::Bytes(buffer), from).await?;

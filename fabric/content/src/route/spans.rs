@@ -34,10 +34,14 @@ impl Routes {
 }
 
 impl Route {
-    /// Returns the sources of a range. `is_new_read` is that of the [`Query`].
-    pub(crate) async fn locate(&self, range: Range<u64>, is_new_read: bool) -> Location {
+    /// Returns the sources of a range. `first_byte` is the start of the client's read, unless the range is for a peer.
+    pub(crate) async fn locate(&self, range: Range<u64>, first_byte: Option<u64>) -> Location {
+        let is_new_read = first_byte == Some(range.start);
+        // The tree knows only where a read began, and not which node has fetched the bytes of a later gap.
+        let is_gap = first_byte.is_some() && !is_new_read;
         let is_short = range.end.saturating_sub(range.start) < MIN_SPAN;
-        if is_short && !self.0.follower().has_passed_holders() || self.origin_node().is_some() {
+        let follows_tree = is_short && !is_gap && !self.0.follower().has_passed_holders();
+        if follows_tree || self.origin_node().is_some() {
             return Location::default();
         }
         let query = Query { names: self.0.demand.names.clone(), range, is_new_read, is_pooled: false };

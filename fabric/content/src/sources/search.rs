@@ -34,8 +34,7 @@ impl<'a> Search<'a> {
             && requester.uses_spans
             && matches!(need, Need::Range(_))
         {
-            let is_new_read = requester.first_byte == Some(range.start);
-            location = route.locate(range.clone(), is_new_read).await;
+            location = route.locate(range.clone(), requester.first_byte).await;
             let mut history = sources.history();
             history.is_span_fetcher |= location.order == Order::NoTree;
             if history.is_span_fetcher {

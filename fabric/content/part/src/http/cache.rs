@@ -30,6 +30,28 @@ pub(super) fn lookahead(selection: &Selection) -> u64 {
     if selection.may_be_seek() { SEEK_LOOKAHEAD } else { u64::MAX }
 }
 
+/// The selected bytes that this node had at the time of a lookup.
+pub(crate) struct Located {
+    pub(crate) coverage: Coverage,
+    /// Whether the coverage counts bytes that a transfer has yet to bring. That transfer ends if its own readers leave.
+    pub(crate) is_arriving: bool,
+    /// The object with the verified bytes of the same digest, if that is to be read first.
+    pub(crate) verified: Option<Object>,
+}
+
+impl Located {
+    /// Whether a reader that begins now may have to request some of the bytes.
+    pub(crate) fn may_have_gaps(&self) -> bool {
+        self.coverage != Coverage::Complete || self.is_arriving
+    }
+}
+
+impl From<Coverage> for Located {
+    fn from(coverage: Coverage) -> Self {
+        Self { coverage, is_arriving: false, verified: None }
+    }
+}
+
 pub(super) struct Cache {
     pub(super) content: Content,
     pub(super) store: Arc<dyn Store>,
@@ -86,26 +108,26 @@ impl Cache {
         self.records.all(&key.to_name()).await.any(|record| record.is_public && record.object == *object)
     }
 
-    /// Returns how many of the selected bytes are cached, and the verified object if that is to be read first. Looks at
-    /// the first `lookahead` bytes.
+    /// Returns how many of the selected bytes are cached. Looks at the first `lookahead` bytes.
     pub(super) async fn locate(
         &self,
         request: &ClientRequest,
         selection: &Selection,
         lookahead: u64,
-    ) -> (Coverage, Option<Object>) {
+    ) -> Located {
         let record = &selection.record;
         if request.placement.is_some() && record.body.validator != Validator::Weak {
-            return (self.pooled_coverage(request, selection, lookahead).await, None);
+            return self.pooled_coverage(request, selection, lookahead).await;
         }
         if let Some(verified) =
             self.verified(request, record.body.digest()).await.filter(|verified| verified.body == record.body)
-            && let coverage @ (Coverage::Start | Coverage::Complete) =
-                self.coverage(request, &verified.object, selection, lookahead).await
         {
-            return (coverage, Some(verified.object.clone()));
+            let located = self.coverage(request, &verified.object, selection, lookahead).await;
+            if matches!(located.coverage, Coverage::Start | Coverage::Complete) {
+                return Located { verified: Some(verified.object.clone()), ..located };
+            }
         }
-        (self.coverage(request, &record.object, selection, lookahead).await, None)
+        self.coverage(request, &record.object, selection, lookahead).await
     }
 
     /// Returns the coverage of the first slice. The owners of the others answer for themselves.
@@ -114,18 +136,19 @@ impl Cache {
         request: &ClientRequest,
         selection: &Selection,
         lookahead: u64,
-    ) -> Coverage {
+    ) -> Located {
         let object = &selection.record.object;
         let first = Selection { range: request.first_slice(selection), ..selection.clone() };
-        match self.coverage(request, object, &first, lookahead).await {
-            Coverage::Complete => Coverage::Complete,
+        let located = self.coverage(request, object, &first, lookahead).await;
+        match located.coverage {
+            Coverage::Complete => located,
             // A reader of this node may be requesting the same slice now. The read engine lets them share it.
             _ if matches!(request.by_name, ByName::Version(_)) && self.content.downloads().has(object) => {
-                Coverage::Start
+                Coverage::Start.into()
             }
             // Only the owner knows whether the request needs the origin.
-            _ if request.is_owned_elsewhere() => Coverage::Nothing,
-            coverage => coverage,
+            _ if request.is_owned_elsewhere() => Coverage::Nothing.into(),
+            _ => located,
         }
     }
 
@@ -135,7 +158,7 @@ impl Cache {
         object: &Object,
         selection: &Selection,
         lookahead: u64,
-    ) -> Coverage {
+    ) -> Located {
         let Selection { record, range, .. } = selection;
         // The gaps of a body without a strong validator cannot be filled.
         let end = if record.body.validator == Validator::Weak {
@@ -144,15 +167,17 @@ impl Cache {
             range.end.min(range.start.saturating_add(lookahead))
         };
         let mut position = range.start;
+        let mut is_arriving = false;
         loop {
             position = self.content.objects().cached_until(object, position..end).await;
             if position == end {
-                return Coverage::Complete;
+                return Located { coverage: Coverage::Complete, is_arriving, verified: None };
             }
             if let Some(coming) = self.content.downloads().brings(object, range.start, position)
                 && request.role != Role::Holder
             {
                 position = coming.min(end);
+                is_arriving = true;
                 continue;
             }
             // A transfer may have stored these bytes just before it ended.
@@ -160,7 +185,7 @@ impl Cache {
                 break;
             }
         }
-        if position > range.start {
+        let coverage = if position > range.start {
             Coverage::Start
         } else if request.role != Role::Holder
             && self.content.objects().gap_end(object, range.clone()).await < range.end
@@ -168,6 +193,7 @@ impl Cache {
             Coverage::Later
         } else {
             Coverage::Nothing
-        }
+        };
+        Located { coverage, is_arriving, verified: None }
     }
 }

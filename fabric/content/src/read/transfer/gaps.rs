@@ -109,7 +109,10 @@ impl Gaps {
         if slot.is_none() && !has_urgent_slices(read) {
             return None;
         }
-        let memory = reserve(read, &gap)?;
+        let memory = match reserve(read, &gap) {
+            None if has_urgent_slices(read) => reserve_transfer(read.content.budget(), &gap),
+            memory => memory,
+        }?;
         let alone = read.download.request_lock(gap.start).try_lock_owned().ok()?;
         let read = Arc::clone(read);
         self.opening.spawn(async move {

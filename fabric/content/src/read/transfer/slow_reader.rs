@@ -1,4 +1,4 @@
-//! Keeps the chunks of a transfer for a reader with credentials that a faster one has left behind.
+//! Keeps chunks that the store may evict for a reader with credentials: borrowed ones, and those that a faster reader has passed.
 //!
 //! Its token may have expired by the time that it gets there. It could then not request an evicted chunk again.
 
@@ -8,7 +8,28 @@ use node_budget::Priority;
 use super::Transfer;
 use crate::FetchedFrom;
 use crate::chunk::CHUNK_LEN;
-use crate::extents::chunk_around;
+use crate::pool::SLICE_LEN;
+use crate::read::{Read, Retention};
+
+/// Maximum distance from the start of a read up to which borrowed chunks are held. So many slices are requested at its start.
+const MAX_BORROWED_BYTES: u64 = 3 * SLICE_LEN;
+
+/// Holds the chunks of a new read that earlier readers have borrowed from their owners. No disk of this node has them.
+pub(in crate::read) fn hold_borrowed(read: &Read) {
+    let Ok(upstream) = read.upstream() else { return };
+    if upstream.retention() == Retention::All || !upstream.may_expire() {
+        return;
+    }
+    let range = &read.resolved.range;
+    let end = range.end.min(range.start.saturating_add(MAX_BORROWED_BYTES));
+    // The first chunk is read at once.
+    for index in range.start / CHUNK_LEN + 1..end.div_ceil(CHUNK_LEN) {
+        let position = index * CHUNK_LEN;
+        if upstream.sources(position).leads_to_peer(position) {
+            hold_in_budget(read, index);
+        }
+    }
+}
 
 impl Transfer {
     /// Keeps the chunks up to `end`: on disk, or else in the budget. If that is short, waits for a disk that is behind.
@@ -23,20 +44,17 @@ impl Transfer {
             if is_for_disk && store.is_accepted(name.as_name()) {
                 continue;
             }
-            if self.hold_in_budget(index).is_none() && is_for_disk {
+            if hold_in_budget(&self.read, index).is_none() && is_for_disk {
                 store.accepted(name.as_name()).await;
             }
         }
     }
+}
 
-    /// Lets the plan hold a chunk. Returns `None` if the chunk is not in memory, or if the budget is short.
-    fn hold_in_budget(&self, index: u64) -> Option<()> {
-        let content = &self.read.content;
-        let object = self.read.object();
-        let range = chunk_around(object, index * CHUNK_LEN);
-        let memory = content.budget().try_reserve(range.end - range.start, Priority::Speed)?;
-        let fragment = content.objects().in_memory(object, &range)?;
-        self.read.download.plan().keep(fragment, memory);
-        Some(())
-    }
+/// Lets the plan hold a chunk. Returns `None` if the chunk is not in memory, or if the budget is short.
+fn hold_in_budget(read: &Read, index: u64) -> Option<()> {
+    let chunk = read.content.objects().peek_chunk(read.object(), index)?;
+    let memory = read.content.budget().try_reserve(chunk.data.len() as u64, Priority::Speed)?;
+    read.download.plan().keep(chunk, memory);
+    Some(())
 }

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use fabric_content::read::{self, Intent, ReadError, Resolved};
 use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
-use fabric_web::decision::{Coverage, Selection};
+use fabric_web::decision::Selection;
 use futures_util::{StreamExt as _, stream};
 use node_budget::Reservation;
 
 use super::digest::BodyVerifier;
 use super::source::RangeFetcher;
-use crate::http::cache::Cache;
+use crate::http::cache::{Cache, Located};
 use crate::http::message::fetched::Fetched;
 use crate::http::request::{ClientRequest, Role};
 
@@ -66,10 +66,10 @@ impl BodyReader {
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
         selection: &Selection,
-        verified: &Option<Object>,
-        coverage: Coverage,
+        located: &Located,
     ) -> Result<(FetchedFrom, Body), ReadError> {
         let Selection { record, range, .. } = selection;
+        let verified = &located.verified;
         let needs_no_check = verified.as_ref().or(record.body.digest().is_none().then_some(&record.object));
         if let Some(bytes) = needs_no_check.and_then(|object| cache.content.lend(object, range)) {
             return Ok((FetchedFrom::Memory, request.deliver(FetchedFrom::Memory, bytes).into()));
@@ -77,7 +77,7 @@ impl BodyReader {
         // The gaps of a body without a strong validator cannot be filled.
         let may_fetch = request.role != Role::Holder && record.body.validator != Validator::Weak;
         let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
-        reader.secure(coverage != Coverage::Complete).await?;
+        reader.secure(located.may_have_gaps()).await?;
         let (from, first) = Box::pin(reader.engine.next()).await?;
         Ok((from, reader.body(Some(request.deliver(from, first)))))
     }
@@ -98,7 +98,7 @@ impl BodyReader {
 
     /// Opens the requests for the missing bytes, before the status line promises them.
     ///
-    /// `has_gaps` says that bytes are missing. For a pooled body it covers the first slice, and later slices are always checked.
+    /// `has_gaps` says that bytes may be missing. For a pooled body it covers the first slice, and later slices are always checked.
     pub(crate) async fn secure(&mut self, has_gaps: bool) -> Result<(), ReadError> {
         let RangeFetcher { request, selection, .. } = &*self.source;
         let is_complete = !has_gaps && request.first_slice(selection) == selection.range;

@@ -171,8 +171,8 @@ impl RangeFetcher {
             Ok(part) if part.body.may_be_replica_of(&record.body) => {
                 AttemptError { error: OriginError::Changed.into(), remedy: Remedy::OTHER_REPLICA }
             }
-            // The client's own `If-Match` has failed.
-            _ if head.status == StatusCode::PRECONDITION_FAILED => {
+            // The client's own `If-Match` or `If-None-Match` has met another validator.
+            _ if matches!(head.status, StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED) => {
                 refusal(head.status, Remedy::OTHER_REPLICA)
             }
             _ => refusal(head.status, Remedy::GiveUp),

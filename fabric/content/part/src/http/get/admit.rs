@@ -94,15 +94,13 @@ impl Get<'_> {
         if cache.records.is_new(&request.http.key) {
             cache.content.objects().note_empty(&record.object);
         }
-        if let (Coverage::Complete, verified) = cache.locate(request, &selection, lookahead(&selection)).await
-        {
+        let located = cache.locate(request, &selection, lookahead(&selection)).await;
+        if located.coverage == Coverage::Complete {
             // Another reader or another URL has brought these bytes.
             let headers = discard(fetched.response).await;
             cache.records.insert(&request.http, &record, request.began).await;
             self.confirm(&record, from).await;
-            return self
-                .serve(&selection, &verified, Coverage::Complete, headers, Outcome::Revalidated)
-                .await;
+            return self.serve(&selection, &located, headers, Outcome::Revalidated).await;
         }
         let Some(memory) = reserve_transfer(cache.content.budget(), &selection.range) else {
             return self.pass(fetched, Reason::NoMemory).await;

@@ -67,7 +67,7 @@ impl Get<'_> {
         if is_current {
             cache.records.insert_in(Some(request.keep(&record, from)), http, &record, request.began).await;
         }
-        Some((self.found(selection, coverage), Withheld { reader, is_incomplete, from, cache_status }))
+        Some((self.found(selection, coverage.into()), Withheld { reader, is_incomplete, from, cache_status }))
     }
 
     /// Gives the client a withheld body.

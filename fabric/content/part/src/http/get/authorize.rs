@@ -9,7 +9,7 @@ use fabric_web::{Access, Outcome, Part, Reason, Record, permit};
 
 use super::public;
 use super::serve::{Allowed, Found, Get};
-use crate::http::cache::{Cache, lookahead};
+use crate::http::cache::{Cache, Located, lookahead};
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
@@ -68,15 +68,15 @@ impl Get<'_> {
         if request.by_name.excludes(&record) {
             return None;
         }
-        let (coverage, verified) = cache.locate(request, &selection, lookahead(&selection)).await;
-        let mut found = Found { verified, is_borrowed, ..self.found(selection, coverage) };
+        let located = cache.locate(request, &selection, lookahead(&selection)).await;
+        let mut found = Found { is_borrowed, ..self.found(selection, located) };
         // A token for one repository must not open a blob that came from another.
         found.cached.is_permitted &= !is_borrowed;
         Some(found)
     }
 
     /// Adds the lifetime and the origin's recent permissions to a selection.
-    pub(super) fn found(self, selection: Selection, coverage: Coverage) -> Found {
+    pub(super) fn found(self, selection: Selection, located: Located) -> Found {
         let Self { cache, request, stamp } = self;
         let ClientRequest { http, site, client, .. } = &**request;
         let record = &selection.record;
@@ -91,9 +91,9 @@ impl Get<'_> {
             is_permitted: permit.is_some()
                 || site.permits.covers(http, *client, record, stamp) && !cache.records.was_written(&http.key),
             selection,
-            coverage,
+            coverage: located.coverage,
         };
-        Found { cached, permit, verified: None, is_borrowed: false }
+        Found { cached, permit, located, is_borrowed: false }
     }
 
     /// Decides whether the request gets the body of a record.
@@ -135,7 +135,7 @@ impl Get<'_> {
         let ClientRequest { http, client, .. } = &**self.request;
         let reader = HeaderValue::try_from(format!("permit {client} {}", permit::key(http))).ok();
         let _turn = self.cache.gates.enter(&http.key, reader.as_ref(), PERMIT_TIMEOUT).await;
-        let later = self.found(found.cached.selection.clone(), found.cached.coverage);
+        let later = self.found(found.cached.selection.clone(), found.cached.coverage.into());
         if later.permit.is_some()
             && decision::plan(http, &later.cached) == Plan::Hit
             && self.needs_no_origin(&later.cached.selection).await
@@ -203,7 +203,7 @@ impl Get<'_> {
         let Selection { record, range, .. } = selection;
         !cache.records.is_superseded(&request.http, record).await
             && (range.end - range.start <= lookahead(selection)
-                || cache.locate(request, selection, u64::MAX).await.0 == Coverage::Complete)
+                || cache.locate(request, selection, u64::MAX).await.coverage == Coverage::Complete)
     }
 
     async fn serves_by_name(self, found: &Found) -> bool {

@@ -106,7 +106,7 @@ impl Get<'_> {
         let Self { cache, request, .. } = self;
         let Some(selection) = decision::select(&request.http, record) else { return };
         let probe = decision::probe(&request.http, &selection);
-        match self.ask_origin(&self.found(selection, Coverage::Complete), probe).await {
+        match self.ask_origin(&self.found(selection, Coverage::Complete.into()), probe).await {
             Authorization::Allowed(_) | Authorization::Unavailable(..) => return,
             Authorization::Forward(fetched, _) => self.replace_index(record, fetched).await,
             _ => {}

@@ -6,16 +6,16 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use fabric_content::FetchedFrom;
 use fabric_content::read::ReadError;
 use fabric_content::sources::{AttemptError, Remedy};
-use fabric_content::{FetchedFrom, Object};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
 use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
 
 use super::{public, running_time};
 use crate::http::body::reader::BodyReader;
-use crate::http::cache::Cache;
+use crate::http::cache::{Cache, Located};
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::{Fetched, PeerFacts};
 use crate::http::message::response::{buffer, discard, respond};
@@ -51,8 +51,7 @@ pub(crate) struct Found {
     pub(crate) cached: Cached,
     /// Present if the origin has allowed this client the same version within `remember_s`.
     pub(crate) permit: Option<Arc<Permit>>,
-    /// The object with the verified bytes of the same digest.
-    pub(crate) verified: Option<Object>,
+    pub(crate) located: Located,
     /// Whether the record comes from another URL with the same digest, and is not stored for this one.
     pub(crate) is_borrowed: bool,
 }
@@ -158,15 +157,14 @@ impl Get<'_> {
             request.http.rules.drop_fields(&mut headers);
             return Ok(Served::new(outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
         }
-        let mut served =
-            self.serve(&selection, &found.verified, found.cached.coverage, headers, outcome).await?;
+        let mut served = self.serve(&selection, &found.located, headers, outcome).await?;
         if request.is_from_peer && served.outcome == outcome {
             if request.http.method == Method::GET {
                 cache.grants.insert(&request.http, &selection.record);
             }
             served.facts = PeerFacts { stripe: served.facts.stripe, ..facts };
             if request.role == Role::Holder && found.cached.coverage == Coverage::Start {
-                let object = found.verified.as_ref().unwrap_or(&selection.record.object);
+                let object = found.located.verified.as_ref().unwrap_or(&selection.record.object);
                 let end = cache.content.objects().cached_until(object, selection.range.clone()).await;
                 served.facts.cached_end = (end < selection.range.end).then_some(end);
             }
@@ -180,8 +178,7 @@ impl Get<'_> {
     pub(crate) async fn serve(
         self,
         selection: &Selection,
-        verified: &Option<Object>,
-        coverage: Coverage,
+        located: &Located,
         mut headers: HeaderMap,
         outcome: Outcome,
     ) -> Answer {
@@ -195,7 +192,7 @@ impl Get<'_> {
             // With a length, the peer might take an index for an object whose ranges can be fetched.
             headers.remove(header::CONTENT_LENGTH);
         }
-        match BodyReader::read(cache, request, selection, verified, coverage).await {
+        match BodyReader::read(cache, request, selection, located).await {
             Ok((from, body)) => {
                 Ok(self.respond(selection, selection.status(), headers, (from, body), outcome))
             }

@@ -173,7 +173,9 @@ impl Connections {
             || head.headers.contains_key(header::TRANSFER_ENCODING);
         let length = body.size_hint().upper().unwrap_or(u64::MAX);
         let mut body = self.limiter.limit(Body::new(body));
-        if let Some(mut memory) = memory.filter(|_| length > PIECE_BYTES as u64) {
+        if let Some(mut memory) = memory
+            && length > PIECE_BYTES as u64
+        {
             memory.shrink_to(if head.version >= Version::HTTP_2 { length } else { LARGE_BUFFERS });
             body = counted(body, memory);
         }

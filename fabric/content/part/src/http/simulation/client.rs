@@ -38,11 +38,21 @@ impl Fleet {
         path: &str,
         range: Option<String>,
     ) -> Download {
+        let headers = HeaderMap::from_iter(range.map(|range| (header::RANGE, range.try_into().unwrap())));
+        self.request_with(node, method, path, headers).await
+    }
+
+    /// Like [`Self::request`], with any headers.
+    pub(super) async fn request_with(
+        &self,
+        node: usize,
+        method: Method,
+        path: &str,
+        mut headers: HeaderMap,
+    ) -> Download {
         let file = self.server.file(path);
         self.client_requests.update(|count| count + 1);
-        let mut headers = HeaderMap::new();
         headers.insert(REQUEST_ID, self.client_requests.get().into());
-        headers.extend(range.map(|range| (header::RANGE, range.try_into().unwrap())));
         if file.is_private {
             headers.insert(header::AUTHORIZATION, self.server.token());
         }

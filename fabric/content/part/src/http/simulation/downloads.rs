@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::http::Method;
+use axum::http::{HeaderMap, Method, header};
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_content::read::TRANSFER_BYTES;
 use futures_util::future::join_all;
@@ -116,6 +116,17 @@ fn three_slices_outlast_their_token_after_the_origin_has_throttled_the_node() {
 }
 
 #[test]
+fn three_slices_outlast_their_token_while_half_of_the_budget_is_used() {
+    with_keys(POOLED, async |fleet, _| {
+        let budget = fleet.world.nodes()[0].content.budget();
+        let _used = budget.try_reserve(budget.capacity() / 2, Priority::Request).unwrap();
+        let download = fleet.begin(0, 0..33 * CHUNK_LEN).await;
+        fleet.server.expire_token();
+        download.finish().await;
+    });
+}
+
+#[test]
 fn a_resumed_download_of_three_slices_outlasts_its_token() {
     with_trees_and_owners(async |fleet, _| {
         let download = fleet.begin_rest(0, 20 * CHUNK_LEN).await;
@@ -144,6 +155,33 @@ fn nodes_fetch_their_own_spans_and_share_them_later() {
         join_all((0..4).map(|node| fleet.download(node, quarter(3 - node)))).await;
         assert!(fleet.origin_copies() < 1.1, "{} copies", fleet.origin_copies());
     });
+}
+
+/// The pauses decide whether the tree takes a node for a reader or for a holder.
+#[test]
+fn short_gaps_come_from_the_fetcher_of_their_span() {
+    const QUARTER: u64 = 14 * CHUNK_LEN;
+    for max_pause in [Duration::ZERO, SECOND / 2, 2 * SECOND] {
+        with_trees(async |fleet, mut random| {
+            let footer = LENGTH - 5..LENGTH;
+            let reads = [
+                (0, footer.clone()),
+                (1, footer),
+                (0, 0..QUARTER),
+                (1, QUARTER..2 * QUARTER),
+                (0, 2 * QUARTER..3 * QUARTER),
+                (1, 3 * QUARTER..4 * QUARTER),
+                (0, QUARTER + CHUNK_LEN..2 * QUARTER - CHUNK_LEN),
+                (0, 0..LENGTH),
+                (1, 0..LENGTH),
+            ];
+            for (node, range) in reads {
+                fleet.download(node, range).await;
+                sleep(max_pause.mul_f64(random.f64())).await;
+            }
+            assert_eq!(fleet.server.sent_bytes(), LENGTH);
+        });
+    }
 }
 
 #[test]
@@ -276,6 +314,54 @@ fn a_range_that_is_cached_meanwhile_does_not_cut_a_download() {
         fleet.download(0, 30 * CHUNK_LEN..40 * CHUNK_LEN).await;
         fleet.server.expire_token();
         download.finish().await;
+    });
+}
+
+#[test]
+fn a_transfer_that_ends_during_a_revalidation_does_not_cut_the_download() {
+    with_trees_and_owners(async |fleet, _| {
+        let range = 0..8 * CHUNK_LEN;
+        let first = fleet.begin(0, range.clone()).await;
+        fleet.server.set_script(|_| Behavior::Delay(2 * SECOND));
+        let leave = async {
+            sleep(SECOND).await;
+            drop(first);
+        };
+        let (second, ()) = tokio::join!(fleet.begin(0, range), leave);
+        fleet.server.expire_token();
+        second.finish().await;
+    });
+}
+
+#[test]
+fn an_eviction_of_borrowed_chunks_does_not_cut_a_download_whose_token_expires() {
+    for borrowed in [0..4 * CHUNK_LEN, CHUNK_LEN..4 * CHUNK_LEN] {
+        with_keys(POOLED, async |fleet, _| {
+            fleet.download(0, borrowed.clone()).await;
+            // The owner would continue the first download without the origin.
+            fleet.server.expire_token();
+            let download = fleet.begin(0, 0..4 * CHUNK_LEN).await;
+            fleet.server.expire_token();
+            sleep(SECOND).await;
+            fleet.world.nodes()[0].disk.evict_memory();
+            download.finish().await;
+        });
+    }
+}
+
+#[test]
+fn a_replica_with_the_clients_own_validator_does_not_cut_the_download() {
+    with_trees_and_owners(async |fleet, _| {
+        fleet.server.set_script(|_| Behavior::OtherValidator);
+        let head = fleet.request(0, Method::HEAD, LARGE_FILE, None).await;
+        let known = head.response.headers()[header::ETAG].clone();
+        fleet.server.set_script(|request| match request.number {
+            0 => Behavior::ResetAfter(CHUNK_LEN),
+            1..8 => Behavior::OtherValidator,
+            _ => Behavior::Send,
+        });
+        let headers = HeaderMap::from_iter([(header::IF_NONE_MATCH, known)]);
+        fleet.request_with(0, Method::GET, LARGE_FILE, headers).await.finish().await;
     });
 }
 
