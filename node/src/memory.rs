@@ -146,7 +146,6 @@ pub(crate) fn collect(budget: &Budget, metrics: &mut Metrics) {
         &[],
         budget.used() as f64,
     );
-    let help =
-        "Times that the budget had no room for a buffer. The work was slower, waited or bypassed the cache.";
+    let help = "Buffer requests over the memory budget. The work was slower, waited or bypassed the cache.";
     metrics.counter("smartswitch_buffers_refusals_total", help, &[], budget.refusals());
 }

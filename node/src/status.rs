@@ -253,10 +253,9 @@ impl Registry {
         for PartStatus { name, runs, troubles, faults, .. } in self.describe() {
             let labels = [("part", name.as_str())];
             metrics.gauge("smartswitch_part_runs", "1 if the part has started.", &labels, f64::from(runs));
-            let help = "Things that the part waits for; `smartswitch status` names them.";
+            let help = "Problems that make the part unhealthy; `smartswitch status` lists them.";
             metrics.gauge("smartswitch_part_troubles", help, &labels, troubles.len() as f64);
-            let help =
-                "Things that have failed while the part still serves; `smartswitch status` names them.";
+            let help = "Failures that do not stop the part from serving; `smartswitch status` lists them.";
             metrics.gauge("smartswitch_part_faults", help, &labels, faults.len() as f64);
         }
         for Setting { kind, name, aspect, digest } in &self.report().settings {

@@ -9,25 +9,25 @@ node_budget::atomic_counters! {
         connections_dialed,
         /// Connections that peers made.
         connections_accepted,
-        /// Connections that ended otherwise than by this node's will.
+        /// Connections that ended without this node closing them.
         connections_lost,
         /// Connections retired because a newer one with the same peer took their place.
         connections_retired,
-        /// Connections closed because nobody used them.
+        /// Idle connections closed.
         connections_unused,
-        /// Connections closed because a certificate ended, or its authority is not believed any more.
+        /// Connections closed because a certificate expired or its CA is no longer trusted.
         connections_expired,
-        /// Connections refused or not dialed because there were as many as allowed.
+        /// Connections refused or not dialed at the connection limit.
         connections_full,
         /// Connections refused after the handshake, because the certificate names no node, or this one.
         connections_misnamed,
         /// Failed attempts to connect to a peer. An attempt tries all its addresses.
         dials_failed,
-        /// Handshakes of others that failed: no certificate, one of an authority not believed, an expired one.
+        /// Incoming handshakes that failed, as with a missing, untrusted or expired certificate.
         handshakes_failed,
-        /// Handshakes of others ignored because their turn did not come within a second.
+        /// Incoming handshakes dropped after waiting for a second in the queue.
         handshakes_ignored,
-        /// Handshakes of others begun anew, to show that their address is their own.
+        /// Incoming handshakes answered with a QUIC Retry to validate the peer's address.
         handshakes_retried,
         /// Messages handed to the transport.
         messages_sent,
@@ -51,21 +51,21 @@ node_budget::atomic_counters! {
         calls_made,
         /// Calls made that failed, for whatever reason.
         calls_failed,
-        /// Calls of peers that were taken.
+        /// Calls accepted from peers.
         calls_taken,
         /// Calls from peers that were refused at the limit of concurrent calls.
         calls_refused_busy,
         /// Streams opened.
         streams_opened,
-        /// Streams of peers that were taken.
+        /// Streams accepted from peers.
         streams_taken,
         /// Streams from peers that were refused at the limit of concurrent streams.
         streams_refused_busy,
-        /// Streams of peers refused because nobody here serves their channel.
+        /// Incoming streams refused because this node does not serve their channel.
         refused_channel,
-        /// Streams of peers refused because their bytes were none of the protocol, or too many.
+        /// Incoming streams refused because their data was malformed or too long.
         refused_malformed,
-        /// Streams of peers refused because they stood still within a frame.
+        /// Incoming streams refused because they stalled within a frame.
         refused_stalled,
         /// Bulk requests of this node that were answered over TCP.
         bulk_over_tcp,
@@ -75,7 +75,7 @@ node_budget::atomic_counters! {
         tcp_connections_dialed,
         /// TCP connections that this node could not make.
         tcp_dials_failed,
-        /// TCP connections of others that failed their handshake, or exceeded a limit.
+        /// Incoming TCP connections that failed their handshake or exceeded a limit.
         tcp_connections_refused,
     }
 }

@@ -96,7 +96,7 @@ node_budget::atomic_counters! {
         rescued,
         /// Chunks that the disk could not take at once: it was behind, bypassed or failed. They are written later if they are still in memory.
         not_kept,
-        /// Chunks that left the disk to make space.
+        /// Chunks evicted from disk.
         evicted,
         /// Bytes that were fetched again after their eviction, as far as the history remembers.
         refetched_bytes,

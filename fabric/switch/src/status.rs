@@ -115,7 +115,7 @@ mod of_switch {
             self.collect_ports(metrics);
             self.counters().for_each(|set| collect_function(&set, metrics));
             let stations = self.stations.snapshot(self.clock.now()).count() as f64;
-            metrics.gauge("smartswitch_stations", "Stations that the switch knows.", &[], stations);
+            metrics.gauge("smartswitch_stations", "Entries in the MAC table.", &[], stations);
         }
 
         fn troubles(&self) -> Vec<String> {
@@ -204,9 +204,9 @@ mod of_switch {
                     metrics.counter(&format!("smartswitch_worker_{name}_total"), help, &labels, value);
                 }
                 let (busy, rounds) = activity.read();
-                let help = "Rounds over all queues.";
+                let help = "Polling rounds over all queues.";
                 metrics.counter("smartswitch_worker_rounds_total", help, &labels, rounds);
-                let help = "Rounds that found work.";
+                let help = "Polling rounds that found work.";
                 metrics.counter("smartswitch_worker_busy_rounds_total", help, &labels, busy);
             }
         }
@@ -239,7 +239,7 @@ mod of_switch {
                     ("tx_tc_bytes", "Bytes sent on the TC fast path, without a worker.", tc_bytes),
                     ("tx_errors", "Packets that the device failed to send.", counted.tx_errors),
                     ("tx_refused", "Packets dropped because the queue was full.", counted.tx_refused),
-                    ("tx_foreign", "Packets dropped because they were of another pool.", counted.tx_foreign),
+                    ("tx_foreign", "Packets dropped for being in another mbuf pool.", counted.tx_foreign),
                 ] {
                     let labels = [("port", name.as_str())];
                     metrics.counter(&format!("smartswitch_port_{counter}_total"), help, &labels, value);

@@ -58,7 +58,7 @@ pub(crate) struct HdfsStatus {
     pub last_refused: Option<IpAddr>,
     /// Connections beyond the limits.
     pub excess_connections: u64,
-    /// Connections of clients now.
+    /// Open client connections.
     pub connections: usize,
     /// Replies of NameNodes with locations.
     pub located: u64,
@@ -73,7 +73,7 @@ pub(crate) struct HdfsStatus {
     pub peer_bytes: u64,
     /// Bytes that were fetched ahead of readers.
     pub ahead_bytes: u64,
-    /// Bytes of blocks that were fetched ahead and read then.
+    /// Bytes of prefetched blocks that were later read.
     pub ahead_used_bytes: u64,
     /// Requests for blocks that were refused. The clients then read from a DataNode.
     pub refused_requests: u64,
@@ -229,11 +229,7 @@ impl HdfsPart {
             ("served_bytes", "Bytes of blocks that clients read here.", status.served_bytes),
             ("origin_bytes", "Bytes of blocks that DataNodes sent to this node.", status.origin_bytes),
             ("ahead_bytes", "Bytes that were fetched ahead of readers.", status.ahead_bytes),
-            (
-                "ahead_used_bytes",
-                "Bytes of blocks that were fetched ahead and read then.",
-                status.ahead_used_bytes,
-            ),
+            ("ahead_used_bytes", "Bytes of prefetched blocks that were later read.", status.ahead_used_bytes),
             ("refused_requests", "Requests for blocks that were refused.", status.refused_requests),
             ("failed_reads", "Reads that a DataNode did not answer.", status.failed_reads),
             ("corrupt_replicas", "Replicas with wrong checksums.", status.corrupt_replicas),

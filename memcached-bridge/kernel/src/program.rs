@@ -32,10 +32,7 @@ pub const EVENTS: [(&str, &str); 6] = [
     ("answered_tc", "Requests over TCP that the kernel answered at the TC hook."),
     ("repeated", "Replies that the kernel sent again, because the client repeated its request."),
     ("old_data", "Needless retransmissions of a socket while a reply of the kernel was under way."),
-    (
-        "drop_locked",
-        "Segments that were dropped, because another processor held their connection for too long.",
-    ),
+    ("drop_locked", "Segments dropped because another CPU held their connection's lock for too long."),
     ("drop_no_buffer", "Segments that were dropped, because they could not be rewritten."),
 ];
 

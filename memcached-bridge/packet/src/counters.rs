@@ -4,9 +4,9 @@ fabric_dataplane::counters! {
     /// Counters of one pool on one worker. Names that begin with `drop_` count requests that ended here unanswered,
     /// names that begin with `refused_` those the node answered with an error itself.
     pub struct PoolCounters {
-        /// Writes that waited until other nodes had given their keys up.
+        /// Writes that waited for other nodes to invalidate their keys.
         postponed,
-        /// Requests for one key answered from the hot table, in place.
+        /// Single-key requests answered from the hot-key cache.
         hits,
         /// Requests sent on to a server by rewriting the destination MAC.
         redirected,
@@ -16,25 +16,25 @@ fabric_dataplane::counters! {
         gathered,
         /// Write-class commands seen on their way to a server.
         writes,
-        /// Replies that ended a write the node was waiting for.
+        /// Replies that acknowledged a write in flight.
         writes_acknowledged,
-        /// Replies that may acknowledge a write nobody waits for any more; each voids the pool's cache.
+        /// Replies that may acknowledge a write that is no longer tracked. Each invalidates the pool's cache.
         acknowledgements_unknown,
         /// Commands for the whole pool (flush_all), sent to every server.
         broadcasts,
-        /// Frames straight to or from a server, past the virtual address; each voids the pool's cache.
+        /// Frames to or from a server that bypassed the virtual address. Each invalidates the pool's cache.
         direct_frames,
         /// ARP requests for the virtual address answered.
         arp_replies,
         /// Fills sent to servers for keys that turned hot or stay hot.
         fills_sent,
-        /// Fills that entered the hot table.
+        /// Fills stored in the hot-key cache.
         fills_installed,
         /// Fills whose key the server does not have.
         fills_missed,
-        /// Fills not installed because a write came between.
+        /// Fills discarded because of a concurrent write.
         fills_overtaken,
-        /// Fills not installed because the value or its remaining life is unfit for the hot table.
+        /// Fills discarded because the value or its remaining TTL is not cacheable.
         fills_unfit,
         /// Fills that no server answered in time.
         fills_lost,
@@ -44,7 +44,7 @@ fabric_dataplane::counters! {
         probes_sent,
         /// Probes not answered in time.
         probes_lost,
-        /// Times a server was emptied after it had been dead (`flush_on_return`).
+        /// Times a server was flushed after it had been down (`flush_on_return`).
         servers_emptied,
         /// IPv4 fragments held until their datagram was whole.
         fragments_held,
@@ -60,9 +60,9 @@ fabric_dataplane::counters! {
         refused_too_many_keys,
         /// Gathered replies that were too large, or refused by a server.
         refused_gather,
-        /// Requests of addresses off the allowlist that the amplification limit or the allowlist stopped.
+        /// Requests from unlisted addresses, dropped by the allowlist or the amplification limit.
         drop_client_not_allowed,
-        /// Packets whose checksum is wrong; what they say is not to be trusted.
+        /// Packets with a wrong checksum.
         drop_bad_checksum,
         /// Datagrams too short for the 8-byte memcached UDP frame, or with a frame that counts no datagrams.
         drop_bad_frame,
@@ -74,19 +74,19 @@ fabric_dataplane::counters! {
         drop_forged_reply,
         /// Fragments that overlap.
         drop_fragment_overlap,
-        /// Fragments that are malformed in another way, or too many.
+        /// Fragments that are malformed or too many. Overlaps and wrong checksums are counted separately.
         drop_fragment_malformed,
         /// Fragments of datagrams whose UDP checksum is wrong once they are whole.
         drop_fragment_bad_checksum,
-        /// Fragments of datagrams that never became whole, or made room for newer ones.
+        /// Fragments of incomplete datagrams that timed out or were evicted.
         drop_fragment_expired,
         /// Datagrams of requests that contradict each other.
         drop_datagram_malformed,
-        /// Datagrams of requests that never became whole, or made room for newer ones.
+        /// Datagrams of incomplete requests that timed out or were evicted.
         drop_datagram_expired,
-        /// Requests for the whole pool or several servers when all slots for such were taken.
+        /// Multi-server requests dropped because too many were in flight.
         drop_gather_full,
-        /// Requests for a server that is dead and will be emptied before it is used again.
+        /// Requests for a server that is down and will be flushed before it is used again.
         drop_server_down,
         /// Gathered requests that some server did not answer in time.
         drop_gather_timeout,
@@ -94,7 +94,7 @@ fabric_dataplane::counters! {
         drop_postponed,
         /// Gets whose value changed while the kernel answered them.
         drop_value_changed,
-        /// Writes when the table of writes in flight was full.
+        /// Writes dropped because the table of writes in flight was full.
         drop_writes_in_flight_full,
         /// Replies to the node's own requests that came too late or match none.
         drop_reply_unexpected,

@@ -56,9 +56,9 @@ pub(crate) fn collect(path: &KernelPath, metrics: &mut Metrics) {
     for (name, help) in EVENTS {
         metrics.counter(&format!("smartswitch_kernel_tcp_{name}_total"), help, &[], status.counters[name]);
     }
-    let help = "TCP connections that were reset, because they had lost the programs in the kernel or did not end in time.";
+    let help = "TCP connections reset because they lost their eBPF programs or did not close in time.";
     metrics.counter("smartswitch_kernel_tcp_resets_total", help, &[], status.resets);
-    let help = "TCP connections that the programs in the kernel track.";
+    let help = "TCP connections that the eBPF programs track.";
     metrics.gauge("smartswitch_kernel_tcp_tracked", help, &[], status.connections as f64);
     for (name, interface) in &status.interfaces {
         let labels = [("interface", name.as_str()), ("hook", interface.hook.unwrap_or("none"))];

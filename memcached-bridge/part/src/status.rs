@@ -61,7 +61,7 @@ pub struct RouteStatus {
     pub name: String,
     /// Where it listens.
     pub listen: String,
-    /// Connections of clients now.
+    /// Open client connections.
     pub connections: u64,
     /// The pools for each prefix of keys.
     pub leads: Vec<LeadStatus>,
@@ -129,7 +129,7 @@ pub struct CacheStatus {
     pub entries: u64,
     /// Bytes in use.
     pub bytes: u64,
-    /// Bytes that can be in use.
+    /// Memory limit in bytes.
     pub capacity: u64,
 }
 
@@ -151,13 +151,13 @@ pub struct EmbeddedStatus {
     pub curr_items: u64,
     /// Bytes in use.
     pub bytes: u64,
-    /// Bytes that can be in use.
+    /// Memory limit in bytes.
     pub limit_bytes: u64,
     /// Keys read and found.
     pub hits: u64,
     /// Keys read and not found.
     pub misses: u64,
-    /// Items removed to make room.
+    /// Items evicted.
     pub evictions: u64,
     /// Items on disk, if there is one.
     pub disk: Option<DiskUsage>,

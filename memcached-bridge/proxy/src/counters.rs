@@ -7,17 +7,17 @@ use memcached_bridge::protocol::Verb;
 fabric_dataplane::counters! {
     /// Counters of one pool in one thread. Names that begin with `cut_` count connections of clients that the node closed.
     pub struct ProxyCounters {
-        /// Connections of clients taken.
+        /// Client connections accepted.
         clients_opened,
-        /// Connections of clients ended.
+        /// Client connections closed.
         clients_closed,
         /// Bytes received from clients.
         bytes_from_clients,
         /// Bytes received from servers.
         bytes_from_servers,
-        /// Connections to servers tried.
+        /// Connection attempts to servers.
         connects,
-        /// Connections to servers that were refused or not taken in time.
+        /// Connection attempts to servers that were refused or timed out.
         connects_failed,
         /// Connections to servers that ended with requests on them.
         connections_lost,
@@ -27,21 +27,21 @@ fabric_dataplane::counters! {
         requests_repeated,
         /// Requests that a server did not answer in time.
         replies_timed_out,
-        /// Connections on which a server sent what is no reply.
+        /// Connections on which a server sent a malformed reply.
         replies_garbled,
         /// Failed reads that were reported as misses (`miss_on_error`). A get of several keys counts once for each 64 KiB of its line.
         misses_on_error,
-        /// Gets answered from the hot table, by key.
+        /// Keys served from the hot-key cache.
         hits,
         /// Fills sent to servers for keys that turned hot or stay hot.
         fills_sent,
-        /// Fills that entered the hot table.
+        /// Fills stored in the hot-key cache.
         fills_installed,
         /// Fills whose key the server does not have.
         fills_missed,
-        /// Fills not installed because a write came between.
+        /// Fills discarded because of a concurrent write.
         fills_overtaken,
-        /// Fills not installed because the value or its remaining life is unfit for the hot table.
+        /// Fills discarded because the value or its remaining TTL is not cacheable.
         fills_unfit,
         /// Fills that no server answered.
         fills_lost,
@@ -49,27 +49,27 @@ fabric_dataplane::counters! {
         tokens_given_back,
         /// Writes refused because the table of writes in flight was full.
         refused_writes_in_flight_full,
-        /// Requests refused because their client sends too many.
+        /// Requests refused by the per-client rate limit.
         refused_client_rate,
-        /// Requests refused because all clients together send too many.
+        /// Requests refused by the pool's rate limit.
         refused_pool_rate,
-        /// Requests refused because their value is larger than the pool takes.
+        /// Requests refused because their value exceeds the pool's size limit.
         refused_too_large,
         /// Invalid commands, answered with memcached's own error.
         refused_invalid,
         /// Values streamed over a connection of their own.
         uploads,
-        /// Times a client was not read since a server's connection had no room.
+        /// Times reading from a client paused because a server connection was full.
         waits_for_room,
         /// Times a write waited for other nodes that had its key in their caches.
         waits_for_nodes,
         /// Writes refused because they waited too long for other nodes, or because their client gave up meanwhile.
         refused_late_writes,
-        /// Times a server's connection was not read since a client did not take its reply.
+        /// Times reading from a server paused because a client did not read its reply.
         waits_for_clients,
-        /// Times a server's connection was set apart for one client with large replies.
+        /// Times a server connection was dedicated to one client with large replies.
         set_apart,
-        /// Connections given up with writes on them that were closed before these were answered.
+        /// Abandoned server connections that were closed with writes still unanswered.
         lingering_closed,
         /// Requests that were not traced though they were in the sample: too many traces were under way.
         traces_skipped,
@@ -77,15 +77,15 @@ fabric_dataplane::counters! {
         probes_sent,
         /// Probes that were not answered.
         probes_lost,
-        /// Times a server was emptied after it had been down (`flush_on_return`).
+        /// Times a server was flushed after it had been down (`flush_on_return`).
         servers_emptied,
-        /// Clients that did not take their replies while there was no room for more of them.
+        /// Clients disconnected because they did not read while the reply buffers were full.
         cut_slow,
-        /// Clients that neither took their replies nor finished their request in time.
+        /// Clients disconnected because they did not read a reply or finish a request in time.
         cut_stalled,
-        /// Clients whose reply came in part when its server failed.
+        /// Clients disconnected because a server failed in the middle of their reply.
         cut_half_reply,
-        /// Clients that sent what is no request and cannot be told from what follows.
+        /// Clients disconnected after an unrecoverable protocol error.
         cut_invalid,
     }
 }

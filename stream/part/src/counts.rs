@@ -34,7 +34,7 @@ pub(crate) struct Counts {
     pub(crate) broker_bytes: Count,
     /// Bytes of records that other nodes sent.
     pub(crate) node_bytes: Count,
-    /// Bytes of records that other nodes got.
+    /// Bytes of records sent to peers.
     pub(crate) given_bytes: Count,
     /// Batches that views lack because they cannot be read.
     pub(crate) unreadable_batches: Count,

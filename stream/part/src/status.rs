@@ -127,12 +127,8 @@ impl KafkaPart {
             ("throttled_reads", "Reads that brokers delayed because of a quota.", throttled),
             ("broker_bytes", "Bytes of records that brokers sent.", status.broker_bytes),
             ("node_bytes", "Bytes of records that other nodes sent.", status.node_bytes),
-            ("given_bytes", "Bytes of records that other nodes got.", status.given_bytes),
-            (
-                "unreadable_batches",
-                "Batches that views lack because they are damaged.",
-                status.unreadable_batches,
-            ),
+            ("given_bytes", "Bytes of records sent to peers.", status.given_bytes),
+            ("unreadable_batches", "Damaged batches that views skipped.", status.unreadable_batches),
         ] {
             metrics.counter(&format!("smartswitch_kafka_{name}_total"), help, &[], value);
         }

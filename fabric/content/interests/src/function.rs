@@ -44,7 +44,7 @@ fabric_dataplane::counters! {
         answered,
         /// Interests that got a Nack.
         not_found,
-        /// Interests that a neighbour on the same network answers.
+        /// Interests forwarded to a peer on the same network.
         passed_on,
         /// Times that a worker asked the host for a packet or a chunk.
         asked_host,

@@ -195,15 +195,11 @@ impl ContentPart {
             "Open routes, known peers, and members of the distribution trees that this node arbitrates.";
         metrics.gauge("smartswitch_content_route_entries", help, &[], entries as f64);
         for (name, help, value) in [
-            ("sent_bytes", "Bytes that other nodes got.", counters.sent_bytes),
-            ("shared_fetches", "Readers that shared the fetch of another one.", counters.shared_fetches),
-            (
-                "missing_copies",
-                "Nodes that did not have the copy they were asked for.",
-                counters.missing_copies,
-            ),
-            ("damaged_copies", "Chunks of other nodes with a wrong digest.", counters.damaged_copies),
-            ("silent_nodes", "Nodes that did not answer in time.", counters.silent_nodes),
+            ("sent_bytes", "Bytes sent to peers.", counters.sent_bytes),
+            ("shared_fetches", "Reads that joined a fetch in progress.", counters.shared_fetches),
+            ("missing_copies", "Requests to peers that did not have the chunk.", counters.missing_copies),
+            ("damaged_copies", "Chunks from peers with a digest mismatch.", counters.damaged_copies),
+            ("silent_nodes", "Requests to peers that timed out.", counters.silent_nodes),
             (
                 "differing_chunks",
                 "Chunks that an origin changed without a new version.",

@@ -31,7 +31,7 @@ const ICMP_HEADER_LEN: usize = 8;
 crate::counters! {
     /// Counters of interception on one worker.
     pub struct DivertCounters {
-        /// Packets that went to the host in place of their receiver.
+        /// Intercepted packets that were diverted to the host.
         packets,
     }
 }

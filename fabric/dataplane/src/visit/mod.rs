@@ -40,9 +40,9 @@ crate::counters! {
         changed,
         /// Packets that came back as an answer to their sender.
         answered,
-        /// Packets that went on without the function while it was gone.
+        /// Packets that bypassed the function while it was down.
         gone_passed,
-        /// Dropped: the function was gone.
+        /// Dropped: the function was down.
         gone_dropped,
         /// Dropped: a frame from the function had no ticket at its end.
         no_ticket,

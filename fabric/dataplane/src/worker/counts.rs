@@ -13,21 +13,21 @@ crate::counters! {
         taken_over,
         /// Packets handed over to other workers.
         handed_over,
-        /// Packets that functions made or kept and then emitted.
+        /// Packets that functions created, or held and sent later.
         emitted,
-        /// Answers sent out of the port their request came in by.
+        /// Replies sent on the ingress port of their request.
         replied,
-        /// Packets that were sent to the one port where their station is.
+        /// Unicast packets forwarded to the port of their destination.
         switched,
-        /// Packets to a group, or to a station not known, that were sent to all other ports.
+        /// Broadcast, multicast and unknown unicast packets flooded to all other ports.
         flooded,
-        /// Stations learned.
+        /// MAC addresses learned.
         stations_learned,
-        /// Stations that were found at another port than before.
+        /// MAC addresses that moved to another port.
         stations_moved,
-        /// Stations forgotten since their bucket of the table was full.
+        /// MAC addresses evicted because their bucket of the MAC table was full.
         stations_evicted,
-        /// Packets ended by a function, which counts why.
+        /// Packets consumed or dropped by a function. Its own counters give the reason.
         ended_by_function,
         /// Dropped: fewer than the 14 bytes of an Ethernet header.
         runt,
@@ -35,17 +35,17 @@ crate::counters! {
         spoofed_station,
         /// Dropped: its destination is one of the addresses that a bridge does not forward.
         link_local_group,
-        /// Dropped: its destination is at the port it came in by.
+        /// Dropped: the destination is on the ingress port.
         same_port,
         /// Dropped: it is for the node itself, and no function claimed it.
         unclaimed,
         /// Dropped: to be flooded, and there is no other port.
         no_other_port,
-        /// Not sent to one more port: there was no packet left to copy a flooded one into.
+        /// Copies of flooded packets that were not sent because no buffer was free.
         flood_no_packet,
-        /// Dropped: an answer to a packet that came in by no port.
+        /// Dropped: a reply to a packet that has no ingress port.
         no_ingress,
-        /// Dropped: the port took no more.
+        /// Dropped: the port did not accept the packet for sending.
         port_refused,
         /// Dropped: the other worker's mailbox was full.
         mailbox_full,

@@ -10,9 +10,9 @@ fabric_dataplane::counters! {
         reply_datagrams,
         /// Requests carried out that have no reply: quiet ones, and those with `noreply`.
         answered_silently,
-        /// Requests put off because another thread held their part of the store.
+        /// Requests deferred because another thread had locked their shard of the store.
         store_held,
-        /// Requests put off until an item was read from disk.
+        /// Requests deferred until an item was read from disk.
         store_read,
         /// ARP requests for the virtual address answered.
         arp_replies,
@@ -20,13 +20,13 @@ fabric_dataplane::counters! {
         left_to_host,
         /// Requests carried out whose replies are too long for one message.
         refused_too_large,
-        /// Requests of addresses off the allowlist that the amplification limit or the allowlist stopped.
+        /// Requests from unlisted addresses, dropped by the allowlist or the amplification limit.
         drop_client_not_allowed,
-        /// Packets whose checksum is wrong; what they say is not to be trusted.
+        /// Packets with a wrong checksum.
         drop_bad_checksum,
         /// Datagrams too short for the 8-byte memcached UDP frame, or with a frame that counts no datagrams.
         drop_bad_frame,
-        /// Datagrams of requests of several, which memcached does not take either.
+        /// Datagrams of multi-datagram requests, which memcached does not accept either.
         drop_several_datagrams,
         /// Datagrams that hold no whole command.
         drop_truncated_request,
@@ -34,7 +34,7 @@ fabric_dataplane::counters! {
         drop_forged_request,
         /// Datagrams that claim the pool's address as their source and are not the node's.
         drop_forged_reply,
-        /// Requests for a part of the store that other threads held for too long, or for which too many waited.
+        /// Requests dropped because their shard of the store was locked too long, or too many were waiting.
         drop_store_held,
         /// Requests that ended because the packet pool was empty.
         drop_no_buffer,

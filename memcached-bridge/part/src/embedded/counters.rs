@@ -15,7 +15,7 @@ use crate::status::EmbeddedStatus;
 pub(super) struct Counters {
     /// Connections and datagrams refused by the allowlist.
     pub(super) refused_clients: AtomicU64,
-    /// TCP connections beyond what one client may have.
+    /// TCP connections rejected at the per-client limit.
     pub(super) crowded_clients: AtomicU64,
     /// TLS handshakes that succeeded.
     pub(super) handshakes: AtomicU64,
@@ -35,7 +35,7 @@ pub(super) struct Counters {
     pub(super) amplification_limited: AtomicU64,
     /// Datagrams that held no request.
     pub(super) datagrams_invalid: AtomicU64,
-    /// Datagrams that the system did not take.
+    /// Datagrams that could not be sent.
     pub(super) send_failed: AtomicU64,
 }
 
@@ -88,19 +88,19 @@ impl Shared {
         };
         gauge("items", "Items held.", usage.curr_items as f64);
         gauge("bytes", "Bytes in use.", usage.bytes as f64);
-        gauge("limit_bytes", "Bytes that can be in use.", usage.limit_bytes as f64);
+        gauge("limit_bytes", "Memory limit in bytes.", usage.limit_bytes as f64);
         let facts = &self.server.facts;
         gauge("connections", "TCP connections now.", read(&facts.curr_connections) as f64);
 
         let disk = self.server.store.disk_usage();
         if let Some(disk) = &disk {
             gauge("disk_items", "Items on disk.", disk.items as f64);
-            gauge("disk_limit_bytes", "Bytes that items can have on disk.", disk.limit_bytes as f64);
+            gauge("disk_limit_bytes", "Disk capacity for items, in bytes.", disk.limit_bytes as f64);
             gauge("disk_used_bytes", "Bytes on disk that are in use.", disk.used_bytes as f64);
         }
 
         for (name, count) in usage.counters.commands() {
-            let help = "Requests by command; `set` is all that stores a value.";
+            let help = "Requests by command; `set` covers all storage commands.";
             metrics.counter("smartswitch_embedded_commands_total", help, &[("command", name)], count);
         }
         let mut counter = |name: &str, help: &str, value: u64| {
@@ -118,7 +118,7 @@ impl Shared {
                 disk.not_kept,
             );
             counter("disk_lost", "Items that were lost because the disk failed.", disk.lost);
-            counter("disk_evicted", "Items that left the disk to make space.", disk.evicted);
+            counter("disk_evicted", "Items evicted from disk.", disk.evicted);
         }
         if let Some(health) = &self.disk_health {
             counter("disk_errors", "Operations of the disk that failed or timed out.", health.errors());
@@ -149,7 +149,7 @@ impl Shared {
             ("connections_accepted", "TCP connections accepted.", &facts.total_connections),
             ("connections_rejected", "TCP connections beyond the limit.", &facts.rejected_connections),
             ("refused_clients", "Connections and datagrams refused by the allowlist.", refused_clients),
-            ("crowded_clients", "TCP connections beyond what one client may have.", crowded_clients),
+            ("crowded_clients", "TCP connections rejected at the per-client limit.", crowded_clients),
             ("handshakes", "TLS handshakes that succeeded.", handshakes),
             ("handshakes_resumed", "TLS handshakes that resumed an earlier session.", handshakes_resumed),
             ("handshakes_failed", "TLS handshakes that failed, or were not done in time.", handshakes_failed),
@@ -158,7 +158,7 @@ impl Shared {
                 "TCP connections cut because the client neither read nor finished its command.",
                 stalled_clients,
             ),
-            ("input_full", "TCP connections cut because too much input was held.", input_full),
+            ("input_full", "TCP connections closed because too much input was buffered.", input_full),
             ("datagrams_received", "Datagrams received.", datagrams_received),
             ("datagrams_sent", "Datagrams sent.", datagrams_sent),
             (
@@ -167,7 +167,7 @@ impl Shared {
                 amplification_limited,
             ),
             ("datagrams_invalid", "Datagrams that held no request.", datagrams_invalid),
-            ("send_failed", "Datagrams that the system did not take.", send_failed),
+            ("send_failed", "Datagrams that could not be sent.", send_failed),
         ] {
             counter(name, help, read(value));
         }

@@ -113,6 +113,6 @@ fn collect_pool(state: &PoolState, metrics: &mut Metrics) {
     let labels = [("pool", pool.name.as_str())];
     let help = "Writes whose reply is awaited.";
     metrics.gauge("smartswitch_pool_writes_in_flight", help, &labels, coherence.in_flight as f64);
-    let help = "Times everything cached was voided.";
+    let help = "Invalidations of the whole hot-key cache.";
     metrics.counter("smartswitch_pool_voided_total", help, &labels, coherence.pool_bumps);
 }

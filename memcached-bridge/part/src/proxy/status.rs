@@ -18,9 +18,9 @@ use crate::status::{
 pub(super) struct Counters {
     /// Connections from addresses off the allowlist.
     pub(super) refused_clients: AtomicU64,
-    /// Connections beyond the limit.
+    /// Connections rejected at the connection limit.
     pub(super) rejected_connections: AtomicU64,
-    /// Connections beyond what one client may have.
+    /// Connections rejected at the per-client limit.
     pub(super) crowded_clients: AtomicU64,
     /// TLS handshakes with clients that succeeded.
     pub(super) handshakes: AtomicU64,
@@ -187,7 +187,7 @@ fn collect_clients(serving: &Serving, frontend: &OpenFrontend, metrics: &mut Met
     };
     let labels = [(owner, frontend.name.as_str())];
     let connections = frontend.connections.load(Ordering::Relaxed) as f64;
-    let help = "Connections of clients now.";
+    let help = "Open client connections.";
     metrics.gauge("smartswitch_proxy_connections", help, &labels, connections);
     let Counters {
         refused_clients,
@@ -209,7 +209,7 @@ fn collect_clients(serving: &Serving, frontend: &OpenFrontend, metrics: &mut Met
             "Attempts of clients to authenticate that failed.",
             credentials.map_or(&nobody, |credentials| &credentials.auth_errors),
         ),
-        ("crowded_clients", "Connections beyond what one client may have.", crowded_clients),
+        ("crowded_clients", "Connections rejected at the per-client limit.", crowded_clients),
         ("handshakes", "TLS handshakes with clients that succeeded.", handshakes),
         (
             "handshakes_resumed",
@@ -222,7 +222,7 @@ fn collect_clients(serving: &Serving, frontend: &OpenFrontend, metrics: &mut Met
             handshakes_failed,
         ),
         ("refused_clients", "Connections from addresses off the allowlist.", refused_clients),
-        ("rejected_connections", "Connections beyond the limit.", rejected_connections),
+        ("rejected_connections", "Connections rejected at the connection limit.", rejected_connections),
     ] {
         let name = format!("smartswitch_proxy_{name}_total");
         metrics.counter(&name, help, &labels, value.load(Ordering::Relaxed));
@@ -259,7 +259,8 @@ fn collect_requests(pool: &OpenPool, metrics: &mut Metrics) {
     }
     for ((verb, outcome), count) in requests {
         let labels = [pool_label, ("verb", verb), ("outcome", outcome)];
-        let help = "Requests of clients, by what became of them; a get of several keys once for each server and cached key.";
+        let help =
+            "Client requests by outcome. A multi-key get counts once for each server and each cached key.";
         metrics.counter("smartswitch_proxy_requests_total", help, &labels, count);
     }
     let seconds = |us: u64| us as f64 / 1e6;
@@ -280,7 +281,7 @@ fn collect_servers(pool: &OpenPool, metrics: &mut Metrics) {
     for (index, (server, latency)) in pool.config.servers.iter().zip(latencies).enumerate() {
         let labels = [("pool", pool.config.name.as_str()), ("server", server.name.as_str())];
         let (name, answers) = ("smartswitch_proxy_server_answer_seconds", latency.requests.iter().sum());
-        let help = "How long the server took to answer: the sum, and the number of answers.";
+        let help = "Response time of the server, as a sum and a count.";
         metrics.histogram(name, help, &labels, &[], &[answers], latency.sum_us as f64 / 1e6);
         let alive = f64::from(u8::from(shared.health().is_up(index)));
         metrics.gauge("smartswitch_proxy_server_alive", "1 if the server is up.", &labels, alive);
@@ -296,6 +297,6 @@ fn collect_servers(pool: &OpenPool, metrics: &mut Metrics) {
     let labels = [("pool", pool.config.name.as_str())];
     let help = "Writes whose reply is awaited.";
     metrics.gauge("smartswitch_proxy_writes_in_flight", help, &labels, coherence.in_flight as f64);
-    let help = "Times everything cached was voided.";
+    let help = "Invalidations of the whole hot-key cache.";
     metrics.counter("smartswitch_proxy_voided_total", help, &labels, coherence.pool_bumps);
 }

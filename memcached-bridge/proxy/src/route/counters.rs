@@ -3,15 +3,15 @@
 fabric_dataplane::counters! {
     /// Counters of one route in one thread.
     pub struct RouteCounters {
-        /// Requests asked of another pool since a server failed or was known to be down.
+        /// Requests sent to another pool because a server failed or was down.
         failed_over,
-        /// Reads asked of another pool since one did not have the key.
+        /// Reads retried in another pool after a miss.
         missed_over,
         /// Items that a replica lacked and got from another one.
         refilled,
         /// Refills given up: a server failed, the key was being written, too many waited, or the item is stale, too large or about to expire.
         refills_skipped,
-        /// Requests that no pool was left for.
+        /// Requests that had no pool left to fail over to.
         out_of_pools,
         /// Deletes and touches sent to pools besides the one that answers.
         spread,
@@ -23,17 +23,17 @@ fabric_dataplane::counters! {
         warm_overtaken,
         /// Misses for which the older pool was not asked: its server is down, a delayed flush is due, or too many are under way.
         warm_skipped,
-        /// Misses for which the older pool did not answer, or the newer one did not take what it had.
+        /// Misses for which the older pool did not answer, or the newer pool did not store the item.
         warm_lost,
         /// Requests that were sent to a shadow, too.
         shadowed,
-        /// Requests that were not sent to a shadow since that would have taken waiting, or its server is down.
+        /// Requests not sent to a shadow pool because it was busy or its server was down.
         shadow_dropped,
-        /// Writes that not all copies got, since some were down.
+        /// Writes that did not reach all replicas, because some were down.
         copies_missing,
-        /// Reads for which a faster copy was asked than the one that decides.
+        /// Reads sent to a faster replica instead of the deciding replica.
         read_elsewhere,
-        /// Reads of a faster replica that were repeated at the deciding one: the key was missing, or being written.
+        /// Reads repeated at the deciding replica because the key was missing or being written.
         read_again,
     }
 }

@@ -21,23 +21,23 @@ fabric_dataplane::counters! {
         get_expired,
         /// Keys asked for whose item had been flushed.
         get_flushed,
-        /// Keys to be deleted that were not there.
+        /// Deletes of missing keys.
         delete_misses,
         /// Keys deleted.
         delete_hits,
-        /// Keys to be counted up that were not there.
+        /// Increments of missing keys.
         incr_misses,
-        /// Keys counted up.
+        /// Successful increments.
         incr_hits,
-        /// Keys to be counted down that were not there.
+        /// Decrements of missing keys.
         decr_misses,
-        /// Keys counted down.
+        /// Successful decrements.
         decr_hits,
         /// Compare-and-swaps of keys that were not there.
         cas_misses,
         /// Compare-and-swaps that swapped.
         cas_hits,
-        /// Compare-and-swaps that found another value.
+        /// Compare-and-swaps that failed with a CAS mismatch.
         cas_badval,
         /// Keys touched and found.
         touch_hits,
@@ -47,13 +47,13 @@ fabric_dataplane::counters! {
         store_too_large,
         /// Items stored since the start.
         total_items,
-        /// Items removed to make room.
+        /// Items evicted.
         evictions,
-        /// Items removed to make room that nobody had read.
+        /// Evicted items that were never read.
         evicted_unfetched,
-        /// Items removed because they had ended and nobody had read them.
+        /// Expired or flushed items that were removed without ever being read.
         expired_unfetched,
-        /// Items removed because they had ended.
+        /// Expired or flushed items that were removed.
         reclaimed,
     }
 }

@@ -90,7 +90,7 @@ impl Directory {
             metrics.gauge("smartswitch_fabric_certificate_expires_seconds", help, &[], expires.as_secs_f64());
         }
         self.collect_health(metrics);
-        let (waits, help) = (self.waits().is_some(), "1 while the node has no part in a directory yet.");
+        let (waits, help) = (self.waits().is_some(), "1 until the node has joined a directory.");
         metrics.gauge("smartswitch_directory_waits", help, &[], f64::from(u8::from(waits)));
         let help = "The newest version of the directory's commands that this node knows.";
         metrics.gauge("smartswitch_directory_known_version", help, &[], VERSION.into());
@@ -140,14 +140,19 @@ fn collect(shard: &wire::Shard, metrics: &mut Metrics) {
     gauge("committed_entry", "The last entry of the shard's log that is committed.", shard.committed);
     gauge("applied_entry", "The last entry of the shard's log that this replica executed.", shard.applied);
     gauge("log_bytes", "Bytes of the shard's log since its last compaction.", shard.log_bytes);
-    gauge("names", "Names of which the shard knows something, one for each kind of that.", shard.names);
+    gauge("names", "Names in the shard, counted once for each table that has them.", shard.names);
     gauge("voters", "Members of the shard that vote.", shard.voters.len() as u64);
-    gauge("learners", "Members of the shard that catch up.", shard.learners.len() as u64);
+    gauge("learners", "Non-voting members that are catching up.", shard.learners.len() as u64);
     for fill in &shard.tables {
         let labels = [("shard", id.as_str()), ("table", fill.table.as_str())];
         let (items, capacity) = (fill.items as f64, fill.capacity as f64);
-        metrics.gauge("smartswitch_directory_items", "What the shard knows.", &labels, items);
-        metrics.gauge("smartswitch_directory_items_capacity", "What the shard may know.", &labels, capacity);
+        metrics.gauge("smartswitch_directory_items", "Entries in a shard's table.", &labels, items);
+        metrics.gauge(
+            "smartswitch_directory_items_capacity",
+            "Maximum number of entries in a shard's table.",
+            &labels,
+            capacity,
+        );
     }
     for progress in &shard.progress {
         let node = view::id(progress.node);

@@ -47,7 +47,7 @@ node_budget::atomic_counters! {
         snapshots_outdated,
         /// Snapshots whose transfer failed.
         snapshots_failed,
-        /// Snapshots begun for clients.
+        /// Snapshot downloads that clients started.
         snapshots_lent,
         /// Snapshots that clients abandoned.
         snapshots_abandoned,

@@ -34,7 +34,7 @@ pub struct Admission {
     last_refused: Mutex<Option<(Instant, IpAddr)>>,
     /// Connections from addresses off the allowlist.
     pub refused_clients: AtomicU64,
-    /// Connections beyond what one client may have.
+    /// Connections rejected at the per-client limit.
     pub crowded_clients: AtomicU64,
     /// Connections beyond the limit of all.
     pub rejected_connections: AtomicU64,
@@ -133,11 +133,15 @@ impl Admission {
     /// Adds counters and gauges. Their names begin with `prefix`, such as `smartswitch_http`.
     pub fn metrics(&self, metrics: &mut Metrics, prefix: &str, labels: &[(&str, &str)]) {
         let open = self.open() as f64;
-        metrics.gauge(&format!("{prefix}_connections"), "Connections of clients now.", labels, open);
+        metrics.gauge(&format!("{prefix}_connections"), "Open client connections.", labels, open);
         for (name, help, value) in [
             ("refused_clients", "Connections from addresses off the allowlist.", &self.refused_clients),
-            ("crowded_clients", "Connections beyond what one client may have.", &self.crowded_clients),
-            ("rejected_connections", "Connections beyond the limit.", &self.rejected_connections),
+            ("crowded_clients", "Connections rejected at the per-client limit.", &self.crowded_clients),
+            (
+                "rejected_connections",
+                "Connections rejected at the connection limit.",
+                &self.rejected_connections,
+            ),
         ] {
             let name = format!("{prefix}_{name}_total");
             metrics.counter(&name, help, labels, value.load(Ordering::Relaxed));

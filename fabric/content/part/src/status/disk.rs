@@ -84,8 +84,12 @@ pub(super) fn collect(store: &Status, metrics: &mut Metrics) {
     let counters = &store.counters;
     for (name, help, value) in [
         ("written_chunks", "Chunks written to disk.", counters.written),
-        ("evicted_chunks", "Chunks that left the disk to make space.", counters.evicted),
-        ("not_kept_chunks", "Chunks that the disk could not take at once.", counters.not_kept),
+        ("evicted_chunks", "Chunks evicted from disk.", counters.evicted),
+        (
+            "not_kept_chunks",
+            "Chunks not written because the disk could not accept them at once.",
+            counters.not_kept,
+        ),
         ("damaged_chunks", "Chunks on disk whose bytes were wrong or unreadable.", counters.damaged),
         ("errors", "Operations of the disk that failed.", counters.disk_errors),
         ("bypasses", "Times that the disk was bypassed.", disk.bypasses),

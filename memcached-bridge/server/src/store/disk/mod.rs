@@ -100,7 +100,7 @@ pub struct DiskUsage {
     /// Bytes of the segments that are not free.
     #[serde(default)]
     pub used_bytes: u64,
-    /// Items that left the disk to make space.
+    /// Items evicted from disk.
     #[serde(default)]
     pub evicted: u64,
     /// Items read from disk.
