@@ -18,6 +18,7 @@ from .server import URL, Server
 Version = tuple[int, ...]
 V0_2 = (0, 2, 0)
 V0_4 = (0, 4, 0)
+V0_5 = (0, 5, 0)
 NEW = (999,)
 # The new binary refuses the releases before this one.
 OLDEST_PEER = (0, 3, 0)
