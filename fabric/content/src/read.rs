@@ -90,7 +90,7 @@ pub struct Framing {
 
 /// Opens runs with the credentials of one client.
 pub trait Upstream: Send + Sync {
-    /// Returns the sources of the read. `position` is a missing byte, so a hit never asks for them.
+    /// Returns the sources of the read. With a distribution tree, the first call opens a route at the missing byte `position`.
     fn sources(&self, position: u64) -> &Sources;
     /// Requests a range from the source of one attempt.
     fn open(

@@ -14,7 +14,7 @@ use crate::read::{Read, Retention};
 /// Maximum distance from the start of a read up to which borrowed chunks are held. So many slices are requested at its start.
 const MAX_BORROWED_BYTES: u64 = 3 * SLICE_LEN;
 
-/// Holds the chunks of a new read that earlier readers have borrowed from their owners. No disk of this node has them.
+/// Holds the chunks of a new read that earlier readers have borrowed from their owners. Most of those are only in memory.
 pub(in crate::read) fn hold_borrowed(read: &Read) {
     let Ok(upstream) = read.upstream() else { return };
     if upstream.retention() == Retention::All || !upstream.may_expire() {
