@@ -110,6 +110,8 @@ impl Connection {
             }
             self.stream.read_exact(&mut reply[MISS.len()..])?;
             if reply != expected.as_bytes() {
+                // An error message can be longer than the expected reply.
+                reply.extend(self.stream.buffer().iter().take_while(|byte| **byte != b'\r'));
                 return Err(format!("wrong reply: {}", reply.escape_ascii()).into());
             }
         }

@@ -12,8 +12,8 @@ use cluster_tests::fleet::{Fleet, PATIENCE, id};
 use cluster_tests::load::prefill;
 use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::memcached::TcpClient;
-use cluster_tests::proxied;
 use cluster_tests::rack::find_program;
+use cluster_tests::{proxied, wait};
 
 use crate::Plan;
 use crate::paced::{Clients, KEYS, Sets};
@@ -94,6 +94,10 @@ fn sample((exponent, sets, count, kind): Row, round: usize, plan: &Plan) -> Resu
     let of_nodes = nodes.iter().map(|node| fleet.process_id(*node));
     let processes: Vec<u32> = of_nodes.chain(twemproxies.iter().map(Service::process_id)).collect();
 
+    // A new node refuses writes that wait too long for the directory to form.
+    for &address in &addresses {
+        wait::until_true("the first write", PATIENCE, || takes_writes(address))?;
+    }
     let mut clients = Clients::open(&addresses, exponent, sets, round as u64)?;
     // A node caches only once it knows the other members of the pool.
     let deadline = Instant::now() + PATIENCE;
@@ -124,6 +128,11 @@ fn sample((exponent, sets, count, kind): Row, round: usize, plan: &Plan) -> Resu
         100.0 * server_gets / gets,
         cpu_s * 1e6 / requests,
     ])
+}
+
+fn takes_writes(proxy: SocketAddrV4) -> bool {
+    let Ok(mut client) = TcpClient::connect(proxy) else { return false };
+    client.ask_text("set probe 0 0 1\r\n1\r\n", "\r\n").is_ok_and(|reply| reply == "STORED\r\n")
 }
 
 fn start_node(fleet: &mut Fleet, node: u64, founders: &[u64], keys: &str, server: &Service) {
