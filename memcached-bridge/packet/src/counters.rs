@@ -32,9 +32,9 @@ fabric_dataplane::counters! {
         fills_installed,
         /// Fills whose key the server does not have.
         fills_missed,
-        /// Fills discarded because of a concurrent write.
+        /// Hot values that were fetched but not cached, because of a concurrent write.
         fills_overtaken,
-        /// Fills discarded because the value or its remaining TTL is not cacheable.
+        /// Hot values that were fetched but not cached, because the value or its remaining TTL is not cacheable.
         fills_unfit,
         /// Fills that no server answered in time.
         fills_lost,

@@ -16,7 +16,7 @@ use std::fs;
 use super::data::Data;
 use super::origin::{self, File, POOLED, PURGED, REFETCHED, content};
 use super::{enter_own_network, json, run, wait};
-use crate::support::{Node, agent, assert_has};
+use crate::support::{Node, agent, assert_has, wait_true};
 
 #[test]
 fn root_the_records_and_pooled_disks_of_0_4_0_open() {
@@ -36,8 +36,8 @@ fn root_the_pages_and_certificates_of_0_5_0_open() {
     if data.is_younger_than_a_year() {
         // The issuer is down, so only the replaced certificate is valid.
         let certificate = data.folder.join("kept/2/data/pki/node.crt");
-        wait("the replaced certificate", || {
-            (data.expected["kept"]["certificate"] == fs::read_to_string(&certificate).ok()?).then_some(())
+        wait_true("the replaced certificate", || {
+            fs::read_to_string(&certificate).is_ok_and(|text| data.expected["kept"]["certificate"] == text)
         });
         // This origin lacks the file, so a revalidation would fail.
         let _origin = origin::start_at("127.35.2.1:35000");
@@ -54,8 +54,8 @@ fn root_the_pages_and_certificates_of_0_5_0_open() {
         assert!(body == Ok(content(&format!("manual.txt{language}"), 4000)), "{language}");
     }
     let issuer = Node::start_file(&data.configuration("kept/1/etc/node.toml"));
-    wait("the end of the origin that was rolled back", || {
-        (get(&issuer, "withdrawn/manual.txt", &[]) == Err(404)).then_some(())
+    wait_true("the end of the origin that was rolled back", || {
+        get(&issuer, "withdrawn/manual.txt", &[]) == Err(404)
     });
     drop((cache, issuer));
     fs::remove_dir_all(data.folder).unwrap();
@@ -92,13 +92,13 @@ fn assert_mounted_nodes(release: &str) {
 fn start_voter(data: &Data, source: &str) -> Node {
     let node = Node::start_file(&data.configuration("mounted/1.toml"));
     for (key, version) in data.expected["mounted"]["records"].as_object().unwrap() {
-        wait(&format!("the record {key} from {source}"), || {
+        wait_true(&format!("the record {key} from {source}"), || {
             let records = json(&node, "directory ls /record");
             records
-                .as_array()?
-                .iter()
+                .as_array()
+                .into_iter()
+                .flatten()
                 .any(|record| record["key"] == *key && record["version"] == *version)
-                .then_some(())
         });
     }
     assert_has(json(&node, "config show 1")["text"].as_str().unwrap(), &["http://127.35.1.1:35000/plain/"]);
@@ -111,12 +111,10 @@ fn assert_caches(data: &Data) {
     for (index, node) in [&second, &third].into_iter().enumerate() {
         assert_eq!(node.status()["directory"]["node"], data.expected["mounted"]["ids"][index]);
     }
-    wait("the revocation", || revoked.http("/api/status").1.contains("this node was revoked").then_some(()));
+    wait_true("the revocation", || revoked.http("/api/status").1.contains("this node was revoked"));
     wait("the missed purge", || get(&third, PURGED.0, &[]).err());
     // The origin sends no bodies, so the node must know its peer first.
-    wait("both owners of the pooled file", || {
-        third.http("/api/status").1.contains("owners: 2").then_some(())
-    });
+    wait_true("both owners of the pooled file", || third.http("/api/status").1.contains("owners: 2"));
     for (node, File(path, length, ..)) in [(&third, POOLED), (&second, REFETCHED)] {
         assert!(get(node, path, &[]).unwrap() == content(path, length), "{path}");
     }

@@ -67,7 +67,7 @@ pub(super) fn start_at(address: &str) -> (Runtime, SocketAddr) {
     serve(address, Router::new().fallback(answer))
 }
 
-/// Starts an HTTP server, which ends with its runtime.
+/// Starts an HTTP server. It stops when the returned runtime is dropped.
 pub(super) fn serve(address: &str, routes: Router) -> (Runtime, SocketAddr) {
     let runtime = Runtime::new().unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind(address)).unwrap();

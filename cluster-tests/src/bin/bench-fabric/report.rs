@@ -286,7 +286,8 @@ impl Report {
                 _ => &None,
             };
             let ratio = show_ratio(ratio.as_ref());
-            let (speed, cpu) = (show(&row.gb_per_s, 2), show(&row.cpu_s_per_gb, 2));
+            let speed = show(&row.gb_per_s, 2);
+            let cpu = show(&row.cpu_s_per_gb, 2);
             speeds.row([row.case.to_owned(), row.program.to_owned(), speed, cpu, ratio]);
         }
         speeds

@@ -90,7 +90,8 @@ impl Directory {
             metrics.gauge("smartswitch_fabric_certificate_expires_seconds", help, &[], expires.as_secs_f64());
         }
         self.collect_health(metrics);
-        let (waits, help) = (self.waits().is_some(), "1 until the node has joined a directory.");
+        let waits = self.waits().is_some();
+        let help = "1 until the node has joined a directory.";
         metrics.gauge("smartswitch_directory_waits", help, &[], f64::from(u8::from(waits)));
         let help = "The newest version of the directory's commands that this node knows.";
         metrics.gauge("smartswitch_directory_known_version", help, &[], VERSION.into());

@@ -76,7 +76,9 @@ fn options(command: &str, help: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns whether a key accepts a word. The section lacks its other keys, so the problems are compared with those of an unknown word.
+/// Returns whether the configuration key `path` accepts the value `word`.
+///
+/// A file with only this key may have unrelated errors. So `word` is accepted if it avoids an error that an invalid value causes.
 fn is_choice(folder: &Path, page: &str, path: &str, word: &str) -> bool {
     let (section, key) = path.rsplit_once('.').unwrap();
     let array = format!("[[{section}]]");

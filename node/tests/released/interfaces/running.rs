@@ -12,7 +12,7 @@ use super::survey::Survey;
 use super::{assert_found, listed, of_kind, offline};
 use crate::released::{enter_own_network, json, origin, run, start, stores, wait};
 use crate::support::{
-    DEADLINE, Node, SMARTSWITCH, agent, ask, ask_line, connect, fresh_directory, make_authority,
+    DEADLINE, Node, SMARTSWITCH, agent, ask, ask_line, connect, fresh_directory, make_authority, wait_true,
 };
 
 /// All parts but the packet path. No NameNode and no broker answers.
@@ -65,7 +65,7 @@ ca = "FOLDER/pki/ca.crt"
 signer = { certificate = "FOLDER/pki/ca.crt", key = "FOLDER/pki/ca.key" }
 "#;
 
-/// A pool at a node whose only peer is down. It begins within `[fabric]`.
+/// The configuration of a node with a memcached pool, whose only peer is down. The first two keys continue the section `[fabric]`.
 const CUT_OFF: &str = r#"
 listen = "127.0.0.1:0"
 peer = [{ id = "1", address = "127.0.0.1:1" }]
@@ -113,9 +113,9 @@ fn root_released_routes_fields_and_metrics_exist() {
     let mut expected = listed();
     expected.retain(|line| !offline::KINDS.iter().any(|kind| line.starts_with(kind)));
     // After a timeout, the assertion below names what is missing.
-    _ = cluster_tests::wait::until("all interfaces", 3 * DEADLINE, || {
+    _ = cluster_tests::wait::until_true("all interfaces", 3 * DEADLINE, || {
         survey.poll();
-        expected.is_subset(&survey.found).then_some(())
+        expected.is_subset(&survey.found)
     });
     assert_found(&expected, &survey.found);
     drop(survey);
@@ -168,9 +168,9 @@ fn presets(folder: &Path, survey: &mut Survey) {
 fn marker(folder: &Path, survey: &mut Survey) {
     let node = start(folder, "cut-off", 2, CUT_OFF);
     for key in of_kind("marker ") {
-        wait(&key, || {
+        wait_true(&key, || {
             node.ask("set a 0 0 1\r\n1\r\n");
-            ask(node.address("memcached "), &format!("get {key}\r\n")).starts_with("VALUE").then_some(())
+            ask(node.address("memcached "), &format!("get {key}\r\n")).starts_with("VALUE")
         });
         survey.found.insert(format!("marker {key}"));
     }
@@ -182,8 +182,8 @@ fn all_parts(folder: &Path, survey: &mut Survey) {
     let stores = stores(folder, "127.0.0.1:11211");
     let node = start(folder, "data", 1, &format!("listen = \"127.0.0.1:0\"\n{stores}{parts}"));
     for listener in ["pool web ", "route front "] {
-        wait(listener, || {
-            ask(node.address(listener), "set a 0 0 1\r\n1\r\nget a\r\n").contains("VALUE").then_some(())
+        wait_true(listener, || {
+            ask(node.address(listener), "set a 0 0 1\r\n1\r\nget a\r\n").contains("VALUE")
         });
     }
     wait("the origin's name", || json(&node, "directory ls /origin").get(0).map(drop));

@@ -171,7 +171,7 @@ impl RangeFetcher {
             Ok(part) if part.body.may_be_replica_of(&record.body) => {
                 AttemptError { error: OriginError::Changed.into(), remedy: Remedy::OTHER_REPLICA }
             }
-            // The client's own `If-Match` or `If-None-Match` has met another validator.
+            // The request has the client's `If-Match` or `If-None-Match`, so a replica with a different `ETag` may answer 412 or 304.
             _ if matches!(head.status, StatusCode::PRECONDITION_FAILED | StatusCode::NOT_MODIFIED) => {
                 refusal(head.status, Remedy::OTHER_REPLICA)
             }

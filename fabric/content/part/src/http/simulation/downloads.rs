@@ -157,7 +157,7 @@ fn nodes_fetch_their_own_spans_and_share_them_later() {
     });
 }
 
-/// The pauses decide whether the tree takes a node for a reader or for a holder.
+/// The pauses between the reads vary, because a node counts as reading for half a second after its last request.
 #[test]
 fn short_gaps_come_from_the_fetcher_of_their_span() {
     const QUARTER: u64 = 14 * CHUNK_LEN;
