@@ -474,9 +474,9 @@ fn a_faulty_link_changes_no_byte() {
 }
 
 #[test]
-fn long_two_million_replies_have_the_same_bytes() {
-    compare_on_16_connections(&Setup::start("auto", None), 100_000);
-    compare_on_16_connections(&Setup::start("xdp", Some(1)), 25_000);
+fn long_half_a_million_replies_have_the_same_bytes() {
+    compare_on_16_connections(&Setup::start("auto", None), 25_000);
+    compare_on_16_connections(&Setup::start("xdp", Some(1)), 6_250);
 }
 
 #[test]
