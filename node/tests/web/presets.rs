@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use cluster_tests::loopback::tied;
+use test_kit::size::sized;
 
 use crate::support::SMARTSWITCH;
 
@@ -16,13 +17,8 @@ fn run(options: &[&str]) {
     assert!(python.status().unwrap().success());
 }
 
+/// The full size has all rows, and five turns of the disk. A prefetched chunk outlives three turns anyway, so only further turns prove its pin.
 #[test]
 fn root_presets_serve_their_clients_in_each_stage() {
-    run(&[]);
-}
-
-/// A prefetched chunk outlives three turns of the disk anyway, so only further turns prove its pin.
-#[test]
-fn long_all_rows_pass_and_pins_outlast_five_turns_of_the_disk() {
-    run(&["*", "--turns", "5"]);
+    run(sized(&[], &["*", "--turns", "5"]));
 }
