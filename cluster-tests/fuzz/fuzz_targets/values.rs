@@ -9,7 +9,7 @@ use stream::datagram::Condition;
 use stream::schema::{Id, Schema, Schemas};
 use stream::{Predicate, Record};
 
-const PREDICATES: [&str; 6] = [
+const EXPRESSIONS: [&str; 6] = [
     "headers['a'] == 'x'",
     "value.a == 5",
     "value.a.b > -3 && value.c < 7",
@@ -17,6 +17,9 @@ const PREDICATES: [&str; 6] = [
     "value.a.startsWith('ab') || value.c <= 1",
     "value.contains('ab')",
 ];
+
+static PREDICATES: LazyLock<[Predicate; 6]> =
+    LazyLock::new(|| EXPRESSIONS.map(|text| Predicate::compile(text).expect("a predicate")));
 
 static SCHEMAS: LazyLock<Schemas> = LazyLock::new(|| {
     let avro = r#"{"type": "record", "name": "A", "fields": [{"name": "a", "type": ["int", "string", "A", {"type": "map", "values": "A"}]}]}"#;
@@ -29,8 +32,7 @@ static SCHEMAS: LazyLock<Schemas> = LazyLock::new(|| {
 
 fuzz_target!(|data: &[u8]| {
     let record = Record { key: Some(b"k"), value: Some(data), headers: data, ..Record::default() };
-    for text in PREDICATES {
-        let Ok(predicate) = Predicate::compile(text) else { panic!("{text} is no predicate") };
+    for (text, predicate) in EXPRESSIONS.iter().zip(&*PREDICATES) {
         for schemas in [None, Some(&*SCHEMAS)] {
             let matcher = predicate.matcher().with_schemas(schemas);
             assert_eq!(matcher.keeps(record), matcher.evaluate(record) == Ok(true), "{text}");
