@@ -17,7 +17,7 @@ use world::{Faults, Shape, World};
 /// Things that happen before everything is mended.
 const EVENTS: usize = 6000;
 /// The number of seeds at full size.
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 150;
 
 fn seeds() -> Vec<u64> {
     let given = |name: &str| std::env::var(name).ok().map(|seed| seed.parse::<u64>().unwrap());
