@@ -17,7 +17,8 @@ fn run(options: &[&str]) {
     assert!(python.status().unwrap().success());
 }
 
-/// The full size has all rows, and five turns of the disk. A prefetched chunk outlives three turns anyway, so only further turns prove its pin.
+/// At full size, this runs all clients, and overwrites the disk cache five times. Prefetched chunks survive three overwrites even
+/// without a pin, so only further ones show that pinning works.
 #[test]
 fn root_presets_serve_their_clients_in_each_stage() {
     run(sized(&[], &["*", "--turns", "5"]));
