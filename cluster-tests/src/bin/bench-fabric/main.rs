@@ -57,7 +57,7 @@ struct Arguments {
     /// Number of objects in the larger caches of `growth`. The smaller ones have a tenth.
     #[arg(long, default_value_t = 200_000, value_parser = RangedU64ValueParser::<usize>::new().range(10..))]
     objects: usize,
-    /// Rounds.
+    /// Rounds. A crowd runs once.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Only this case; may be repeated.
@@ -135,7 +135,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         None => {}
     }
     open_files::allow(OPEN_FILES)?;
-    let mut report = Report::begin(rounds);
+    let mut report = Report::begin(if only == [Case::Crowd] { 1 } else { rounds });
     let cases = if only.is_empty() { Case::value_variants() } else { &only };
     let bar = Progress.bar("fabric", cases.len() as u64);
     for case in cases {
