@@ -13,7 +13,7 @@ use cluster_tests::proxied::Proxied;
 use cluster_tests::rack::{Process, find_program};
 use cluster_tests::scratch::Scratch;
 
-/// The time for one run of a suite. Over the faulty link, that of pylibmc takes over five minutes.
+/// The time for one run of a suite.
 const DEADLINE: Duration = Duration::from_secs(900);
 /// The number of further runs that a failed test with a TTL of one second gets.
 const RETRIES: usize = 4;
