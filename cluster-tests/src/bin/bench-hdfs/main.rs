@@ -40,14 +40,14 @@ struct Arguments {
     /// Run only that job.
     #[arg(long)]
     only_job: bool,
-    /// Rounds.
+    /// Rounds of reads. The job has one round.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
-    let mut report = Report::begin(arguments.rounds);
+    let mut report = Report::begin(if arguments.only_job { 1 } else { arguments.rounds });
     let bar = Progress.bar("hdfs", arguments.rounds as u64 + 1);
     // Each part has a thread of its own, because it moves to another network namespace.
     std::thread::scope(|scope| {
