@@ -13,7 +13,7 @@ use cluster_tests::proxied::Proxied;
 use cluster_tests::rack::{Process, find_program};
 use cluster_tests::scratch::Scratch;
 
-/// The time for one run of a suite.
+/// The time limit for one run of a library's test suite.
 const DEADLINE: Duration = Duration::from_secs(900);
 /// The number of further runs that a failed test with a TTL of one second gets.
 const RETRIES: usize = 4;

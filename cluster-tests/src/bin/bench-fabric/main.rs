@@ -57,7 +57,7 @@ struct Arguments {
     /// Number of objects in the larger caches of `growth`. The smaller ones have a tenth.
     #[arg(long, default_value_t = 200_000, value_parser = RangedU64ValueParser::<usize>::new().range(10..))]
     objects: usize,
-    /// Rounds. A crowd runs once.
+    /// Number of times that each case is measured. `crowd` and `spine` always run once.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Only this case; may be repeated.

@@ -40,7 +40,7 @@ struct Arguments {
     /// Run only that job.
     #[arg(long)]
     only_job: bool,
-    /// Rounds of reads. The job has one round.
+    /// Number of times that each read is measured. It does not apply to the Hadoop job.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
 }
