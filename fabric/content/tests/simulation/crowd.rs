@@ -1,6 +1,7 @@
 //! Up to 1,000 racks read one new file. Each runs the product's [`Content`], with its read engine, routes and arbiter.
 //!
-//! `cargo test -p fabric-content --test simulation crowd -- --nocapture` prints the figures. T is one transfer over one uplink.
+//! `FULL_SIZE=1 ALL_SCENARIOS=1 cargo test -p fabric-content --test simulation crowd -- --nocapture` prints all figures.
+//! T is one transfer over one uplink.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -43,6 +44,15 @@ const CALM: Scenario = Scenario {
     arbiter_dies: false,
     is_coarse: false,
 };
+const ALL_FAULTS: Scenario = Scenario {
+    name: "all faults",
+    zones: 10,
+    slow: 0.05,
+    dying: 0.02,
+    late: 0.2,
+    arbiter_dies: true,
+    ..CALM
+};
 const SCENARIOS: [Scenario; 7] = [
     CALM,
     Scenario { name: "thin links", is_coarse: true, ..CALM },
@@ -50,15 +60,7 @@ const SCENARIOS: [Scenario; 7] = [
     Scenario { name: "arbiter dies", arbiter_dies: true, ..CALM },
     Scenario { name: "slow and dying", slow: 0.05, dying: 0.02, ..CALM },
     Scenario { name: "ten zones", zones: 10, ..CALM },
-    Scenario {
-        name: "all faults",
-        zones: 10,
-        slow: 0.05,
-        dying: 0.02,
-        late: 0.2,
-        arbiter_dies: true,
-        ..CALM
-    },
+    ALL_FAULTS,
 ];
 
 /// Times are in T, and bytes in copies of the file.
@@ -165,13 +167,13 @@ async fn crowd(scenario: Scenario, racks: usize, mut random: fastrand::Rng) -> F
     }
 }
 
-/// Runs all scenarios, and checks what must hold for a crowd of any size. Returns the most messages and entries of a plain node.
-fn check(racks: usize, seeds: u64) -> (u64, u64) {
+/// Runs the scenarios, and checks what must hold for a crowd of any size. Returns the most messages and entries of a plain node.
+fn check(scenarios: &[Scenario], racks: usize, seeds: u64) -> (u64, u64) {
     let seeds = crate::seeds(seeds);
     println!("{racks} racks, worst of {} seeds", seeds.len());
     println!("{:16}  median    last    sent  origin    zone   messages (arbiter)   entries (arbiter)", "");
     let (mut most, mut broken) = ((0, 0), Vec::new());
-    for scenario in SCENARIOS {
+    for &scenario in scenarios {
         let runs: Vec<Figures> = seeds
             .iter()
             .map(|seed| crate::simulate(*seed, async |random| crowd(scenario, racks, random).await))
@@ -213,13 +215,19 @@ fn check(racks: usize, seeds: u64) -> (u64, u64) {
 
 #[test]
 fn a_crowd_needs_little_more_than_one_transfer() {
-    check(10, sized(3, 10));
-    check(100, sized(1, 2));
+    check(&SCENARIOS, 10, sized(3, 10));
+    check(&SCENARIOS, 100, sized(1, 2));
 }
 
 #[test]
 fn long_a_crowd_of_1000_racks_costs_a_node_what_a_small_one_does() {
-    let (small, large) = (check(10, 10), check(1000, 1));
+    // 1,000 racks are slow to simulate, so only the easiest and the hardest scenario run by default.
+    let scenarios: &[Scenario] = match std::env::var_os("ALL_SCENARIOS") {
+        Some(_) => &SCENARIOS,
+        None => &[CALM, ALL_FAULTS],
+    };
+    let small = check(scenarios, 10, 10);
+    let large = check(scenarios, 1000, 1);
     // The logarithm of the fleet grows threefold.
     assert!(large.0 <= 3 * small.0 && large.1 <= 3 * small.1, "{small:?} {large:?}");
 }
