@@ -1,7 +1,7 @@
 //! Up to 1,000 racks read one new file. Each runs the product's [`Content`], with its read engine, routes and arbiter.
 //!
 //! `FULL_SIZE=1 ALL_SCENARIOS=1 cargo test -p fabric-content --test simulation crowd -- --nocapture` prints all figures.
-//! T is one transfer over one uplink.
+//! The unit of time, T, is how long the whole file takes to cross the uplink of one rack.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -167,7 +167,9 @@ async fn crowd(scenario: Scenario, racks: usize, mut random: fastrand::Rng) -> F
     }
 }
 
-/// Runs the scenarios, and checks what must hold for a crowd of any size. Returns the most messages and entries of a plain node.
+/// Runs the scenarios, and checks the limits on download time and traffic, which are the same for any number of racks.
+///
+/// Returns the highest counts of messages and of table entries on any node other than an arbiter.
 fn check(scenarios: &[Scenario], racks: usize, seeds: u64) -> (u64, u64) {
     let seeds = crate::seeds(seeds);
     println!("{racks} racks, worst of {} seeds", seeds.len());
