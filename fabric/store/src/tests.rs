@@ -32,6 +32,8 @@ const REGION: u64 = 4 << 20;
 /// Four of them fit in a region.
 const CHUNK: usize = 1_000_000;
 const DEADLINE: Duration = Duration::from_secs(60);
+/// Longer than any test.
+const NEVER: Duration = Duration::from_hours(1);
 
 /// What the disk does with reads and writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -126,6 +128,11 @@ fn tuning() -> Tuning {
         load_wait: DEADLINE,
         load_pause: Duration::ZERO,
     }
+}
+
+/// For tests that count the disk's operations, because the scrubber's probes would count too.
+fn without_care() -> Tuning {
+    Tuning { care_interval: NEVER, ..tuning() }
 }
 
 async fn open(folder: &Path, tuning: Tuning) -> (Store, Arc<Faults>) {
@@ -306,7 +313,7 @@ async fn a_list_of_several_pages_has_each_name_once() {
 #[tokio::test]
 async fn a_region_is_not_written_while_it_is_read() {
     let folder = TempDir::new().unwrap();
-    let (store, faults) = open(folder.path(), tuning()).await;
+    let (store, faults) = open(folder.path(), without_care()).await;
     fill(&store, 0..4).await;
     faults.set(Fault::ReadsHang);
     let reader = tokio::spawn({

@@ -7,13 +7,6 @@ use naming::Component;
 use super::small::{fill_small, long_name, small_chunk};
 use super::*;
 
-/// Longer than any test.
-const NEVER: Duration = Duration::from_hours(1);
-
-fn without_care() -> Tuning {
-    Tuning { care_interval: NEVER, ..tuning() }
-}
-
 #[tokio::test]
 async fn many_chunks_are_checked_in_one_job() {
     let folder = TempDir::new().unwrap();

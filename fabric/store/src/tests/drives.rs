@@ -33,7 +33,7 @@ async fn open_drives(folder: &TempDir, drives: &[&str], faults: &Arc<Faults>, tu
 #[tokio::test]
 async fn a_range_costs_its_pages_and_is_verified() {
     let (folder, mut random) = (TempDir::new().unwrap(), fastrand::Rng::with_seed(1));
-    let (store, faults) = open(folder.path(), Tuning { care_interval: DEADLINE, ..tuning() }).await;
+    let (store, faults) = open(folder.path(), without_care()).await;
     let content = Chunk::of(Vec::from_iter((0..CHUNK).map(|_| random.u8(..))));
     fill(&store, [1]).await;
     write(&store, name(0), content.clone()).await;
@@ -52,7 +52,7 @@ async fn a_range_costs_its_pages_and_is_verified() {
 #[tokio::test]
 async fn a_backlog_fills_the_queue_and_loses_no_read() {
     let folder = TempDir::new().unwrap();
-    let (store, faults) = open(folder.path(), tuning()).await;
+    let (store, faults) = open(folder.path(), without_care()).await;
     (0..1000).for_each(|number| store.put(file("a", number), Chunk::of(vec![1]), Keep::Disk));
     until(&store, |_| !store.is_in_memory(file("a", 999).as_name())).await;
     faults.set(Fault::ReadsHang);
