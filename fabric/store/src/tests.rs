@@ -130,7 +130,7 @@ fn tuning() -> Tuning {
     }
 }
 
-/// For tests that count the disk's operations, because the scrubber's probes would count too.
+/// Turns off the background checks of the disk, so that a test counts only the reads and writes that it causes.
 fn without_care() -> Tuning {
     Tuning { care_interval: NEVER, ..tuning() }
 }
