@@ -42,7 +42,10 @@ fn the_default_cache_follows_the_machine_and_the_buffers_do_not() {
     let number = |path: &str| -> u64 {
         fs::read_to_string(path).unwrap().split_whitespace().find_map(|word| word.parse().ok()).unwrap()
     };
-    let tenth_mib = number("/proc/meminfo") / 1024 / 10;
+    let meminfo = fs::read_to_string("/proc/meminfo").unwrap();
+    let huge = meminfo.lines().find_map(|line| line.strip_prefix("Hugetlb:")).unwrap_or("0");
+    let huge_kib: u64 = huge.split_whitespace().next().unwrap().parse().unwrap();
+    let tenth_mib = (number("/proc/meminfo") - huge_kib) / 1024 / 10;
     let default_mib = tenth_mib.min(number("/proc/sys/vm/max_map_count") / 2).max(256);
     let folder = fresh_directory();
     for (limit, more, caches_mib, buffers_mib) in [

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
-/// The cache takes this fraction of the RAM. It cannot give memory back, and other programs may share the machine.
+/// The cache takes this fraction of the ordinary RAM. It cannot give memory back, and other programs may share the machine.
 const RAM_DIVISOR: u64 = 10;
 /// The kernel's default of `vm.max_map_count`.
 const DEFAULT_MAPPINGS: u64 = 65_530;
@@ -24,13 +24,24 @@ pub fn cache_bytes() -> u64 {
 
 fn measure(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let meminfo = read(Path::new("/proc/meminfo"))?;
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let ram_kib: u64 = total.split_whitespace().next()?.parse().ok()?;
+    let ram_kib = ordinary_ram_kib(&meminfo)?;
     let mappings = read(Path::new("/proc/sys/vm/max_map_count"))
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(DEFAULT_MAPPINGS);
     // Each cached MiB can be a mapping. Buffers, threads and the allocator get the other half.
     Some(((ram_kib >> 10) / RAM_DIVISOR).min(mappings / 2) << 20)
+}
+
+/// Returns the RAM without the reserved huge pages, which cannot hold chunks.
+fn ordinary_ram_kib(meminfo: &str) -> Option<u64> {
+    let number = |name: &str| -> Option<u64> {
+        let value = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
+        value.split_whitespace().next()?.parse().ok()
+    };
+    // `Hugetlb` covers all page sizes. Linux before 4.16 lacks it, and reports only the pages of the default size.
+    let of_default_size = || number("HugePages_Total:")?.checked_mul(number("Hugepagesize:")?);
+    let huge_kib = number("Hugetlb:").or_else(of_default_size).unwrap_or(0);
+    Some(number("MemTotal:")?.saturating_sub(huge_kib))
 }
 
 #[cfg(test)]
@@ -51,5 +62,13 @@ mod tests {
         assert_eq!(cache_mib(1000, ""), Some(32_765));
         assert_eq!(cache_mib(1000, "1048576\n"), Some(102_400));
         assert_eq!(measure(|_| None), None);
+    }
+
+    #[test]
+    fn reserved_huge_pages_are_left_out() {
+        let default_size = "MemTotal: 100000 kB\nHugePages_Total: 10\nHugepagesize: 2048 kB\n";
+        assert_eq!(ordinary_ram_kib(default_size), Some(79_520));
+        assert_eq!(ordinary_ram_kib(&format!("{default_size}Hugetlb: 60000 kB\n")), Some(40_000));
+        assert_eq!(ordinary_ram_kib("MemTotal: 1000 kB\nHugetlb: 2048 kB\n"), Some(0));
     }
 }
