@@ -1,4 +1,4 @@
-//! Whole pages from the allocator. This is the only `unsafe` code outside the DPDK crates.
+//! Whole pages from the allocator. These are the only `unsafe` blocks outside the DPDK crates.
 //!
 //! # Safety
 //!

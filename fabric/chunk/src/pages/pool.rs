@@ -45,6 +45,9 @@ pub(super) fn recycle(mapping: MmapMut) {
 /// Makes a mapping, with the pages that each full chunk needs.
 fn map() -> io::Result<MmapMut> {
     let mapping = MmapMut::map_anon(MAPPING)?;
+    // Adjacent mappings merge, so they could share a transparent huge page, which stays in memory after one of them is unmapped.
+    // A kernel without such pages refuses the advice.
+    _ = mapping.advise(Advice::NoHugePage);
     // One call costs half as much as a fault for each page. Linux before 5.14 refuses it, and the pages then fault.
     _ = mapping.advise_range(Advice::PopulateWrite, 0, START + 4 + FULL);
     Ok(mapping)
