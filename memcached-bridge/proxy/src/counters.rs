@@ -33,6 +33,8 @@ fabric_dataplane::counters! {
         misses_on_error,
         /// Keys served from the hot-key cache.
         hits,
+        /// Gets that did not reach their server, because they shared the reply to another get of the same key.
+        gets_shared,
         /// Fills sent to servers for keys that turned hot or stay hot.
         fills_sent,
         /// Fills stored in the hot-key cache.

@@ -85,6 +85,8 @@ pub(crate) struct InFlight {
     pub(crate) keys: u32,
     /// A line of gets of a route, some of whose keys other pools may have.
     pub(crate) splits: bool,
+    /// It is not sent, and gets the same reply as the request before it: see [`sharing`](crate::servers::sharing).
+    pub(crate) is_joined: bool,
     /// How often it was asked again.
     pub(crate) repeats: u8,
     pub(crate) sent: Nanos,
@@ -110,6 +112,7 @@ impl InFlight {
             repeatable: false,
             keys: 0,
             splits: false,
+            is_joined: false,
             repeats: 0,
             sent,
             end: 0,

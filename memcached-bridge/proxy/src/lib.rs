@@ -19,7 +19,8 @@
 //!  Proxy::client_received          lib.rs
 //!    read_request, ask_one         request/mod.rs      several keys, large values and whole pools branch off here
 //!      Caches::look                cache.rs
-//!      Servers::lane_of, send      servers/mod.rs      the ring names a server
+//!      Servers::lane_of            servers/mod.rs      the ring names a server
+//!      Servers::send_read          servers/sharing.rs  gets of a hot key wait here, and share the next request
 //!        Asked::push               asked.rs
 //!  Proxy::backend_received         reply/mod.rs        the oldest request of the connection owns the reply
 //!    Clients::pass_piece           clients/mod.rs
@@ -48,7 +49,7 @@
 //! foremost reply go out as they come, those of others are held. A client keeps to one connection of each server, so
 //! that its requests are also carried out in their order. Every request to a server has exactly one reply: quiet forms
 //! are sent as their loud ones, and the node keeps from the client what it did not ask for. So the node also learns when
-//! each write is done.
+//! each write is done. Gets of a hot key may wait in the node and share a request; `servers::sharing` says how they keep their order.
 //!
 //! # Bounds
 //!
@@ -58,6 +59,8 @@
 //! | keys whose values a client waits for | [`FIRST_KEYS`] to [`MAX_KEYS`], or those of one request | its next requests are not read |
 //! | bytes that wait for a client | [`MAX_UNSENT`] | its next requests are not read, and the server's connection is set apart (`apart`) |
 //! | bytes that wait for all clients of a thread | [`MAX_HELD_REPLIES`] | the client with the most bytes for the longest time is closed: `cut_slow` |
+//! | replies to the gets that share one request | an eighth of [`MAX_HELD_REPLIES`] | the others wait for the next request |
+//! | keys whose gets are shared, by connection | 1,024 | gets of others are sent one by one |
 //! | connections that are set apart, by server | 128 | the client that has stood still for longest is closed, after a second: `cut_slow` |
 //! | bytes on their way to a server on a connection | [`MAX_ON_THE_WAY`] | clients that want it are not read |
 //! | a value that is held until it has arrived | [`MAX_HELD_VALUE`]; 1 MiB for a conditional write to replicas | a larger one is streamed over a connection of its own |
@@ -348,7 +351,7 @@ impl Proxy {
         self.settle(sink);
     }
 
-    /// What is to be sent to the server.
+    /// The next bytes for the server. More may follow once these are sent.
     pub fn backend_output(&self, id: BackendId) -> &[u8] {
         match self.servers.backends.get(id) {
             Some(backend) if !matches!(backend.phase, Phase::Connecting(_)) => backend.outgoing.unsent(),

@@ -4,6 +4,7 @@
 //!
 //! `PROXY_SEED` repeats a run, `PROXY_SEEDS` runs so many.
 
+mod crowd;
 mod history;
 mod impatient;
 mod world;
@@ -31,6 +32,7 @@ fn seeds() -> Vec<u64> {
 fn run(faults: Faults, shape: Shape, check: impl Fn(&History) -> Result<(), String>) -> (u64, u64) {
     let (mut hits, mut read, mut set_apart) = (0, 0, 0);
     let (mut elsewhere, mut again, mut refilled) = (0, 0, 0);
+    let mut shared = 0;
     for seed in seeds() {
         let mut world = World::new(seed, faults, shape);
         world.run(EVENTS);
@@ -41,11 +43,15 @@ fn run(faults: Faults, shape: Shape, check: impl Fn(&History) -> Result<(), Stri
         }
         hits += world.hits();
         read += world.history.reads();
+        shared += world.shared_gets();
         refilled += world.refilled();
         set_apart += world.set_apart();
         (elsewhere, again) = (elsewhere + world.elsewhere().0, again + world.elsewhere().1);
     }
-    eprintln!("APART {set_apart} ELSEWHERE {elsewhere} AGAIN {again} REFILLED {refilled}");
+    eprintln!("APART {set_apart} ELSEWHERE {elsewhere} AGAIN {again} REFILLED {refilled} SHARED {shared}");
+    if shape == Shape::Pool {
+        assert!(shared > read / 100, "{shared} shared gets in {read} reads say little");
+    }
     if let Shape::Refilled { .. } = shape {
         assert!(refilled > read / 200, "{refilled} refills in {read} reads say little");
     }

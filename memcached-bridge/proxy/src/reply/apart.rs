@@ -55,6 +55,8 @@ impl Apart<'_> {
             Flow::Full | Flow::EarlyAndMuch | Flow::BehindAnItem => {}
         }
         let Some((client, place)) = self.asker(front.owner) else { return };
+        // The checks below must see all that the client awaits from this connection.
+        self.servers.send_waiting_reads_of(client, id);
         let Some(backend) = self.servers.backends.get(id) else { return };
         // What the reply waits for may come on the same connection.
         if flow == Flow::BehindAnItem && self.has_another_part(backend, front.owner) {
@@ -167,6 +169,7 @@ impl Apart<'_> {
             self.cut_slowest(server);
             return false;
         }
+        self.servers.send_waiting_reads(id);
         let seen = self.servers.server_mut(server);
         seen.forget(id);
         seen.apart.push(id);

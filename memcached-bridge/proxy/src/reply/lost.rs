@@ -198,6 +198,7 @@ impl Proxy {
             self.withdraw_abandoned(id, sink);
             let Some(backend) = self.servers.backends.get_mut(id) else { continue };
             backend.wasted = 0;
+            backend.hot_reads.expire(self.servers.now);
             let Some(backend) = self.servers.backends.get(id) else { continue };
             let pool = usize::from(backend.server.pool);
             match self.servers.due(backend) {

@@ -2,6 +2,7 @@
 
 pub(crate) mod apart;
 mod lost;
+mod shared;
 
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
 use memcached_bridge::protocol::delimit::{Garbled, Kind, Piece, Shape, is_asked_for};
@@ -24,6 +25,17 @@ const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
 ///
 /// If a server dies in the middle of such an item, the client has none of it, and can get the other values.
 pub(crate) const MAX_WHOLE_ITEM: usize = 1 << 20;
+
+/// The result of reading one piece of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reading {
+    /// The piece had so many bytes.
+    Piece(usize),
+    /// More bytes must come first.
+    Incomplete,
+    /// The connection has been closed.
+    Closed,
+}
 
 impl Proxy {
     /// Whether to read from the server now; if not, not before [`Action::ReadBackend`].
@@ -111,49 +123,65 @@ impl Proxy {
         let mut at = 0;
         loop {
             let rest = &input[at..];
-            let Some(backend) = self.servers.backends.get_mut(id) else { return input.len() };
-            if rest.is_empty() || backend.paused_for.is_some() {
+            let Some(backend) = self.servers.backends.get(id) else { return input.len() };
+            if backend.paused_for.is_some() {
                 return at;
             }
-            let Some(front) = backend.in_flight.front().copied() else {
-                self.garbled(id, sink);
-                return input.len();
-            };
-            match backend.delimiter.next(front.shape, front.verb, rest) {
-                Ok(Some(_)) if !front.begun && !answers(backend, &front, rest) => {
-                    self.garbled(id, sink);
-                    return input.len();
-                }
-                Ok(Some(piece))
-                    if piece.within_item
-                        && front.item_len == 0
-                        && piece.len + backend.delimiter.missing() <= MAX_WHOLE_ITEM
-                        && needs_whole_items(&self.routes, &front, rest) =>
-                {
-                    backend.missing = Some(std::mem::take(&mut backend.delimiter).missing());
-                    return at;
-                }
-                Ok(Some(piece)) => {
-                    let piece = with_end(piece, &front, rest);
-                    if let Some(entry) = backend.in_flight.front_mut() {
-                        let len = front.item_len.saturating_add(piece.len as u32);
-                        entry.item_len = if piece.within_item { len } else { 0 };
-                    }
-                    backend.reply_len += piece.len;
-                    self.arrived(id, front, &piece, &rest[..piece.len], sink);
-                    if leaves_value(&front, &piece, rest) {
-                        self.give_up_stream(id, sink);
-                        return input.len();
-                    }
-                    at += piece.len;
-                }
-                Ok(None) => return at,
-                Err(Garbled) => {
-                    self.garbled(id, sink);
-                    return input.len();
-                }
+            match backend.in_flight.front().copied() {
+                Some(front) if front.is_joined => self.repeat_reply(id, front, sink),
+                _ if rest.is_empty() => return at,
+                None => self.garbled(id, sink),
+                Some(front) => match self.read_piece(id, front, rest, sink) {
+                    Reading::Piece(len) => at += len,
+                    Reading::Incomplete => return at,
+                    Reading::Closed => return input.len(),
+                },
             }
         }
+    }
+
+    /// Reads the next piece of the reply to `front`, the foremost request of a connection, from the front of `input`.
+    #[inline]
+    fn read_piece(
+        &mut self,
+        id: BackendId,
+        front: InFlight,
+        input: &[u8],
+        sink: &mut dyn Transmit,
+    ) -> Reading {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return Reading::Closed };
+        let piece = match backend.delimiter.next(front.shape, front.verb, input) {
+            Ok(None) => return Reading::Incomplete,
+            Ok(Some(piece)) if front.begun || answers(backend, &front, input) => piece,
+            Ok(Some(_)) | Err(Garbled) => {
+                self.garbled(id, sink);
+                return Reading::Closed;
+            }
+        };
+        if piece.within_item
+            && front.item_len == 0
+            && piece.len + backend.delimiter.missing() <= MAX_WHOLE_ITEM
+            && needs_whole_items(&self.routes, &front, input)
+        {
+            backend.missing = Some(std::mem::take(&mut backend.delimiter).missing());
+            return Reading::Incomplete;
+        }
+        let piece = with_end(piece, &front, input);
+        let bytes = &input[..piece.len];
+        if let Some(entry) = backend.in_flight.front_mut() {
+            let len = front.item_len.saturating_add(piece.len as u32);
+            entry.item_len = if piece.within_item { len } else { 0 };
+        }
+        if !front.is_joined && backend.in_flight.get(1).is_some_and(|next| next.is_joined) {
+            backend.shared_reply.extend_from_slice(bytes);
+        }
+        backend.reply_len += piece.len;
+        self.arrived(id, front, &piece, bytes, sink);
+        if leaves_value(&front, &piece, input) {
+            self.give_up_stream(id, sink);
+            return Reading::Closed;
+        }
+        Reading::Piece(piece.len)
     }
 
     /// Closes a connection whose next replies may answer what was no request. Reads on it are asked again.

@@ -24,6 +24,7 @@ use crate::in_flight::Owner;
 use crate::limits::Progress;
 use crate::quiet::Quiet;
 use crate::route::Lead;
+use crate::servers::sharing::{Get, Read, is_shareable};
 use crate::{Action, MAX_HELD_VALUE, Proxy, READ_BYTES, binary};
 use broadcast::Broadcast;
 use long_get::MAX_HELD_GAT;
@@ -266,6 +267,7 @@ impl Proxy {
         if router.must_wait_for_copies(&asked) || router.must_wait_for_followers(&asked) {
             return Taken::NotYet;
         }
+        self.servers.keep_order(asked.client, &asked.request);
         match asked.request.verb {
             Verb::Get | Verb::Gets | Verb::Gat | Verb::Gats => self.retrieve(asked, sink),
             Verb::FlushAll => {
@@ -382,7 +384,15 @@ impl Proxy {
         let place = client.ask();
         client.fetches(u32::from(asked.request.verb.fetches()));
         let owner = Owner::Client { client: asked.client, place };
-        self.servers.post_request(backend, &asked, owner, writes);
+        if is_shareable(&asked.request) {
+            let hash = missed.unwrap_or_else(|| self.servers.pools[pool].shared.hash(&key));
+            let read = Read::new(&asked.request, hash);
+            let in_flight = asked.in_flight(owner, self.servers.now);
+            let get = Get { client: asked.client, key: &key, read, in_flight };
+            self.servers.send_read(backend, get, |out| asked.push(out));
+        } else {
+            self.servers.post_request(backend, &asked, owner, writes);
+        }
         if let Some(hash) = missed {
             self.caches.observe(&self.servers, home, &key, hash);
             self.caches.fill_wanted(&mut self.servers);

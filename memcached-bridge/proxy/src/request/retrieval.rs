@@ -1,5 +1,6 @@
 //! `get`, `gets`, `gat`, `gats`: what the node has, and one line to each server for the rest.
 
+use memcached_bridge::hashing::MemberIndex;
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Class, Key, Keys, MAX_LINE_LEN, Protocol, Request, Verb, render};
 
@@ -13,6 +14,7 @@ use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, Place, Writes};
 use crate::route::{AttemptId, Lead};
 use crate::servers::backend::BackendId;
+use crate::servers::sharing::{Get, Read};
 use crate::servers::{Home, Servers};
 use crate::{MAX_UNSENT, Proxy};
 
@@ -22,6 +24,8 @@ pub(crate) struct Lines {
     lines: Vec<Line>,
     /// Keys of several pools, and their parts of the reply: each is asked for by itself.
     attempts: Vec<(AttemptId, u16)>,
+    /// Hot keys that wait for a shared request.
+    shared: Vec<SharedKey>,
     /// Parts of the reply so far.
     parts: u16,
     /// Where all keys are, unless a route says it.
@@ -48,6 +52,17 @@ struct Line {
     /// Where it ends in the stream to the server, once it does.
     end: Option<u64>,
     /// Some of its keys may be asked for elsewhere.
+    splits: bool,
+}
+
+/// A key that leaves the line of its server, because another get of it is under way.
+#[derive(Debug)]
+struct SharedKey {
+    backend: BackendId,
+    part: u16,
+    key: Vec<u8>,
+    read: Read,
+    /// It may be asked for elsewhere.
     splits: bool,
 }
 
@@ -80,7 +95,7 @@ impl Proxy {
             self.servers.pools[usize::from(line.pool)].servers[usize::from(line.server)].part = None;
             line.end(&mut self.servers);
         }
-        let is_answered = to.lines.is_empty() && to.attempts.is_empty() && to.failure.is_none();
+        let is_answered = to.awaited_parts().next().is_none() && to.failure.is_none();
         let end = is_answered.then(|| self.clients.end_of_items(asked.client));
         self.pass_items(asked.client, place, &mut to.hits, end.as_deref(), sink);
         if !is_answered {
@@ -134,12 +149,22 @@ impl Proxy {
         if let Some(destination) =
             several.filter(|id| writes || !self.routes.destination(*id).reads_in_lines())
         {
-            to.attempts.push((self.router(sink).attempt_key(asked, destination, key), to.parts));
-            to.ordered.order.push(to.parts);
-            to.parts += 1;
+            let part = to.add_part();
+            to.attempts.push((self.router(sink).attempt_key(asked, destination, key), part));
             return;
         }
-        let line = to.line_for(&mut self.servers, home, key, request).and_then(|line| {
+        let part = &self.servers.pools[home.index()];
+        let server = part.ring.locate(key);
+        let read = Read::new(request, hash.unwrap_or_else(|| part.shared.hash(key)));
+        if !writes
+            && let Ok(backend) = self.servers.lane(home, server, Protocol::Text)
+            && !self.servers.admit_read(backend, read)
+        {
+            let part = to.add_part();
+            to.shared.push(SharedKey { backend, part, key: key.to_vec(), read, splits: several.is_some() });
+            return;
+        }
+        let line = to.line_for(&mut self.servers, home, server, key, request).and_then(|line| {
             if !writes {
                 return Ok(line);
             }
@@ -221,9 +246,10 @@ impl Proxy {
         to: &mut Lines,
         sink: &mut dyn Transmit,
     ) {
-        let count = to.lines.iter().map(|line| line.keys).sum::<u32>() + to.attempts.len() as u32;
+        let single_keys = to.attempts.len() + to.shared.len();
+        let count = to.lines.iter().map(|line| line.keys).sum::<u32>() + single_keys as u32;
         self.clients[asked.client].fetches(count);
-        let is_one = to.lines.len() == 1 && to.attempts.is_empty() && to.failure.is_none();
+        let is_one = to.lines.len() == 1 && single_keys == 0 && to.failure.is_none();
         let is_alone = is_one && to.ordered.kept() == 0 && self.clients[asked.client].long_get.is_none();
         let gather = (!is_alone).then(|| to.begin_ordered(&mut self.clients, asked.client, place, keys));
         let owner = |part| match gather {
@@ -244,6 +270,12 @@ impl Proxy {
             if let (Some(entry), Some(end)) = (entry, line.end) {
                 entry.end = end;
             }
+        }
+        for shared in to.shared.drain(..) {
+            self.queue_shared_key(asked, &shared, owner(shared.part));
+        }
+        // This may put waiting gets on a connection, so all lines must have been filed before.
+        for line in &to.lines {
             self.apart().set_apart_if_long(line.backend, line.keys);
         }
         for (attempt, part) in &to.attempts {
@@ -251,11 +283,21 @@ impl Proxy {
         }
         if let Some(failure) = to.failure {
             self.clients.count_failed(asked, place, Outcome::Unavailable);
-            if to.lines.is_empty() && to.attempts.is_empty() {
+            if to.lines.is_empty() && single_keys == 0 {
                 let like = InFlight::new(owner(0), asked.request.verb, Shape::Items, self.servers.now);
                 self.clients.tell_failure(&like, &[], failure, sink);
             }
         }
+    }
+
+    /// Lets one key of a multi-get wait for a shared request. Its reply is for `owner`.
+    fn queue_shared_key(&mut self, asked: &Asked<'_>, shared: &SharedKey, owner: Owner) {
+        let verb = asked.request.verb;
+        let in_flight = InFlight::new(owner, verb, Shape::Items, self.servers.now);
+        let in_flight = InFlight { repeatable: true, keys: 1, splits: shared.splits, ..in_flight };
+        let get = Get { client: asked.client, key: &shared.key, read: shared.read, in_flight };
+        let request = [verb.name().as_bytes(), b" ", &shared.key, b"\r\n"].concat();
+        self.servers.queue_read(shared.backend, get, request);
     }
 
     /// Passes the values in `items` on to the client, as parts of the reply at `place`, and the reply's `end` if that is all.
@@ -276,16 +318,30 @@ impl Proxy {
 }
 
 impl Lines {
-    /// The line of the server of `key`, begun if it is not there.
+    /// Gives the next key a part of the reply for itself, and returns that part.
+    fn add_part(&mut self) -> u16 {
+        self.ordered.order.push(self.parts);
+        self.parts += 1;
+        self.parts - 1
+    }
+
+    /// Returns the part of the reply that each request to a server belongs to.
+    fn awaited_parts(&self) -> impl Iterator<Item = u16> {
+        let lines = self.lines.iter().map(|line| line.part);
+        let attempts = self.attempts.iter().map(|(_, part)| *part);
+        lines.chain(attempts).chain(self.shared.iter().map(|shared| shared.part))
+    }
+
+    /// The line of `server`, which has `key`. It is begun if it is not there.
     fn line_for(
         &mut self,
         servers: &mut Servers,
         home: Home,
+        server: MemberIndex,
         key: &[u8],
         request: &Request<'_>,
     ) -> Result<usize, Failure> {
         let pool = home.index();
-        let server = servers.pools[pool].ring.locate(key);
         let touches = matches!(request.verb, Verb::Gat | Verb::Gats);
         let (backend, part) = match servers.pools[pool].servers[usize::from(server.0)].part {
             Some(index) => {
@@ -338,9 +394,7 @@ impl Lines {
     ) -> GatherId {
         let mut ordered = std::mem::replace(&mut self.ordered, clients.gathers.ordered());
         ordered.order.set_keys(keys);
-        let parts =
-            self.lines.iter().map(|line| line.part).chain(self.attempts.iter().map(|(_, part)| *part));
-        let mut count = parts.map(|part| ordered.expect(part)).count();
+        let mut count = self.awaited_parts().map(|part| ordered.expect(part)).count();
         if count == 0 {
             // One that fails.
             ordered.expect(0);

@@ -26,6 +26,7 @@ use crate::in_flight::{InFlight, Owner, Writes, renamed};
 use crate::quiet::Quiet;
 use crate::servers::Servers;
 use crate::servers::backend::BackendId;
+use crate::servers::sharing::{Get, Read, is_shareable};
 
 slotmap::new_key_type! {
     /// A request that may be asked elsewhere.
@@ -358,11 +359,13 @@ impl Routes {
         from: Option<usize>,
     ) -> Result<usize, Failure> {
         let Some(attempt) = self.attempts.get(id) else { return Err(Failure::Unreachable) };
-        let &Attempt { destination, lane, protocol, like, .. } = attempt;
+        let &Attempt { client, destination, lane, protocol, like, .. } = attempt;
         let Head::Complete { request, consumed, .. } = protocol.parse_head(bytes) else {
             return Err(Failure::Unreachable);
         };
         let Some(key) = request.key() else { return Err(Failure::Unreachable) };
+        // An earlier get of the client may have failed over just before this request, and wait at the next pool.
+        servers.keep_order(client, &request);
         let first = from.unwrap_or_else(|| self.first_up(servers, destination, &key));
         let mut why = Failure::Unreachable;
         for at in first.. {
@@ -403,10 +406,22 @@ impl Routes {
         let backend = servers.lane_of(home, key, to.protocol)?;
         let writes = servers.begin_write(home.index(), request, key)?;
         let lowered = self.short_lived(servers, destination, to.at, request, head);
-        servers.send(backend, InFlight { owner, writes, sent: servers.now, ..like }, |out| {
+        let in_flight = InFlight { owner, writes, sent: servers.now, ..like };
+        let write = |out: &mut Vec<u8>| {
             out.extend_from_slice(lowered.as_deref().unwrap_or(head));
             out.extend_from_slice(rest);
-        });
+        };
+        match owner {
+            Owner::Attempt(id) if is_shareable(request) => {
+                let read = Read::new(request, servers.pools[home.index()].shared.hash(key));
+                servers.send_read(
+                    backend,
+                    Get { client: self.attempts[id].client, key, read, in_flight },
+                    write,
+                );
+            }
+            _ => servers.send(backend, in_flight, write),
+        }
         Ok(backend)
     }
 

@@ -1,6 +1,7 @@
 //! A connection to a server, shared by all clients of the thread, or with one value under way.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hot::Fill;
@@ -8,6 +9,7 @@ use memcached_bridge::protocol::delimit::Delimiter;
 use memcached_bridge::protocol::{Protocol, Verb};
 
 use super::health::InUse;
+use super::sharing::HotReads;
 use crate::clients::client::ClientId;
 use crate::in_flight::{InFlight, Owner};
 
@@ -57,6 +59,9 @@ pub(crate) struct Backend {
     pub(crate) in_flight: VecDeque<InFlight>,
     /// Fills under way, in the order of their requests.
     pub(crate) fills: VecDeque<Arriving>,
+    pub(crate) hot_reads: HotReads,
+    /// The reply that the joined gets at the front of `in_flight` share, as far as it has come.
+    pub(crate) shared_reply: Vec<u8>,
     pub(crate) delimiter: Delimiter,
     /// Bytes that have come of the foremost reply.
     pub(crate) reply_len: usize,
@@ -97,6 +102,8 @@ impl Backend {
             outgoing: Outgoing::default(),
             in_flight: VecDeque::new(),
             fills: VecDeque::new(),
+            hot_reads: HotReads::default(),
+            shared_reply: Vec::new(),
             delimiter: Delimiter::default(),
             reply_len: 0,
             input: Vec::new(),
@@ -124,15 +131,25 @@ impl Backend {
         self.in_flight.iter().any(|entry| !entry.begun && (entry.writes.is_some() || !reads(entry)))
     }
 
-    /// Moves the requests for which `is_withdrawn` holds to the returned copy. Nothing may have been sent yet.
+    /// Returns the newest request without a reply, and its bytes.
+    pub(crate) fn last_request(&self) -> Option<(&InFlight, &[u8])> {
+        let mut entries = self.in_flight.iter().rev();
+        let last = entries.next()?;
+        let start = entries.next().map_or(0, |before| before.end);
+        Some((last, self.outgoing.range(start, last.end)?))
+    }
+
+    /// Moves the requests for which `is_withdrawn` holds to the returned copy. Those beyond its end stay. Nothing may have been sent
+    /// yet, and no get may wait.
     pub(crate) fn withdraw(&mut self, is_withdrawn: &[bool], now: Nanos) -> Backend {
         let mut withdrawn = Backend::new(self.server, self.protocol, self.role, now);
         let outgoing = std::mem::take(&mut self.outgoing);
+        self.hot_reads = HotReads::default();
         let mut start = 0;
-        for (entry, is_withdrawn) in std::mem::take(&mut self.in_flight).into_iter().zip(is_withdrawn) {
-            let to = if *is_withdrawn { &mut withdrawn } else { &mut *self };
+        for (index, entry) in std::mem::take(&mut self.in_flight).into_iter().enumerate() {
+            let to = if is_withdrawn.get(index) == Some(&true) { &mut withdrawn } else { &mut *self };
             to.outgoing.tail().extend_from_slice(outgoing.range(start, entry.end).unwrap_or_default());
-            to.in_flight.push_back(InFlight { end: to.outgoing.end(), ..entry });
+            to.in_flight.push_back(InFlight { end: to.outgoing.end(), is_joined: false, ..entry });
             start = entry.end;
         }
         withdrawn
@@ -156,6 +173,8 @@ pub(crate) struct Outgoing {
     start: u64,
     sent: u64,
     answered: u64,
+    /// The parts of the stream behind `sent` that are left out, in their order.
+    skipped: VecDeque<Range<u64>>,
 }
 
 /// Memory from which on what was answered is cut off while there is more behind it.
@@ -165,6 +184,18 @@ impl Outgoing {
     /// Where requests are written.
     pub(crate) fn tail(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
+    }
+
+    /// Appends a request that is never sent. It counts as sent as soon as the bytes before it are.
+    pub(crate) fn push_skipped(&mut self, request: &[u8]) {
+        let start = self.end();
+        self.bytes.extend_from_slice(request);
+        let end = self.end();
+        match self.skipped.back_mut() {
+            Some(last) if last.end == start => last.end = end,
+            _ => self.skipped.push_back(start..end),
+        }
+        self.advance(0);
     }
 
     /// The end of what was written so far.
@@ -177,12 +208,17 @@ impl Outgoing {
         (self.end() - self.sent.min(self.answered)) as usize
     }
 
+    /// Returns the next bytes to send. More may follow once these are sent.
     pub(crate) fn unsent(&self) -> &[u8] {
-        &self.bytes[(self.sent - self.start) as usize..]
+        let end = self.skipped.front().map_or(self.end(), |skipped| skipped.start);
+        &self.bytes[(self.sent - self.start) as usize..(end - self.start) as usize]
     }
 
     pub(crate) fn advance(&mut self, len: usize) {
         self.sent += len as u64;
+        if let Some(skipped) = self.skipped.pop_front_if(|skipped| skipped.start == self.sent) {
+            self.sent = skipped.end;
+        }
         debug_assert!(self.sent <= self.end(), "more was sent than there was");
         self.cut();
     }
@@ -190,6 +226,11 @@ impl Outgoing {
     /// Whether all up to `end` has been sent.
     pub(crate) fn is_sent(&self, end: u64) -> bool {
         self.sent >= end
+    }
+
+    /// Whether all requests up to `end` have been answered.
+    pub(crate) fn is_answered(&self, end: u64) -> bool {
+        self.answered >= end
     }
 
     /// What was written before `end` will not be needed again.
@@ -247,6 +288,22 @@ mod tests {
         assert_eq!((outgoing.end(), outgoing.len(), outgoing.unsent()), (14, 0, &b""[..]));
         outgoing.tail().extend_from_slice(b"get c\r\n");
         assert_eq!(outgoing.range(14, 21), Some(&b"get c\r\n"[..]));
+    }
+
+    #[test]
+    fn skipped_bytes_are_kept_but_never_sent() {
+        let mut outgoing = Outgoing::default();
+        outgoing.tail().extend_from_slice(b"first");
+        outgoing.push_skipped(b"two");
+        outgoing.push_skipped(b"three");
+        outgoing.tail().extend_from_slice(b"last");
+        outgoing.advance(4);
+        assert_eq!(outgoing.unsent(), b"t");
+        assert!(!outgoing.is_sent(8));
+        outgoing.advance(1);
+        assert_eq!(outgoing.unsent(), b"last");
+        assert!(outgoing.is_sent(13));
+        assert_eq!(outgoing.range(5, 8), Some(&b"two"[..]));
     }
 
     #[test]

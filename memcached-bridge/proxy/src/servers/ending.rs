@@ -60,6 +60,7 @@ impl Servers {
 
     /// Like [`close_failed`](Self::close_failed), but a connection with writes on it stays open until they are answered.
     pub(crate) fn linger(&mut self, id: BackendId, failure: Failure) -> Option<Backend> {
+        self.send_waiting_reads(id);
         let backend = self.backends.get_mut(id)?;
         if !backend.may_write_later() || backend.phase != Phase::Up {
             return self.close_failed(id, failure);
@@ -96,6 +97,7 @@ impl Servers {
 
     /// Takes requests off a connection that is not made yet. Returns a copy of the connection with these requests.
     pub(crate) fn withdraw(&mut self, id: BackendId, is_withdrawn: &[bool]) -> Option<Backend> {
+        self.send_waiting_reads(id);
         let backend = self.backends.get_mut(id)?;
         let withdrawn = backend.withdraw(is_withdrawn, self.now);
         self.in_flight -= withdrawn.in_flight.len();
@@ -111,6 +113,7 @@ impl Servers {
 
     /// Forgets a connection that is of no more use.
     pub(crate) fn close(&mut self, id: BackendId) -> Option<Backend> {
+        self.send_waiting_reads(id);
         let backend = self.backends.remove(id)?;
         self.in_flight -= backend.in_flight.len();
         let server = self.server_mut(backend.server);
@@ -152,10 +155,8 @@ impl Servers {
         let Ok(to) = self.lane(home, MemberIndex(from.server.server), from.protocol) else {
             return false;
         };
-        let Some(backend) = self.backends.get_mut(to) else { return false };
-        backend.outgoing.tail().extend_from_slice(bytes);
         self.pools[home.index()].counters.requests_repeated += 1;
-        self.post(to, InFlight { repeats: entry.repeats + 1, sent: self.now, ..*entry });
+        self.send_or_join(to, InFlight { repeats: entry.repeats + 1, sent: self.now, ..*entry }, bytes);
         true
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod ending;
 pub(crate) mod health;
 mod marker;
 pub(crate) mod server;
+pub(crate) mod sharing;
 mod uploads;
 mod writes;
 
@@ -28,6 +29,7 @@ use crate::{Action, MAX_ON_THE_WAY};
 use backend::{Backend, BackendId, Phase, Role, ServerId};
 use health::Use;
 use server::{FEW_KEYS, PoolPart, Server};
+use sharing::Waiters;
 
 /// The servers of all pools, as one thread uses them.
 #[derive(Debug)]
@@ -42,6 +44,7 @@ pub(crate) struct Servers {
     pub(crate) writes: u64,
     /// Clients that waited for room, and may go on.
     pub(crate) woken: VecDeque<ClientId>,
+    pub(crate) waiters: Waiters,
     /// Connections with bytes to send.
     to_backends: VecDeque<BackendId>,
     actions: VecDeque<Action>,
@@ -72,6 +75,7 @@ impl Servers {
             in_flight: 0,
             writes: spread(seed),
             woken: VecDeque::new(),
+            waiters: Waiters::default(),
             to_backends: VecDeque::new(),
             actions: VecDeque::new(),
             jitter: Random(seed),
@@ -221,11 +225,12 @@ impl Servers {
     /// Files a request whose bytes were just written to `backend`.
     pub(crate) fn post(&mut self, backend: BackendId, mut in_flight: InFlight) {
         let Some(to) = self.backends.get_mut(backend) else { return };
-        if !matches!(in_flight.owner, Owner::Probe | Owner::Marker) {
+        if !in_flight.is_joined && !matches!(in_flight.owner, Owner::Probe | Owner::Marker) {
             self.pools[usize::from(to.server.pool)].view.status.count_request(MemberIndex(to.server.server));
         }
         in_flight.end = to.outgoing.end();
         to.in_flight.push_back(in_flight);
+        to.hot_reads.end_request();
         self.in_flight += 1;
         if !to.announced && to.phase == Phase::Up {
             to.announced = true;
@@ -264,9 +269,10 @@ impl Servers {
         if front.keys > FEW_KEYS {
             part.servers[server].item_len = Some(len / front.keys as usize);
         }
-        if !matches!(role, Role::Spent | Role::Probe) {
+        if !front.is_joined && !matches!(role, Role::Spent | Role::Probe) {
             part.view.latencies.took(MemberIndex(asked.server), self.now.since(front.sent));
         }
+        self.send_due_reads(id, len);
         match role {
             Role::Upload if idle && !uploading => self.upload_is_idle(id),
             Role::Spent if idle => _ = self.close(id),

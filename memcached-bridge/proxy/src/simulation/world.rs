@@ -253,6 +253,12 @@ impl World {
         pools.map(|pool| pool.counters.hits).sum()
     }
 
+    /// Returns how many gets have shared the reply to another one.
+    pub(super) fn shared_gets(&self) -> u64 {
+        let pools = self.threads.iter().flat_map(|thread| &thread.proxy.servers.pools);
+        pools.map(|pool| pool.counters.gets_shared).sum()
+    }
+
     /// Disables one safety rule of replicated routes, to show that the simulation finds the fault.
     pub(super) fn switch_off(&mut self, rule: Rule) {
         for route in self.threads.iter_mut().flat_map(|thread| &mut thread.proxy.routes.table) {

@@ -419,6 +419,9 @@ impl Rig {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.arriving.extend_from_slice(&output);
         self.proxy.backend_sent(id, output.len(), self.now, &mut self.taken);
+        if !self.proxy.backend_output(id).is_empty() {
+            self.send_to_backend(id);
+        }
     }
 
     fn connect(&mut self, id: BackendId, server: ServerId) {
@@ -441,6 +444,21 @@ impl Rig {
 
     /// Lets every server read a step and every reply come a step nearer.
     pub(crate) fn serve_once(&mut self) -> bool {
+        self.serve(self.step)
+    }
+
+    /// Like [`Self::serve_once`], but all replies share a link that carries `bytes` in this step. Each busy connection gets an equal part.
+    pub(crate) fn serve_over_link(&mut self, bytes: usize) {
+        self.serve(0);
+        let waiting = self.connections.values().map(|connection| connection.replies.len());
+        let waiting = Vec::from_iter(waiting);
+        let fits = |share: &usize| waiting.iter().map(|len| len.min(share)).sum::<usize>() <= bytes;
+        let shares = Vec::from_iter(0..=bytes);
+        self.serve(shares.partition_point(fits) - 1);
+    }
+
+    /// Lets every server read a step, and moves up to `reply_bytes` on each connection.
+    fn serve(&mut self, reply_bytes: usize) -> bool {
         let mut moved = false;
         let ids: Vec<BackendId> = self.connections.keys().copied().collect();
         for id in ids {
@@ -462,7 +480,7 @@ impl Rig {
                     }
                 }
             }
-            let len = if wants { connection.replies.len().min(self.step) } else { 0 };
+            let len = if wants { connection.replies.len().min(reply_bytes) } else { 0 };
             let replies: Vec<u8> = connection.replies.drain(..len).collect();
             if len > 0 {
                 moved = true;

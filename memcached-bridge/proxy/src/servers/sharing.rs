@@ -1,0 +1,246 @@
+//! Shared gets: a connection carries one get of a hot key at a time, and the gets that arrive meanwhile share the next request.
+//!
+//! So a key that is not cached costs its server one reply for each connection and round trip, however many clients read it. This needs
+//! no lease and no message, because the server reads the item after all of these gets have arrived.
+//!
+//! ```text
+//!  Servers::send_read      a get waits in its key's queue while an earlier one is under way      sharing/queues.rs
+//!  Servers::send_due_reads the earlier one is answered: the first get is sent, the others join it
+//!  Proxy::repeat_reply     each joined get gets the same reply, with its own opaque              reply/shared.rs
+//! ```
+//!
+//! A *joined* get is a request of its connection like any other, with its own entry and bytes, but those bytes are not sent. So
+//! backpressure, retries and failover need no rules of their own for it.
+//!
+//! # Order
+//!
+//! - A get never joins a request that has been sent. A write over another connection may have been acknowledged since.
+//! - A waiting get is sent before a later request of its client that must not overtake it: see [`Servers::keep_order`].
+//! - All waiting gets are put on their connection before it ends or leaves its lane. So they follow their clients' earlier writes.
+
+mod queues;
+mod read;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use memcached_bridge::protocol::{Class, Request};
+
+use super::Servers;
+use super::backend::BackendId;
+use crate::clients::client::ClientId;
+use crate::in_flight::InFlight;
+use crate::max_held_replies;
+use queues::WaitingGet;
+
+pub(crate) use queues::HotReads;
+pub(crate) use read::{Read, is_shareable};
+
+/// The replies to the gets that share one request may take this fraction of [`max_held_replies`]. Further gets wait for the next request.
+const HELD_REPLIES_DIVISOR: usize = 8;
+
+/// The waiting gets of a thread, by their clients.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    queues: BTreeMap<Ticket, QueueId>,
+    next_number: u64,
+    /// Lets gets join a request that was sent, to show that the simulation finds the old values.
+    #[cfg(test)]
+    pub(crate) joins_sent_requests: bool,
+}
+
+/// Identifies a waiting get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Ticket {
+    client: ClientId,
+    /// A hash of the key that is the same in all pools.
+    key: u64,
+    number: u64,
+}
+
+/// Identifies the queue in which equal gets wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueId {
+    backend: BackendId,
+    read: Read,
+}
+
+impl Waiters {
+    /// Returns the queue of each waiting get of a client whose [`Ticket::key`] is in `keys`.
+    fn of(&self, client: ClientId, keys: RangeInclusive<u64>) -> impl Iterator<Item = QueueId> {
+        let first = Ticket { client, key: *keys.start(), number: 0 };
+        let last = Ticket { client, key: *keys.end(), number: u64::MAX };
+        self.queues.range(first..=last).map(|(_, queue)| *queue)
+    }
+
+    #[cfg(test)]
+    fn joins_sent_requests(&self) -> bool {
+        self.joins_sent_requests
+    }
+
+    #[cfg(not(test))]
+    #[expect(clippy::unused_self, reason = "tests look there")]
+    fn joins_sent_requests(&self) -> bool {
+        false
+    }
+}
+
+/// A client's get of one key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Get<'a> {
+    pub(crate) client: ClientId,
+    pub(crate) key: &'a [u8],
+    pub(crate) read: Read,
+    pub(crate) in_flight: InFlight,
+}
+
+impl Servers {
+    /// Sends the get that `write` appends to a buffer, or lets it wait for the next request of its key.
+    #[inline]
+    pub(crate) fn send_read(&mut self, backend: BackendId, get: Get<'_>, write: impl FnOnce(&mut Vec<u8>)) {
+        if self.admit_read(backend, get.read) {
+            return self.send(backend, get.in_flight, write);
+        }
+        let mut request = Vec::new();
+        write(&mut request);
+        self.queue_read(backend, get, request);
+    }
+
+    /// Returns `true` if the caller must now write a read to the connection. Otherwise it must call [`Self::queue_read`].
+    #[inline]
+    pub(crate) fn admit_read(&mut self, backend: BackendId, read: Read) -> bool {
+        let now = self.now;
+        self.backends.get_mut(backend).is_none_or(|to| to.hot_reads.admit(read, &to.outgoing, now))
+    }
+
+    /// Lets a get wait that was not admitted. `request` is its form toward the server.
+    pub(crate) fn queue_read(&mut self, backend: BackendId, get: Get<'_>, request: Vec<u8>) {
+        let Get { client, key, read, in_flight } = get;
+        let ticket = Ticket { client, key: self.ticket_key(key), number: self.waiters.next_number };
+        let Some(to) = self.backends.get_mut(backend) else { return };
+        to.hot_reads.push(read, WaitingGet { ticket, in_flight, request }, self.now);
+        let queue = QueueId { backend, read };
+        self.waiters.next_number += 1;
+        self.waiters.queues.insert(ticket, queue);
+        if self.waiters.joins_sent_requests() {
+            self.send_queue(queue);
+        }
+    }
+
+    /// Sends the next request for each hot key whose get has just been answered. That reply had `reply_len` bytes.
+    #[inline]
+    pub(super) fn send_due_reads(&mut self, backend: BackendId, reply_len: usize) {
+        while let Some(from) = self.backends.get_mut(backend)
+            && let Some(read) = from.hot_reads.next_due(&from.outgoing, reply_len)
+        {
+            self.send_next_request(QueueId { backend, read });
+        }
+    }
+
+    /// Puts all gets on a connection that wait for it.
+    pub(crate) fn send_waiting_reads(&mut self, backend: BackendId) {
+        let Some(to) = self.backends.get(backend) else { return };
+        for read in to.hot_reads.awaited() {
+            self.send_queue(QueueId { backend, read });
+        }
+    }
+
+    /// Puts the gets of one client on a connection that wait for it.
+    pub(crate) fn send_waiting_reads_of(&mut self, client: ClientId, backend: BackendId) {
+        for queue in self.queues_of(client).into_iter().filter(|queue| queue.backend == backend) {
+            self.send_queue(queue);
+        }
+    }
+
+    /// Sends the waiting gets of a client that its next `request` must not overtake.
+    ///
+    /// A write overtakes no get on its server. A read overtakes no get of its key, or the client could see a new value and then an old one.
+    #[inline]
+    pub(crate) fn keep_order(&mut self, client: ClientId, request: &Request<'_>) {
+        if self.waiters.queues.is_empty() {
+            return;
+        }
+        match request.class() {
+            Class::Read => self.keep_order_before_read(client, request),
+            Class::Write | Class::WriteAll => self.keep_order_before_write(client, request),
+            Class::Keyless | Class::Quit => {}
+        }
+    }
+
+    fn keep_order_before_write(&mut self, client: ClientId, request: &Request<'_>) {
+        let mut keys = request.keys();
+        let only_key = match (keys.next(), keys.next()) {
+            (Some(key), None) => Some(key),
+            _ => None,
+        };
+        for queue in self.queues_of(client) {
+            let Some(server) = self.backends.get(queue.backend).map(|to| to.server) else { continue };
+            let ring = &self.pools[usize::from(server.pool)].ring;
+            if only_key.as_ref().is_none_or(|key| ring.locate(key).0 == server.server) {
+                self.send_queue(queue);
+            }
+        }
+    }
+
+    fn keep_order_before_read(&mut self, client: ClientId, request: &Request<'_>) {
+        if self.waiters.of(client, 0..=u64::MAX).next().is_none() {
+            return;
+        }
+        for key in request.keys() {
+            let key = self.ticket_key(&key);
+            let Some(queue) = self.waiters.of(client, key..=key).next() else { continue };
+            let Some(server) = self.backends.get(queue.backend).map(|to| to.server) else { continue };
+            let counts = self.pools[usize::from(server.pool)].shared.tracking().cache.counts();
+            // An equal read gets in line behind the waiting one, unless the cache answers it.
+            if Read::new(request, queue.read.key) != queue.read || counts.is_cached(queue.read.key) {
+                self.send_queue(queue);
+            }
+        }
+    }
+
+    /// Returns the queues in which a client has gets, each once.
+    fn queues_of(&self, client: ClientId) -> Vec<QueueId> {
+        let mut queues = Vec::from_iter(self.waiters.of(client, 0..=u64::MAX));
+        queues.sort_unstable();
+        queues.dedup();
+        queues
+    }
+
+    fn ticket_key(&self, key: &[u8]) -> u64 {
+        self.pools[0].shared.hash(key)
+    }
+
+    /// Sends all gets of a queue, in as few requests as possible.
+    fn send_queue(&mut self, queue: QueueId) {
+        while self.send_next_request(queue) {}
+    }
+
+    /// Sends one request for the first gets of a queue. Returns `false` if the queue is empty.
+    fn send_next_request(&mut self, QueueId { backend, read }: QueueId) -> bool {
+        let Some(to) = self.backends.get_mut(backend) else { return false };
+        let gets = to.hot_reads.take(read, max_held_replies() / HELD_REPLIES_DIVISOR, &to.outgoing);
+        let is_sent = !gets.is_empty();
+        for (index, WaitingGet { ticket, in_flight, request }) in gets.into_iter().enumerate() {
+            self.waiters.queues.remove(&ticket);
+            let is_joined = index > 0 || self.waiters.joins_sent_requests();
+            self.send_or_join(backend, InFlight { is_joined, sent: self.now, ..in_flight }, &request);
+        }
+        is_sent
+    }
+
+    /// Files a request. One that [is joined](InFlight::is_joined) stays so if the connection's last request is equal and unsent.
+    pub(super) fn send_or_join(&mut self, backend: BackendId, in_flight: InFlight, request: &[u8]) {
+        let Some(to) = self.backends.get_mut(backend) else { return };
+        let may_be_joined = |(last, bytes): (&InFlight, &[u8])| {
+            let is_early = !to.outgoing.is_sent(last.end) || self.waiters.joins_sent_requests();
+            is_early && !last.begun && read::are_equal(to.protocol, bytes, request)
+        };
+        let is_joined = in_flight.is_joined && to.last_request().is_some_and(may_be_joined);
+        if is_joined {
+            to.outgoing.push_skipped(request);
+        } else {
+            to.outgoing.tail().extend_from_slice(request);
+        }
+        self.post(backend, InFlight { is_joined, ..in_flight });
+    }
+}

@@ -1,0 +1,167 @@
+//! The keys that are hot on one connection, and the gets that wait for them.
+//!
+//! A key is hot here once [`HOT_GETS`] equal gets of it are under way at the same time. That does not depend on the cache, so it also
+//! holds for keys that are written more often than they are read, and for pools without a cache.
+//!
+//! A *position* is an offset in the stream to the server. It lies within the request that it stands for.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use fabric_dataplane::time::Nanos;
+use memcached_bridge::hot::HOT_WINDOW;
+
+use super::{Read, Ticket};
+use crate::in_flight::InFlight;
+use crate::servers::backend::Outgoing;
+
+/// The number of equal gets under way that make a key hot. Two often meet by chance, and one of them would wait without any gain.
+const HOT_GETS: u32 = 3;
+/// The size of the direct-mapped table that counts the gets under way.
+const SLOTS: usize = 32;
+/// Maximum number of hot reads of a connection. Gets of further keys are not shared.
+const MAX_HOT_READS: usize = 1024;
+
+/// The hot reads of a connection.
+#[derive(Debug, Default)]
+pub(crate) struct HotReads {
+    slots: [Slot; SLOTS],
+    /// The number of requests that have been filed on the connection.
+    requests: u64,
+    queues: BTreeMap<Read, Queue>,
+    /// The requests of hot reads that are under way, in the order of their positions.
+    under_way: VecDeque<(u64, Read)>,
+}
+
+/// Counts the gets of a key that is not hot yet.
+#[derive(Clone, Copy, Debug, Default)]
+struct Slot {
+    /// Some bits of the read's hashes.
+    tag: u32,
+    /// The number of gets from the first one on.
+    gets: u32,
+    /// The position of the first get. The count ends with its reply.
+    first: u64,
+    /// The number of the request with the last get. A multi-get that repeats a key counts once.
+    last_request: u64,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The position of the last request, until it is answered. Gets wait only while there is one.
+    under_way: Option<u64>,
+    /// The length of the last reply.
+    reply_len: Option<usize>,
+    gets: VecDeque<WaitingGet>,
+    /// The time at which the key became hot, or a get last had to wait.
+    last_wait: Nanos,
+}
+
+/// A get that waits for the next request of its key.
+#[derive(Debug)]
+pub(super) struct WaitingGet {
+    pub(super) ticket: Ticket,
+    pub(super) in_flight: InFlight,
+    pub(super) request: Vec<u8>,
+}
+
+impl HotReads {
+    /// Returns whether a read may be written to `outgoing` now. If so, it counts as under way.
+    #[inline]
+    pub(super) fn admit(&mut self, read: Read, outgoing: &Outgoing, now: Nanos) -> bool {
+        match self.queues.get(&read) {
+            Some(queue) if queue.under_way.is_some() => return false,
+            Some(_) => {}
+            None => {
+                if self.count(read, outgoing) < HOT_GETS || self.queues.len() >= MAX_HOT_READS {
+                    return true;
+                }
+                self.queues.insert(read, Queue { last_wait: now, ..Queue::default() });
+            }
+        }
+        self.begin_request(read, outgoing);
+        true
+    }
+
+    /// Notes that a request has been written to the connection, to its end.
+    #[inline]
+    pub(crate) fn end_request(&mut self) {
+        self.requests += 1;
+    }
+
+    /// Counts one more get, and returns how many equal ones are known to be under way.
+    #[inline]
+    fn count(&mut self, read: Read, outgoing: &Outgoing) -> u32 {
+        let hash = read.key ^ read.form;
+        let tag = (hash >> 32) as u32;
+        let slot = &mut self.slots[hash as usize % SLOTS];
+        let is_counting = !outgoing.is_answered(slot.first);
+        if is_counting && slot.tag == tag {
+            slot.gets += u32::from(slot.last_request != self.requests);
+            slot.last_request = self.requests;
+            return slot.gets;
+        }
+        // A key that has come twice keeps its slot, so that many cold keys cannot hide it.
+        if !is_counting || slot.gets == 1 {
+            *slot = Slot { tag, gets: 1, first: next_position(outgoing), last_request: self.requests };
+        }
+        1
+    }
+
+    /// Notes that the next bytes of `outgoing` are a request for a hot read.
+    fn begin_request(&mut self, read: Read, outgoing: &Outgoing) {
+        let Some(queue) = self.queues.get_mut(&read) else { return };
+        let position = next_position(outgoing);
+        queue.under_way = Some(position);
+        self.under_way.push_back((position, read));
+    }
+
+    /// Adds a get that was not admitted to its queue.
+    pub(super) fn push(&mut self, read: Read, get: WaitingGet, now: Nanos) {
+        let queue = self.queues.entry(read).or_default();
+        queue.gets.push_back(get);
+        queue.last_wait = now;
+    }
+
+    /// Returns a hot read whose last request has just got a reply of `reply_len` bytes.
+    #[inline]
+    pub(super) fn next_due(&mut self, outgoing: &Outgoing, reply_len: usize) -> Option<Read> {
+        loop {
+            let (position, read) =
+                self.under_way.pop_front_if(|(position, _)| outgoing.is_answered(*position))?;
+            let Some(queue) = self.queues.get_mut(&read) else { continue };
+            queue.reply_len = Some(reply_len);
+            if queue.under_way == Some(position) {
+                queue.under_way = None;
+                return Some(read);
+            }
+        }
+    }
+
+    /// Takes the gets that share the next request, which the caller writes to `outgoing`. Their replies are expected to have at most
+    /// `max_bytes` together. While the length of a reply is unknown, a request has only one get.
+    pub(super) fn take(&mut self, read: Read, max_bytes: usize, outgoing: &Outgoing) -> Vec<WaitingGet> {
+        let Some(queue) = self.queues.get_mut(&read) else { return Vec::new() };
+        let max_gets = queue.reply_len.map_or(1, |len| max_bytes / len.max(1)).max(1);
+        let gets = Vec::from_iter(queue.gets.drain(..max_gets.min(queue.gets.len())));
+        if !gets.is_empty() {
+            self.begin_request(read, outgoing);
+        }
+        gets
+    }
+
+    /// Returns the reads for which gets wait.
+    pub(super) fn awaited(&self) -> Vec<Read> {
+        self.queues.iter().filter(|(_, queue)| !queue.gets.is_empty()).map(|(read, _)| *read).collect()
+    }
+
+    /// Forgets the keys for which no get has waited for a [`HOT_WINDOW`].
+    pub(crate) fn expire(&mut self, now: Nanos) {
+        self.queues.retain(|_, queue| queue.under_way.is_some() || now.since(queue.last_wait) < HOT_WINDOW);
+    }
+}
+
+/// Returns the position of the request that is written next, or whose line is being written.
+#[inline]
+fn next_position(outgoing: &Outgoing) -> u64 {
+    outgoing.end() + 1
+}

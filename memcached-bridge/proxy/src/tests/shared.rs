@@ -1,0 +1,259 @@
+//! Gets of a hot key that share a request.
+
+use std::time::Duration;
+
+use memcached_bridge::protocol::binary::Header;
+
+use super::rig::{Rig, TIMED_OUT, binary, never_ejecting, pool};
+use crate::route::{Destination, Route};
+use crate::{ClientId, MAX_UNSENT};
+
+/// The gets that make a key hot. Each is a request of its own.
+const FIRST: usize = 3;
+const VALUE: &str = "VALUE k 0 3\r\nold\r\nEND\r\n";
+
+fn rig() -> Rig {
+    let rig = Rig::with(never_ejecting(pool(1, false)));
+    rig.ask_server(0, "set k 0 0 3\r\nold\r\n");
+    rig
+}
+
+/// Lets `count` new clients send one request each, before any server answers.
+fn crowd<T: AsRef<[u8]>>(rig: &mut Rig, count: usize, request: impl Fn(usize) -> T) -> Vec<ClientId> {
+    let clients = Vec::from_iter((0..count).map(|_| rig.open()));
+    for (index, client) in clients.iter().enumerate() {
+        assert!(rig.send(*client, request(index).as_ref()).is_empty());
+    }
+    clients
+}
+
+fn requests_at_servers(rig: &Rig) -> usize {
+    let pools = rig.proxy.servers.pools.iter();
+    pools.flat_map(|pool| pool.view.status.server_requests()).sum::<u64>() as usize
+}
+
+#[test]
+fn concurrent_gets_share_the_next_request() {
+    for (request, reply) in [("get k\r\n", VALUE), ("get absent\r\n", "END\r\n")] {
+        let mut rig = rig();
+        let clients = crowd(&mut rig, 50, |_| request);
+        rig.run();
+        assert!(clients.iter().all(|client| rig.take(*client) == reply));
+        assert_eq!(requests_at_servers(&rig), FIRST + 1);
+        assert_eq!(rig.published("gets_shared") as usize, 50 - FIRST - 1);
+    }
+}
+
+#[test]
+fn a_get_sees_a_write_that_came_after_the_request_under_way() {
+    let mut rig = rig();
+    let early = crowd(&mut rig, FIRST, |_| "get k\r\n");
+    rig.act();
+    rig.serve_over_link(0);
+    rig.ask_server(0, "set k 0 0 3\r\nnew\r\n");
+    let late = crowd(&mut rig, 10, |_| "get k\r\n");
+    rig.run();
+    assert!(early.iter().all(|client| rig.take(*client) == VALUE));
+    assert!(late.iter().all(|client| rig.take(*client).contains("new")));
+}
+
+#[test]
+fn each_meta_get_has_its_own_opaque_and_one_wins_a_stale_item() {
+    let mut rig = rig();
+    crowd(&mut rig, FIRST, |_| "mg k v t O1\r\n");
+    rig.act();
+    rig.serve_over_link(0);
+    rig.ask_server(0, "md k I\r\n");
+    let clients = crowd(&mut rig, 20, |index| format!("mg k v t O{index}\r\n"));
+    rig.run();
+    for (index, client) in clients.iter().enumerate() {
+        let reply = rig.take(*client);
+        let mut words = Vec::from_iter(reply.split_whitespace());
+        words[4..6].sort_unstable();
+        let tokens = if index == 0 { ["W", "X"] } else { ["X", "Z"] };
+        assert_eq!(words, ["VA", "3", "t-1", &format!("O{index}"), tokens[0], tokens[1], "old"]);
+    }
+    assert_eq!(requests_at_servers(&rig), FIRST + 1);
+}
+
+#[test]
+fn quiet_and_loud_gets_share_a_miss() {
+    let mut rig = rig();
+    let flag = |index: usize| ["", " q"][index % 2];
+    let clients = crowd(&mut rig, 20, |index| format!("mg absent v{}\r\nmn\r\n", flag(index)));
+    rig.run();
+    for (index, client) in clients.iter().enumerate() {
+        assert_eq!(rig.take(*client), ["EN\r\nMN\r\n", "MN\r\n"][index % 2]);
+    }
+    assert_eq!(requests_at_servers(&rig), FIRST + 1);
+}
+
+#[test]
+fn each_binary_get_has_its_own_opaque_and_opcode() {
+    let mut rig = rig();
+    let opcode = |index: usize| [0x0c, 0x0d][index % 2];
+    let clients = crowd(&mut rig, 20, |index| {
+        let mut request = binary(opcode(index), b"", b"k", b"");
+        request[12..16].copy_from_slice(&(index as u32).to_be_bytes());
+        request
+    });
+    rig.run();
+    for (index, client) in clients.iter().enumerate() {
+        let reply = rig.take_bytes(*client);
+        let header = Header::parse(&reply).unwrap();
+        assert_eq!((header.opcode, header.opaque as usize), (opcode(index), index));
+        assert!(reply.ends_with(b"kold"));
+    }
+    assert_eq!(requests_at_servers(&rig), FIRST + 1);
+}
+
+#[test]
+fn multi_gets_share_their_hot_key_and_keep_their_order() {
+    let mut rig = rig();
+    for index in 0..20 {
+        rig.ask_server(0, &format!("set a{index} 0 0 1\r\na\r\nset b{index} 0 0 1\r\nb\r\n"));
+    }
+    let clients = crowd(&mut rig, 20, |index| format!("get a{index} k b{index}\r\n"));
+    rig.run();
+    for (index, client) in clients.iter().enumerate() {
+        let items = format!("VALUE a{index} 0 1\r\na\r\nVALUE k 0 3\r\nold\r\nVALUE b{index} 0 1\r\nb\r\n");
+        assert_eq!(rig.take(*client), items + "END\r\n");
+    }
+    assert_eq!(rig.published("gets_shared") as usize, 20 - FIRST - 1);
+}
+
+#[test]
+fn reads_that_change_the_item_are_never_shared() {
+    for request in ["gat 9 k\r\n", "gats 9 k k\r\n", "mg k v T9\r\n", "mg k v N9\r\n", "mg k v R9\r\n"] {
+        let mut rig = rig();
+        crowd(&mut rig, 20, |_| request);
+        rig.run();
+        assert_eq!(requests_at_servers(&rig), 20, "{request}");
+    }
+}
+
+#[test]
+fn a_waiting_get_is_sent_before_its_clients_write() {
+    for (write, done) in
+        [("set k 0 0 3\r\nnew\r\n", "STORED"), ("delete k\r\n", "DELETED"), ("flush_all\r\n", "OK")]
+    {
+        let mut rig = rig();
+        crowd(&mut rig, 10, |_| "get k\r\n");
+        let client = rig.open();
+        let after = if done == "STORED" { "VALUE k 0 3\r\nnew\r\nEND\r\n" } else { "END\r\n" };
+        let replies = rig.ask(client, format!("get k\r\n{write}get k\r\n"));
+        assert_eq!(replies, format!("{VALUE}{done}\r\n{after}"));
+    }
+}
+
+#[test]
+fn a_waiting_get_is_sent_before_another_read_of_its_key() {
+    let mut rig = rig();
+    crowd(&mut rig, FIRST, |_| "get k\r\n");
+    crowd(&mut rig, 1, |_| "get k\r\ngets k\r\n");
+    let unsent = rig.proxy.servers.backends.values().map(|to| to.outgoing.unsent()).next().unwrap();
+    assert_eq!(String::from_utf8_lossy(unsent), "get k\r\n".repeat(FIRST + 1) + "gets k\r\n");
+}
+
+#[test]
+fn other_writes_and_other_reads_do_not_end_the_wait() {
+    let mut rig = Rig::new(2);
+    let hot = rig.key_of(0);
+    let elsewhere = rig.key_of(1);
+    for index in 0..20 {
+        crowd(&mut rig, 1, |_| format!("get {hot}\r\ndelete {elsewhere}\r\ngets cold{index}\r\n"));
+        crowd(&mut rig, 1, |_| format!("delete {hot}\r\n"));
+    }
+    rig.run();
+    assert_eq!(rig.published("gets_shared") as usize, 20 - FIRST - 1);
+}
+
+#[test]
+fn waiting_gets_are_repeated_after_a_reset_and_fail_with_a_silent_server() {
+    let mut rig = rig();
+    let clients = crowd(&mut rig, 20, |_| "get k\r\n");
+    rig.act();
+    rig.reset(0);
+    rig.run();
+    assert!(clients.iter().all(|client| rig.take(*client) == VALUE));
+    rig.silent = vec![0];
+    let clients = crowd(&mut rig, 20, |_| "get k\r\n");
+    rig.pass(Duration::from_millis(1050));
+    assert!(clients.iter().all(|client| rig.take(*client) == TIMED_OUT));
+}
+
+#[test]
+fn all_gets_of_a_request_get_its_error() {
+    const ERROR: &str = "SERVER_ERROR out of memory writing get response\r\n";
+    let mut rig = rig();
+    rig.answer = Some(|input| Some((input.iter().position(|byte| *byte == b'\n')? + 1, ERROR.into())));
+    let clients = crowd(&mut rig, 20, |_| "get k\r\n");
+    rig.run();
+    assert!(clients.iter().all(|client| rig.take(*client) == ERROR));
+    assert_eq!(requests_at_servers(&rig), FIRST + 1);
+}
+
+#[test]
+fn the_others_get_their_reply_when_the_first_client_of_a_request_has_left() {
+    let mut rig = rig();
+    let clients = crowd(&mut rig, 10, |_| "get k\r\n");
+    rig.proxy.client_closed(clients[FIRST], rig.now);
+    rig.run();
+    assert!(clients[FIRST + 1..].iter().all(|client| rig.take(*client) == VALUE));
+}
+
+#[test]
+fn a_client_that_does_not_read_holds_no_other_one_up() {
+    let mut rig = rig();
+    let value = "v".repeat(MAX_UNSENT);
+    rig.ask_server(0, &format!("set k 0 0 {MAX_UNSENT}\r\n{value}\r\n"));
+    let reply = format!("VALUE k 0 {MAX_UNSENT}\r\n{value}\r\nEND\r\n");
+    let before = crowd(&mut rig, 10, |_| "get k\r\n");
+    let deaf = crowd(&mut rig, 1, |_| "get k\r\n".repeat(8))[0];
+    rig.deafen(deaf);
+    let after = crowd(&mut rig, 10, |_| "get k\r\n");
+    rig.run();
+    assert!(before.iter().chain(&after).all(|client| rig.take(*client) == reply));
+    assert!(rig.proxy.clients.commons.held < 3 * MAX_UNSENT);
+    assert_eq!(requests_at_servers(&rig), FIRST + 2);
+    rig.hear(deaf);
+    rig.run();
+    assert!(rig.take(deaf) == reply.repeat(8));
+}
+
+#[test]
+fn the_replies_to_one_request_fit_the_buffers() {
+    const LEN: usize = 1 << 20;
+    let mut rig = rig();
+    rig.ask_server(0, &format!("set k 0 0 {LEN}\r\n{}\r\n", "v".repeat(LEN)));
+    let clients = crowd(&mut rig, FIRST + 12, |_| "get k\r\n");
+    rig.run();
+    assert!(clients.iter().all(|client| rig.take_bytes(*client).len() > LEN));
+    // Three such replies fit an eighth of the 32 MiB that a thread holds in tests.
+    assert_eq!(requests_at_servers(&rig), FIRST + 4);
+}
+
+#[test]
+fn gets_are_shared_in_the_pool_that_a_miss_leads_to() {
+    let [first, mut second] = [(); 2].map(|()| never_ejecting(pool(1, false)));
+    second.servers[0].address = "second:11211".to_owned();
+    let default = Destination { failover: vec![1], failover_on_miss: true, ..Destination::of(0) };
+    let limits = first.limits;
+    let route = Route { name: "test".to_owned(), default, prefixes: Vec::new(), limits, credentials: None };
+    let mut rig = Rig::routed(vec![first, second], route);
+    rig.ask_server(1, "set k 0 0 3\r\nold\r\n");
+    let clients = crowd(&mut rig, 50, |_| "get k\r\n");
+    rig.run();
+    assert!(clients.iter().all(|client| rig.take(*client) == VALUE));
+    assert!(requests_at_servers(&rig) <= 2 * (FIRST + 2), "{}", requests_at_servers(&rig));
+}
+
+#[test]
+fn a_key_cools_down_when_no_get_waits_for_it() {
+    let mut rig = rig();
+    crowd(&mut rig, 10, |_| "get k\r\n");
+    rig.pass(Duration::from_millis(1100));
+    let before = requests_at_servers(&rig);
+    crowd(&mut rig, FIRST, |_| "get k\r\n");
+    assert_eq!(requests_at_servers(&rig), before + FIRST);
+}
