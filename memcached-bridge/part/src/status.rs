@@ -173,7 +173,9 @@ pub(crate) fn traffic(pools: &[PoolStatus], embedded: Option<EmbeddedStatus>) ->
         return None;
     }
     let hits: u64 = pools.iter().filter_map(|pool| pool.counters.get("hits")).sum();
-    let forwarded: u64 = pools.iter().flat_map(|pool| &pool.servers).map(|server| server.requests).sum();
+    let sent: u64 = pools.iter().flat_map(|pool| &pool.servers).map(|server| server.requests).sum();
+    let shared: u64 = pools.iter().filter_map(|pool| pool.counters.get("gets_shared")).sum();
+    let forwarded = sent + shared;
     let embedded = embedded.unwrap_or_default();
     Some(Traffic {
         requests: hits + forwarded + embedded.commands.values().sum::<u64>(),
