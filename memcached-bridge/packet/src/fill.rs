@@ -174,7 +174,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let Some(cache) = &mut self.cache else { return };
         cache.recent.insert(hash);
         let Some(kernel) = self.state.kernel() else { return };
-        let Some((values, hit)) = cache.shared.as_ref().zip(cache.table.find(hash, key)) else {
+        let Some((values, hit)) = cache.shared.as_mut().zip(cache.table.find(hash, key)) else {
             return;
         };
         let value = Value {
@@ -188,7 +188,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             expires: hit.expires(),
         };
         let hits = values.put(&value, now);
-        cache.table.add_hits(hash, key, hits);
+        self.top.add_hits(hash, key, hits);
         self.state.coherence().add_hits(hash, hits);
     }
 

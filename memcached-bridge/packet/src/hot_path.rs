@@ -11,7 +11,7 @@ use fabric_dataplane::packet::udp4::{self, IP_AND_UDP, Udp4};
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{CacheLimits, Guess, Hit, HotTable, Hottest, Recent, SHOWN_HOT_KEYS, Sampler};
+use memcached_bridge::hot::{AnsweredBy, CacheLimits, Guess, Hit, HotTable, Recent, Sampler};
 use memcached_bridge::protocol::single_get;
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
@@ -119,9 +119,9 @@ impl Cache {
             holds_values: limits.capacity_bytes > 0,
             hot_threshold: limits.hot_threshold,
             lease: limits.lease,
-            hottest: Hottest::new(SHOWN_HOT_KEYS),
             sampler: Sampler::new(0),
             shared,
+            next_visit: 0,
         }
     }
 }
@@ -152,6 +152,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         if !candidates.is_empty() {
             self.hash_all(&mut candidates, burst);
             let misses = self.redirect_all(&candidates, burst, context);
+            self.count_redirected(&candidates, misses.all, burst);
             self.count_misses(&candidates, misses, burst, context);
         }
         candidates.clear();
@@ -217,6 +218,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return Looked::Amplifies;
         }
         self.state.coherence().add_hits(candidate.hash, 1);
+        self.top.count(key, AnsweredBy::Cache, || candidate.hash);
         let due = allowed && hit.is_due(cache.lease, now);
         match answer_in_place(packet, &udp, candidate.with_cas, &hit, body) {
             true if due => Looked::AnsweredDue,

@@ -53,6 +53,7 @@ mod request;
 mod scatter;
 mod servers;
 mod state;
+mod top;
 mod upstream;
 mod wire;
 
@@ -72,7 +73,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hashing::Ring;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{HotTable, Hottest, Recent, Sampler, WorkerStatus};
+use memcached_bridge::hot::{HotTable, Recent, Sampler, TopKeys, WorkerStatus};
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
 pub use counters::PoolCounters;
@@ -114,6 +115,8 @@ pub struct MemcachedSwitch<P> {
     counters: PoolCounters,
     published: Arc<Published>,
     status: Arc<WorkerStatus>,
+    /// The keys that are read most.
+    top: TopKeys,
     /// Scratch of one burst: gets of one key, and the packets that need a longer look.
     candidates: Vec<Candidate>,
     others: Vec<(usize, Owner)>,
@@ -132,12 +135,12 @@ struct Cache {
     holds_values: bool,
     hot_threshold: u16,
     lease: Duration,
-    /// The walk for the keys that are shown.
-    hottest: Hottest,
     /// Which of the requests of a full burst are counted.
     sampler: Sampler,
     /// Values that the kernel's program can answer, too. `None` if it does not serve the pool.
     shared: Option<Values>,
+    /// The number of the next visit of a slot in `shared`, counted from time 0.
+    next_visit: u64,
 }
 
 /// Whose a packet is, if it needs a longer look.
@@ -178,6 +181,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             counters: PoolCounters::default(),
             published,
             status,
+            top: TopKeys::new(worker.0.into()),
             candidates: Vec::with_capacity(fabric_dataplane::io::BURST),
             others: Vec::with_capacity(fabric_dataplane::io::BURST),
             payload: Vec::with_capacity(datagrams::MAX_DATAGRAMS * LARGEST_FRAME),
@@ -312,7 +316,9 @@ impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
             self.state.coherence().sweep(now, SWEEP_BUDGET);
             self.fill_ordered(context);
             self.renew_marker(context);
+            self.collect_kernel_hits(now);
         }
+        self.top.tick(&self.status, now);
         self.expire_upstream(now);
         self.expire_gathers(now);
         self.expire_pieces(now);
@@ -325,8 +331,8 @@ impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
 
     fn publish(&mut self) {
         self.published.publish(&self.counters);
-        if let Some(cache) = &mut self.cache {
-            self.status.publish_cache(&cache.table, &mut cache.hottest);
+        if let Some(cache) = &self.cache {
+            self.status.publish_cache(&cache.table);
         }
     }
 }

@@ -196,6 +196,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             several => self.route_several(client, several, context),
         };
         self.retract(&commands);
+        if matches!(route, Route::Server(_)) {
+            self.count_forwarded(&commands);
+        }
         route
     }
 

@@ -11,7 +11,7 @@ use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hashing::MemberIndex;
-use memcached_bridge::hot::KeyBytes;
+use memcached_bridge::hot::{AnsweredBy, KeyBytes};
 use memcached_bridge::protocol::{Class, Dialect, FLUSH_MARGIN, MAX_TTL_SECONDS, Request, Verb};
 
 use super::MemcachedSwitch;
@@ -77,6 +77,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             && let Some(packet) = self.cached_part(key, request.with_cas(), view, context)
         {
             self.counters.hits += 1;
+            self.count_read(key, AnsweredBy::Cache);
             let end = packet.bytes().len();
             return Some(self.gathers.arrive(gather, part, (0, 1), packet, (0, end)));
         }
@@ -101,6 +102,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return None;
         }
         self.servers.count_requests(server, self.worker.0, 1);
+        self.count_read(key, AnsweredBy::Server);
         // A key that came in a text command fits.
         let key = KeyBytes::try_from(key).ok();
         // Without a cache nobody waits for the end of a write.

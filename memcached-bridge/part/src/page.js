@@ -69,7 +69,7 @@ function origin({ list }) {
 
 function poolSection(pool, { old, grown }) {
   const then = old && old.pools.find(other => other.name === pool.name);
-  const most = Math.max(1, ...pool.hot_keys.map(hot => hot.hits));
+  const most = Math.max(1, ...pool.hot_keys.map(hot => hot.reads_per_second));
   const all = sum(pool.servers.map(server => server.requests));
   const servers = pool.servers.map(server => {
     const was = then && then.servers.find(other => other.name === server.name);
@@ -78,7 +78,8 @@ function poolSection(pool, { old, grown }) {
     return [server.name, mark(server.alive, "up", down), node("code", {}, server.mac), p50, p99, meter(share(server.requests, all)),
       short(grown(server.requests, was && was.requests)), short(server.requests)];
   });
-  const hot = pool.hot_keys.map(({ key, hits }) => [node("div", { class: "key", title: key }, node("code", {}, key)), meter(hits / most), short(hits)]);
+  const hot = pool.hot_keys.map(({ key, reads_per_second: reads, server_share: forwarded }) =>
+    [node("div", { class: "key", title: key }, node("code", {}, key)), meter(reads / most), short(reads), percent(forwarded, 1)]);
   const counted = Object.entries(pool.counters).filter(([, count]) => count > 0)
     .map(([name, count]) => [node("code", isLoss(name) ? { class: "bad" } : {}, name), short(grown(count, then && then.counters[name])), short(count)]);
   return [
@@ -87,7 +88,7 @@ function poolSection(pool, { old, grown }) {
       node("div", { class: "column" },
         table("Servers", ["Server", "State", "~MAC", "~#p50", "~#p99", "~=Share", "#Requests/s", "#Requests"], servers),
         table("Counters", ["Counter", "#Per second", "#Since the start"], counted)),
-      hot.length ? table("Hot keys", ["Key", "=", "#Hits"], hot) : null),
+      hot.length ? table("Hot keys", ["Key", "=", "#Reads/s", "#To the server"], hot) : null),
   ];
 }
 

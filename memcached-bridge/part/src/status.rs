@@ -1,7 +1,8 @@
 //! The status of memcached, as `/api/status` has it under `pools`, `routes` and `embedded`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
+use memcached_bridge::hot;
 use memcached_server::store::disk::DiskUsage;
 use node_part::metrics::Metrics;
 use node_part::report::Traffic;
@@ -32,7 +33,7 @@ pub struct PoolStatus {
     pub latency: LatencyStatus,
     /// Cache of hot keys, summed over all threads.
     pub cache: CacheStatus,
-    /// The keys asked for most, the hottest first.
+    /// The keys that were read most in the last four seconds, cached or not. The hottest comes first.
     pub hot_keys: Vec<HotKey>,
 }
 
@@ -133,13 +134,19 @@ pub struct CacheStatus {
     pub capacity: u64,
 }
 
-/// A hot key.
+/// A hot key, and its reads in the last four seconds. A busy node estimates the numbers from a sample.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HotKey {
     /// The key; bytes that are no printable ASCII as `\x..`.
     pub key: String,
-    /// How often it was answered from the cache.
+    /// Number of these reads that the cache answered.
     pub hits: u64,
+    /// The rate of all reads.
+    #[serde(default)]
+    pub reads_per_second: f64,
+    /// The share of the reads that reached the server, from 0 to 1.
+    #[serde(default)]
+    pub server_share: f64,
 }
 
 /// memcached over kernel sockets.
@@ -195,16 +202,34 @@ pub(crate) fn whole(parts: impl IntoIterator<Item = PoolStatus>) -> Vec<PoolStat
     pools
 }
 
-/// Puts hot keys of several threads together. Returns those with the most hits in all of them, the hottest first.
-pub(crate) fn hottest(keys: impl IntoIterator<Item = HotKey>) -> Vec<HotKey> {
-    let mut hits: HashMap<String, u64> = HashMap::new();
-    for hot in keys {
-        *hits.entry(hot.key).or_default() += hot.hits;
+/// Puts the hot keys of several threads together. Returns those with the most reads in all of them, the hottest first.
+pub(crate) fn hottest(keys: Vec<hot::HotKey>) -> Vec<HotKey> {
+    let show = |merged: hot::HotKey| HotKey {
+        key: escape_key(&merged.key),
+        hits: merged.hits,
+        reads_per_second: merged.reads_per_second,
+        server_share: merged.forwarded_per_second / merged.reads_per_second,
+    };
+    hot::HotKey::merge(keys).into_iter().take(SHOWN_HOT_KEYS).map(show).collect()
+}
+
+/// Like [`hottest`], for the parts of a pool. Each key has a rate above 0.
+fn merge_hot_keys(keys: impl IntoIterator<Item = HotKey>) -> Vec<HotKey> {
+    let mut merged: Vec<HotKey> = Vec::new();
+    for other in keys {
+        let Some(known) = merged.iter_mut().find(|known| known.key == other.key) else {
+            merged.push(other);
+            continue;
+        };
+        let forwarded =
+            known.reads_per_second * known.server_share + other.reads_per_second * other.server_share;
+        known.hits += other.hits;
+        known.reads_per_second += other.reads_per_second;
+        known.server_share = forwarded / known.reads_per_second;
     }
-    let mut keys: Vec<HotKey> = hits.into_iter().map(|(key, hits)| HotKey { key, hits }).collect();
-    keys.sort_unstable_by(|a, b| b.hits.cmp(&a.hits).then_with(|| a.key.cmp(&b.key)));
-    keys.truncate(SHOWN_HOT_KEYS);
-    keys
+    merged.sort_by(|a, b| b.reads_per_second.total_cmp(&a.reads_per_second));
+    merged.truncate(SHOWN_HOT_KEYS);
+    merged
 }
 
 impl PoolStatus {
@@ -255,7 +280,7 @@ impl PoolStatus {
         self.cache.entries += other.cache.entries;
         self.cache.bytes += other.cache.bytes;
         self.cache.capacity += other.cache.capacity;
-        self.hot_keys = hottest(std::mem::take(&mut self.hot_keys).into_iter().chain(other.hot_keys));
+        self.hot_keys = merge_hot_keys(std::mem::take(&mut self.hot_keys).into_iter().chain(other.hot_keys));
     }
 }
 
@@ -288,17 +313,16 @@ pub fn escape_key(key: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    fn hot(key: &str, hits: u64) -> HotKey {
-        HotKey { key: key.to_owned(), hits }
+    fn hot(key: &str, hits: u32) -> HotKey {
+        HotKey { key: key.to_owned(), hits: hits.into(), reads_per_second: hits.into(), server_share: 0.75 }
     }
 
     #[test]
-    fn a_key_that_is_hot_in_several_threads_is_shown_once() {
-        let threads =
-            (0..8).flat_map(|thread| [hot("everywhere", 10), hot(&format!("of {thread}"), 11 + thread)]);
-        let shown = hottest(threads);
-        assert_eq!((&shown[0], &shown[1], shown.len()), (&hot("everywhere", 80), &hot("of 7", 18), 9));
-        let many = hottest((0..100).map(|number| hot(&number.to_string(), number)));
+    fn a_key_that_is_hot_in_several_parts_is_shown_once() {
+        let uncached = HotKey { hits: 0, server_share: 1.0, ..hot("both", 10) };
+        let shown = merge_hot_keys([hot("one", 15), hot("both", 10), uncached]);
+        assert_eq!(shown, [HotKey { hits: 10, server_share: 0.875, ..hot("both", 20) }, hot("one", 15)]);
+        let many = merge_hot_keys((1..100).map(|number| hot(&number.to_string(), number)));
         assert_eq!((many.len(), &many[0]), (SHOWN_HOT_KEYS, &hot("99", 99)));
     }
 

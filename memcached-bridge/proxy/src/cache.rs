@@ -7,8 +7,8 @@ use arrayvec::ArrayVec;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hashing::MemberIndex;
 use memcached_bridge::hot::{
-    CacheLimits, Fill, Filled, Hit, HotTable, Hottest, ItemPlace, KeyBytes, Recent, SHOWN_HOT_KEYS, Source,
-    Wanted, refresh_window,
+    AnsweredBy, CacheLimits, Fill, Filled, Hit, HotTable, ItemPlace, KeyBytes, Recent, Source, Wanted,
+    refresh_window,
 };
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
 use memcached_bridge::protocol::delimit::{Piece, Shape};
@@ -59,8 +59,6 @@ struct Cache {
     /// By server.
     sources: Vec<Source>,
     limits: CacheLimits,
-    /// The walk for the keys that are shown.
-    hottest: Hottest,
     scratch: Vec<u8>,
 }
 
@@ -149,7 +147,6 @@ impl Cache {
                 .map(|server| Source::of_address(&server.address))
                 .collect(),
             limits,
-            hottest: Hottest::new(SHOWN_HOT_KEYS),
             scratch: Vec::new(),
         })
     }
@@ -177,13 +174,14 @@ impl Caches {
     }
 
     /// Ages a pool's filter and its writes in flight, and publishes its hottest keys.
-    pub(crate) fn tick(&mut self, pool: usize, part: &PoolPart, now: Nanos) {
+    pub(crate) fn tick(&mut self, pool: usize, part: &mut PoolPart, now: Nanos) {
+        part.top.tick(&part.view.status, now);
         if part.cache.is_some() {
             part.shared.coherence().sweep(now, SWEPT_WRITES);
         }
         let Some(cache) = &mut self.by_pool[pool] else { return };
         cache.recent.tick(now);
-        part.view.status.publish_cache(&cache.table, &mut cache.hottest);
+        part.view.status.publish_cache(&cache.table);
     }
 
     pub(crate) fn table(&mut self, home: Home) -> Option<&mut HotTable> {
@@ -274,6 +272,7 @@ impl Caches {
             want(&mut self.wanted, home, key, hash);
         }
         coherence.add_hits(hash, 1);
+        part.top.count(key, AnsweredBy::Cache, || hash);
         part.counters.hits += 1;
         self.hits += 1;
         part.view.requests.count(verb, Outcome::Cached);

@@ -45,7 +45,7 @@ impl Proxy {
         let Lead::One(home) = self.routes.lead_of(&self.servers, self.clients.get(id)?, key) else {
             return None;
         };
-        let pool = &self.servers.pools[home.index()];
+        let pool = &mut self.servers.pools[home.index()];
         let (table, hash) = (self.caches.table(home)?, pool.shared.hash(key));
         let hit = table.peek(hash, key)?;
         let (marks, open_until) = pool.shared.coherence().guard(shelf.offers, hash, hit.stamp(), now)?;
@@ -53,7 +53,7 @@ impl Proxy {
         let until = open_until.min(hit.expires() - refresh_window(pool.cache?.lease));
         let terms = Terms { marks, life: until.since(now), account: Account::of_pool(home.index())? };
         let hits = shelf.offer(get, hit.stored(), terms);
-        table.add_hits(hash, key, hits);
+        pool.top.add_hits(hash, key, hits);
         pool.shared.coherence().add_hits(hash, hits);
         Some(())
     }

@@ -50,10 +50,6 @@ impl Index {
         size_of_val(&*self.buckets)
     }
 
-    pub(super) fn buckets(&self) -> usize {
-        self.buckets.len()
-    }
-
     #[inline]
     pub(super) fn prefetch(&self, hash: u64) {
         prefetch_index::prefetch_index(&self.buckets, self.home(hash));
@@ -71,10 +67,11 @@ impl Index {
         find_in(&self.buckets[home ^ 1], home ^ 1, tag(hash), &mut is_it)
     }
 
-    /// The positions in bucket `bucket`.
-    pub(super) fn positions(&self, bucket: usize) -> impl Iterator<Item = usize> + '_ {
-        let bucket = &self.buckets[bucket];
-        let taken = bucket.tags.iter().zip(bucket.positions).filter(|(tag, _)| **tag != 0);
+    /// Returns the positions of all records.
+    #[cfg(test)]
+    pub(super) fn positions(&self) -> impl Iterator<Item = usize> + '_ {
+        let slots = self.buckets.iter().flat_map(|bucket| bucket.tags.iter().zip(bucket.positions));
+        let taken = slots.filter(|(tag, _)| **tag != 0);
         taken.map(|(_, position)| position as usize)
     }
 

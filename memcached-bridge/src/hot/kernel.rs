@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use fabric_dataplane::time::Nanos;
 
+use super::KeyBytes;
 use crate::coherence::Stamp;
 
 /// The longest key that the program reads.
@@ -57,6 +58,8 @@ pub struct Value<'a> {
 pub struct Values {
     slots: &'static [AtomicU64],
     cells: &'static [AtomicU64],
+    /// For each slot, the hits of its value that were reported.
+    reported: Box<[u64]>,
 }
 
 /// A place for a value.
@@ -66,38 +69,62 @@ pub(crate) struct Slot<'a>(&'a [AtomicU64]);
 impl Values {
     /// Returns the values in these words of the program's memory.
     pub fn new(slots: &'static [AtomicU64], cells: &'static [AtomicU64]) -> Self {
-        Self { slots, cells }
+        Self { slots, cells, reported: vec![0; slots.len() / SLOT].into() }
     }
 
-    /// Lets the kernel answer with a value. If it is too long, the kernel leaves its key to the worker. Returns how often the kernel has answered
-    /// for the key since it was put here before.
-    pub fn put(&self, value: &Value<'_>, now: Nanos) -> u64 {
+    /// Lets the kernel answer with a value. If it is too long, the kernel leaves its key to the worker. Returns the hits of the key's previous
+    /// value that were not reported yet.
+    pub fn put(&mut self, value: &Value<'_>, now: Nanos) -> u64 {
         self.cells[value.hash as usize % self.cells.len()].store(value.expires.0, Ordering::Relaxed);
         if value.key.len() > MAX_KEY || value.reply.len() > MAX_REPLY {
             return 0;
         }
-        let slot = self.slot_for(value, now);
-        let hits = if slot.has(value.key) { slot.hits() } else { 0 };
+        let index = self.index_for(value, now);
+        let reported = std::mem::take(&mut self.reported[index]);
+        let slot = self.slot(index);
+        let hits = if slot.has(value.key) { slot.hits().saturating_sub(reported) } else { 0 };
         slot.begin(value);
         slot.end(value);
         hits
     }
 
-    /// Returns the slot for a value: the one that has its key already, or else an expired one, or the one with fewer hits.
-    pub(crate) fn slot_for(&self, value: &Value<'_>, now: Nanos) -> Slot<'_> {
-        let [one, other] = self.slots_of(value.hash);
+    /// Returns the key in the slot at `index`, and its hits that were not reported yet. `None` if there are no such hits.
+    pub fn take_hits(&mut self, index: usize) -> Option<(KeyBytes, u64)> {
+        let hits = self.slot(index).hits();
+        let new = hits.saturating_sub(std::mem::replace(&mut self.reported[index], hits));
+        (new > 0).then(|| (self.slot(index).key(), new))
+    }
+
+    /// Returns the index of the slot for a value: the one that has its key already, or else an expired one, or the one with fewer hits.
+    fn index_for(&self, value: &Value<'_>, now: Nanos) -> usize {
+        let [one, other] = self.indexes_of(value.hash);
         let worth = |slot: Slot<'_>| match slot.expires() <= now {
             _ if slot.has(value.key) => None,
             true => Some(0),
             false => Some(slot.hits() + 1),
         };
-        if worth(other) < worth(one) { other } else { one }
+        if worth(self.slot(other)) < worth(self.slot(one)) { other } else { one }
     }
 
-    /// The two slots in which a key can be.
-    pub(crate) fn slots_of(&self, hash: u32) -> [Slot<'_>; 2] {
+    /// Returns the indexes of the two slots in which a key can be.
+    fn indexes_of(&self, hash: u32) -> [usize; 2] {
         let first = ((hash ^ hash >> 16) as usize % (self.slots.len() / SLOT)) & !1;
-        [first, first + 1].map(|slot| Slot(&self.slots[slot * SLOT..(slot + 1) * SLOT]))
+        [first, first + 1]
+    }
+
+    fn slot(&self, index: usize) -> Slot<'_> {
+        Slot(&self.slots[index * SLOT..(index + 1) * SLOT])
+    }
+}
+
+#[cfg(test)]
+impl Values {
+    pub(crate) fn slot_for(&self, value: &Value<'_>, now: Nanos) -> Slot<'_> {
+        self.slot(self.index_for(value, now))
+    }
+
+    pub(crate) fn slots_of(&self, hash: u32) -> [Slot<'_>; 2] {
+        self.indexes_of(hash).map(|index| self.slot(index))
     }
 }
 
@@ -128,9 +155,17 @@ impl Slot<'_> {
 
     fn has(self, key: &[u8]) -> bool {
         let words = key.chunks(8).map(word);
-        let key_len = self.0[5].load(Ordering::Relaxed) >> 32 & 0xffff;
-        key_len == key.len() as u64
+        self.key_len() == key.len()
             && words.zip(&self.0[HEADER..]).all(|(word, place)| place.load(Ordering::Relaxed) == word)
+    }
+
+    fn key_len(self) -> usize {
+        (self.0[5].load(Ordering::Relaxed) >> 32 & 0xffff) as usize
+    }
+
+    fn key(self) -> KeyBytes {
+        let words = self.0[HEADER..HEADER + KEY].iter().map(|word| word.load(Ordering::Relaxed));
+        words.flat_map(u64::to_ne_bytes).take(self.key_len()).collect()
     }
 
     fn expires(self) -> Nanos {
@@ -169,4 +204,35 @@ fn word(bytes: &[u8]) -> u64 {
     let mut word = [0; 8];
     word[..bytes.len()].copy_from_slice(bytes);
     u64::from_ne_bytes(word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_hit_of_the_program_is_reported_once() {
+        let words = |count| &*Vec::from_iter((0..count).map(|_| AtomicU64::new(0))).leak();
+        let slots = words(2 * SLOT);
+        let mut values = Values::new(slots, words(1));
+        let value = Value {
+            key: b"a key of 17 bytes",
+            hash: 0,
+            reply: b"END\r\n",
+            sum: 0,
+            stamp: Stamp::default(),
+            bucket: Place(0),
+            refresh: Nanos(1),
+            expires: Nanos(1),
+        };
+        let answer = |hits| slots[7].fetch_add(hits, Ordering::Relaxed);
+        let key = KeyBytes::try_from(value.key).unwrap();
+        assert_eq!(values.put(&value, Nanos(0)), 0);
+        answer(5);
+        assert_eq!([values.take_hits(0), values.take_hits(0)], [Some((key.clone(), 5)), None]);
+        answer(2);
+        assert_eq!(values.put(&value, Nanos(0)), 2);
+        answer(3);
+        assert_eq!([values.take_hits(0), values.take_hits(1)], [Some((key, 3)), None]);
+    }
 }

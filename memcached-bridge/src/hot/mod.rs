@@ -1,11 +1,11 @@
 //! Hot keys: which keys are hot on a node ([`Counts`]), the values that its threads share ([`NodeCache`]), and the table that each thread
 //! answers from ([`HotTable`]). None of them decides whether a value is current: that is [`coherence`](crate::coherence)'s.
+//! [`TopKeys`] counts all reads, to show operators the keys that are hot now.
 
 mod counts;
 mod filling;
 mod ghost;
 mod hasher;
-mod hottest;
 mod index;
 pub mod kernel;
 mod node;
@@ -15,6 +15,7 @@ mod ring;
 mod sampler;
 mod status;
 mod table;
+mod top;
 
 #[cfg(test)]
 mod tests;
@@ -24,13 +25,13 @@ use std::time::Duration;
 pub use counts::Counts;
 pub use filling::{Fill, Filled, KeyBytes, Source, Wanted, refresh_window};
 pub use hasher::KeyHasher;
-pub use hottest::{HotKey, Hottest};
 pub use node::NodeCache;
 pub use recent::Recent;
 pub use record::{Hit, Item};
 pub use sampler::Sampler;
-pub use status::{SHOWN_HOT_KEYS, WorkerStatus};
+pub use status::WorkerStatus;
 pub use table::{Guess, HotTable, Inserted, ItemPlace, TableStatistics};
+pub use top::{AnsweredBy, HotKey, TopKeys};
 
 /// The time in which requests for a key are counted to tell whether it is hot.
 pub const HOT_WINDOW: Duration = Duration::from_secs(1);

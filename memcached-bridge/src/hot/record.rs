@@ -40,13 +40,6 @@ pub struct Item<'a> {
     pub stamp: Stamp,
 }
 
-/// What an eviction policy and a replacement keep of a record.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Usage {
-    pub(super) frequency: u8,
-    pub(super) hits: u32,
-}
-
 /// How long the parts of a record are.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
@@ -83,7 +76,6 @@ pub(super) struct Header {
     pub(super) refresh_not_before: Nanos,
     pub(super) cas: u64,
     pub(super) stamp: Stamp,
-    pub(super) hits: u32,
     pub(super) flags: u32,
     pub(super) units: u16,
     pub(super) reply_len: u32,
@@ -96,7 +88,6 @@ pub(super) struct Header {
 }
 
 const REFRESH_AT: usize = 24;
-const HITS_AT: usize = 56;
 const FREQUENCY_AT: usize = 79;
 
 #[inline]
@@ -129,7 +120,6 @@ impl Header {
             refresh_not_before: Nanos(u64_at(bytes, REFRESH_AT)),
             cas: u64_at(bytes, 32),
             stamp: Stamp { bucket_epoch: u64_at(bytes, 40), pool_epoch: u64_at(bytes, 48) },
-            hits: u32_at(bytes, HITS_AT),
             flags: u32_at(bytes, 60),
             units: u16_at(bytes, 64),
             reply_len: u32_at(bytes, 66),
@@ -155,7 +145,6 @@ impl Header {
         for (at, word) in bytes.chunks_exact_mut(8).zip(words) {
             at.copy_from_slice(&word.to_le_bytes());
         }
-        bytes[HITS_AT..60].copy_from_slice(&self.hits.to_le_bytes());
         bytes[60..64].copy_from_slice(&self.flags.to_le_bytes());
         bytes[64..66].copy_from_slice(&self.units.to_le_bytes());
         bytes[66..70].copy_from_slice(&self.reply_len.to_le_bytes());
@@ -176,15 +165,9 @@ impl Header {
     }
 }
 
-pub(super) fn add_hits(header: &mut [u8; HEADER], hits: u64) {
-    let hits = u32_at(header, HITS_AT).saturating_add(hits.try_into().unwrap_or(u32::MAX));
-    header[HITS_AT..HITS_AT + 4].copy_from_slice(&hits.to_le_bytes());
-}
-
 /// Counts one more hit.
 #[inline]
 pub(super) fn touch(header: &mut [u8; HEADER]) {
-    add_hits(header, 1);
     header[FREQUENCY_AT] = (header[FREQUENCY_AT] + 1).min(MAX_FREQUENCY);
 }
 
@@ -203,7 +186,7 @@ pub(super) fn key(reply: &[u8], key_len: u8) -> &[u8] {
 }
 
 /// Renders the record of `item` into `record`, which has room for its shape.
-pub(super) fn render(record: &mut [u8], hash: u64, item: &Item<'_>, shape: &Shape, usage: Usage) {
+pub(super) fn render(record: &mut [u8], hash: u64, item: &Item<'_>, shape: &Shape, frequency: u8) {
     let (head, body) = record.split_at_mut(HEADER);
     let reply = &mut body[..shape.reply as usize];
     let line_len = usize::from(shape.line);
@@ -229,7 +212,6 @@ pub(super) fn render(record: &mut [u8], hash: u64, item: &Item<'_>, shape: &Shap
         refresh_not_before: Nanos(0),
         cas: item.cas,
         stamp: item.stamp,
-        hits: usage.hits,
         flags: item.flags,
         units: shape.units() as u16,
         reply_len: shape.reply,
@@ -238,7 +220,7 @@ pub(super) fn render(record: &mut [u8], hash: u64, item: &Item<'_>, shape: &Shap
         line_sum: Sum::of(&reply[..line_len]).value(),
         value_sum: Sum::of(item.value).value(),
         key_len: item.key.len() as u8,
-        frequency: usage.frequency,
+        frequency,
     };
     if let Some(head) = head.first_chunk_mut() {
         header.write(head);
@@ -390,11 +372,6 @@ impl<'a> Hit<'a> {
     pub fn item(&self) -> Item<'a> {
         let Header { flags, cas, installed, expires, stamp, .. } = Header::read(self.header);
         Item { key: self.key(), flags, cas, value: self.value(), installed, expires, stamp }
-    }
-
-    /// Hits of the key since it was first installed, this one included.
-    pub fn hits(&self) -> u32 {
-        Header::read(self.header).hits
     }
 }
 

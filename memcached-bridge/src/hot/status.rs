@@ -1,14 +1,11 @@
 //! The requests and hot keys that a worker or thread shows in the status.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError, TryLockError};
+use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
-use super::{HotKey, HotTable, Hottest};
+use super::top::PUBLISHED_KEYS;
+use super::{HotKey, HotTable};
 use crate::hashing::MemberIndex;
-
-/// Hot keys that a worker or thread shows. These are more than people see, since the hottest keys of all workers together need not be
-/// among the first of each.
-pub const SHOWN_HOT_KEYS: usize = 64;
 
 /// What one worker shows of a pool besides its counters.
 #[derive(Debug)]
@@ -16,11 +13,8 @@ pub struct WorkerStatus {
     server_requests: Box<[AtomicU64]>,
     cache_entries: AtomicU64,
     cache_bytes: AtomicU64,
-    hottest: Mutex<Hottest>,
+    hot_keys: Mutex<Vec<HotKey>>,
 }
-
-/// Buckets of the hot table that one publication walks for the hottest keys.
-const WALKED_BUCKETS: usize = 64;
 
 impl WorkerStatus {
     /// Returns the status for a pool of so many servers.
@@ -29,7 +23,7 @@ impl WorkerStatus {
             server_requests: (0..servers).map(|_| AtomicU64::new(0)).collect(),
             cache_entries: AtomicU64::new(0),
             cache_bytes: AtomicU64::new(0),
-            hottest: Mutex::new(Hottest::new(SHOWN_HOT_KEYS)),
+            hot_keys: Mutex::new(Vec::with_capacity(PUBLISHED_KEYS)),
         }
     }
 
@@ -43,9 +37,9 @@ impl WorkerStatus {
         (self.cache_entries.load(Ordering::Relaxed), self.cache_bytes.load(Ordering::Relaxed))
     }
 
-    /// The keys answered most often, hottest first.
+    /// Returns the keys that were read most lately, in any order. [`HotKey::merge`] puts those of all threads together.
     pub fn hot_keys(&self) -> Vec<HotKey> {
-        self.hottest.lock().unwrap_or_else(PoisonError::into_inner).sorted().to_vec()
+        self.hot_keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// One worker alone counts here, so a load and a store do.
@@ -55,21 +49,18 @@ impl WorkerStatus {
         requests.store(requests.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
     }
 
-    /// Publishes the table's size, and goes on with the walk for its hottest keys.
-    pub fn publish_cache(&self, table: &HotTable, walk: &mut Hottest) {
+    /// Publishes the table's size.
+    pub fn publish_cache(&self, table: &HotTable) {
         self.cache_entries.store(table.len() as u64, Ordering::Relaxed);
         self.cache_bytes.store(table.bytes() as u64, Ordering::Relaxed);
-        if !table.hottest(walk, WALKED_BUCKETS) {
-            return;
+    }
+
+    /// Returns the list of hot keys, or `None` while a reader holds it. A worker must not wait.
+    pub(super) fn try_lock_hot_keys(&self) -> Option<MutexGuard<'_, Vec<HotKey>>> {
+        match self.hot_keys.try_lock() {
+            Ok(keys) => Some(keys),
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
         }
-        // A reader that holds the lock just now gets the next list; the worker never waits for it.
-        let mut shown = match self.hottest.try_lock() {
-            Ok(shown) => shown,
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => return,
-        };
-        std::mem::swap(&mut *shown, walk);
-        drop(shown);
-        walk.restart();
     }
 }

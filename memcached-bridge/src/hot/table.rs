@@ -3,9 +3,8 @@
 use fabric_dataplane::time::Nanos;
 
 use super::ghost::Ghost;
-use super::hottest::Hottest;
 use super::index::{Index, Occupant, Slot};
-use super::record::{self, HEADER, Header, Hit, Item, Shape, UNIT, Usage};
+use super::record::{self, HEADER, Header, Hit, Item, Shape, UNIT};
 use super::ring::Ring;
 use crate::blocks;
 
@@ -183,7 +182,7 @@ impl HotTable {
         Some(Hit::new(header, &body[..reply_len]))
     }
 
-    /// Installs a value, in place of what was there of its key, whose hits it inherits.
+    /// Installs a value, in place of what was there of its key, whose frequency it inherits.
     pub fn insert(&mut self, hash: u64, item: Item<'_>) -> Inserted {
         let old = self.locate(hash, item.key);
         let shape = Shape::of(&item).filter(|shape| shape.units() <= self.small.capacity());
@@ -194,17 +193,16 @@ impl HotTable {
             return Inserted::TooLarge;
         };
         let Some((slot, position)) = old else {
-            self.append(hash, &item, &shape, Usage::default(), false);
+            self.append(hash, &item, &shape, 0, false);
             return Inserted::New;
         };
         let header = header_at(&self.arena, position);
-        let usage = Usage { frequency: header.frequency, hits: header.hits };
         if usize::from(header.units) == shape.units() {
-            self.render(position, hash, &item, &shape, usage);
+            self.render(position, hash, &item, &shape, header.frequency);
         } else {
             let in_main = self.main.contains(position);
             self.forget(slot, position);
-            self.append(hash, &item, &shape, usage, in_main);
+            self.append(hash, &item, &shape, header.frequency, in_main);
         }
         Inserted::Replaced
     }
@@ -218,27 +216,12 @@ impl HotTable {
         }
     }
 
-    /// Adds hits of a key that the kernel has answered.
-    pub fn add_hits(&mut self, hash: u64, key: &[u8], hits: u64) {
-        let Some((_, position)) = self.locate(hash, key) else { return };
-        if let Some(header) = self.arena[position * UNIT..].first_chunk_mut() {
-            record::add_hits(header, hits);
-        }
-    }
-
-    /// Looks at up to `buckets` buckets of the index for the keys with the most hits, from where `top` stopped.
-    /// Returns whether the whole table has been seen; then `top` is complete.
-    pub fn hottest(&self, top: &mut Hottest, buckets: usize) -> bool {
-        let end = self.index.buckets().min(top.next_bucket.saturating_add(buckets));
-        for bucket in top.next_bucket..end {
-            for position in self.index.positions(bucket) {
-                let header = header_at(&self.arena, position);
-                let reply = &self.arena[position * UNIT + HEADER..];
-                top.offer(header.hits, header.value_len() as u32, record::key(reply, header.key_len));
-            }
-        }
-        top.next_bucket = end;
-        end == self.index.buckets()
+    /// Returns the keys in the index.
+    #[cfg(test)]
+    pub(super) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.index.positions().map(|position| {
+            record::key(&self.arena[position * UNIT + HEADER..], header_at(&self.arena, position).key_len)
+        })
     }
 
     #[inline]
@@ -264,7 +247,7 @@ impl HotTable {
         self.live_units -= usize::from(header.units);
     }
 
-    fn append(&mut self, hash: u64, item: &Item<'_>, shape: &Shape, usage: Usage, to_main: bool) {
+    fn append(&mut self, hash: u64, item: &Item<'_>, shape: &Shape, frequency: u8, to_main: bool) {
         let recalled = !to_main && self.ghost.take(hash);
         self.statistics.recalled += u64::from(recalled);
         let position = if to_main || recalled {
@@ -272,7 +255,7 @@ impl HotTable {
         } else {
             self.room_in_small(shape.units())
         };
-        self.render(position, hash, item, shape, usage);
+        self.render(position, hash, item, shape, frequency);
         self.len += 1;
         self.live_units += shape.units();
         let arena = &self.arena;
@@ -349,9 +332,9 @@ impl HotTable {
         self.statistics.evicted += 1;
     }
 
-    fn render(&mut self, position: usize, hash: u64, item: &Item<'_>, shape: &Shape, usage: Usage) {
+    fn render(&mut self, position: usize, hash: u64, item: &Item<'_>, shape: &Shape, frequency: u8) {
         let bytes = &mut self.arena[position * UNIT..(position + shape.units()) * UNIT];
-        record::render(bytes, hash, item, shape, usage);
+        record::render(bytes, hash, item, shape, frequency);
     }
 }
 

@@ -167,9 +167,7 @@ fn finds_only_the_last_value_of_a_key() {
 
 /// The index holds as many keys as the table says, each of them once.
 fn check_count(table: &HotTable) {
-    let mut top = Hottest::new(10_000);
-    while !table.hottest(&mut top, 7) {}
-    let mut keys: Vec<_> = top.sorted().iter().map(|key| key.key.clone()).collect();
+    let mut keys = Vec::from_iter(table.keys());
     keys.sort();
     keys.dedup();
     assert_eq!(keys.len(), table.len());
@@ -199,7 +197,7 @@ fn a_key_that_comes_back_soon_goes_to_the_main_ring() {
     }
     put(&mut table, b"key", &[1; 100]);
     let mut scanned = 0;
-    while value_without_touch(&table, b"key") {
+    while table.peek(hash(b"key"), b"key").is_some() {
         put(&mut table, format!("scan-{scanned}").as_bytes(), &[2; 100]);
         scanned += 1;
     }
@@ -209,12 +207,6 @@ fn a_key_that_comes_back_soon_goes_to_the_main_ring() {
         put(&mut table, format!("more-{scanned}").as_bytes(), &[2; 100]);
     }
     assert!(value_of(&mut table, b"key").is_some());
-}
-
-fn value_without_touch(table: &HotTable, key: &[u8]) -> bool {
-    let mut top = Hottest::new(100_000);
-    table.hottest(&mut top, usize::MAX);
-    top.sorted().iter().any(|hot| hot.key.as_slice() == key)
 }
 
 #[test]
@@ -229,31 +221,15 @@ fn nothing_leaves_before_the_table_is_full() {
 }
 
 #[test]
-fn a_replaced_value_keeps_its_hits_at_any_size() {
+fn a_value_is_replaced_by_one_of_any_size() {
     let mut table = HotTable::new(1 << 20);
     put(&mut table, b"key", b"1");
     for round in 1..=50 {
-        assert_eq!(table.find(hash(b"key"), b"key").unwrap().hits(), round);
-        let value = vec![1; round as usize % 7 * 50];
+        let value = vec![1; round % 7 * 50];
         assert_eq!(put(&mut table, b"key", &value), Inserted::Replaced);
+        assert_eq!(value_of(&mut table, b"key"), Some(value));
     }
     assert_eq!(table.len(), 1);
-}
-
-#[test]
-fn the_hottest_are_found_in_steps() {
-    let mut table = HotTable::new(1 << 20);
-    for key in 0..200u32 {
-        let key = key.to_string().into_bytes();
-        put(&mut table, &key, b"v");
-        for _ in 0..key.len() + usize::from(key == b"77") * 9 + usize::from(key == b"5") * 20 {
-            table.find(hash(&key), &key);
-        }
-    }
-    let mut top = Hottest::new(2);
-    while !table.hottest(&mut top, 5) {}
-    let top: Vec<_> = top.sorted().iter().map(|hot| (hot.key.to_vec(), hot.hits, hot.value_len)).collect();
-    assert_eq!(top, [(b"5".to_vec(), 21, 1), (b"77".to_vec(), 11, 1)]);
 }
 
 /// The share of requests found, of a table filled on every miss, against a plain LRU of as many keys as the

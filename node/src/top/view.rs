@@ -1,6 +1,6 @@
 //! The view: one screen, from the whole to the parts.
 
-use memcached_part::status::{EmbeddedStatus, LeadStatus, PoolStatus, RouteStatus};
+use memcached_part::status::{EmbeddedStatus, HotKey, LeadStatus, PoolStatus, RouteStatus};
 use node_part::config::ByteSize;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout};
@@ -186,8 +186,13 @@ fn pool_lines(pool: &PoolStatus, rates: &Rates) -> Vec<String> {
             count(rate)
         ));
     }
-    lines.extend(pool.hot_keys.iter().take(5).map(|hot| format!("  hot {:>12} hits  {}", hot.hits, hot.key)));
+    lines.extend(pool.hot_keys.iter().take(5).map(hot_key_line));
     lines
+}
+
+fn hot_key_line(hot: &HotKey) -> String {
+    let share = percent(Some(hot.server_share));
+    format!("  hot {:>9} reads/s, {share:>7} to the server  {}", count(hot.reads_per_second), hot.key)
 }
 
 /// Returns the median and the 99th percentile as text.
@@ -321,6 +326,12 @@ mod tests {
                 assert!(text.contains(&format!("{label} {expected}")), "{case}: {text}");
             }
         }
+    }
+
+    #[test]
+    fn a_hot_key_has_its_rate_and_the_share_that_reaches_the_server() {
+        let hot = HotKey { key: "live:score".into(), hits: 0, reads_per_second: 299.6, server_share: 0.25 };
+        assert_eq!(hot_key_line(&hot), "  hot       300 reads/s,  25.0 % to the server  live:score");
     }
 
     #[test]

@@ -38,6 +38,20 @@ fn a_key_stands_once_among_the_hot_keys() {
     assert_eq!((names.len(), shown.len()), (keys.len(), keys.len()), "{shown:?}");
 }
 
+#[test]
+fn a_pool_without_a_cache_names_the_key_that_is_hot_now() {
+    let fleet = Fleet::start("hot-now", 1, "cache = 0");
+    let shown = || fleet.node.status()["pools"][0]["hot_keys"].as_array().unwrap().clone();
+    let hot = wait("the key to be shown", || {
+        read_all(&fleet, &["<b>é".to_owned()]);
+        shown().pop()
+    });
+    assert_eq!(hot["key"], r"<b>\xc3\xa9");
+    assert_eq!((hot["hits"].as_u64(), hot["server_share"].as_f64()), (Some(0), Some(1.0)));
+    assert!(hot["reads_per_second"].as_f64().unwrap() > 0.0, "{hot}");
+    wait("the key to leave", || shown().is_empty().then_some(()));
+}
+
 /// The samples of a metric, with their labels.
 fn samples(fleet: &Fleet, metric: &str) -> Vec<(String, f64)> {
     let (_, metrics) = fleet.node.http("/metrics");

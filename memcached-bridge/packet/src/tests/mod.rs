@@ -13,4 +13,5 @@ mod reloads;
 mod rig;
 mod sampling;
 mod several_pools;
+mod top;
 mod writes;

@@ -7,7 +7,7 @@ use memcached_packet::{PoolState, ServerList};
 use node_part::metrics::Metrics;
 
 use super::PathPools;
-use crate::status::{CacheStatus, HotKey, LatencyStatus, PoolStatus, ServerStatus, escape_key, hottest};
+use crate::status::{CacheStatus, LatencyStatus, PoolStatus, ServerStatus, hottest};
 
 impl PathPools {
     pub(crate) fn describe(&self) -> impl Iterator<Item = PoolStatus> {
@@ -42,8 +42,7 @@ fn describe_pool(state: &PoolState, servers: &ServerList) -> PoolStatus {
         let (entries, bytes) = worker.cache();
         cache.entries += entries;
         cache.bytes += bytes;
-        let shown = worker.hot_keys().into_iter();
-        hot_keys.extend(shown.map(|hot| HotKey { key: escape_key(&hot.key), hits: u64::from(hot.hits) }));
+        hot_keys.extend(worker.hot_keys());
     }
     cache.capacity = pool.cache.map_or(0, |limits| limits.capacity_bytes as u64 * u64::from(state.workers()));
     let server = |(index, requests): (usize, u64)| ServerStatus {

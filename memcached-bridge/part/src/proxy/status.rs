@@ -8,10 +8,7 @@ use node_part::metrics::Metrics;
 
 use super::{OpenFrontend, OpenPool, OpenRoute, Proxies, Serving};
 use crate::config::{Destination, Server};
-use crate::status::{
-    CacheStatus, HotKey, LatencyStatus, LeadStatus, PoolStatus, RouteStatus, ServerStatus, escape_key,
-    hottest,
-};
+use crate::status::{CacheStatus, LatencyStatus, LeadStatus, PoolStatus, RouteStatus, ServerStatus, hottest};
 
 /// What only the shell counts, of a frontend.
 #[derive(Debug, Default)]
@@ -137,8 +134,7 @@ pub(super) fn describe(pool: &OpenPool, frontend: Option<&OpenFrontend>) -> Pool
         cache.entries += entries;
         cache.bytes += bytes;
         cache.capacity += pool.config.cache.map_or(0, |capacity| capacity.0);
-        let shown = thread.status.hot_keys().into_iter();
-        hot_keys.extend(shown.map(|hot| HotKey { key: escape_key(&hot.key), hits: u64::from(hot.hits) }));
+        hot_keys.extend(thread.status.hot_keys());
     }
     let (latency, of_servers) = latency(pool);
     let server = |(index, requests): (usize, u64)| {

@@ -374,6 +374,7 @@ impl Proxy {
         if !self.servers.has_room(backend, asked.client) {
             return self.clients.wait_for_room(asked.client);
         }
+        self.servers.pools[pool].count_forwarded(asked.request.verb, &key);
         let writes = match self.servers.begin_write(pool, &asked.request, &key) {
             Ok(writes) => writes,
             Err(failure) => return self.clients.refuse(&asked, failure, sink),

@@ -131,6 +131,7 @@ impl Proxy {
             }
             self.caches.observe(&self.servers, home, key, hash);
         }
+        self.servers.pools[home.index()].count_forwarded(request.verb, key);
         if let Some(destination) =
             several.filter(|id| writes || !self.routes.destination(*id).reads_in_lines())
         {

@@ -47,6 +47,7 @@ impl Router<'_> {
         {
             return self.clients.wait_for_room(asked.client);
         }
+        self.servers.pools[home.index()].count_forwarded(asked.request.verb, key);
         self.shadow(&asked, key, destination);
         let blocks = if elsewhere.is_some() { Blocks::All } else { self.routes.blocks(destination, &asked) };
         // The attempt holds a value until the older pool has replied, so it counts against the same limit as a fetched one.

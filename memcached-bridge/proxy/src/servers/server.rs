@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hashing::Ring;
-use memcached_bridge::hot::CacheLimits;
-use memcached_bridge::protocol::Protocol;
+use memcached_bridge::hot::{AnsweredBy, CacheLimits, TopKeys};
+use memcached_bridge::protocol::{Protocol, Verb};
 
 use super::backend::BackendId;
 use crate::clients::client::ClientId;
@@ -98,6 +98,8 @@ pub(crate) struct PoolPart {
     pub(crate) clients: u32,
     pub(crate) counters: ProxyCounters,
     pub(crate) view: ThreadView,
+    /// The keys that this thread's clients read most.
+    pub(crate) top: TopKeys,
 }
 
 impl PoolPart {
@@ -112,7 +114,16 @@ impl PoolPart {
             clients: 0,
             counters: ProxyCounters::default(),
             view,
+            top: TopKeys::new(thread.into()),
             shared,
+        }
+    }
+
+    /// Counts a request for `key` among the [top keys](Self::top), if it is a read. The cache counts its hits itself.
+    #[inline]
+    pub(crate) fn count_forwarded(&mut self, verb: Verb, key: &[u8]) {
+        if verb.fetches() {
+            self.top.count(key, AnsweredBy::Server, || self.shared.hash(key));
         }
     }
 

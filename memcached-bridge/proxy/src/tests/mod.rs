@@ -26,5 +26,6 @@ mod routes;
 mod sasl;
 mod shadow;
 mod text;
+mod top;
 mod traces;
 mod warming;
