@@ -5,10 +5,11 @@ use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::udp4::Udp4;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::WriteId;
-use memcached_bridge::protocol::reply::{MetaGetReply, parse_meta_get_reply};
+use memcached_bridge::protocol::reply::MetaGetReply;
 use memcached_bridge::protocol::udp::{FRAME_LEN, Frame};
 
 use super::MemcachedSwitch;
+use super::fill::parse_fill_reply;
 use super::gather::{Arrived, Gather, GatherError, GatherId};
 use super::reply::may_acknowledge;
 use super::upstream::{Purpose, RequestId, SLOTS};
@@ -71,7 +72,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 let Purpose::Fill(fill) = self.upstream.close(id) else { return };
                 // A reply of several datagrams is too large for the cache.
                 let is_whole = frame.total == 1;
-                let reply = if is_whole { parse_meta_get_reply(body) } else { MetaGetReply::Error };
+                let reply = if is_whole { parse_fill_reply(body, &fill.key) } else { MetaGetReply::Error };
                 self.install(&fill, reply, context.now());
                 self.give_token_back(&fill, reply, context);
             }

@@ -6,7 +6,7 @@ fabric_dataplane::counters! {
     pub struct PoolCounters {
         /// Writes that waited for other nodes to invalidate their keys.
         postponed,
-        /// Single-key requests answered from the hot-key cache.
+        /// Single-key requests answered from the hot-key cache, including cached misses.
         hits,
         /// Requests sent on to a server by rewriting the destination MAC.
         redirected,
@@ -28,9 +28,9 @@ fabric_dataplane::counters! {
         arp_replies,
         /// Fills sent to servers for keys that turned hot or stay hot.
         fills_sent,
-        /// Fills stored in the hot-key cache.
+        /// Fills whose value was stored in the hot-key cache.
         fills_installed,
-        /// Fills whose key the server does not have.
+        /// Fills that found no item, and cached that miss, or that found a stale item.
         fills_missed,
         /// Hot values that were fetched but not cached, because of a concurrent write.
         fills_overtaken,

@@ -13,8 +13,7 @@ use memcached_bridge::hot::kernel::Value;
 use memcached_bridge::hot::{Fill, Filled, KeyBytes, Source, Wanted, refresh_window};
 use memcached_bridge::protocol::MAX_KEY_LEN;
 use memcached_bridge::protocol::render::{self, Fixed};
-use memcached_bridge::protocol::reply::MetaGetReply;
-use memcached_bridge::protocol::udp::FRAME_LEN;
+use memcached_bridge::protocol::reply::{MetaGetReply, parse_meta_get_reply};
 
 use super::MemcachedSwitch;
 use super::hot_path::Candidate;
@@ -26,6 +25,17 @@ const FILL_PATIENCE: Duration = Duration::from_millis(100);
 const MAX_ORDERED_FILLS: usize = 32;
 /// `md `, a key, ` I C` and ` E` with twenty digits each, and the end of the line.
 const MAX_MARK_STALE_LEN: usize = 56 + MAX_KEY_LEN;
+
+/// Reads the reply to a fill of `key`. A miss counts only if it names the key, because a late one may belong to another request.
+pub(super) fn parse_fill_reply<'a>(reply: &'a [u8], key: &[u8]) -> MetaGetReply<'a> {
+    if reply.strip_prefix(b"EN k").and_then(|rest| rest.strip_suffix(b"\r\n")) == Some(key) {
+        return MetaGetReply::Miss;
+    }
+    match parse_meta_get_reply(reply) {
+        MetaGetReply::Miss => MetaGetReply::Error,
+        reply => reply,
+    }
+}
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
     /// Counts a get that its server answers, and asks for the value if its key is hot now.
@@ -49,20 +59,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     }
 
     /// Asks again for a key that was just answered and whose entry will soon run out.
-    pub(super) fn refresh(
-        &mut self,
-        candidate: &Candidate,
-        burst: &mut Burst<P>,
-        context: &mut dyn Context<P>,
-    ) {
-        // The packet is a reply by now: its key stands behind `VALUE `.
-        let start = usize::from(candidate.payload) + FRAME_LEN + b"VALUE ".len();
-        let Some(packet) = burst.packet(usize::from(candidate.slot)) else { return };
-        let key = packet.bytes().get(start..start + candidate.key_len());
-        let Some(key) = key.and_then(|key| KeyBytes::try_from(key).ok()) else { return };
-        if let Some(cache) = &mut self.cache {
-            cache.table.note_refresh(candidate.hash, &key, context.now() + cache.lease / 64);
-        }
+    pub(super) fn refresh(&mut self, candidate: &Candidate, context: &mut dyn Context<P>) {
+        let Some(cache) = &mut self.cache else { return };
+        let key = cache.due_key.take();
+        cache.table.note_refresh(candidate.hash, &key, context.now() + cache.lease / 64);
         self.fill(key, candidate.hash, context);
     }
 
@@ -163,13 +163,17 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 self.counters.fills_installed += 1;
                 self.share(&fill.key, fill.hash, now);
             }
-            Filled::Missed => self.counters.fills_missed += 1,
+            Filled::Absent => {
+                self.counters.fills_missed += 1;
+                self.share(&fill.key, fill.hash, now);
+            }
+            Filled::Stale => self.counters.fills_missed += 1,
             Filled::Unfit => self.counters.fills_unfit += 1,
             Filled::Overtaken => self.counters.fills_overtaken += 1,
         }
     }
 
-    /// Lets the worker and the kernel answer with a value that has just entered the cache.
+    /// Lets the worker and the kernel answer with a value or a miss that has just entered the cache.
     fn share(&mut self, key: &[u8], hash: u64, now: Nanos) {
         let Some(cache) = &mut self.cache else { return };
         cache.recent.insert(hash);

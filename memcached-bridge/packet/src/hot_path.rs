@@ -11,7 +11,7 @@ use fabric_dataplane::packet::udp4::{self, IP_AND_UDP, Udp4};
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{AnsweredBy, CacheLimits, Guess, Hit, HotTable, Recent, Sampler};
+use memcached_bridge::hot::{AnsweredBy, CacheLimits, Guess, Hit, HotTable, KeyBytes, Recent, Sampler};
 use memcached_bridge::protocol::single_get;
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
@@ -51,7 +51,7 @@ struct Misses {
 /// What became of a look into the hot table.
 enum Looked {
     Answered,
-    /// Answered; the entry will run out soon.
+    /// Answered; the entry will run out soon. Its key is in [`Cache::due_key`].
     AnsweredDue,
     /// A valid entry, but too large a reply for this client.
     Amplifies,
@@ -90,10 +90,6 @@ impl Candidate {
         &frame[usize::from(self.start)..usize::from(self.end)]
     }
 
-    pub(super) fn key_len(&self) -> usize {
-        usize::from(self.end - self.start)
-    }
-
     /// The datagram it was read from.
     fn udp(&self, at: &Address) -> Udp4 {
         let payload = usize::from(self.payload);
@@ -122,6 +118,7 @@ impl Cache {
             sampler: Sampler::new(0),
             shared,
             next_visit: 0,
+            due_key: KeyBytes::new(),
         }
     }
 }
@@ -184,7 +181,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                     burst.decide(slot, Verdict::Drop);
                     continue;
                 }
-                Looked::AnsweredDue => self.refresh(candidate, burst, context),
+                Looked::AnsweredDue => self.refresh(candidate, context),
                 Looked::Answered => {}
             }
             self.counters.hits += 1;
@@ -220,6 +217,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         self.state.coherence().add_hits(candidate.hash, 1);
         self.top.count(key, AnsweredBy::Cache, || candidate.hash);
         let due = allowed && hit.is_due(cache.lease, now);
+        if due {
+            cache.due_key = KeyBytes::try_from(key).unwrap_or_default();
+        }
         match answer_in_place(packet, &udp, candidate.with_cas, &hit, body) {
             true if due => Looked::AnsweredDue,
             true => Looked::Answered,

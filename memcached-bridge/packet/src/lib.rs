@@ -73,7 +73,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::PoolView;
 use memcached_bridge::hashing::Ring;
 use memcached_bridge::hot::kernel::Values;
-use memcached_bridge::hot::{HotTable, Recent, Sampler, TopKeys, WorkerStatus};
+use memcached_bridge::hot::{HotTable, KeyBytes, Recent, Sampler, TopKeys, WorkerStatus};
 use memcached_bridge::protocol::udp::FRAME_LEN;
 
 pub use counters::PoolCounters;
@@ -141,6 +141,8 @@ struct Cache {
     shared: Option<Values>,
     /// The number of the next visit of a slot in `shared`, counted from time 0.
     next_visit: u64,
+    /// The key that is to be fetched again. Its request has become the reply, and a miss does not name its key.
+    due_key: KeyBytes,
 }
 
 /// Whose a packet is, if it needs a longer look.

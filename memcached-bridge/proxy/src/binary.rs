@@ -4,6 +4,7 @@ use memcached_bridge::protocol::ProtocolError;
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE, Status};
 
 use crate::in_flight::Tag;
+use crate::quiet::KEY_NOT_FOUND;
 
 /// Appends a reply with `status` and `value`.
 pub(crate) fn push_reply(out: &mut Vec<u8>, tag: Tag, status: u16, key: &[u8], value: &[u8]) {
@@ -21,6 +22,14 @@ pub(crate) fn push_reply(out: &mut Vec<u8>, tag: Tag, status: u16, key: &[u8], v
     out.extend_from_slice(&header.to_bytes());
     out.extend_from_slice(key);
     out.extend_from_slice(value);
+}
+
+/// Appends memcached's reply to a get of a missing key. `key` is given if the opcode returns it.
+pub(crate) fn push_miss(out: &mut Vec<u8>, tag: Tag, key: Option<&[u8]>) {
+    match key {
+        Some(key) => push_reply(out, tag, KEY_NOT_FOUND, key, b""),
+        None => push_reply(out, tag, KEY_NOT_FOUND, b"", b"Not found"),
+    }
 }
 
 /// Appends the reply to `request`, which is none. Nothing if it has not even a header.

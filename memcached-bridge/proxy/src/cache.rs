@@ -2,6 +2,8 @@
 //!
 //! What makes a hit right is in [`coherence`](memcached_bridge::coherence): a write begins before it is forwarded, and ends before its
 //! reply is. Here it is asked key by key, so that a client's get behind its own write is never answered from before it.
+//!
+//! The absence of a key is cached like a value. Each command that can create an item is a write, and so invalidates it.
 
 use arrayvec::ArrayVec;
 use fabric_dataplane::time::Nanos;
@@ -23,7 +25,7 @@ use crate::in_flight::{InFlight, Owner, Tag};
 use crate::servers::backend::{Arriving, BackendId};
 use crate::servers::server::PoolPart;
 use crate::servers::{Home, Servers};
-use crate::token;
+use crate::{binary, token};
 
 /// The longest reply to a fill that is kept, in bytes: the hot table takes no larger ones.
 const MAX_FILL: usize = 1 << 20;
@@ -39,7 +41,7 @@ pub(crate) struct Caches {
     /// Keys of the current request that are worth a fill.
     wanted: Vec<HotKey>,
     spares: Spares,
-    /// Keys that were answered, in all pools.
+    /// Keys that were answered with a value, in all pools.
     pub(crate) hits: u64,
 }
 
@@ -50,6 +52,8 @@ pub(crate) struct Lookup<'a> {
     pub(crate) verb: Verb,
     pub(crate) key: &'a [u8],
     pub(crate) hash: u64,
+    /// Whether a miss in this pool ends the read. If a route would go on to another pool, a cached miss is not used.
+    pub(crate) is_miss_final: bool,
 }
 
 #[derive(Debug)]
@@ -115,6 +119,7 @@ pub(crate) enum Form<'a> {
     Binary {
         tag: Tag,
         key: bool,
+        is_quiet: bool,
     },
 }
 
@@ -194,7 +199,7 @@ impl Caches {
         items.places.iter().filter_map(|place| Some(cache?.table.item(*place))).collect()
     }
 
-    /// Looks for the reply to `asked`, which names one key.
+    /// Looks for the reply to `asked`, which names one key. [`Lookup`] explains `is_miss_final`.
     #[inline]
     pub(crate) fn look(
         &mut self,
@@ -202,16 +207,17 @@ impl Caches {
         asked: &Asked<'_>,
         home: Home,
         key: &[u8],
+        is_miss_final: bool,
     ) -> Looked<'_> {
         let Some(form) = self.by_pool[home.index()].as_ref().and_then(|_| form(asked)) else {
             return Looked::NotCacheable;
         };
         let hash = servers.pools[home.index()].shared.hash(key);
-        let lookup = Lookup { home, verb: asked.request.verb, key, hash };
+        let lookup = Lookup { home, verb: asked.request.verb, key, hash, is_miss_final };
         self.value(servers, lookup, form).map_or(Looked::Missed(hash), Looked::Hit)
     }
 
-    /// Returns a current value in this form.
+    /// Returns a current value in this form. A cached miss is empty in the forms that have no reply for it.
     pub(crate) fn value(
         &mut self,
         servers: &mut Servers,
@@ -258,7 +264,7 @@ impl Caches {
     fn hit(
         &mut self,
         servers: &mut Servers,
-        Lookup { home, verb, key, hash }: Lookup<'_>,
+        Lookup { home, verb, key, hash, is_miss_final }: Lookup<'_>,
     ) -> Option<ItemPlace> {
         let now = servers.now;
         let part = &mut servers.pools[home.index()];
@@ -268,13 +274,16 @@ impl Caches {
         if !coherence.may_answer(&coherence.snapshot(now), hash, &hit, now) {
             return None;
         }
+        if hit.is_absent() && !is_miss_final {
+            return None;
+        }
         if hit.is_due(cache.limits.lease, now) {
             want(&mut self.wanted, home, key, hash);
         }
         coherence.add_hits(hash, 1);
         part.top.count(key, AnsweredBy::Cache, || hash);
         part.counters.hits += 1;
-        self.hits += 1;
+        self.hits += u64::from(!hit.is_absent());
         part.view.requests.count(verb, Outcome::Cached);
         Some(place)
     }
@@ -342,8 +351,9 @@ impl Caches {
         if reply.len() + bytes.len() <= MAX_FILL {
             reply.extend_from_slice(bytes);
         } else {
-            // Without its beginning it is not read as a reply.
+            // No reply begins so. Otherwise the end of a value could be read as a miss.
             reply.clear();
+            reply.push(b'-');
         }
         if !piece.last {
             return;
@@ -364,7 +374,11 @@ impl Caches {
                     cache.recent.insert(fill.hash);
                     part.counters.fills_installed += 1;
                 }
-                Filled::Missed => part.counters.fills_missed += 1,
+                Filled::Absent => {
+                    cache.recent.insert(fill.hash);
+                    part.counters.fills_missed += 1;
+                }
+                Filled::Stale => part.counters.fills_missed += 1,
                 Filled::Unfit => part.counters.fills_unfit += 1,
                 Filled::Overtaken => part.counters.fills_overtaken += 1,
             }
@@ -382,21 +396,26 @@ fn want(wanted: &mut Vec<HotKey>, home: Home, key: &[u8], hash: u64) {
     }
 }
 
-/// The bytes that tell the value of `hit`.
+/// Returns the reply for the value or the miss in `hit`.
 fn rendered<'b>(hit: &Hit<'b>, form: Form<'_>, scratch: &'b mut Vec<u8>) -> &'b [u8] {
     scratch.clear();
     match form {
-        Form::Item { cas: false } => return hit.get_entry(),
-        Form::Reply { cas: false } => return hit.get_reply(),
-        Form::Item { cas: true } => {
+        Form::Item { cas } if !cas || hit.is_absent() => return hit.get_entry(),
+        Form::Reply { cas } if !cas || hit.is_absent() => return hit.get_reply(),
+        Form::Item { .. } => {
             render::value(scratch, hit.key(), hit.flags(), hit.value(), Some(hit.cas()));
         }
-        Form::Reply { cas: true } => {
+        Form::Reply { .. } => {
             render::value(scratch, hit.key(), hit.flags(), hit.value(), Some(hit.cas()));
             render::end(scratch);
         }
-        Form::Meta(flags) => render::meta_hit(scratch, hit.stored(), flags),
-        Form::Binary { tag, key } => push_binary(scratch, hit, tag, key),
+        Form::Meta(flags) => match hit.stored() {
+            Some(item) => render::meta_hit(scratch, item, flags),
+            None => render::meta_miss(scratch, hit.key(), flags),
+        },
+        Form::Binary { tag, key, .. } if !hit.is_absent() => push_binary(scratch, hit, tag, key),
+        Form::Binary { is_quiet: true, .. } => {}
+        Form::Binary { tag, key, .. } => binary::push_miss(scratch, tag, key.then(|| hit.key())),
     }
     scratch
 }
@@ -434,7 +453,7 @@ fn form<'a>(asked: &Asked<'a>) -> Option<Form<'a>> {
         Dialect::Binary { opcode, .. } if request.verb == Verb::Get => {
             let key = memcached_bridge::protocol::binary::command(opcode)
                 .is_some_and(|command| command.returns_key);
-            asked.tag().map(|tag| Form::Binary { tag, key })
+            asked.tag().map(|tag| Form::Binary { tag, key, is_quiet: request.quiet })
         }
         _ => None,
     }

@@ -31,13 +31,13 @@ fabric_dataplane::counters! {
         replies_garbled,
         /// Failed reads that were reported as misses (`miss_on_error`). A get of several keys counts once for each 64 KiB of its line.
         misses_on_error,
-        /// Keys served from the hot-key cache.
+        /// Keys served from the hot-key cache, including cached misses.
         hits,
         /// Fills sent to servers for keys that turned hot or stay hot.
         fills_sent,
-        /// Fills stored in the hot-key cache.
+        /// Fills whose value was stored in the hot-key cache.
         fills_installed,
-        /// Fills whose key the server does not have.
+        /// Fills that found no item, and cached that miss, or that found a stale item.
         fills_missed,
         /// Hot values that were fetched but not cached, because of a concurrent write.
         fills_overtaken,

@@ -9,7 +9,7 @@ use crate::route::Lead;
 use crate::{ClientId, Outcome, Proxy};
 
 impl Proxy {
-    /// Returns a number that changes whenever a cache answers for a key.
+    /// Returns a number that changes whenever a cache answers with a value.
     pub fn cache_hits(&self) -> u64 {
         self.caches.hits
     }
@@ -48,11 +48,13 @@ impl Proxy {
         let pool = &mut self.servers.pools[home.index()];
         let (table, hash) = (self.caches.table(home)?, pool.shared.hash(key));
         let hit = table.peek(hash, key)?;
+        // The kernel's program sends only values.
+        let item = hit.stored()?;
         let (marks, open_until) = pool.shared.coherence().guard(shelf.offers, hash, hit.stamp(), now)?;
         // The last gets of a value's life come to the node, which then fetches the value again.
         let until = open_until.min(hit.expires() - refresh_window(pool.cache?.lease));
         let terms = Terms { marks, life: until.since(now), account: Account::of_pool(home.index())? };
-        let hits = shelf.offer(get, hit.stored(), terms);
+        let hits = shelf.offer(get, item, terms);
         pool.top.add_hits(hash, key, hits);
         pool.shared.coherence().add_hits(hash, hits);
         Some(())

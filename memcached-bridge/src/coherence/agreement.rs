@@ -10,6 +10,7 @@
 //! 2. A node caches a key only under a *lease* from a home. The lease ends before the promises do.
 //! 3. A home confirms a recall when all its readers have dropped the bucket. The write leaves then, or when the promise has ended.
 //! 4. One reader fetches the value after the promises were given. The home passes it on with each lease, until the promises end or are recalled.
+//!    The absence of an item counts as a value.
 //! 5. A node writes only while all caching nodes count it as a member, or under a [marker](super::marker) that keeps them from caching.
 //!    This holds for each node of the pool, whatever it caches itself.
 //!

@@ -154,6 +154,8 @@ struct Violation {
 #[derive(Debug, Default)]
 struct Tally {
     hits: u64,
+    /// The hits that were cached misses.
+    absent_hits: u64,
     kernel_hits: u64,
     offer_hits: u64,
     fills: u64,
@@ -172,6 +174,8 @@ struct Simulation {
     bodies: Vec<Event>,
     coherence: Arc<Coherence>,
     tables: Vec<HotTable>,
+    /// By worker and key, the version that the last fill has read. A cached miss does not name it.
+    filled: [[u64; KEYS]; WORKERS],
     shared: Vec<in_kernel::Shared>,
     offered: offered::Offered,
     old_view: PoolView,
@@ -186,6 +190,11 @@ struct Simulation {
 /// Distinct in the bits that place records and in those that choose buckets.
 fn hash_of(key: usize) -> u64 {
     (key as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Whether a version is the absence of an item, as after a delete.
+fn is_absent(version: u64) -> bool {
+    version.is_multiple_of(4)
 }
 
 impl Simulation {
@@ -210,6 +219,7 @@ impl Simulation {
             old_view: coherence.snapshot(Nanos(0)),
             coherence,
             tables: (0..WORKERS).map(|_| HotTable::new(100_000)).collect(),
+            filled: [[0; KEYS]; WORKERS],
             shared: (0..WORKERS).map(|_| in_kernel::Shared::new()).collect(),
             offered: offered::Offered::new(),
             versions: [0; KEYS],
@@ -377,11 +387,14 @@ impl Simulation {
                     flags: 0,
                     cas: 0,
                     value: &value,
+                    is_absent: false,
                     installed: self.now,
                     expires: self.now,
                     stamp,
                 };
-                self.tables[worker].insert(hash_of(key), item);
+                let miss = Item::absent(&name, self.now, self.now, stamp);
+                self.tables[worker].insert(hash_of(key), if is_absent(version) { miss } else { item });
+                self.filled[worker][key] = version;
                 self.tally.fills += 1;
                 self.begin_share(worker, in_kernel::Entry { key, version, stamp });
             }
@@ -394,7 +407,12 @@ impl Simulation {
         if let Some(hit) = self.tables[worker].find(hash, &[key as u8])
             && self.coherence.is_current(&view, hash, hit.stamp())
         {
-            let version = u64::from_le_bytes(hit.value().try_into().unwrap());
+            let version = match hit.stored() {
+                Some(item) => u64::from_le_bytes(item.value.try_into().unwrap()),
+                None => self.filled[worker][key],
+            };
+            assert_eq!(hit.is_absent(), is_absent(version));
+            self.tally.absent_hits += u64::from(hit.is_absent());
             self.tally.hits += 1;
             let stamp = hit.stamp();
             self.offer(key, version, stamp);
@@ -550,6 +568,7 @@ fn holds_for_all_seeds(ids: Ids) {
         match run(seed, ids, Broken::Nothing) {
             Ok(tally) => {
                 total.hits += tally.hits;
+                total.absent_hits += tally.absent_hits;
                 total.kernel_hits += tally.kernel_hits;
                 total.offer_hits += tally.offer_hits;
                 total.fills += tally.fills;
@@ -563,6 +582,7 @@ fn holds_for_all_seeds(ids: Ids) {
     println!("{ids:?}: {total:?}");
     assert!(
         total.hits > 300 * SEEDS
+            && total.absent_hits > 50 * SEEDS
             && total.kernel_hits > 100 * SEEDS
             && total.offer_hits > 100 * SEEDS
             && total.fills > 300 * SEEDS

@@ -2,6 +2,7 @@
 //!
 //! `mg <key> v f c t` brings value, flags, CAS and remaining life in one reply. The epochs of the key are read before the request
 //! leaves. The reply enters the table only if they are still the same, because then no write has begun in between.
+//! The reply `EN` enters it in the same way, as a cached miss.
 //!
 //! A thread uses the nearest current value:
 //!
@@ -96,8 +97,10 @@ pub struct Fill {
 pub enum Filled {
     /// The value is in the table.
     Installed,
-    /// The server has no value, or one that is marked as stale.
-    Missed,
+    /// The server has no item, and that miss is in the table.
+    Absent,
+    /// The item is marked as stale, so nothing is cached.
+    Stale,
     /// The value is too large, expires too soon, its server has a [marker](crate::coherence::marker), or the reply is an error.
     Unfit,
     /// A write has begun since the request was sent.
@@ -156,7 +159,7 @@ impl Tracking {
 }
 
 impl Fill {
-    /// Puts the value in `reply` into a thread's `table`, and into the node's. Fills that failed are not tried again for a lease.
+    /// Puts the value or the miss in `reply` into a thread's `table`, and into the node's. Fills that failed are not tried again for a lease.
     pub fn install(
         &self,
         reply: MetaGetReply<'_>,
@@ -167,37 +170,53 @@ impl Fill {
     ) -> Filled {
         let Tracking { coherence, cache, .. } = tracking;
         let wanted = Wanted { key: self.key.clone(), hash: self.hash, source: self.source };
+        let key = &self.key[..];
         let filled = match reply {
             MetaGetReply::Hit { value, flags, cas, ttl, stale: false, .. } => {
-                match expiry(self.sent, ttl, lease).min(self.until) {
-                    expires if expires <= now => Filled::Unfit,
-                    _ if coherence.is_marked(self.sent) => Filled::Unfit,
-                    _ if !coherence.is_current(&coherence.snapshot(now), self.hash, self.stamp) => {
-                        Filled::Overtaken
-                    }
-                    expires => {
-                        let key = &self.key[..];
-                        let stamp = self.stamp;
-                        let installed = self.sent;
-                        let item = Item { key, flags, cas, value, installed, expires, stamp };
-                        cache.insert(&wanted, item, now);
-                        match table.insert(self.hash, item) {
-                            Inserted::New | Inserted::Replaced => Filled::Installed,
-                            Inserted::TooLarge => Filled::Unfit,
-                        }
-                    }
-                }
+                let expires = expiry(self.sent, ttl, lease).min(self.until);
+                let item = Item {
+                    key,
+                    flags,
+                    cas,
+                    value,
+                    is_absent: false,
+                    installed: self.sent,
+                    expires,
+                    stamp: self.stamp,
+                };
+                insert(&wanted, item, tracking, table, now)
             }
-            MetaGetReply::Hit { .. } | MetaGetReply::Miss => Filled::Missed,
+            MetaGetReply::Miss => {
+                let expires = (self.sent + lease).min(self.until);
+                insert(&wanted, Item::absent(key, self.sent, expires, self.stamp), tracking, table, now)
+            }
+            MetaGetReply::Hit { .. } => Filled::Stale,
             MetaGetReply::Error => Filled::Unfit,
         };
-        let may_try_again = matches!(filled, Filled::Installed | Filled::Overtaken);
+        let may_try_again = matches!(filled, Filled::Installed | Filled::Absent | Filled::Overtaken);
         cache.defer_fill(&wanted, if may_try_again { now } else { now + lease });
         coherence.report_fill(wanted.id(), filled);
         if !self.source.is_on_path && coherence.needs_lease(now) {
             coherence.hurry();
         }
         filled
+    }
+}
+
+/// Puts the item of a fill into a thread's `table` and into the node's, if it may be cached.
+fn insert(wanted: &Wanted, item: Item<'_>, tracking: &Tracking, table: &mut HotTable, now: Nanos) -> Filled {
+    let Tracking { coherence, cache, .. } = tracking;
+    if item.expires <= now || coherence.is_marked(item.installed) {
+        return Filled::Unfit;
+    }
+    if !coherence.is_current(&coherence.snapshot(now), wanted.hash, item.stamp) {
+        return Filled::Overtaken;
+    }
+    cache.insert(wanted, item, now);
+    match table.insert(wanted.hash, item) {
+        Inserted::TooLarge => Filled::Unfit,
+        Inserted::New | Inserted::Replaced if item.is_absent => Filled::Absent,
+        Inserted::New | Inserted::Replaced => Filled::Installed,
     }
 }
 

@@ -1,4 +1,6 @@
 //! A record of the hot table: a header, and the reply to a `get` of its key, rendered when it is installed.
+//!
+//! A cached miss is a record with an empty value and a flag. Its reply is the record's last line, `END`.
 
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ const MAX_KEY: usize = 250;
 /// The greatest frequency: two bits, as in S3-FIFO.
 pub(super) const MAX_FREQUENCY: u8 = 3;
 
-/// A value to install.
+/// A value to install, or the absence of one.
 #[derive(Clone, Copy, Debug)]
 pub struct Item<'a> {
     /// 1 to 250 bytes.
@@ -32,12 +34,21 @@ pub struct Item<'a> {
     pub cas: u64,
     /// Its bytes.
     pub value: &'a [u8],
+    /// Whether the server has no item with this key. Then `flags` and `cas` are 0, and `value` is empty.
+    pub is_absent: bool,
     /// When the request that fetched it was sent.
     pub installed: Nanos,
     /// From when on it must not be answered any more.
     pub expires: Nanos,
     /// The epochs it was fetched under.
     pub stamp: Stamp,
+}
+
+impl<'a> Item<'a> {
+    /// Returns a cached miss.
+    pub fn absent(key: &'a [u8], installed: Nanos, expires: Nanos, stamp: Stamp) -> Self {
+        Self { key, flags: 0, cas: 0, value: b"", is_absent: true, installed, expires, stamp }
+    }
 }
 
 /// How long the parts of a record are.
@@ -76,6 +87,7 @@ pub(super) struct Header {
     pub(super) refresh_not_before: Nanos,
     pub(super) cas: u64,
     pub(super) stamp: Stamp,
+    is_absent: bool,
     pub(super) flags: u32,
     pub(super) units: u16,
     pub(super) reply_len: u32,
@@ -88,6 +100,7 @@ pub(super) struct Header {
 }
 
 const REFRESH_AT: usize = 24;
+const ABSENT_AT: usize = 56;
 const FREQUENCY_AT: usize = 79;
 
 #[inline]
@@ -120,6 +133,7 @@ impl Header {
             refresh_not_before: Nanos(u64_at(bytes, REFRESH_AT)),
             cas: u64_at(bytes, 32),
             stamp: Stamp { bucket_epoch: u64_at(bytes, 40), pool_epoch: u64_at(bytes, 48) },
+            is_absent: bytes[ABSENT_AT] != 0,
             flags: u32_at(bytes, 60),
             units: u16_at(bytes, 64),
             reply_len: u32_at(bytes, 66),
@@ -145,6 +159,7 @@ impl Header {
         for (at, word) in bytes.chunks_exact_mut(8).zip(words) {
             at.copy_from_slice(&word.to_le_bytes());
         }
+        bytes[ABSENT_AT] = self.is_absent.into();
         bytes[60..64].copy_from_slice(&self.flags.to_le_bytes());
         bytes[64..66].copy_from_slice(&self.units.to_le_bytes());
         bytes[66..70].copy_from_slice(&self.reply_len.to_le_bytes());
@@ -212,11 +227,12 @@ pub(super) fn render(record: &mut [u8], hash: u64, item: &Item<'_>, shape: &Shap
         refresh_not_before: Nanos(0),
         cas: item.cas,
         stamp: item.stamp,
+        is_absent: item.is_absent,
         flags: item.flags,
         units: shape.units() as u16,
         reply_len: shape.reply,
         line_len: shape.line,
-        get_sum: Sum::of(reply).value(),
+        get_sum: Sum::of(if item.is_absent { END } else { reply }).value(),
         line_sum: Sum::of(&reply[..line_len]).value(),
         value_sum: Sum::of(item.value).value(),
         key_len: item.key.len() as u8,
@@ -235,7 +251,7 @@ fn write_parts(mut out: &mut [u8], parts: &[&[u8]]) {
     }
 }
 
-/// A value found in the hot table. Whether it may be answered is for the caller to say: see
+/// A value or a [cached miss](Hit::is_absent) found in the hot table. Whether it may be answered is for the caller to say: see
 /// [`expires`](Hit::expires) and [`stamp`](Hit::stamp).
 #[derive(Clone, Copy, Debug)]
 pub struct Hit<'a> {
@@ -278,22 +294,29 @@ impl<'a> Hit<'a> {
         now + super::refresh_window(lease) >= self.expires() && self.refresh_not_before() <= now
     }
 
-    /// The whole reply to a `get` of this key alone: `VALUE <key> <flags> <bytes>\r\n<data>\r\nEND\r\n`.
+    /// Whether this is a cached miss: the server has no item with this key.
     #[inline]
-    pub fn get_reply(&self) -> &'a [u8] {
-        self.reply
+    pub fn is_absent(&self) -> bool {
+        Header::read(self.header).is_absent
     }
 
-    /// The same without `END\r\n`: one value of a reply to several keys.
+    /// The whole reply to a `get` of this key alone: `VALUE <key> <flags> <bytes>\r\n<data>\r\nEND\r\n`, or `END\r\n` for a miss.
+    #[inline]
+    pub fn get_reply(&self) -> &'a [u8] {
+        if self.is_absent() { END } else { self.reply }
+    }
+
+    /// The same without `END\r\n`: one value of a reply to several keys. It is empty for a miss.
     pub fn get_entry(&self) -> &'a [u8] {
-        &self.reply[..self.reply.len() - END.len()]
+        let reply = self.get_reply();
+        &reply[..reply.len() - END.len()]
     }
 
     /// Bytes of the reply to a `get` or, with CAS, a `gets` of this key alone.
     #[inline]
     pub fn reply_len(&self, with_cas: bool) -> usize {
-        match with_cas {
-            false => self.reply.len(),
+        match with_cas && !self.is_absent() {
+            false => self.get_reply().len(),
             true => self.reply.len() + 1 + Decimal::of(self.cas()).bytes().len(),
         }
     }
@@ -301,14 +324,18 @@ impl<'a> Hit<'a> {
     /// Writes the reply to a `get` to the front of `out`. Returns its length, or 0 if `out` is too short for it.
     #[inline]
     pub fn write_get(&self, out: &mut [u8]) -> usize {
-        let Some(out) = out.get_mut(..self.reply.len()) else { return 0 };
-        out.copy_from_slice(self.reply);
-        self.reply.len()
+        let reply = self.get_reply();
+        let Some(out) = out.get_mut(..reply.len()) else { return 0 };
+        out.copy_from_slice(reply);
+        reply.len()
     }
 
     /// Writes the reply to a `gets`, which has the CAS unique behind the length. Returns its length, or 0 if
     /// `out` is too short for it.
     pub fn write_gets(&self, out: &mut [u8]) -> usize {
+        if self.is_absent() {
+            return self.write_get(out);
+        }
         let cas = Decimal::of(self.cas());
         let len = self.reply.len() + 1 + cas.bytes().len();
         let Some(out) = out.get_mut(..len) else { return 0 };
@@ -320,11 +347,14 @@ impl<'a> Hit<'a> {
     /// The checksum of the bytes [`write_get`](Hit::write_get) writes, in constant time.
     #[inline]
     pub fn get_sum(&self) -> Sum {
-        Sum::of_run(Header::read(self.header).get_sum, self.reply.len())
+        Sum::of_run(Header::read(self.header).get_sum, self.get_reply().len())
     }
 
     /// The checksum of the bytes [`write_gets`](Hit::write_gets) writes, without a look at the value.
     pub fn gets_sum(&self) -> Sum {
+        if self.is_absent() {
+            return self.get_sum();
+        }
         let header = Header::read(self.header);
         Sum::of_run(header.line_sum, usize::from(header.line_len))
             .then_bytes(b" ")
@@ -363,15 +393,16 @@ impl<'a> Hit<'a> {
         Header::read(self.header).cas
     }
 
-    /// The item.
-    pub fn stored(&self) -> Stored<'a> {
-        Stored { key: self.key(), flags: self.flags(), cas: self.cas(), value: self.value() }
+    /// Returns the item, or `None` for a cached miss.
+    pub fn stored(&self) -> Option<Stored<'a>> {
+        let stored = Stored { key: self.key(), flags: self.flags(), cas: self.cas(), value: self.value() };
+        (!self.is_absent()).then_some(stored)
     }
 
     /// Returns the value as another table takes it.
     pub fn item(&self) -> Item<'a> {
-        let Header { flags, cas, installed, expires, stamp, .. } = Header::read(self.header);
-        Item { key: self.key(), flags, cas, value: self.value(), installed, expires, stamp }
+        let Header { flags, cas, is_absent, installed, expires, stamp, .. } = Header::read(self.header);
+        Item { key: self.key(), flags, cas, value: self.value(), is_absent, installed, expires, stamp }
     }
 }
 

@@ -14,7 +14,16 @@ fn hash(key: &[u8]) -> u64 {
 }
 
 fn item<'a>(key: &'a [u8], value: &'a [u8]) -> Item<'a> {
-    Item { key, flags: 0, cas: 1, value, installed: Nanos(0), expires: Nanos(1), stamp: Stamp::default() }
+    Item {
+        key,
+        flags: 0,
+        cas: 1,
+        value,
+        is_absent: false,
+        installed: Nanos(0),
+        expires: Nanos(1),
+        stamp: Stamp::default(),
+    }
 }
 
 fn put(table: &mut HotTable, key: &[u8], value: &[u8]) -> Inserted {
@@ -34,6 +43,7 @@ fn replies_read_as_memcached_writes_them() {
         flags: 42,
         cas: 12345,
         value: b"a\r\nb",
+        is_absent: false,
         installed: Nanos(5),
         expires: Nanos(6),
         stamp,
@@ -51,6 +61,22 @@ fn replies_read_as_memcached_writes_them() {
     assert_eq!(&out[..len], b"VALUE key 42 4 12345\r\na\r\nb\r\nEND\r\n");
     assert_eq!(hit.write_get(&mut [0; 5]), 0);
     assert_eq!(hit.write_gets(&mut [0; 5]), 0);
+}
+
+#[test]
+fn a_cached_miss_reads_as_memcached_writes_it_and_replaces_a_value() {
+    let mut table = HotTable::new(1 << 20);
+    put(&mut table, b"key", b"");
+    let miss = Item::absent(b"key", Nanos(0), Nanos(1), Stamp::default());
+    assert_eq!(table.insert(hash(b"key"), miss), Inserted::Replaced);
+    let hit = table.find(hash(b"key"), b"key").unwrap();
+    assert!(hit.is_absent() && hit.item().is_absent && hit.stored().is_none());
+    assert_eq!((hit.key(), hit.get_reply(), hit.get_entry()), (&b"key"[..], &b"END\r\n"[..], &b""[..]));
+    let mut out = [0; 5];
+    assert_eq!((hit.reply_len(true), hit.write_gets(&mut out), &out), (5, 5, b"END\r\n"));
+    assert_eq!([hit.get_sum().value(), hit.gets_sum().value()], [Sum::of(&out).value(); 2]);
+    put(&mut table, b"key", b"");
+    assert!(!table.find(hash(b"key"), b"key").unwrap().is_absent(), "an empty value is no miss");
 }
 
 #[test]

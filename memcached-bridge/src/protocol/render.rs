@@ -116,6 +116,19 @@ pub fn meta_hit(out: &mut Vec<u8>, item: Stored<'_>, flags: MetaFlags<'_>) {
     }
 }
 
+/// The reply to an `mg` of `key` that has found no item. It repeats the flags `k` and `O`, and is empty with `q`.
+pub fn meta_miss(out: &mut Vec<u8>, key: &[u8], flags: MetaFlags<'_>) {
+    if flags.has(b'q') {
+        return;
+    }
+    out.extend_from_slice(b"EN");
+    for (flag, argument) in flags.iter().filter(|(flag, _)| b"kO".contains(flag)) {
+        out.extend_from_slice(&[b' ', flag]);
+        out.extend_from_slice(if flag == b'k' { key } else { argument });
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
 /// The last line of a reply to `get` or `gets`.
 pub fn end(out: &mut impl Sink) {
     out.put(b"END\r\n");

@@ -165,3 +165,42 @@ fn a_server_that_cannot_keep_a_cas_gets_its_token_back_all_the_same() {
     }
     assert!(rig.sent(server_port(0)).is_empty());
 }
+
+#[test]
+fn a_cached_miss_is_answered_and_refreshed_until_a_write() {
+    let mut rig = Rig::new(1, true);
+    let fill = rig.cause_fill("k").expect("hot");
+    rig.reply(0, &fill, "EN kk\r\n");
+    rig.heat("other", "v", 1, -1);
+    for (request, reply) in [
+        ("get k\r\n", "END\r\n"),
+        ("gets k\r\n", "END\r\n"),
+        ("gets k k\r\n", "END\r\n"),
+        ("get k other k\r\n", "VALUE other 5 1\r\nv\r\nEND\r\n"),
+    ] {
+        rig.ask(1, request);
+        assert_eq!(rig.got(), [(1, reply.into())], "{request:?}");
+    }
+    rig.pass(Duration::from_millis(900));
+    rig.ask(2, "get k\r\n");
+    let fill = rig.take_fill(0).expect("a refresh");
+    assert_eq!(fill.text(), "mg k v f c t k\r\n");
+    rig.reply(0, &fill, "EN kk\r\n");
+    rig.pass(Duration::from_millis(600));
+    rig.ask(3, "get k\r\n");
+    assert_eq!(rig.got().len(), 2);
+    rig.ask(4, "add k 0 0 1\r\nv\r\n");
+    rig.ask(5, "get k\r\n");
+    assert!(rig.got().is_empty());
+}
+
+#[test]
+fn a_miss_that_does_not_name_its_key_is_not_cached() {
+    for reply in ["EN\r\n", "EN kother\r\n", "END\r\n"] {
+        let mut rig = Rig::new(1, true);
+        let fill = rig.cause_fill("k").expect("hot");
+        rig.reply(0, &fill, reply);
+        rig.ask(1, "get k\r\n");
+        assert!(rig.got().is_empty(), "{reply:?}");
+    }
+}

@@ -154,9 +154,15 @@ fn root_the_kernel_redirects_only_what_a_worker_redirects() {
 #[test]
 fn root_the_kernel_answers_as_a_worker_does() {
     let (mut rig, mut kernel) = both(pool(1, true));
-    for len in [0, 1, 2, 33, 700] {
-        let key = format!("key-{len}");
-        rig.heat(&key, &"v".repeat(len), 1, -1);
+    // `None` is a cached miss. Its reply is shorter than the request.
+    for len in [Some(0), Some(1), Some(2), Some(33), Some(700), None] {
+        let key = format!("key-{len:?}");
+        if let Some(len) = len {
+            rig.heat(&key, &"v".repeat(len), 1, -1);
+        } else {
+            let fill = rig.cause_fill(&key).expect("hot");
+            rig.reply(0, &fill, &format!("EN k{key}\r\n"));
+        }
         let frame = request(CLIENT, Frame::single(7), format!("get {key}\r\n").as_bytes());
         kernel.update(&rig);
         // A second may end just before the program runs.
@@ -166,10 +172,10 @@ fn root_the_kernel_answers_as_a_worker_does() {
             ran = kernel.run(&frame);
         }
         let (verdict, after) = ran;
-        assert_eq!(verdict, XDP_TX, "{len}");
+        assert_eq!(verdict, XDP_TX, "{len:?}");
         rig.sent_raw(CLIENTS);
         rig.arrive(CLIENTS, &frame);
-        assert_eq!(rig.sent_raw(CLIENTS), [after], "{len}");
+        assert_eq!(rig.sent_raw(CLIENTS), [after], "{len:?}");
         // A write voids the value before it leaves.
         rig.ask(8, &format!("set {key} 0 0 1\r\nx\r\n"));
         kernel.update(&rig);

@@ -58,6 +58,10 @@ struct Wire {
     // Earlier releases use tag 14.
     #[prost(message, repeated, tag = "15")]
     batch: Vec<Wire>,
+    /// Set in `LeaseOfMissing` and `Fetched` if the server has no item. Releases up to 0.6.0 ignore this field. They then read the
+    /// message as one about a value that cannot be cached.
+    #[prost(bool, tag = "16")]
+    is_absent: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -144,13 +148,16 @@ impl Wire {
                 Content::Fetch { ticket } => Self { ticket, ..timed(Kind::LeaseToFetch, number, lease) },
                 Content::Missing => timed(Kind::LeaseOfMissing, number, lease),
                 Content::Value { version, value } => {
-                    let wire = timed(Kind::LeaseOfValue, number, lease).with_version(version);
-                    Self { item: Some(Item::new(value)), ..wire }
+                    let kind = if value == Value::Absent { Kind::LeaseOfMissing } else { Kind::LeaseOfValue };
+                    timed(kind, number, lease).with_version(version).with_value(value)
                 }
             },
             Message::Fetched { ticket, name, value } => {
-                let (item, life) = value.map(|(value, life)| (Item::new(value), life)).unzip();
-                Self { item, life_us: life.map_or(0, micros), ..of(Kind::Fetched, ticket).with_name(&name) }
+                let wire = of(Kind::Fetched, ticket).with_name(&name);
+                match value {
+                    Some((value, life)) => Self { life_us: micros(life), ..wire.with_value(value) },
+                    None => wire,
+                }
             }
         }
     }
@@ -163,15 +170,27 @@ impl Wire {
         Self { round, ticket: Some(ticket), life_us: micros(life), ..self }
     }
 
+    fn with_value(self, value: Value) -> Self {
+        match value {
+            Value::Stored { flags, cas, bytes } => {
+                Self { item: Some(Item { flags, cas, bytes: Bytes::from_owner(bytes) }), ..self }
+            }
+            Value::Absent => Self { is_absent: true, ..self },
+        }
+    }
+
     fn read(self) -> Option<Message> {
-        let Self { kind, number, hash, buckets, flag, epoch, key, ticket, round, item, .. } = self;
+        let Self { kind, number, hash, buckets, flag, epoch, key, ticket, round, item, is_absent, .. } = self;
         let (lease, life) = (Duration::from_micros(self.lease_us), Duration::from_micros(self.life_us));
         if lease.max(life) > MAX_TIME {
             return None;
         }
         let name = || Some(Name { key: Box::new(key[..].try_into().ok()?), source: hash });
         let version = ticket.map(|ticket| Version { round, ticket, life });
-        let value = item.map(|Item { flags, cas, bytes }| Value { flags, cas, bytes: bytes[..].into() });
+        let value = match item {
+            Some(Item { flags, cas, bytes }) => Some(Value::Stored { flags, cas, bytes: bytes[..].into() }),
+            None => is_absent.then_some(Value::Absent),
+        };
         let with = |content| Message::Lease { number, lease, content };
         Some(match Kind::try_from(kind).ok()? {
             Kind::Unknown => return None,
@@ -185,18 +204,13 @@ impl Wire {
             Kind::Revoked => Message::Revoked { number },
             Kind::Request => Message::Request { number, name: name()? },
             Kind::LeaseToFetch => with(Content::Fetch { ticket }),
+            Kind::LeaseOfMissing if is_absent => with(Content::Value { version: version?, value: value? }),
             Kind::LeaseOfMissing => with(Content::Missing),
             Kind::LeaseOfValue => with(Content::Value { version: version?, value: value? }),
             Kind::Fetched => {
                 Message::Fetched { ticket: number, name: name()?, value: value.map(|value| (value, life)) }
             }
         })
-    }
-}
-
-impl Item {
-    fn new(Value { flags, cas, bytes }: Value) -> Self {
-        Self { flags, cas, bytes: Bytes::from_owner(bytes) }
     }
 }
 
@@ -213,7 +227,7 @@ mod tests {
     fn messages(value_bytes: usize) -> Vec<Message> {
         let (number, lease, buckets) = (u64::MAX, Duration::from_millis(900), || vec![0, 7, 1 << 18]);
         let name = Name { key: Box::new(b"key"[..].try_into().unwrap()), source: 5 };
-        let value = Value { flags: 1, cas: 2, bytes: vec![b'v'; value_bytes].into() };
+        let value = Value::Stored { flags: 1, cas: 2, bytes: vec![b'v'; value_bytes].into() };
         let version = Version { round: 3, ticket: 0, life: lease / 2 };
         let with = |content| Message::Lease { number, lease, content };
         vec![
@@ -231,6 +245,8 @@ mod tests {
             with(Content::Missing),
             with(Content::Value { version, value: value.clone() }),
             Message::Fetched { ticket: 6, name: name.clone(), value: Some((value, lease)) },
+            with(Content::Value { version, value: Value::Absent }),
+            Message::Fetched { ticket: 6, name: name.clone(), value: Some((Value::Absent, lease)) },
             Message::Fetched { ticket: 6, name, value: None },
         ]
     }
@@ -255,6 +271,18 @@ mod tests {
         let ask = Message::Ask { number: 1, lease: MAX_TIME, buckets: vec![1] };
         assert!(Wire::new(ask).flag);
         assert!(Wire::new(Message::Return { number: 1 }).flag);
+    }
+
+    #[test]
+    fn released_peers_read_a_cached_miss_as_a_value_that_cannot_be_cached() {
+        let as_released = |message| Wire { is_absent: false, ..Wire::new(message) }.read();
+        let lease = |content| Message::Lease { number: 1, lease: MAX_TIME, content };
+        let version = Version { round: 3, ticket: 4, life: MAX_TIME };
+        let absent = Content::Value { version, value: Value::Absent };
+        assert_eq!(as_released(lease(absent)), Some(lease(Content::Missing)));
+        let name = Name { key: Box::new(b"key"[..].try_into().unwrap()), source: 5 };
+        let fetched = |value| Message::Fetched { ticket: 6, name: name.clone(), value };
+        assert_eq!(as_released(fetched(Some((Value::Absent, MAX_TIME)))), Some(fetched(None)));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::long_get::END;
 use crate::binary;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, Tag};
-use crate::quiet::{KEY_NOT_FOUND, Quiet};
+use crate::quiet::Quiet;
 
 /// The reads that get a miss instead of an error when they fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,10 +108,7 @@ fn binary_miss(tag: Tag, request: Option<&Request<'_>>) -> Vec<u8> {
     let returns_key =
         memcached_bridge::protocol::binary::command(tag.opcode).is_some_and(|command| command.returns_key);
     let mut reply = Vec::new();
-    match request.filter(|_| returns_key).and_then(Request::key) {
-        Some(key) => binary::push_reply(&mut reply, tag, KEY_NOT_FOUND, &key, b""),
-        None => binary::push_reply(&mut reply, tag, KEY_NOT_FOUND, b"", b"Not found"),
-    }
+    binary::push_miss(&mut reply, tag, request.filter(|_| returns_key).and_then(Request::key).as_deref());
     reply
 }
 

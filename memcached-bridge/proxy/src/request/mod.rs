@@ -358,7 +358,7 @@ impl Proxy {
                 Lead::Several(destination) => return self.router(sink).ask_several(asked, &key, destination),
             };
         let pool = home.index();
-        let missed = match self.caches.look(&mut self.servers, &asked, home, &key) {
+        let missed = match self.caches.look(&mut self.servers, &asked, home, &key, true) {
             Looked::Hit(reply) => {
                 self.clients.reply_cached(asked.client, reply, sink);
                 self.caches.fill_wanted(&mut self.servers);

@@ -126,14 +126,16 @@ impl Proxy {
             && !is_barred
             && let Some(hash) = hash
         {
-            if self.retrieve_hit(asked, place, Lookup { home, verb: request.verb, key, hash }, to, sink) {
+            let is_miss_final = several.is_none_or(|id| self.routes.destination(id).is_miss_final());
+            let lookup = Lookup { home, verb: request.verb, key, hash, is_miss_final };
+            if self.retrieve_hit(asked, place, lookup, to, sink) {
                 return;
             }
             self.caches.observe(&self.servers, home, key, hash);
         }
         self.servers.pools[home.index()].count_forwarded(request.verb, key);
         if let Some(destination) =
-            several.filter(|id| writes || !self.routes.destination(*id).reads_in_lines())
+            several.filter(|id| writes || !self.routes.destination(*id).is_miss_final())
         {
             to.attempts.push((self.router(sink).attempt_key(asked, destination, key), to.parts));
             to.ordered.order.push(to.parts);

@@ -5,7 +5,7 @@
 //! saw. If it was done there, the others get it without its condition. So copies agree again however they differed.
 
 use memcached_bridge::protocol::delimit::Shape;
-use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Verb};
+use memcached_bridge::protocol::{Head, Protocol, Request, Verb};
 
 use super::attempt::{AttemptId, DestinationId, Leg};
 use super::balance::Blocks;
@@ -307,14 +307,7 @@ pub(super) fn delete_in(
     owner: Owner,
 ) -> bool {
     let Some(copy) = reach(servers, &[pool], lane, Protocol::Text, key).pop() else { return false };
-    let request = Request::new(Verb::MetaDelete, Dialect::Meta(MetaFlags::default()));
-    // If the write cannot be counted, the key stays out of the cache for a lease instead.
-    let writes = servers.begin_write_anyway(usize::from(pool), &request, key).unwrap_or_else(|_| {
-        servers.void(pool, key);
-        None
-    });
-    let shared = &servers.pools[usize::from(pool)].shared;
-    shared.coherence().recall(shared.hash(key), servers.now);
+    let writes = servers.begin_own_write(pool, Verb::MetaDelete, key);
     let like = InFlight::new(owner, Verb::MetaDelete, Shape::Meta, servers.now);
     // A repeated delete could overtake the client's next write, unless that waits for the reply.
     let repeatable = owner != Owner::Nobody;

@@ -187,8 +187,8 @@ impl Destination {
         if self.require_all_copies { copies } else { 1 }
     }
 
-    /// Whether a get of several keys may ask a server for several of them in one line: a miss is the end of it.
-    pub(crate) fn reads_in_lines(&self) -> bool {
+    /// Whether a miss ends a read. Only then may a cached miss answer it, and may a multi-get ask a server for several keys in one line.
+    pub(crate) fn is_miss_final(&self) -> bool {
         self.warm_from.is_none() && !self.failover_on_miss
     }
 

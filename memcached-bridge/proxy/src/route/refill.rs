@@ -240,6 +240,7 @@ impl Router<'_> {
             self.routes.counters(refill.destination).refills_skipped += 1;
             return self.ask_once_more(refill.attempt);
         };
+        self.routes.void_repeated(self.servers, refill.destination, &refill.key);
         let new = InFlight::new(Owner::Attempt(refill.attempt), Verb::MetaSet, Shape::Meta, self.servers.now);
         self.servers.send(backend, InFlight { writes, ..new }, |out| {
             form::push_add(out, &refill.key, flags, exptime, value)

@@ -25,9 +25,10 @@ impl Router<'_> {
             return self.write_copies(asked, key, destination);
         }
         let home = self.routes.home_up(self.servers, &self.clients[asked.client], destination, key);
+        let is_miss_final = self.routes.destination(destination).is_miss_final();
         let looked = match self.routes.is_barred(self.servers, destination, key, home.pool) {
             true => Looked::NotCacheable,
-            false => self.caches.look(self.servers, &asked, home, key),
+            false => self.caches.look(self.servers, &asked, home, key, is_miss_final),
         };
         let missed = match looked {
             Looked::Hit(reply) => {

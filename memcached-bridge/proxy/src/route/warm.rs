@@ -195,13 +195,14 @@ impl Router<'_> {
         let destination = self.routes.destination(attempt.destination);
         let (pool, verb) = match (stage, destination.warm_from) {
             (Stage::Fetch | Stage::Verify { .. }, Some(older)) => (older, Verb::MetaGet),
-            // No cache has a missing key, so an addition is not counted as a write.
             _ => (destination.pool, Verb::MetaSet),
         };
         let home = self.servers.home_in(pool, attempt.lane);
         let backend = self.servers.lane_of(home, key, Protocol::Text)?;
         let in_flight = InFlight::new(Owner::Attempt(id), verb, Shape::Meta, self.servers.now);
-        self.servers.send(backend, InFlight { repeatable: verb.fetches(), ..in_flight }, write);
+        // An addition invalidates a cached miss. It does not wait for other nodes, because their routes use no cached miss of this pool.
+        let writes = if verb.fetches() { None } else { self.servers.begin_own_write(pool, verb, key) };
+        self.servers.send(backend, InFlight { writes, repeatable: verb.fetches(), ..in_flight }, write);
         self.routes.await_stage(id, stage);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Writes in flight. A pool with a cache counts each write before it leaves, and until its reply begins.
 
 use memcached_bridge::coherence::{Ended, WriteId};
-use memcached_bridge::protocol::{Class, Request};
+use memcached_bridge::protocol::{Class, Dialect, MetaFlags, Request, Verb};
 
 use super::Servers;
 use super::backend::BackendId;
@@ -54,6 +54,20 @@ impl Servers {
         self.begin_numbered_write(pool, self.writes, hash)?;
         self.writes += 1;
         Ok(Some(Writes { first: self.writes - 1, count: 1, hash: Some(hash) }))
+    }
+
+    /// Counts a meta command of the node's own that writes `key` and must be sent. Other nodes are told to drop the key, but the write
+    /// does not wait for them.
+    pub(crate) fn begin_own_write(&mut self, pool: u16, verb: Verb, key: &[u8]) -> Option<Writes> {
+        let request = Request::new(verb, Dialect::Meta(MetaFlags::default()));
+        // If the write cannot be counted, the key stays out of the cache for a lease instead.
+        let writes = self.begin_write_anyway(usize::from(pool), &request, key).unwrap_or_else(|_| {
+            self.void(pool, key);
+            None
+        });
+        let shared = &self.pools[usize::from(pool)].shared;
+        shared.coherence().recall(shared.hash(key), self.now);
+        writes
     }
 
     /// Counts the write with this number of the thread's.

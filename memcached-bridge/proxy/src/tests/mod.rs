@@ -1,5 +1,6 @@
 //! The proxy over memory: embedded servers behind it, no sockets, no clock.
 
+mod absent;
 mod cached;
 mod copies;
 mod decider;

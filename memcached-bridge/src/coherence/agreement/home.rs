@@ -220,7 +220,7 @@ impl Home {
         let is_awaited = |fetch: &&mut Fetch| fetch.ticket == ticket && fetch.result.is_none();
         let Some(fetch) = holding.fetches.get_mut(name).filter(is_awaited) else { return };
         let (value, life) = value.unzip();
-        self.usage.value_bytes += value.as_ref().map_or(0, |value| value.bytes.len());
+        self.usage.value_bytes += value.as_ref().map_or(0, Value::byte_count);
         let expires =
             life.map_or(holding.promises.until, |life| holding.promises.until.min(fetch.ordered + life));
         fetch.result = Some(Fetched { arrived: cx.now, expires, value });
@@ -435,7 +435,7 @@ impl Home {
 
 impl Fetch {
     fn value_bytes(&self) -> usize {
-        self.result.as_ref().and_then(|result| result.value.as_ref()).map_or(0, |value| value.bytes.len())
+        self.result.as_ref().and_then(|result| result.value.as_ref()).map_or(0, Value::byte_count)
     }
 }
 

@@ -119,7 +119,7 @@ pub enum Content {
         /// Identifies the fetch at the home.
         ticket: Option<u64>,
     },
-    /// The server has no value that can be cached.
+    /// The fetch has brought nothing that can be cached. The key may exist all the same: only [`Value::Absent`] says that it does not.
     Missing,
     /// The value.
     Value {
@@ -141,15 +141,30 @@ pub struct Version {
     pub life: Duration,
 }
 
-/// An item of a server.
+/// The state of a key on its server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Value {
-    /// The flags that a client has stored with it.
-    pub flags: u32,
-    /// Its CAS unique.
-    pub cas: u64,
-    /// Its bytes.
-    pub bytes: Arc<[u8]>,
+pub enum Value {
+    /// An item.
+    Stored {
+        /// The flags that a client has stored with it.
+        flags: u32,
+        /// Its CAS unique.
+        cas: u64,
+        /// Its bytes.
+        bytes: Arc<[u8]>,
+    },
+    /// The server has answered that it has no item. Readers cache that miss like a value.
+    Absent,
+}
+
+impl Value {
+    /// Returns the length of the item's bytes, which is 0 without an item.
+    pub(super) fn byte_count(&self) -> usize {
+        match self {
+            Self::Stored { bytes, .. } => bytes.len(),
+            Self::Absent => 0,
+        }
+    }
 }
 
 impl Message {

@@ -115,11 +115,14 @@ impl Reader {
         let Some(order) = self.orders.get(&id) else { return };
         let value = match filled {
             Filled::Overtaken => return,
-            Filled::Missed | Filled::Unfit => None,
-            Filled::Installed => {
+            Filled::Stale | Filled::Unfit => None,
+            Filled::Installed | Filled::Absent => {
                 // An earlier fetch may have read the server before the home's round.
                 let Some(value) = cx.tracking.cache.read(&order.wanted, |item| {
-                    let value = Value { flags: item.flags, cas: item.cas, bytes: item.value.into() };
+                    let value = match item.is_absent {
+                        true => Value::Absent,
+                        false => Value::Stored { flags: item.flags, cas: item.cas, bytes: item.value.into() },
+                    };
                     (item.installed >= order.arrived).then_some((value, item.expires.since(item.installed)))
                 }) else {
                     return;
@@ -243,9 +246,14 @@ fn install(request: &Request, version: Version, value: &Value, writer: &Writer, 
     if expires <= now || !coherence.is_current(&coherence.snapshot(now), wanted.hash, promise.stamp) {
         return false;
     }
-    let (key, Value { flags, cas, bytes }) = (&wanted.key[..], value);
+    let key = &wanted.key[..];
     let (installed, stamp) = (promise.given, promise.stamp);
-    let item = Item { key, flags: *flags, cas: *cas, value: bytes, installed, expires, stamp };
+    let item = match value {
+        Value::Stored { flags, cas, bytes } => {
+            Item { key, flags: *flags, cas: *cas, value: bytes, is_absent: false, installed, expires, stamp }
+        }
+        Value::Absent => Item::absent(key, installed, expires, stamp),
+    };
     let is_stored = cx.tracking.cache.insert(wanted, item, now);
     // If the value is too large for this node or ends soon, threads must not ask for it with each get.
     cx.tracking.cache.defer_fill(wanted, if is_stored { now + cx.lease() / 32 } else { expires });

@@ -24,6 +24,8 @@ const CALM: Plan = Plan {
     write_pause: None,
     has_prices: false,
     is_rough: false,
+    has_deletes: false,
+    has_old_node: false,
     broken: Broken::Nothing,
 };
 
@@ -82,6 +84,8 @@ fn run_with_faults(seed: u64, broken: Broken) -> Result<Tally, Violation> {
         read_pause,
         write_pause,
         is_rough,
+        has_deletes: seed % 5 >= 2,
+        has_old_node: seed % 5 == 4,
         broken,
         ..CALM
     };
@@ -119,12 +123,33 @@ fn no_client_of_any_node_sees_an_older_value() {
         let tally = run_with_faults(seed, Broken::Nothing);
         let tally = tally.unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"));
         all.hits += tally.hits;
+        all.absent_hits += tally.absent_hits;
         all.misses += tally.misses;
         all.writes += tally.writes;
         all.waits += tally.waits;
     }
     println!("{all:?}");
     assert!(5 * all.hits > all.misses && all.writes > 30 * seeds && all.waits > 30 * seeds, "{all:?}");
+    assert!(10 * all.absent_hits > all.hits, "{all:?}");
+}
+
+#[test]
+fn one_node_fetches_a_miss_for_all_and_a_write_through_any_node_ends_it() {
+    let run = |has_deletes| {
+        let mut world = World::new(Plan { nodes: 4, has_deletes, ..CALM }, 1);
+        world.run(5 * LEASE).unwrap();
+        world.tally = Tally::default();
+        world.run(10 * LEASE).unwrap();
+        world
+    };
+    let (with_values, mut world) = (run(false).tally, run(true));
+    assert_eq!(world.tally.absent_hits, with_values.hits, "{:?}", world.tally);
+    assert!(with_values.hits > 10 * with_values.misses && world.tally.fills == with_values.fills);
+    for write in 0..12 {
+        world.try_write(write % 4, 0);
+        world.run(LEASE / 2).unwrap();
+    }
+    assert_eq!(world.tally.writes, 12);
 }
 
 #[test]

@@ -171,9 +171,11 @@ impl Ordered {
         self.parts[part].awaited += 1;
     }
 
-    /// Keeps a value of the node's own until the turn of the next key.
+    /// Keeps a value of the node's own until the turn of the next key. A cached miss is empty, and only takes its turn.
     pub(crate) fn keep(&mut self, item: &[u8]) {
-        self.kept.hold(item, false);
+        if !item.is_empty() {
+            self.kept.hold(item, false);
+        }
         self.order.push(KEPT);
     }
 

@@ -10,7 +10,8 @@ use naming::NodeId;
 
 use super::Broken;
 use crate::coherence::agreement::{
-    Agreement, Message, Mode, Obstacle, Outbox, Peer, Settings, Uncounted, View, is_registered,
+    Agreement, Content, Message, Mode, Obstacle, Outbox, Peer, Settings, Uncounted, Value, View,
+    is_registered,
 };
 use crate::coherence::{CoherenceLimits, Reservation, Tracking};
 use crate::hot::{Fill, HotTable, Source, Wanted, refresh_window};
@@ -41,6 +42,10 @@ pub(super) struct Plan {
     pub(super) has_prices: bool,
     /// Whether messages are lost and late, and clocks drift.
     pub(super) is_rough: bool,
+    /// Whether each key is absent at first, and every third write deletes it.
+    pub(super) has_deletes: bool,
+    /// Whether the first node reads and writes messages as release 0.6.0 does, which knows no cached misses.
+    pub(super) has_old_node: bool,
     pub(super) broken: Broken,
 }
 
@@ -84,13 +89,16 @@ pub(super) struct Violation {
     at: Nanos,
     node: usize,
     key: usize,
-    version: u64,
+    /// `None` for a miss.
+    version: Option<u64>,
     floor: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {
     pub(super) hits: u64,
+    /// The hits that were cached misses.
+    pub(super) absent_hits: u64,
     pub(super) misses: u64,
     pub(super) fills: u64,
     pub(super) writes: u64,
@@ -200,6 +208,19 @@ pub(super) struct World {
 
 fn id_of(host: usize) -> NodeId {
     NodeId::new(host as u64 + 1).unwrap()
+}
+
+/// Returns a message as it arrives if its sender or receiver is of release 0.6.0.
+fn without_cached_miss(message: Message) -> Message {
+    match message {
+        Message::Lease { number, lease, content: Content::Value { value: Value::Absent, .. } } => {
+            Message::Lease { number, lease, content: Content::Missing }
+        }
+        Message::Fetched { ticket, name, value: Some((Value::Absent, _)) } => {
+            Message::Fetched { ticket, name, value: None }
+        }
+        message => message,
+    }
 }
 
 impl World {
@@ -545,7 +566,8 @@ impl World {
             self.tally.values_between_zones += u64::from(is_far && message.has_value());
             let is_cut = [from, to].iter().any(|host| self.now < self.hosts[*host].cut_until)
                 || self.hosts[from].cut_links.get(&to).is_some_and(|until| self.now < *until);
-            let event = Event::Receive(from, message);
+            let is_old = self.plan.has_old_node && (from == 0 || to == 0);
+            let event = Event::Receive(from, if is_old { without_cached_miss(message) } else { message });
             match self.random.below(100) {
                 _ if is_cut => {}
                 // In order, as on one connection.
@@ -581,28 +603,41 @@ impl World {
             let hit = table.peek(wanted.hash, &wanted.key)?;
             let view = tracking.coherence.snapshot(time);
             let may_answer = tracking.coherence.may_answer(&view, wanted.hash, &hit, time);
-            may_answer.then(|| (hit.cas(), hit.is_due(lease, time), hit.value()[0]))
+            may_answer.then(|| (hit.stored().map(|item| (item.cas, item.value[0])), hit.is_due(lease, time)))
         };
         let found =
             find(table).or_else(|| tracking.adopt(&wanted, time, table, time).then(|| find(table))?);
         tracking.coherence.add_hits(wanted.hash, u64::from(found.is_some()) + subsidy);
-        if found.is_none_or(|(_, is_due, _)| is_due)
+        if found.is_none_or(|(_, is_due)| is_due)
             && !tracking.adopt(&wanted, time + refresh_window(lease), table, time)
             && let Some(fill) = tracking.begin_fill(wanted, lease, time)
         {
             self.send_fill(host, fill);
         }
-        let Some((version, _, first_byte)) = found else {
+        let Some((item, _)) = found else {
             self.tally.misses += 1;
             self.send(host, key, Kind::Get { floor });
             return Ok(());
         };
-        assert_eq!(usize::from(first_byte), key, "the value of another key");
+        assert!(
+            item.is_none_or(|(_, first_byte)| usize::from(first_byte) == key),
+            "the value of another key"
+        );
         self.tally.hits += 1;
+        self.tally.absent_hits += u64::from(item.is_none());
         if mode == Mode::Node {
             return Ok(());
         }
-        self.returned(host, key, version, floor)
+        // A miss names no version. It is right if the key has been absent since the floor, and then counts as the first such version.
+        let first_absent = || (floor..=self.versions[key]).find(|version| self.is_absent(*version));
+        match item.map(|(version, _)| version).or_else(first_absent) {
+            Some(version) => self.returned(host, key, version, floor),
+            None => Err(Violation { at: self.now, node: host, key, version: None, floor }),
+        }
+    }
+
+    fn is_absent(&self, version: u64) -> bool {
+        self.plan.has_deletes && version.is_multiple_of(3)
     }
 
     fn send_fill(&mut self, host: usize, fill: Fill) {
@@ -646,6 +681,7 @@ impl World {
         let time = self.time(host);
         let lease = self.hosts[host].config.lease;
         let value_bytes = self.plan.value_bytes;
+        let is_absent = self.is_absent(version);
         let Node { tracking, table, .. } = self.node(host);
         match kind {
             Kind::Get { floor } => return self.returned(host, key, version, floor),
@@ -655,7 +691,8 @@ impl World {
                 let value = vec![key as u8; if key == 0 { value_bytes } else { 1 }];
                 let line = format!("VA {} f0 c{version} t-1\r\n", value.len());
                 let reply = [line.as_bytes(), &value, b"\r\n"].concat();
-                fill.install(parse_meta_get_reply(&reply), tracking, table, lease, time);
+                let reply = if is_absent { b"EN\r\n" } else { &reply[..] };
+                fill.install(parse_meta_get_reply(reply), tracking, table, lease, time);
             }
             Kind::Set { number } => {
                 let coherence = &tracking.coherence;
@@ -673,7 +710,11 @@ impl World {
 
     fn returned(&mut self, node: usize, key: usize, version: u64, floor: u64) -> Result<(), Violation> {
         self.seen[key] = self.seen[key].max(version);
-        if version < floor { Err(Violation { at: self.now, node, key, version, floor }) } else { Ok(()) }
+        if version < floor {
+            Err(Violation { at: self.now, node, key, version: Some(version), floor })
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the hosts that a node reports.
