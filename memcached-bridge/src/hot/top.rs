@@ -229,13 +229,22 @@ impl TopKeys {
             self.set_weight(2 * u64::from(self.weight));
         }
         self.draw_gap();
-        let fingerprint = (hash >> 48) as u16;
-        let before =
-            std::mem::replace(&mut self.fingerprints[(hash >> 32) as usize % FINGERPRINTS], fingerprint);
-        if before == fingerprint || self.find(hash).is_some() {
+        if self.find(hash).is_some() || self.is_repeated(hash) {
             let hits = if by == AnsweredBy::Cache { reads } else { 0 };
             self.add(hash, key, Tally { samples: 1, reads, hits, shared: 0 });
         }
+    }
+
+    /// Returns whether a key was sampled lately, and notes its fingerprint.
+    fn is_repeated(&mut self, hash: u64) -> bool {
+        let fingerprint = (hash >> 48) as u16;
+        let cell = &mut self.fingerprints[(hash >> 32) as usize % FINGERPRINTS];
+        let is_repeated = *cell == fingerprint;
+        // If each key overwrote the cell, two keys that share it and are read in turn would hide each other forever.
+        if *cell == 0 || !self.random.word().is_multiple_of(8) {
+            *cell = fingerprint;
+        }
+        is_repeated
     }
 
     fn set_weight(&mut self, weight: u64) {
