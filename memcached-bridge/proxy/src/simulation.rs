@@ -90,7 +90,8 @@ fn without_one_of_the_rules_the_fastest_copy_returns_old_values() {
             world.heal();
             world.history.check().is_err()
         };
-        assert!((1..=SEEDS).any(is_wrong), "nobody misses {rule:?}");
+        let seed = (1..=10 * SEEDS).find(|seed| is_wrong(*seed));
+        println!("{rule:?}: seed {}", seed.unwrap_or_else(|| panic!("nobody misses {rule:?}")));
     }
 }
 

@@ -180,6 +180,10 @@ impl World {
         limits.lanes = 1 + (seed % 2) as u8;
         if let Some(cache) = &mut limits.cache {
             (cache.lease, cache.hot_threshold) = (Duration::from_millis(200), 2);
+            // Only reads that miss the cache can go to the fastest copy, so some seeds cache nothing.
+            if matches!(shape, Shape::Copies { reads: Reads::Fastest, .. }) && seed % 4 >= 2 {
+                cache.hot_threshold = u16::MAX;
+            }
         }
         let places = shape.servers(seed);
         let pool = |(seed, servers): (u64, &Vec<usize>)| {
