@@ -360,7 +360,7 @@ impl Proxy {
                 Lead::Several(destination) => return self.router(sink).ask_several(asked, &key, destination),
             };
         let pool = home.index();
-        let missed = match self.caches.look(&mut self.servers, &asked, home, &key) {
+        let missed = match self.caches.look(&mut self.servers, &asked, home, &key, true) {
             Looked::Hit(reply) => {
                 self.clients.reply_cached(asked.client, reply, sink);
                 self.caches.fill_wanted(&mut self.servers);
@@ -376,6 +376,7 @@ impl Proxy {
         if !self.servers.has_room(backend, asked.client) {
             return self.clients.wait_for_room(asked.client);
         }
+        self.servers.pools[pool].count_forwarded(asked.request.verb, &key);
         let writes = match self.servers.begin_write(pool, &asked.request, &key) {
             Ok(writes) => writes,
             Err(failure) => return self.clients.refuse(&asked, failure, sink),

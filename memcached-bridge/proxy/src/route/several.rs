@@ -25,9 +25,10 @@ impl Router<'_> {
             return self.write_copies(asked, key, destination);
         }
         let home = self.routes.home_up(self.servers, &self.clients[asked.client], destination, key);
+        let is_miss_final = self.routes.destination(destination).is_miss_final();
         let looked = match self.routes.is_barred(self.servers, destination, key, home.pool) {
             true => Looked::NotCacheable,
-            false => self.caches.look(self.servers, &asked, home, key),
+            false => self.caches.look(self.servers, &asked, home, key, is_miss_final),
         };
         let missed = match looked {
             Looked::Hit(reply) => {
@@ -47,6 +48,7 @@ impl Router<'_> {
         {
             return self.clients.wait_for_room(asked.client);
         }
+        self.servers.pools[home.index()].count_forwarded(asked.request.verb, key);
         self.shadow(&asked, key, destination);
         let blocks = if elsewhere.is_some() { Blocks::All } else { self.routes.blocks(destination, &asked) };
         // The attempt holds a value until the older pool has replied, so it counts against the same limit as a fetched one.
