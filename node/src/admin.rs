@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `/` | a page that shows the status live, with `/page.css`, `/page.js` and `/icon.svg` |
 //! | `/healthz` | `ok` |
-//! | `/healthz/PART` | the same, and 503 while the part waits for something, or after it has ended |
+//! | `/healthz/PART` | the same, and 503 while the part starts or waits for something, or after it has ended |
 //! | `/metrics` | Prometheus text |
 //! | `/api/status` | the state of the node and its parts as JSON |
 //! | `/api/fleet` | the [view of all nodes](crate::status::fleet) as JSON |
@@ -222,10 +222,18 @@ async fn health() -> Response {
 }
 
 async fn health_of_part(State(admin): State<Admin>, Path(name): Path<String>) -> Response {
-    match admin.reloader.registry.describe().iter().find(|part| part.name == name) {
+    let registry = &admin.reloader.registry;
+    match registry.describe().iter().find(|part| part.name == name) {
         None => (StatusCode::NOT_FOUND, "this node has no such part; `smartswitch status` lists them\n")
             .into_response(),
-        Some(part) if part.runs && part.troubles.is_empty() => health().await,
+        Some(part) if part.runs && part.troubles.is_empty() => {
+            match registry.part(&name).and_then(|part| part.starting()) {
+                Some(reason) => {
+                    (StatusCode::SERVICE_UNAVAILABLE, format!("starting: {reason}\n")).into_response()
+                }
+                None => health().await,
+            }
+        }
         Some(part) => unavailable(part),
     }
 }

@@ -29,7 +29,7 @@ pub mod path;
 pub mod proxy;
 pub mod status;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -87,6 +87,8 @@ pub struct Memcached {
     shared: Shared,
     path: Option<Arc<PathPools>>,
     neighbours: Arc<Neighbours>,
+    /// The pools that the health check may still wait for. A pool leaves this set for good once it takes writes.
+    starting_pools: Mutex<BTreeSet<String>>,
     discovery: Discovery,
     kernel: Arc<KernelPath>,
     clock: Clock,
@@ -138,6 +140,7 @@ impl Memcached {
         let proxies = proxies.map_or_else(OnceLock::new, OnceLock::from);
         Ok(Self {
             started: config.clone(),
+            starting_pools: Mutex::new(pool_names(&config)),
             config: Mutex::new(config),
             digests,
             opened: Mutex::new(opened),
@@ -160,6 +163,18 @@ impl Memcached {
         pools.iter_mut().for_each(|pool| self.discovery.describe(pool));
         pools
     }
+
+    /// Returns what a pool waits for before it takes its first write.
+    fn awaited_by(&self, pool: &PoolStatus) -> Option<&'static str> {
+        if self.neighbours.is_starting(&pool.name) {
+            return Some("the directory and the pool's other nodes");
+        }
+        pool.awaits_first_list().then_some("its list of servers")
+    }
+}
+
+fn pool_names(config: &Config) -> BTreeSet<String> {
+    config.pools.iter().map(|pool| pool.name.clone()).collect()
 }
 
 #[derive(Deserialize)]
@@ -192,7 +207,25 @@ impl Part for Memcached {
         let embedded = self.embedded.iter().map(|embedded| embedded.serves());
         let pools = self.proxies.get().into_iter().flat_map(|proxies| proxies.listens());
         let pools = pools.map(|(owner, address)| format!("{owner} {address}"));
-        embedded.chain(pools).chain(kernel::serves(&self.kernel)).collect()
+        let on_path = self.path.iter().flat_map(|path| path.serves());
+        embedded.chain(pools).chain(on_path).chain(kernel::serves(&self.kernel)).collect()
+    }
+
+    fn starting(&self) -> Option<String> {
+        if !self.shared.barrier.is_open() {
+            return Some("the node waits for the shared configuration".to_owned());
+        }
+        let mut starting = self.starting_pools.lock();
+        if starting.is_empty() {
+            return None;
+        }
+        let pools = self.pools();
+        let waiting = pools.iter().filter(|pool| starting.contains(&pool.name));
+        let waiting = Vec::from_iter(waiting.filter_map(|pool| Some((&pool.name, self.awaited_by(pool)?))));
+        starting.retain(|name| waiting.iter().any(|(pool, _)| *pool == name));
+        waiting
+            .first()
+            .map(|(pool, awaited)| format!("pool {pool} takes no writes yet, and waits for {awaited}"))
     }
 
     fn troubles(&self) -> Vec<String> {
@@ -275,6 +308,8 @@ impl Part for Memcached {
         }
         let mut config = self.config.lock();
         let merged = config.reloaded(new);
+        // A pool may be added on all nodes at once, so it must not fail a health check that has passed.
+        let is_starting = self.starting().is_some() || self.serves().is_empty();
         if let Some(proxies) = self.proxies.get() {
             proxies.reload(&merged)?;
         } else if let Some(proxies) = Proxies::start(&merged, &self.shared)? {
@@ -283,6 +318,9 @@ impl Part for Memcached {
         if let Some(proxies) = self.proxies.get() {
             self.neighbours.add(proxies.tracking(), &merged);
             self.discovery.follow(&merged);
+        }
+        if is_starting {
+            *self.starting_pools.lock() = pool_names(&merged);
         }
         self.digests.send_replace(merged.placement_digests());
         *config = merged;

@@ -208,6 +208,12 @@ pub(crate) fn hottest(keys: impl IntoIterator<Item = HotKey>) -> Vec<HotKey> {
 }
 
 impl PoolStatus {
+    /// Returns whether the first request for the pool's list of servers has neither succeeded nor failed yet.
+    pub(crate) fn awaits_first_list(&self) -> bool {
+        let Some(ListStatus { source, problem: None }) = &self.list else { return false };
+        self.servers.iter().any(|server| server.address == *source)
+    }
+
     /// Returns a line about the servers that are down, if there are any.
     pub(crate) fn note(&self) -> Option<String> {
         // A list that has not come yet stands among the servers, with its source as the address.

@@ -236,6 +236,11 @@ impl Agreement {
         (now >= from).then_some(reason)
     }
 
+    /// Returns whether the node has taken no writes since it began to take part. Once this is `false`, it stays so.
+    pub fn is_starting(&self, now: Nanos) -> bool {
+        now < self.registration.first_open
+    }
+
     /// Returns whether this node stores the marker: it is [uncounted](Self::uncounted), and has written lately.
     pub fn stores_marker(&self, now: Nanos) -> bool {
         leases_of(&self.tracking).marker.is_stored(now)

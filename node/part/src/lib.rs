@@ -112,6 +112,12 @@ pub trait Part: Send + Sync {
         Vec::new()
     }
 
+    /// Returns why the part is not ready for clients yet, after the node's start. Only the health check for load balancers fails
+    /// meanwhile, because a start is no failure. Must not block.
+    fn starting(&self) -> Option<String> {
+        None
+    }
+
     /// Returns the part's own routes of the admin server. They begin with `/api/` and the part's name.
     fn routes(self: Arc<Self>) -> Router {
         Router::new()

@@ -35,6 +35,7 @@ mod readme;
 mod reload;
 mod reloaded_keys;
 mod sharing;
+mod starting;
 mod systemd;
 mod terminal;
 mod threads;

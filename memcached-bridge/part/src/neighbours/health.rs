@@ -50,6 +50,13 @@ impl Neighbours {
         self.is_refused.load(Ordering::Relaxed).then(|| DIRECTORY_IS_FULL.to_owned())
     }
 
+    /// Returns whether a pool [takes no writes yet](Agreement::is_starting).
+    pub(crate) fn is_starting(&self, pool: &str) -> bool {
+        let pools = self.pools();
+        let agreement = pools.get(pool).and_then(|pool| pool.agreement.as_ref());
+        agreement.is_some_and(|agreement| agreement.is_starting(self.clock.now()))
+    }
+
     /// Returns one line for each such node and pool, with the remedy.
     pub(crate) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();

@@ -119,6 +119,12 @@ impl PathPools {
         })
     }
 
+    /// Names the pools with servers, and their virtual addresses.
+    pub(crate) fn serves(&self) -> impl Iterator<Item = String> {
+        let pools = self.pools.iter().map(|state| state.pool());
+        pools.map(|pool| format!("udp {}:{} (pool {})", pool.vip, pool.service_port, pool.name))
+    }
+
     /// Returns what pools over TCP share with the pool of the same name on the packet path.
     pub(crate) fn tracking(&self) -> HashMap<String, Tracking> {
         self.pools.iter().map(|pool| (pool.pool().name.clone(), pool.tracking().clone())).collect()

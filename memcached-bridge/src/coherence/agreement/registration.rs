@@ -62,6 +62,8 @@ pub(super) struct Registration {
     awake_since: Nanos,
     /// The last time at which writes were allowed.
     last_open: Nanos,
+    /// The first time at which writes were allowed, or will be if nothing changes.
+    pub(super) first_open: Nanos,
 }
 
 impl Registration {
@@ -77,6 +79,7 @@ impl Registration {
             updated: now,
             awake_since: now,
             last_open: now,
+            first_open: NEVER,
         }
     }
 
@@ -160,6 +163,9 @@ impl Registration {
             leases.writes_from.set(self.first_write(leases));
             leases.writes_until.set(if self.is_strict { Nanos(0) } else { NEVER });
             leases.refuses_from.set(if self.is_strict { self.started + DIRECTORY_TIMEOUT } else { NEVER });
+            if now < self.first_open {
+                self.first_open = if self.is_strict { NEVER } else { self.first_write(leases) };
+            }
             return false;
         };
         let has_waited = |since: Nanos| now.since(since) >= DIRECTORY_TIMEOUT;
@@ -170,6 +176,9 @@ impl Registration {
         }
         self.joining_until = self.joining_until.filter(|end| !is_welcome && (self.is_strict || now < *end));
         let is_open = !self.is_joining() && self.is_current(now);
+        if now < self.first_open {
+            self.first_open = if is_open { now } else { NEVER };
+        }
         if is_open {
             self.last_open = now;
             leases.acknowledges_until.set(self.current_until + MARGIN);
