@@ -33,10 +33,11 @@
 //! | accepted a client | [`client_opened`](Proxy::client_opened) |
 //! | may read from a client | [`client_wants`](Proxy::client_wants) bytes at most, then [`client_received`](Proxy::client_received); at the end of the stream [`postpone_end`](Proxy::postpone_end), and if that declines [`client_ended`](Proxy::client_ended) |
 //! | lost a client | [`client_closed`](Proxy::client_closed) |
+//! | begins a step of a connection to a server | [`backend_connecting`](Proxy::backend_connecting) |
 //! | connected to a server, or did not | [`backend_connected`](Proxy::backend_connected), [`backend_closed`](Proxy::backend_closed) |
 //! | may read from a server | if [`backend_wants`](Proxy::backend_wants): [`backend_received`](Proxy::backend_received), [`backend_closed`](Proxy::backend_closed) |
 //! | has handled all that was ready | [`next_action`](Proxy::next_action) until there is none |
-//! | some times in a lease and a deadline | [`tick`](Proxy::tick) |
+//! | has waited for one [`TICK`] | [`tick`](Proxy::tick) |
 //! | heard that other nodes have given keys up | [`leases_returned`](Proxy::leases_returned) |
 //! | wants to know what became of a sample of requests | [`trace`](Proxy::trace) before, [`next_trace`](Proxy::next_trace) when it has no more actions |
 //!
@@ -84,6 +85,9 @@
 //! answered probe brings it back, or the flush after it if the pool has `flush_on_return`. While a server takes connections but answers no
 //! probe, requests for it fail at once. A multi-get has the values of the other servers, and
 //! [`MissOnError`](limits::MissOnError) says whether the failed keys are reported as missing.
+//!
+//! The thread's own delay does not count against a server. The wait for a reply begins when the request has left, and leaves out a stall of
+//! the thread: see `servers::stall`.
 //!
 //! Requests of a [`route`] whose key several pools may have are asked of the next one before their client is told.
 //!
@@ -148,6 +152,8 @@ pub use servers::backend::{BackendId, ServerId};
 pub use servers::ending::LoginRefusal;
 pub use servers::health::Health;
 
+/// Time between two calls of [`Proxy::tick`]. A longer time counts as a stall of the thread.
+pub const TICK: Duration = Duration::from_millis(20);
 /// Requests of a client that may wait for their replies.
 pub const MAX_PIPELINE: usize = 1024;
 /// Keys whose values a client may wait for. With more its next requests are not read.
@@ -224,6 +230,8 @@ pub struct Proxy {
     announced: Announcements,
     /// The request that is being read, if it is for several keys.
     lines: Lines,
+    /// When the next tick is due. The first is due at once.
+    next_tick: Nanos,
 }
 
 impl Proxy {
@@ -240,6 +248,7 @@ impl Proxy {
             routes: Routes::default(),
             announced: Announcements::new(&servers),
             lines: Lines::default(),
+            next_tick: Nanos(0),
             servers,
         }
     }
@@ -449,6 +458,13 @@ impl Proxy {
         }
         self.clients.close_finished();
         self.count_departed();
+    }
+
+    /// The shell begins a step of a connection, such as the TLS handshake. The server has the whole connect timeout for each step.
+    pub fn backend_connecting(&mut self, id: BackendId, now: Nanos) {
+        if let Some(backend) = self.servers.backends.get_mut(id) {
+            backend.phase = Phase::Connecting(now);
+        }
     }
 
     /// The connection is made.

@@ -1,9 +1,15 @@
 //! Pools over TCP whose servers are killed, paused and started again. `cluster-tests/tests/pools` does so under load.
 
 use std::fs::File;
-use std::io::{BufReader, ErrorKind, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
 use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::Pid;
 
 use crate::support::fleet::Fleet;
 use crate::support::{DEADLINE, Node, assert_has, line, wait, write_config};
@@ -207,4 +213,66 @@ fn a_dead_server_is_shown_and_logged_with_the_reason_before_any_client_asks() {
         let lines: Vec<&str> = log.lines().filter(|line| line.contains(&address)).collect();
         assert!(lines.len() == 1 && lines[0].contains("WARN") && lines[0].contains(reason), "{log}");
     }
+}
+
+/// Starts a node whose only server is down after a single failure. The server answers probes, and hands each other connection to the test
+/// after its first line.
+fn start_with_scripted_server(name: &str) -> (Node, Receiver<BufReader<TcpStream>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = format!(
+        "[admin]\nlisten = '127.0.0.1:0'\n[proxy]\nthreads = 1\n[[pool]]\nname = 'web'\nlisten = '127.0.0.1:0'\n\
+         probe_failures = 1\nserver = [{{ name = '{}' }}]\n",
+        listener.local_addr().unwrap()
+    );
+    let (sender, connections) = mpsc::channel();
+    thread::spawn(move || {
+        for stream in listener.incoming() {
+            let (mut stream, sender) = (BufReader::new(stream.unwrap()), sender.clone());
+            thread::spawn(move || {
+                let mut request = String::new();
+                while stream.read_line(&mut request).is_ok() && request == "version\r\n" {
+                    _ = stream.get_mut().write_all(b"VERSION 1.6.18\r\n");
+                    request.clear();
+                }
+                _ = sender.send(stream);
+            });
+        }
+    });
+    (Node::start_file(&write_config(name, &config)), connections)
+}
+
+#[test]
+fn a_node_that_stood_still_does_not_blame_its_server() {
+    let (node, connections) = start_with_scripted_server("stood-still");
+    let mut client = BufReader::new(node.connect());
+    client.get_mut().write_all(b"get k\r\n").unwrap();
+    let mut server = connections.recv_timeout(DEADLINE).unwrap();
+    node.signal(Signal::SIGSTOP);
+    waitpid(Pid::from_raw(node.pid().cast_signed()), Some(WaitPidFlag::WUNTRACED)).unwrap();
+    server.get_mut().write_all(b"END\r\n").unwrap();
+    // The length of the pause is what is tested: it is longer than `reply_timeout_ms`.
+    thread::sleep(Duration::from_millis(1500));
+    node.signal(Signal::SIGCONT);
+    assert_eq!(line(&mut client), "END\r\n");
+    assert_eq!(node.metric("smartswitch_proxy_server_alive"), 1.0);
+}
+
+#[test]
+fn a_server_may_take_longer_for_a_large_value_than_for_a_reply() {
+    const PIECE: usize = 30_000;
+    const PIECES: usize = 30;
+    let (node, connections) = start_with_scripted_server("slow-link");
+    let mut client = BufReader::new(node.connect());
+    let len = PIECES * PIECE - 2;
+    client.get_mut().write_all(format!("set k 0 0 {len}\r\n{}\r\n", "v".repeat(len)).as_bytes()).unwrap();
+    let mut server = connections.recv_timeout(DEADLINE).unwrap();
+    for number in 0..PIECES {
+        // The pace is what is tested. The last pieces are read at once, because the node cannot see into the server's socket.
+        if number < PIECES / 2 {
+            thread::sleep(Duration::from_millis(100));
+        }
+        server.read_exact(&mut [0; PIECE]).unwrap();
+    }
+    server.get_mut().write_all(b"STORED\r\n").unwrap();
+    assert_eq!(line(&mut client), "STORED\r\n");
 }

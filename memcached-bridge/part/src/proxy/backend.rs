@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
@@ -14,6 +15,7 @@ use memcached_proxy::{BackendId, LoginRefusal, ServerId};
 use nix::sys::socket::{setsockopt, sockopt};
 use node_part::listen::{connect_unix, unix_path};
 use node_part::tls::Stream;
+use socket2::SockRef;
 use tokio::io::ReadBuf;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::spawn_local;
@@ -29,6 +31,9 @@ use crate::exchange;
 const READS: usize = 4;
 /// Seconds after which the system asks a silent server whether the connection still exists, and between two such questions.
 const SILENCE_S: u32 = 10;
+/// Maximum number of bytes that wait unsent in a socket. The wait for a reply begins when the socket has taken the whole request, and by
+/// default a socket takes megabytes, which a slow link needs seconds for.
+const UNSENT_BYTES: u32 = 32 << 10;
 
 /// Begins to connect to `server`.
 pub(super) fn connect(shell: &Rc<Shell>, id: BackendId, server: ServerId) {
@@ -39,7 +44,7 @@ pub(super) fn connect(shell: &Rc<Shell>, id: BackendId, server: ServerId) {
 }
 
 async fn serve(shell: Rc<Shell>, id: BackendId, pool: u16, server: Server) {
-    match reach(&shell, pool, &server).await {
+    match reach(&shell, id, pool, &server).await {
         Ok(mut stream) => {
             if let Err(refusal) = log_in(&shell, id, pool, &mut stream).await {
                 let mut proxy = shell.proxy.borrow_mut();
@@ -62,17 +67,23 @@ async fn serve(shell: Rc<Shell>, id: BackendId, pool: u16, server: Server) {
 }
 
 /// A connection to a server, with TLS if the pool has it. Or why there is none.
-async fn reach(shell: &Shell, pool: u16, server: &Server) -> Result<Stream, String> {
+async fn reach(shell: &Shell, id: BackendId, pool: u16, server: &Server) -> Result<Stream, String> {
     if server.is_awaited() {
         return Err("the list of servers has not come yet".to_owned());
     }
     let pool = shell.pool(pool);
     let address = server.address.as_deref().unwrap_or_default();
+    begin_step(shell, id);
     let tcp = match unix_path(address) {
         Ok(Some(path)) => connect_unix(path).await.map_err(|error| plain(&error))?,
-        _ => connect_tcp(pool, address).await?,
+        _ => {
+            let addresses = resolve(pool, address).await?;
+            begin_step(shell, id);
+            connect_tcp(&addresses).await.map_err(|error| plain(&error))?
+        }
     };
     let Some(connector) = &pool.connector else { return Ok(Stream::Plain(tcp)) };
+    begin_step(shell, id);
     // A list has the names of servers beside their addresses.
     let named = if pool.config.source.is_some() { &server.name } else { address };
     connector.connect(tcp, named).await.map_err(|error| {
@@ -92,15 +103,16 @@ async fn log_in(shell: &Shell, id: BackendId, pool: u16, stream: &mut Stream) ->
     };
     let request = login.request(protocol);
     let reply = exchange::ask(stream, &request, |reply| Login::reply(protocol, reply));
-    let why = match timeout(patience(pool) / 2, reply).await {
-        Ok(Ok(reply)) => {
+    begin_step(shell, id);
+    let why = match within(patience(pool) / 2, reply).await {
+        Some(Ok(reply)) => {
             return reply.map_err(|error| LoginRefusal {
                 why: format!("{error}; see `server_password_file`"),
                 is_of_protocol: false,
             });
         }
-        Ok(Err(error)) => plain(&error),
-        Err(_) => "no answer in time".to_owned(),
+        Some(Err(error)) => plain(&error),
+        None => "no answer in time".to_owned(),
     };
     Err(LoginRefusal { why: format!("takes no login by the {name} protocol: {why}"), is_of_protocol: true })
 }
@@ -110,14 +122,32 @@ fn patience(pool: &OpenPool) -> Duration {
     pool.config.tcp.as_ref().map_or(Duration::MAX, |tcp| tcp.connect_timeout.mul_f64(0.9))
 }
 
-async fn connect_tcp(pool: &OpenPool, address: &str) -> Result<TcpStream, String> {
-    let addresses: Vec<SocketAddr> = match timeout(patience(pool), lookup_host(address)).await {
-        Ok(Ok(addresses)) => addresses.collect(),
-        _ => return Err("its name does not resolve".to_owned()),
-    };
-    let tcp = TcpStream::connect(&*addresses).await.map_err(|error| plain(&error))?;
-    tcp.set_nodelay(true).map_err(|error| plain(&error))?;
-    keep_alive(&tcp).map_err(|error| plain(&error.into()))?;
+/// Restarts the connect timeout, because the time that a busy thread needs to get from one step to the next is not the server's.
+fn begin_step(shell: &Shell, id: BackendId) {
+    shell.proxy.borrow_mut().backend_connecting(id, shell.now());
+}
+
+/// Like [`timeout`], but in two halves. If the thread stalls in the first half, the step still has the second.
+async fn within<T>(limit: Duration, step: impl Future<Output = T>) -> Option<T> {
+    let mut step = pin!(step);
+    match timeout(limit / 2, &mut step).await {
+        Ok(done) => Some(done),
+        Err(_) => timeout(limit / 2, step).await.ok(),
+    }
+}
+
+async fn resolve(pool: &OpenPool, address: &str) -> Result<Vec<SocketAddr>, String> {
+    match within(patience(pool), lookup_host(address)).await {
+        Some(Ok(addresses)) => Ok(addresses.collect()),
+        _ => Err("its name does not resolve".to_owned()),
+    }
+}
+
+async fn connect_tcp(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let tcp = TcpStream::connect(addresses).await?;
+    tcp.set_nodelay(true)?;
+    SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_BYTES)?;
+    keep_alive(&tcp)?;
     Ok(tcp)
 }
 

@@ -18,7 +18,7 @@ use memcached_bridge::members::Change;
 use memcached_bridge::offers::Scope;
 use memcached_kernel::Shortcut;
 use memcached_proxy::trace::Share;
-use memcached_proxy::{Action, BackendId, ClientId, Proxy, ServerId};
+use memcached_proxy::{Action, BackendId, ClientId, Proxy, ServerId, TICK};
 use node_part::GRACE;
 use node_part::barrier::Barrier;
 use node_part::listen::{InUse, Listener};
@@ -40,8 +40,6 @@ use crate::config;
 
 /// Bytes read from a server at a time; of what a client sends the proxy says how much it wants.
 const READ_BYTES: usize = 256 * 1024;
-/// Time between two looks at deadlines.
-const TICK: Duration = Duration::from_millis(20);
 /// How late the kernel may wake the thread.
 const TIMER_SLACK_NS: u64 = 1000;
 /// Tasks that are run before the system is asked what is ready: more than mostly are at once, so that these are

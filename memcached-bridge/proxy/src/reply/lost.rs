@@ -2,7 +2,6 @@
 
 use fabric_dataplane::time::Nanos;
 
-use crate::Proxy;
 use crate::clients::client::Transmit;
 use crate::clients::hold::{MIN_CLIENT_TIMEOUT, must_be_timely};
 use crate::counters::Outcome;
@@ -11,6 +10,8 @@ use crate::in_flight::{InFlight, MAX_REPEATS, Owner};
 use crate::servers::backend::{Backend, BackendId, Phase, Role};
 use crate::servers::ending::LoginRefusal;
 use crate::servers::health::Due;
+use crate::servers::stall::Stall;
+use crate::{Proxy, TICK};
 
 impl Proxy {
     /// The connection could not be made. `why` is for people, such as "connection refused".
@@ -192,15 +193,18 @@ impl Proxy {
 
     /// Looks at every connection to a server.
     pub(crate) fn check_backends(&mut self, sink: &mut dyn Transmit) {
+        let now = self.servers.now;
+        let stall = Stall { from: std::mem::replace(&mut self.next_tick, now + TICK), until: now };
         let ids: Vec<BackendId> = self.servers.backends.keys().collect();
         for id in ids {
             self.leave_if_emptied(id, sink);
             self.withdraw_abandoned(id, sink);
             let Some(backend) = self.servers.backends.get_mut(id) else { continue };
             backend.wasted = 0;
+            let due = self.servers.due(id, stall);
             let Some(backend) = self.servers.backends.get(id) else { continue };
             let pool = usize::from(backend.server.pool);
-            match self.servers.due(backend) {
+            match due {
                 Due::Nothing => self.servers.hold_long_writes(id),
                 Due::Unreachable => {
                     let (server, probes) = (backend.server, backend.role == Role::Probe);

@@ -8,6 +8,7 @@ use memcached_bridge::protocol::delimit::Delimiter;
 use memcached_bridge::protocol::{Protocol, Verb};
 
 use super::health::InUse;
+use super::stall::Stall;
 use crate::clients::client::ClientId;
 use crate::in_flight::{InFlight, Owner};
 
@@ -40,7 +41,7 @@ pub(crate) enum Role {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Since when.
+    /// Since when it waits for the current step, such as the TLS handshake.
     Connecting(Nanos),
     Up,
 }
@@ -80,8 +81,10 @@ pub(crate) struct Backend {
     pub(crate) uploader: Option<ClientId>,
     /// The head of the last request with a large value.
     pub(crate) upload_head: Vec<u8>,
-    /// When it last received something, or went on after a pause.
+    /// When it last received something, sent a part of its oldest request, or went on after a pause.
     pub(crate) progress: Nanos,
+    /// The thread's longest stall during the current wait for the server.
+    pub(crate) stall: Stall,
     /// Its end does not count against the server.
     pub(crate) is_spared: bool,
 }
@@ -110,6 +113,7 @@ impl Backend {
             uploader: None,
             upload_head: Vec::new(),
             progress: now,
+            stall: Stall::default(),
             is_spared: false,
         }
     }

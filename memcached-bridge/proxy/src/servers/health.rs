@@ -17,6 +17,7 @@ use memcached_bridge::random::Random;
 
 use super::Servers;
 use super::backend::{Backend, BackendId, Phase, Role, ServerId};
+use super::stall::Stall;
 use crate::Action;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
@@ -221,16 +222,19 @@ impl Servers {
         self.count_failure(probe.server, failure);
     }
 
-    pub(crate) fn due(&self, backend: &Backend) -> Due {
+    /// Returns whether the server of a connection has missed a deadline. `stall` is the delay of this tick.
+    pub(crate) fn due(&mut self, id: BackendId, stall: Stall) -> Due {
+        let Some(backend) = self.backends.get_mut(id) else { return Due::Nothing };
         let deadlines = self.pools[usize::from(backend.server.pool)].shared.pool().deadlines;
-        if let Phase::Connecting(since) = backend.phase {
-            let late = self.now.since(since) >= deadlines.connect;
-            return if late { Due::Unreachable } else { Due::Nothing };
+        let (since, timeout, due) = match (backend.phase, backend.waits_since()) {
+            (Phase::Connecting(since), _) => (since, deadlines.connect, Due::Unreachable),
+            (Phase::Up, Some(since)) => (since, deadlines.reply, Due::TimedOut),
+            (Phase::Up, None) => return Due::Nothing,
+        };
+        if stall.after(since) > backend.stall.after(since) {
+            backend.stall = stall;
         }
-        match backend.waits_since() {
-            Some(since) if self.now.since(since) >= deadlines.reply => Due::TimedOut,
-            _ => Due::Nothing,
-        }
+        if self.now.since(since) >= timeout + backend.stall.after(since) { due } else { Due::Nothing }
     }
 }
 

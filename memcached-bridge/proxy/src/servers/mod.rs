@@ -7,6 +7,7 @@ pub(crate) mod ending;
 pub(crate) mod health;
 mod marker;
 pub(crate) mod server;
+pub(crate) mod stall;
 mod uploads;
 mod writes;
 
@@ -236,6 +237,10 @@ impl Servers {
     /// Notes that `len` bytes have left for a server.
     pub(crate) fn sent(&mut self, id: BackendId, len: usize) {
         let Some(backend) = self.backends.get_mut(id) else { return };
+        // A server cannot answer a request before it has all of it. The bytes of later requests say nothing about the server.
+        if len > 0 && backend.in_flight.front().is_some_and(|front| !backend.outgoing.is_sent(front.end)) {
+            backend.progress = self.now;
+        }
         backend.outgoing.advance(len);
         if backend.role == Role::Upload {
             let sent = backend.outgoing.end() - backend.outgoing.unsent().len() as u64;

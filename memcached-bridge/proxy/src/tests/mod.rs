@@ -25,6 +25,7 @@ pub(super) mod rig;
 mod routes;
 mod sasl;
 mod shadow;
+mod stalls;
 mod text;
 mod traces;
 mod warming;
