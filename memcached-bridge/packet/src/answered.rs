@@ -201,7 +201,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         while let Some(purpose) = self.upstream.expire(now, &mut budget) {
             match purpose {
                 Purpose::Fill(_) | Purpose::CheckMarker(_) => self.counters.fills_lost += 1,
-                Purpose::Probe { server } | Purpose::Flush { server, .. } => self.probe_lost(server),
+                Purpose::Probe { server } | Purpose::Flush { server, .. } => self.probe_lost(server, now),
                 // The gathered request has a deadline of its own.
                 Purpose::Part { .. } | Purpose::Token { .. } | Purpose::StoreMarker | Purpose::Free => {}
             }

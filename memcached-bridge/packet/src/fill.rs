@@ -18,10 +18,10 @@ use memcached_bridge::protocol::udp::FRAME_LEN;
 
 use super::MemcachedSwitch;
 use super::hot_path::Candidate;
-use super::upstream::Purpose;
+use super::upstream::{Purpose, SLOTS};
 
-/// How long a server has for the reply to a fill.
-const FILL_PATIENCE: Duration = Duration::from_millis(100);
+/// Minimum time for which the node waits for the reply to a fill, or to another request of this module.
+const MIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Most fills that a worker sends in one tick for other nodes.
 const MAX_ORDERED_FILLS: usize = 32;
 /// `md `, a key, ` I C` and ` E` with twenty digits each, and the end of the line.
@@ -132,6 +132,15 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
     }
 
+    /// Returns how long a server has for its reply. A value is of use for a lease, and it is needed most when it queues behind the replies
+    /// to the key's own gets. But a silent server must not take the slots that probes and multi-gets need.
+    fn timeout(&self) -> Duration {
+        match &self.cache {
+            Some(cache) if self.upstream.room() > SLOTS / 2 => cache.lease.max(MIN_TIMEOUT),
+            _ => MIN_TIMEOUT,
+        }
+    }
+
     /// Sends a request of the node itself. Returns whether it was sent.
     fn ask_server(
         &mut self,
@@ -140,7 +149,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         purpose: Purpose,
         context: &mut dyn Context<P>,
     ) -> bool {
-        let Some(id) = self.upstream.open(context.now() + FILL_PATIENCE, self.servers.mac(server)) else {
+        let Some(id) = self.upstream.open(context.now() + self.timeout(), self.servers.mac(server)) else {
             return false;
         };
         let is_sent = self.send_upstream(server, id, parts, context);

@@ -107,6 +107,9 @@ pub struct MemcachedSwitch<P> {
     /// `None` if the pool has no cache: then writes need no tracking either.
     cache: Option<Cache>,
     upstream: Upstream,
+    last_tick: Option<Nanos>,
+    /// Until this time, a lost probe may be due to a stall of this worker.
+    excuses_until: Nanos,
     gathers: Gathers<P>,
     fragments: Fragments<P>,
     datagrams: Datagrams<P>,
@@ -171,6 +174,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             generation,
             cache: pool.cache.map(|limits| Cache::new(&state, &limits, shared)),
             upstream: Upstream::new(),
+            last_tick: None,
+            excuses_until: Nanos(0),
             gathers: Gathers::new(),
             fragments: Fragments::new(pieces::FRAGMENT_LIMITS),
             datagrams: Datagrams::new(),
@@ -313,6 +318,7 @@ impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
             self.fill_ordered(context);
             self.renew_marker(context);
         }
+        self.note_tick(now);
         self.expire_upstream(now);
         self.expire_gathers(now);
         self.expire_pieces(now);

@@ -4,6 +4,8 @@
 //! row, and the server is marked dead; one answer, and it is alive again. What follows from a mark is decided in
 //! [`members`](memcached_bridge::members).
 //!
+//! A worker that stalls may read a reply too late, or lose it in a full queue. So the first probe that is lost after a stall does not count.
+//!
 //! With `flush_on_return` a dead server gets no requests of clients. When it has answered a probe, the next one is `flush_all`, and
 //! its reply brings the server back. The server's socket is a queue: what clients wrote before the server died is executed before the flush.
 
@@ -28,6 +30,8 @@ pub(super) struct ProbeState {
     /// The time of the next probe, in nanoseconds.
     next: AtomicU64,
     failures: AtomicU32,
+    /// A lost probe was not counted, and none was answered since.
+    is_excused: AtomicBool,
     /// The server was dead, and has answered a probe: the next one empties it.
     may_be_emptied: AtomicBool,
 }
@@ -40,6 +44,15 @@ impl ProbeState {
 }
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
+    /// Notes a tick. If it is late by half an interval, the worker has stalled.
+    pub(super) fn note_tick(&mut self, now: Nanos) {
+        let interval = self.pool().probing.interval;
+        if self.last_tick.replace(now).is_some_and(|last| now.since(last) > interval / 2) {
+            // By then the probes from before the stall have expired.
+            self.excuses_until = now + interval;
+        }
+    }
+
     pub(super) fn probe(&mut self, context: &mut dyn Context<P>) {
         if self.worker != PROBING_WORKER {
             return;
@@ -93,6 +106,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
     pub(super) fn probe_answered(&self, server: MacAddr, now: Nanos) {
         let Some(index) = self.servers.index_of(server) else { return };
+        self.servers.probes()[index].is_excused.store(false, Relaxed);
         // A server that is emptied has no old values, and its flush must not wait for the marker again and again.
         if !self.servers.members().is_alive(index) && !self.pool().probing.flush_on_return {
             self.state.coherence().restart_marker(now);
@@ -113,9 +127,12 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
     }
 
-    pub(super) fn probe_lost(&mut self, server: MacAddr) {
+    pub(super) fn probe_lost(&mut self, server: MacAddr, now: Nanos) {
         self.counters.probes_lost += 1;
         let Some(index) = self.servers.index_of(server) else { return };
+        if now < self.excuses_until && !self.servers.probes()[index].is_excused.swap(true, Relaxed) {
+            return;
+        }
         self.set_failures(index, self.servers.probes()[index].failures().saturating_add(1));
     }
 

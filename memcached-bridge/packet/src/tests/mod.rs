@@ -6,6 +6,7 @@ mod gathering;
 mod hairpins;
 mod hits;
 mod in_kernel;
+mod late;
 mod marker;
 mod pieces;
 mod redirects;
