@@ -1,12 +1,13 @@
 //! `bench-memcached`: what memcached clients over TCP pay for a middle box on one core: twemproxy, or SmartSwitch with
 //! and without its cache, in front of two memcached servers; and no middle box at all. Besides: the node's own store beside
 //! memcached's, when there is more data than memory; a pool that four racks share; reads of keys with copies of different
-//! strength; hot keys that the kernel answers; and the hit ratio with a million keys.
+//! strength; hot keys that the kernel answers; the hit ratio with a million keys; and the cost of a cold get beside an older binary.
 //!
 //! Load comes over the loopback interface. Middle boxes share one core, everything else the others. Rounds run through
 //! all points, and at each point through all arms, so that what disturbs the machine disturbs all alike.
 
 mod arms;
+mod cold;
 mod copies;
 mod cores;
 mod disk;
@@ -73,6 +74,8 @@ enum Part {
     HotTcp,
     /// A million keys by Zipf's law, with sets, and with one and eight threads.
     Zipf,
+    /// Gets of cold keys, beside the binary in `SMARTSWITCH_OLD_BIN`.
+    Cold,
 }
 
 /// How much is measured.
@@ -115,7 +118,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         results.disk = Some(disk::measure(&plan, &cores)?);
     }
     if wanted(Part::Racks) {
-        results.racks = Some(cores.on_all(|| racks::measure(&plan))??);
+        results.racks = Some(cores.on_all(|| racks::measure(&plan, &arguments.selection))??);
     }
     if wanted(Part::Copies) {
         results.copies = Some(cores.on_all(|| copies::measure(&plan))??);
@@ -125,6 +128,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if wanted(Part::Zipf) {
         results.zipf = Some(zipf::measure(&plan, &cores)?);
+    }
+    match std::env::var_os("SMARTSWITCH_OLD_BIN") {
+        Some(old) if wanted(Part::Cold) => results.cold = Some(cold::measure(&plan, &cores, old.as_ref())?),
+        None if arguments.part == Some(Part::Cold) => {
+            return Err("the part `cold` needs a second binary in SMARTSWITCH_OLD_BIN".into());
+        }
+        _ => {}
     }
     arguments.output.publish(&results)?;
     Ok(())

@@ -28,6 +28,8 @@ pub(crate) enum Sets {
 pub(crate) struct Clients {
     connections: Vec<Connection>,
     zipf: Zipf,
+    /// Whether one key takes a third of all requests. The others follow `zipf`.
+    pub(crate) has_hot_key: bool,
     random: Random,
     sets: Sets,
 }
@@ -57,7 +59,7 @@ impl Clients {
         let connections =
             addresses.iter().cycle().take(CONNECTIONS).map(connect).collect::<std::io::Result<_>>()?;
         let (zipf, random) = (Zipf::new(KEYS.count, exponent), Random::new(seed));
-        Ok(Self { connections, zipf, random, sets })
+        Ok(Self { connections, zipf, has_hot_key: false, random, sets })
     }
 
     /// Returns the number of requests, and how many of them were gets. A wrong reply is an error.
@@ -71,7 +73,12 @@ impl Clients {
             let mut batch = Vec::new();
             for _ in 0..BATCH {
                 let missed = connection.missed.pop();
-                let index = missed.unwrap_or_else(|| self.zipf.draw(&mut self.random));
+                let index = match missed {
+                    Some(index) => index,
+                    // Zipf's law adds next to nothing to the share of the last key.
+                    None if self.has_hot_key && self.random.one_in(3) => KEYS.count - 1,
+                    None => self.zipf.draw(&mut self.random),
+                };
                 let key = KEYS.key(index);
                 let value = String::from_utf8(KEYS.value(index))?;
                 let is_set = match self.sets {

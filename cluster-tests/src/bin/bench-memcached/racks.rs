@@ -7,6 +7,7 @@ use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use cluster_tests::bench::comparison::{Comparison, Sheet};
+use cluster_tests::bench::selection::Selection;
 use cluster_tests::bench::{cpu_time, twemproxy};
 use cluster_tests::fleet::{Fleet, PATIENCE, id};
 use cluster_tests::load::prefill;
@@ -17,6 +18,7 @@ use cluster_tests::{proxied, wait};
 
 use crate::Plan;
 use crate::paced::{Clients, KEYS, Sets};
+use Popularity::{HotKey, Zipf};
 
 const MIXED: Sets = Sets::Percent(5);
 /// Maximum number of nodes with a replica of the directory.
@@ -31,41 +33,55 @@ enum Kind {
 const COHERENT: Kind = Kind::Node { coherence: "fabric" };
 const FAST: Kind = Kind::Node { coherence: "node" };
 
-/// The Zipf exponent, the sets, the number of proxies, and their kind.
-type Row = (f64, Sets, u64, Kind);
+/// How the requests are spread over the keys.
+#[derive(Clone, Copy, Debug)]
+enum Popularity {
+    /// By Zipf's law with this exponent.
+    Zipf(f64),
+    /// One key takes a third of all requests. The rest follow Zipf's law with the exponent 1.
+    HotKey,
+}
 
-const ROWS: [(&str, Row); 16] = [
-    ("Zipf 1.0, sets after misses, 4 twemproxies", (1.0, Sets::AfterMisses, 4, Kind::Twemproxy)),
-    ("Zipf 1.0, sets after misses, 4 nodes", (1.0, Sets::AfterMisses, 4, COHERENT)),
-    ("Zipf 1.0, sets after misses, 4 nodes in the fast mode", (1.0, Sets::AfterMisses, 4, FAST)),
-    ("Zipf 1.0, 5 % sets, 1 twemproxy", (1.0, MIXED, 1, Kind::Twemproxy)),
-    ("Zipf 1.0, 5 % sets, 1 node", (1.0, MIXED, 1, COHERENT)),
-    ("Zipf 1.0, 5 % sets, 4 twemproxies", (1.0, MIXED, 4, Kind::Twemproxy)),
-    ("Zipf 1.0, 5 % sets, 4 nodes", (1.0, MIXED, 4, COHERENT)),
-    ("Zipf 1.0, 5 % sets, 4 nodes in the fast mode", (1.0, MIXED, 4, FAST)),
-    ("Zipf 1.2, 5 % sets, 1 twemproxy", (1.2, MIXED, 1, Kind::Twemproxy)),
-    ("Zipf 1.2, 5 % sets, 1 node", (1.2, MIXED, 1, COHERENT)),
-    ("Zipf 1.2, 5 % sets, 4 twemproxies", (1.2, MIXED, 4, Kind::Twemproxy)),
-    ("Zipf 1.2, 5 % sets, 4 nodes", (1.2, MIXED, 4, COHERENT)),
-    ("Zipf 1.2, 5 % sets, 4 nodes in the fast mode", (1.2, MIXED, 4, FAST)),
-    ("Zipf 1.2, sets after misses, 4 twemproxies", (1.2, Sets::AfterMisses, 4, Kind::Twemproxy)),
-    ("Zipf 1.2, sets after misses, 4 nodes", (1.2, Sets::AfterMisses, 4, COHERENT)),
-    ("Zipf 1.2, sets after misses, 4 nodes in the fast mode", (1.2, Sets::AfterMisses, 4, FAST)),
+/// The keys, the sets, the number of proxies, and their kind.
+type Row = (Popularity, Sets, u64, Kind);
+
+const ROWS: [(&str, Row); 19] = [
+    ("Zipf 1.0, sets after misses, 4 twemproxies", (Zipf(1.0), Sets::AfterMisses, 4, Kind::Twemproxy)),
+    ("Zipf 1.0, sets after misses, 4 nodes", (Zipf(1.0), Sets::AfterMisses, 4, COHERENT)),
+    ("Zipf 1.0, sets after misses, 4 nodes in the fast mode", (Zipf(1.0), Sets::AfterMisses, 4, FAST)),
+    ("Zipf 1.0, 5 % sets, 1 twemproxy", (Zipf(1.0), MIXED, 1, Kind::Twemproxy)),
+    ("Zipf 1.0, 5 % sets, 1 node", (Zipf(1.0), MIXED, 1, COHERENT)),
+    ("Zipf 1.0, 5 % sets, 4 twemproxies", (Zipf(1.0), MIXED, 4, Kind::Twemproxy)),
+    ("Zipf 1.0, 5 % sets, 4 nodes", (Zipf(1.0), MIXED, 4, COHERENT)),
+    ("Zipf 1.0, 5 % sets, 4 nodes in the fast mode", (Zipf(1.0), MIXED, 4, FAST)),
+    ("Zipf 1.2, 5 % sets, 1 twemproxy", (Zipf(1.2), MIXED, 1, Kind::Twemproxy)),
+    ("Zipf 1.2, 5 % sets, 1 node", (Zipf(1.2), MIXED, 1, COHERENT)),
+    ("Zipf 1.2, 5 % sets, 4 twemproxies", (Zipf(1.2), MIXED, 4, Kind::Twemproxy)),
+    ("Zipf 1.2, 5 % sets, 4 nodes", (Zipf(1.2), MIXED, 4, COHERENT)),
+    ("Zipf 1.2, 5 % sets, 4 nodes in the fast mode", (Zipf(1.2), MIXED, 4, FAST)),
+    ("Zipf 1.2, sets after misses, 4 twemproxies", (Zipf(1.2), Sets::AfterMisses, 4, Kind::Twemproxy)),
+    ("Zipf 1.2, sets after misses, 4 nodes", (Zipf(1.2), Sets::AfterMisses, 4, COHERENT)),
+    ("Zipf 1.2, sets after misses, 4 nodes in the fast mode", (Zipf(1.2), Sets::AfterMisses, 4, FAST)),
+    ("one key takes a third, 5 % sets, 4 twemproxies", (HotKey, MIXED, 4, Kind::Twemproxy)),
+    ("one key takes a third, 5 % sets, 4 nodes", (HotKey, MIXED, 4, COHERENT)),
+    ("one key takes a third, 5 % sets, 4 nodes in the fast mode", (HotKey, MIXED, 4, FAST)),
 ];
-const SHEET: Sheet<4> = Sheet {
+const SHEET: Sheet<5> = Sheet {
     title: "One pool for one and four racks: a million keys of 100 bytes, 50,000 requests a second in all \
             (median, least..greatest)",
     arm: ("kind", "load and proxies"),
     figures: [
         ("requests_per_s", "requests/s", 0),
         ("hit_percent", "hits, % of gets", 1),
+        ("shared_percent", "shared, % of gets", 1),
         ("server_gets_percent", "gets at the server, % of gets", 1),
         ("cpu_us_per_request", "CPU us/request, all proxies", 2),
     ],
 };
 
-pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
-    SHEET.measure(plan.rounds, &ROWS, |row, round| {
+pub(crate) fn measure(plan: &Plan, selection: &Selection) -> Result<Comparison, Box<dyn Error>> {
+    let rows = Vec::from_iter(ROWS.into_iter().filter(|(name, _)| selection.chooses(name)));
+    SHEET.measure(plan.rounds, &rows, |row, round| {
         // The fleet moves its thread to another network namespace.
         let sample = std::thread::scope(|scope| {
             scope.spawn(|| sample(row, round, plan).map_err(|error| error.to_string())).join()
@@ -74,7 +90,11 @@ pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
     })
 }
 
-fn sample((exponent, sets, count, kind): Row, round: usize, plan: &Plan) -> Result<[f64; 4], Box<dyn Error>> {
+fn sample(
+    (popularity, sets, count, kind): Row,
+    round: usize,
+    plan: &Plan,
+) -> Result<[f64; 5], Box<dyn Error>> {
     let founders: Vec<u64> = (1..=count.min(VOTERS)).collect();
     let mut fleet = Fleet::prepare("bench-racks", &founders);
     let server = Service::memcached("mc", &fleet.path(""))?;
@@ -98,7 +118,12 @@ fn sample((exponent, sets, count, kind): Row, round: usize, plan: &Plan) -> Resu
     for &address in &addresses {
         wait::until_true("the first write", PATIENCE, || takes_writes(address))?;
     }
+    let exponent = match popularity {
+        Zipf(exponent) => exponent,
+        HotKey => 1.0,
+    };
     let mut clients = Clients::open(&addresses, exponent, sets, round as u64)?;
+    clients.has_hot_key = matches!(popularity, HotKey);
     // A node caches only once it knows the other members of the pool.
     let deadline = Instant::now() + PATIENCE;
     while let Some(node) = nodes.iter().find(|node| fleet.metric(**node, "hits") == 0.0) {
@@ -114,17 +139,19 @@ fn sample((exponent, sets, count, kind): Row, round: usize, plan: &Plan) -> Resu
 
     let counters = || -> Result<_, Box<dyn Error>> {
         let cpu: Option<Duration> = processes.iter().copied().map(cpu_time::of).sum();
-        let hits: f64 = nodes.iter().map(|node| fleet.metric(*node, "hits")).sum();
-        Ok([hits, server.stat("cmd_get")?.unwrap_or(0) as f64, cpu.ok_or("a proxy has ended")?.as_secs_f64()])
+        let sum = |name: &str| nodes.iter().map(|node| fleet.metric(*node, name)).sum::<f64>();
+        let server_gets = server.stat("cmd_get")?.unwrap_or(0) as f64;
+        Ok([sum("hits"), sum("gets_shared"), server_gets, cpu.ok_or("a proxy has ended")?.as_secs_f64()])
     };
     let (before, began) = (counters()?, Instant::now());
     let (requests, gets) = clients.run(4 * plan.measure)?;
     let (elapsed, after) = (began.elapsed(), counters()?);
-    let [hits, server_gets, cpu_s] = std::array::from_fn(|index| after[index] - before[index]);
+    let [hits, shared, server_gets, cpu_s] = std::array::from_fn(|index| after[index] - before[index]);
     let (requests, gets) = (f64::from(requests), f64::from(gets));
     Ok([
         requests / elapsed.as_secs_f64(),
         100.0 * hits / gets,
+        100.0 * shared / gets,
         100.0 * server_gets / gets,
         cpu_s * 1e6 / requests,
     ])

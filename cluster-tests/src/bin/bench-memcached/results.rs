@@ -40,6 +40,8 @@ pub(crate) struct Results {
     pub(crate) copies: Option<Comparison>,
     /// A million keys by Zipf's law, with sets.
     pub(crate) zipf: Option<Comparison>,
+    /// Gets of cold keys, beside an older binary.
+    pub(crate) cold: Option<Comparison>,
     /// Hot keys that the kernel answers.
     pub(crate) hot_tcp: Option<hot_tcp::Results>,
     /// What could not be measured, and why.
@@ -114,6 +116,7 @@ impl Samples {
             racks: None,
             copies: None,
             zipf: None,
+            cold: None,
             hot_tcp: None,
             failures,
         }
@@ -159,6 +162,7 @@ impl Report for Results {
             Section::new("memcached-racks", self.racks.as_ref().map(Comparison::table)),
             Section::new("memcached-copies", self.copies.as_ref().map(Comparison::table)),
             Section::new("memcached-zipf", self.zipf.as_ref().map(Comparison::table)),
+            Section::new("memcached-cold", self.cold.as_ref().map(Comparison::table)),
             Section::new("memcached-hot-tcp", self.hot_tcp.as_ref().map(|hot_tcp| hot_tcp.rows.table())),
         ]
     }
