@@ -76,6 +76,27 @@ impl Recorder {
         }
     }
 
+    /// Like [`returned`](Recorder::returned), for a read that was sent several times in one write. Each distinct outcome counts as a read
+    /// of its own. Equal ones would add no evidence, and each concurrent read doubles the search. Errors are left out.
+    pub fn returned_each(&self, call: CallId, outcomes: &[Outcome]) {
+        let mut distinct: Vec<&Outcome> = Vec::new();
+        for outcome in outcomes {
+            if !matches!(outcome, Outcome::Error(_)) && !distinct.contains(&outcome) {
+                distinct.push(outcome);
+            }
+        }
+        let Some((first, others)) = distinct.split_first() else { return };
+        for outcome in others {
+            let mut records = self.records.lock();
+            let record = records[call.0].clone();
+            records.push(record);
+            let copy = CallId(records.len() - 1);
+            drop(records);
+            self.returned(copy, (*outcome).clone());
+        }
+        self.returned(call, (*first).clone());
+    }
+
     /// What was recorded.
     pub fn finish(self) -> History {
         History { records: self.records.into_inner() }
@@ -189,6 +210,19 @@ mod tests {
         assert_eq!((history.len(), history.pending()), (3, 1));
         let report = check(&history).expect_err("the set was acknowledged");
         assert!(report.contains("key k is not linearizable"), "{report}");
+    }
+
+    #[test]
+    fn one_stale_miss_among_pipelined_reads_is_found() {
+        let recorder = Recorder::default();
+        let add = recorder.call(0, "k", Command::Add(Item::new(0, "1")));
+        recorder.returned(add, Outcome::Done);
+        let value = Outcome::Value { item: Item::new(0, "1"), cas: None };
+        let reads = recorder.call(1, "k", Command::Get);
+        recorder.returned_each(reads, &[value.clone(), Outcome::Absent, value]);
+        let history = recorder.finish();
+        assert_eq!((history.len(), history.pending()), (3, 0));
+        check(&history).expect_err("the add was acknowledged");
     }
 
     #[test]

@@ -18,4 +18,4 @@ mod workload;
 pub use history::{CallId, History, Recorder, check};
 pub use register::{Action, Register, State, Step, Stored};
 pub use test_kit::linearizability::{Interval, Model, Verdict, search};
-pub use workload::{Route, Workload, WorkloadReport};
+pub use workload::{BURST, Route, Workload, WorkloadReport};

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 /// How long a client rests whose server takes no connection.
 const RECONNECT: Duration = Duration::from_millis(20);
+/// Gets of one key that a client sends in one write. Unless the key is cached, a node lets the later ones share a request.
+pub const BURST: usize = 8;
 
 /// What the clients do. Commands follow from the seed; how they interleave is up to the machine.
 #[derive(Clone, Debug)]
@@ -35,6 +37,8 @@ pub struct Workload {
     pub expiring_one_in: usize,
     /// Every how many-th command of a client over TCP in text flushes all; 0 is never.
     pub flush_one_in: usize,
+    /// Every how many-th get of a client over TCP is sent [`BURST`] times at once; 0 is never.
+    pub burst_one_in: usize,
     /// Encodings to draw from: over UDP for each command, over TCP for each connection.
     pub encodings: Vec<Encoding>,
     /// How the clients send their requests: the first in the first way, and so on, and from the beginning.
@@ -208,8 +212,15 @@ impl<'a> Client<'a> {
                 let (key, command) = self.draw(sequence);
                 let name = key_name(self.workload.seed, key);
                 let call = self.recorder.call(self.number, &name, command.clone());
-                let outcome = stream.execute(encoding, name.as_bytes(), &command);
-                outcome.map(|outcome| self.learn(call, key, outcome))
+                let bursts = self.workload.burst_one_in;
+                if matches!(command, Command::Get | Command::Gets) && bursts > 0 && self.random.one_in(bursts)
+                {
+                    let outcomes = stream.pipeline(encoding, name.as_bytes(), &command, BURST);
+                    outcomes.map(|outcomes| self.learn_each(call, outcomes))
+                } else {
+                    let outcome = stream.execute(encoding, name.as_bytes(), &command);
+                    outcome.map(|outcome| self.learn(call, key, outcome))
+                }
             };
             if let Err(error) = lost {
                 self.tally.errors.push(error.to_string());
@@ -250,6 +261,15 @@ impl<'a> Client<'a> {
             self.uniques.insert(key, unique);
         }
         self.recorder.returned(call, outcome);
+    }
+
+    fn learn_each(&mut self, call: CallId, outcomes: Vec<Outcome>) {
+        self.recorder.returned_each(call, &outcomes);
+        for outcome in outcomes {
+            if let Outcome::Error(error) = outcome {
+                self.tally.errors.push(error);
+            }
+        }
     }
 
     fn draw(&mut self, sequence: usize) -> (usize, Command) {

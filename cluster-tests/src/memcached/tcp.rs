@@ -67,4 +67,33 @@ impl TcpClient {
         let reply = self.ask(&request, |reply| decode(encoding, command, reply).is_some())?;
         decode(encoding, command, &reply).ok_or_else(|| ErrorKind::InvalidData.into())
     }
+
+    /// Sends a command `count` times in one write, and returns the outcomes in their order.
+    ///
+    /// # Errors
+    /// As [`ask`](TcpClient::ask).
+    pub fn pipeline(
+        &mut self,
+        encoding: Encoding,
+        key: &[u8],
+        command: &Command,
+        count: usize,
+    ) -> io::Result<Vec<Outcome>> {
+        let requests = encode(encoding, key, command).repeat(count);
+        let replies = self.ask(&requests, |replies| decode_all(encoding, command, replies).len() >= count)?;
+        Ok(decode_all(encoding, command, &replies))
+    }
+}
+
+/// Decodes the whole replies at the start of `replies`. Each is the shortest prefix that [`decode`] takes.
+fn decode_all(encoding: Encoding, command: &Command, replies: &[u8]) -> Vec<Outcome> {
+    let (mut outcomes, mut start) = (Vec::new(), 0);
+    for end in 1..=replies.len() {
+        let may_end = encoding == Encoding::Binary || replies[end - 1] == b'\n';
+        if may_end && let Some(outcome) = decode(encoding, command, &replies[start..end]) {
+            outcomes.push(outcome);
+            start = end;
+        }
+    }
+    outcomes
 }

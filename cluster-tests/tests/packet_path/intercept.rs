@@ -332,6 +332,7 @@ fn memcached(switching: Switching) {
         rest: Duration::from_millis(4),
         expiring_one_in: 0,
         flush_one_in: 0,
+        burst_one_in: 0,
         encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],
         routes: vec![Route::Tcp(servers[0])],
     };

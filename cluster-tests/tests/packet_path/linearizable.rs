@@ -37,6 +37,7 @@ fn workload(rack: &Rack, seed: u64) -> Workload {
         rest: Duration::ZERO,
         expiring_one_in: 0,
         flush_one_in: 0,
+        burst_one_in: 0,
         encodings: vec![Encoding::Text, Encoding::Text, Encoding::Meta, Encoding::Binary],
         routes: vec![Route::Udp(rack.vip())],
     }
@@ -134,7 +135,7 @@ fn with_clients_of_the_node_over_tcp() {
     let rack = rack.build().unwrap();
     for seed in seeds(2) {
         let routes = vec![Route::Udp(rack.vip()), Route::Tcp(listen)];
-        run(&rack, &Workload { routes, ..workload(&rack, seed) }, || pauses(&rack, seed));
+        run(&rack, &Workload { routes, burst_one_in: 4, ..workload(&rack, seed) }, || pauses(&rack, seed));
     }
 }
 

@@ -55,6 +55,7 @@ fn concurrent_clients_of_a_plain_server_are_linearizable() {
         rest: Duration::ZERO,
         expiring_one_in: 0,
         flush_one_in: 0,
+        burst_one_in: 0,
         encodings: ENCODINGS.to_vec(),
         routes: [
             &[Route::Udp(own_address(rack.server(0))); 3][..],

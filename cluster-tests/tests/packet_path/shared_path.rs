@@ -85,6 +85,7 @@ fn clients_of_both_nodes_agree_over_udp_and_tcp() {
             rest: Duration::from_millis(4),
             expiring_one_in: 0,
             flush_one_in: 0,
+            burst_one_in: 0,
             encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],
             routes: vec![
                 Route::Udp(rack.vip()),

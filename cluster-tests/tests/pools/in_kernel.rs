@@ -433,6 +433,7 @@ fn assert_linearizable(setup: &Setup, seed: u64) {
             rest: Duration::from_millis(1),
             expiring_one_in: 8,
             flush_one_in: 2000,
+            burst_one_in: 0,
             encodings: vec![Encoding::Text, Encoding::Meta],
             routes: vec![Route::Tcp(SocketAddrV4::new(setup.hosts.nodes.address, port))],
         };

@@ -1,12 +1,17 @@
 //! Many clients over TCP, few keys, all of them hot, values that expire, flushes, servers that are paused, killed and
 //! restarted: one register per key must explain every outcome. `SEEDS=100` runs more seeds than the few of every day,
 //! `SEEDS=7..8` one of them again.
+//!
+//! Some gets are pipelined, so that they share requests. [`absent`] makes sure of cached misses.
+
+pub(crate) mod absent;
 
 use std::net::SocketAddrV4;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{seeds, until_enough_hits};
+use crate::support::{seeds, until_enough};
+use cluster_tests::admin::AdminClient;
 use cluster_tests::linearizability::{CallId, Recorder, Route, Workload, check};
 use cluster_tests::memcached::{Encoding, Outcome, TcpClient};
 use cluster_tests::proxied::Proxied;
@@ -17,6 +22,8 @@ use test_kit::size::sized;
 const LEASE_MS: u64 = 100;
 /// Shorter than some pauses, so that writes are given up and carried out afterwards.
 const REPLY_TIMEOUT_MS: u64 = 150;
+/// The counters of the gets that a node answers without a request of their own.
+pub(crate) const COUNTERS: [&str; 2] = ["hits", "gets_shared"];
 
 fn hot_pool(name: &str) -> Proxied {
     // No server is ejected, because it would come back with old values.
@@ -37,6 +44,7 @@ pub(crate) fn workload(address: SocketAddrV4, seed: u64) -> Workload {
         rest: Duration::from_millis(20),
         expiring_one_in: 4,
         flush_one_in: 200,
+        burst_one_in: 4,
         encodings: vec![Encoding::Text, Encoding::Meta, Encoding::Binary],
         routes: vec![Route::Tcp(address)],
     }
@@ -55,15 +63,33 @@ pub(crate) fn run(workload: &Workload, meanwhile: impl FnOnce(&Recorder)) -> Vec
     report.errors
 }
 
-/// Runs `count` seeds, and further ones until the node has served 100 cache hits for each of those `count` seeds.
+/// Returns a counter of a node's first pool. An earlier release may lack it.
+pub(crate) fn counter(node: &AdminClient, name: &str) -> u64 {
+    node.status().unwrap()["pools"][0]["counters"][name].as_u64().unwrap_or(0)
+}
+
+/// Runs `count` seeds, and further ones until the nodes have had 100 hits and 20 shared gets for each of those `count` seeds.
+/// `run_seed` returns the growth of the [`COUNTERS`].
+pub(crate) fn until_hits_and_shared_gets(count: u64, run_seed: impl FnMut(u64) -> [u64; 2]) {
+    let [hits, shared] = COUNTERS;
+    until_enough(seeds(count), [(hits, 100 * count), (shared, 20 * count)], run_seed);
+}
+
 fn run_seeds(mut pool: Proxied, count: u64, mut run_seed: impl FnMut(&mut Proxied, u64)) {
     let admin = pool.admin();
-    let hits = || admin.metrics().unwrap().sum("hits") as u64;
-    until_enough_hits(seeds(count), 100 * count, |seed| {
-        let before = hits();
+    let counts = || COUNTERS.map(|name| counter(&admin, name));
+    until_hits_and_shared_gets(count, |seed| {
+        let before = counts();
         run_seed(&mut pool, seed);
-        hits() - before
+        let after = counts();
+        [after[0] - before[0], after[1] - before[1]]
     });
+}
+
+#[test]
+fn with_cached_misses() {
+    let pool = hot_pool("linearizable-absent");
+    absent::check_cached_misses(&[(pool.address(), pool.admin())]);
 }
 
 #[test]

@@ -8,8 +8,8 @@ use std::net::{SocketAddrV4, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use crate::linearizable::{run, workload};
-use crate::support::{seeds, until_enough_hits};
+use crate::linearizable::absent::check_cached_misses;
+use crate::linearizable::{COUNTERS, counter, run, until_hits_and_shared_gets, workload};
 use cluster_tests::fleet::{Fleet, PATIENCE, address, id};
 use cluster_tests::linearizability::{Route, Workload};
 use cluster_tests::loopback::Service;
@@ -276,21 +276,31 @@ fn a_write_waits_one_lease_for_a_node_that_does_not_answer() {
 
 #[test]
 fn one_register_for_each_key_explains_what_clients_of_all_nodes_see() {
-    let count = sized(1, 3);
-    until_enough_hits(seeds(count), 100 * count, run_with_faults);
+    until_hits_and_shared_gets(sized(1, 3), run_with_faults);
 }
 
-/// Checks one history while nodes are paused, cut off and restarted. Returns the number of hits.
+#[test]
+fn a_cached_miss_ends_with_a_write_through_another_node() {
+    let shared = Shared::start("shared-absent");
+    // A new fleet caches nothing at first.
+    set(1, "a", "v");
+    NODES.iter().for_each(|node| shared.wait_hit(*node, "a"));
+    check_cached_misses(&NODES.map(|node| (at(node), shared.fleet.admin(node))));
+}
+
+/// Checks one history while nodes are paused, cut off and restarted. Returns the growth of the [`COUNTERS`].
 ///
 /// With the binary of an earlier release in `SMARTSWITCH_OLD_BIN`, the nodes are of both releases, and change them when they restart.
-fn run_with_faults(seed: u64) -> u64 {
+fn run_with_faults(seed: u64) -> [u64; 2] {
     let mut shared = Shared::prepare(&format!("shared-{seed}"), LEASE, "");
     NODES.iter().for_each(|node| start(&mut shared.fleet, *node, *node == 1 + seed % 3));
     // A new fleet caches nothing at first.
     set(1, "a", "v");
     NODES.iter().for_each(|node| shared.wait_hit(*node, "a"));
-    let hits = |fleet: &Fleet| NODES.iter().map(|node| count(fleet, *node, "hits")).sum::<u64>();
-    let first_hits = hits(&shared.fleet);
+    let sums = |fleet: &Fleet, nodes: &[u64]| {
+        COUNTERS.map(|name| nodes.iter().map(|node| counter(&fleet.admin(*node), name)).sum::<u64>())
+    };
+    let first = sums(&shared.fleet, &NODES);
     // Few keys and rare writes: nodes cache a key only if it has many reads for each write.
     let workload = Workload {
         clients: 12,
@@ -304,7 +314,7 @@ fn run_with_faults(seed: u64) -> u64 {
     };
     let mut random = Random::new(seed);
     // A node's counters start again with the node.
-    let mut earlier_hits = 0;
+    let mut earlier = Vec::new();
     run(&workload, |_| {
         for _ in 0..5 {
             let node = random.choose(&NODES);
@@ -322,7 +332,7 @@ fn run_with_faults(seed: u64) -> u64 {
                     shared.fleet.heal();
                 }
                 how => {
-                    earlier_hits += count(&shared.fleet, node, "hits");
+                    earlier.push(sums(&shared.fleet, &[node]));
                     shared.fleet.stop(node, if how == 2 { Signal::SIGKILL } else { Signal::SIGTERM });
                     thread::sleep(length);
                     start(&mut shared.fleet, node, random.one_in(2));
@@ -331,7 +341,8 @@ fn run_with_faults(seed: u64) -> u64 {
             thread::sleep(Duration::from_millis(random.below(600) as u64));
         }
     });
-    earlier_hits + hits(&shared.fleet) - first_hits
+    let last = sums(&shared.fleet, &NODES);
+    [0, 1].map(|index| earlier.iter().map(|counts| counts[index]).sum::<u64>() + last[index] - first[index])
 }
 
 #[test]

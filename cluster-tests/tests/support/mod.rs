@@ -29,15 +29,24 @@ pub(crate) fn seeds(default: u64) -> Range<u64> {
 ///
 /// `run` checks the history of one seed, and returns its hits.
 pub(crate) fn until_enough_hits(seeds: Range<u64>, enough: u64, mut run: impl FnMut(u64) -> u64) {
+    until_enough(seeds, [("hits", enough)], |seed| [run(seed)]);
+}
+
+/// Like [`until_enough_hits`], for several counts. `enough` has the name of each, and the sum that it must exceed.
+pub(crate) fn until_enough<const N: usize>(
+    seeds: Range<u64>,
+    enough: [(&str, u64); N],
+    mut run: impl FnMut(u64) -> [u64; N],
+) {
     const MAX_FURTHER_SEEDS: u64 = 30;
-    let mut hits = 0;
+    let mut sums = [0; N];
     for seed in seeds.start..seeds.end + MAX_FURTHER_SEEDS {
-        hits += run(seed);
-        if seed + 1 >= seeds.end && hits > enough {
+        sums.iter_mut().zip(run(seed)).for_each(|(sum, count)| *sum += count);
+        if seed + 1 >= seeds.end && sums.iter().zip(enough).all(|(sum, (_, enough))| *sum > enough) {
             return;
         }
     }
-    panic!("only {hits} hits: the cache was not tested");
+    panic!("too little was tested: the counts are {sums:?}, and must exceed {enough:?}");
 }
 
 /// Pings `address` from `host`; panics if no answer comes.
