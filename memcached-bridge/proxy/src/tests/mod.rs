@@ -27,6 +27,7 @@ mod routes;
 mod sasl;
 mod shadow;
 mod shared;
+mod stalls;
 mod text;
 mod top;
 mod traces;
