@@ -8,7 +8,7 @@ use memcached_bridge::protocol::{Dialect, Head, Protocol, Verb, ascii};
 use super::Reading;
 use crate::Proxy;
 use crate::clients::client::Transmit;
-use crate::in_flight::{InFlight, Owner};
+use crate::in_flight::InFlight;
 use crate::servers::backend::BackendId;
 
 impl Proxy {
@@ -18,9 +18,6 @@ impl Proxy {
         let shared = std::mem::take(&mut backend.shared_reply);
         let reply = own_reply(&shared, &front, backend.outgoing.range(0, front.end).unwrap_or_default());
         let rest = reply.get(backend.reply_len..).unwrap_or_default();
-        if !front.begun && front.owner != Owner::Nobody {
-            self.servers.pools[usize::from(backend.server.pool)].counters.gets_shared += 1;
-        }
         if self.read_piece(id, front, rest, sink) == Reading::Incomplete {
             // The server has answered before it had the whole request.
             return self.garbled(id, sink);

@@ -219,18 +219,26 @@ impl Servers {
     fn send_next_request(&mut self, QueueId { backend, read }: QueueId) -> bool {
         let Some(to) = self.backends.get_mut(backend) else { return false };
         let gets = to.hot_reads.take(read, max_held_replies() / HELD_REPLIES_DIVISOR, &to.outgoing);
-        let is_sent = !gets.is_empty();
+        if gets.is_empty() {
+            return false;
+        }
+        let pool = usize::from(to.server.pool);
+        let mut joined = 0;
         for (index, WaitingGet { ticket, in_flight, request }) in gets.into_iter().enumerate() {
             self.waiters.queues.remove(&ticket);
             let is_joined = index > 0 || self.waiters.joins_sent_requests();
-            self.send_or_join(backend, InFlight { is_joined, sent: self.now, ..in_flight }, &request);
+            let in_flight = InFlight { is_joined, sent: self.now, ..in_flight };
+            joined += u64::from(self.send_or_join(backend, in_flight, &request));
         }
-        is_sent
+        self.pools[pool].counters.gets_shared += joined;
+        self.pools[pool].top.count_shared(read.key, joined);
+        true
     }
 
     /// Files a request. One that [is joined](InFlight::is_joined) stays so if the connection's last request is equal and unsent.
-    pub(super) fn send_or_join(&mut self, backend: BackendId, in_flight: InFlight, request: &[u8]) {
-        let Some(to) = self.backends.get_mut(backend) else { return };
+    /// Returns whether it does.
+    pub(super) fn send_or_join(&mut self, backend: BackendId, in_flight: InFlight, request: &[u8]) -> bool {
+        let Some(to) = self.backends.get_mut(backend) else { return false };
         let may_be_joined = |(last, bytes): (&InFlight, &[u8])| {
             let is_early = !to.outgoing.is_sent(last.end) || self.waiters.joins_sent_requests();
             is_early && !last.begun && read::are_equal(to.protocol, bytes, request)
@@ -242,5 +250,6 @@ impl Servers {
             to.outgoing.tail().extend_from_slice(request);
         }
         self.post(backend, InFlight { is_joined, ..in_flight });
+        is_joined
     }
 }

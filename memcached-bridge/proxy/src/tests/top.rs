@@ -52,3 +52,11 @@ fn a_key_that_is_only_written_or_no_longer_read_is_not_shown() {
     assert_eq!(shown_after(&mut rig, b"get k\r\n").len(), 1);
     assert_eq!(shown_after(&mut rig, b"set k 0 0 1\r\nv\r\n"), []);
 }
+
+#[test]
+fn shared_gets_do_not_count_as_reaching_the_server() {
+    let mut rig = Rig::with(pool(1, false));
+    let shown = shown_after(&mut rig, &b"get k\r\n".repeat(5));
+    // The first of each five is sent at once, and the others share the next request.
+    assert_eq!((shown[0].reads_per_second, shown[0].forwarded_per_second), (100.0, 40.0));
+}
