@@ -58,7 +58,7 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores, old: &Path) -> Result<Comparis
         }
         for turn in 0..TURNS {
             // The second of two turns may find the server's items in the CPU's cache.
-            for index in if turn % 2 == 0 { [0, 1] } else { [1, 0] } {
+            for index in if turn.is_multiple_of(2) { [0, 1] } else { [1, 0] } {
                 let subject = &mut subjects[index];
                 subject.gets += subject.clients.run(4 * plan.measure / TURNS)?.1;
             }
