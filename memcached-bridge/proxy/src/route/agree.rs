@@ -69,12 +69,16 @@ impl Router<'_> {
         }
         let copies = self.routes.copies_of(self.servers, id, key);
         let is_contested = self.is_contested(&copies, key, begun);
-        for pool in copies {
+        for &pool in &copies {
             if !sent.contains(&pool) || is_contested && pool != decides {
                 self.routes.doubt(self.servers, pool, key);
             } else if replaces {
                 let shared = &self.servers.pools[usize::from(pool)].shared;
                 shared.tracking().doubts.overwritten(shared.hash(key), key);
+                // Another thread may have begun a write since the first check, and its doubt has just been removed.
+                if pool != decides && self.is_contested(&copies, key, begun) {
+                    self.routes.doubt(self.servers, pool, key);
+                }
             }
         }
     }
