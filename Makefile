@@ -112,7 +112,7 @@ test-all: check setup-test-all ## `check`, and all tests at full size, with the 
 	@ops/step 'Run clippy without DPDK' ops/cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
 	@RUSTDOCFLAGS="-D warnings" ops/step 'Check the API documentation' ops/cargo doc $(LINTS) --quiet --no-deps
 	@ops/step 'Run its examples' ops/cargo test $(LINTS) --quiet --doc
-	@ops/step 'Build the last release' ops/releases 689c7ef2
+	@ops/step 'Build the last release' ops/releases cc630b44
 	@FULL_SIZE=1 ops/step 'Run all tests' $(NEXTEST) --tests --features cluster-tests/bench --ignore-default-filter
 	@ops/step 'Test the oracle of the differential test' python3 -B -m cluster-tests.differential.test_oracle
 	@ops/step 'Run a short differential test' $(DIFFERENTIAL) $(FAST) --requests 2000

@@ -9,7 +9,7 @@ use crate::lab::{ops, run};
 /// Debian's Python, which has the clients that apt installs.
 const PYTHON: &str = "/usr/bin/python3";
 /// The last release.
-const RELEASE: &str = "689c7ef2";
+const RELEASE: &str = "cc630b44";
 
 fn passes(hosts: usize, program: &str, arguments: &[&str]) {
     let mut lab = Command::new(ops().join("lab/hosts"));
