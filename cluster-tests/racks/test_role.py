@@ -26,6 +26,116 @@ def with_part(name: str, **state: object) -> dict:
     return {"parts": [{"name": name, "runs": True, "troubles": [], **state}]}
 
 
+def switch() -> dict:
+    return {
+        "dataplane": {"cores": [1], "port": [{"name": "up"}]},
+        "pool": [{"name": "web", "vip": "v", "clients": ["a"], "server": [{"name": "one", "port": "up"}]}],
+    }
+
+
+class Slips(unittest.TestCase):
+    def assert_named(self, layer: object, message: str) -> None:
+        """The layer must fail wherever it stands."""
+        for layers in [layer], [switch(), layer], [layer, switch()]:
+            with self.subTest(layers=layers), self.assertRaisesRegex(inventory.InventoryError, re.escape(message)):
+                inventory.merge(layers, ["rack" if one is layer else "all" for one in layers])
+
+    def test_a_layer_that_says_nothing_changes_nothing(self) -> None:
+        for layer in (
+            None,
+            {},
+            {"dataplane": None, "pool": None},
+            {"dataplane": {}, "pool": []},
+            {"dataplane": {"cores": None, "port": None}},
+            {"pool": [{"name": "web", "clients": None, "server": None, "tls": None, "hash_skip": None}]},
+            {"embedded": None, "origin": None},
+        ):
+            self.assertEqual(inventory.merge([switch(), layer]), switch(), layer)
+            self.assertEqual(inventory.merge([layer, switch(), None]), switch(), layer)
+        self.assertEqual(inventory.merge([None, None, None]), {})
+
+    def test_braces_turn_a_section_on(self) -> None:
+        self.assertEqual(inventory.merge([{"embedded": {}}, {"embedded": None}]), {"embedded": {}})
+
+    def test_any_other_null_is_named(self) -> None:
+        self.assert_named({"pool": [{"name": "web", "vip": None}]}, "rack.pool[web].vip has no value")
+        self.assert_named({"pool": [{"name": "new", "server": [{"name": "a", "port": None}]}]}, "rack.pool[new].server[a].port has no")
+        self.assert_named({"pool": [{"name": None}]}, "rack.pool[0].name has no value")
+        self.assert_named({"pool": [{"name": "web"}, None]}, "rack.pool[1] has no value")
+        self.assert_named({"dataplane": {"cores": [None]}}, "rack.dataplane.cores[0] has no value")
+        self.assert_named({"datplane": None}, "rack.datplane has no value")
+
+    def test_a_clash_of_types_is_named(self) -> None:
+        for layer in "", [], False:
+            self.assert_named(layer, "rack must be a mapping")
+        for section in "", "off", [], False:
+            self.assert_named({"dataplane": section}, "rack.dataplane must be a mapping")
+        self.assert_named({"pool": {"name": "web"}}, "rack.pool must be a list")
+        self.assert_named({"pool": ["web"]}, "rack.pool[0] must be a mapping")
+        self.assert_named({"dataplane": {"cores": 2}}, "rack.dataplane.cores must be a list")
+        self.assert_named({"dataplane": {"cores": [[2]]}}, "rack.dataplane.cores[0] must be a single value")
+        for key, value, message in ("vip", ["v"], "a list"), ("vip", {}, "a mapping"), ("clients", "b", "a single value"):
+            with self.assertRaisesRegex(inventory.InventoryError, re.escape(f"rack.pool[web].{key} is {message}, but")):
+                inventory.merge([switch(), {"pool": [{"name": "web", key: value}]}], ["all", "rack"])
+
+    def test_unknown_keys_are_left_to_the_node(self) -> None:
+        layer = {"datplane": {"cores": [1], "port": [{"name": ["up"]}]}}
+        self.assertEqual(inventory.merge([switch(), layer]), switch() | layer)
+
+    def test_values_that_are_false_are_values(self) -> None:
+        later = {"content": {"http2": False, "max_connections": 0, "listen": ""}}
+        self.assertEqual(inventory.merge([{"content": {"http2": True, "max_connections": 1, "listen": "a"}}, later]), later)
+
+    def test_one_folder_and_a_list_of_drives_replace_each_other(self) -> None:
+        for earlier, later, merged in ("/a", ["/b"], ["/b"]), (["/a"], "/b", "/b"), ("/a", [], "/a"), ("/a", None, "/a"):
+            self.assertEqual(inventory.merge([{"content": {"disk": disk}} for disk in (earlier, later)]), {"content": {"disk": merged}})
+
+    def test_the_role_knows_each_section_and_list_of_the_manual(self) -> None:
+        sections, section_lists, lists, section = set(), set(), set(), ""
+        for line in (ROOT / "docs/configuration.md").read_text().splitlines():
+            if header := re.match(r"(\[\[?)([a-z_.]+)\]\]?( |$)", line):
+                section = header[2]
+                (sections if header[1] == "[" else section_lists).add(section)
+            elif key := re.match(r"(?:# )?(\w+) = \[", line):
+                lists.add(f"{section}.{key[1]}")
+        self.assertEqual(inventory.SECTIONS, sections)
+        self.assertEqual(inventory.SECTION_LISTS, section_lists)
+        self.assertEqual(inventory.VALUE_LISTS | inventory.ONE_OR_MORE, lists | {inventory.DRIVES})
+
+    def test_empty_variables_are_named(self) -> None:
+        options = {name: {"type": kind} for name, kind in {"a": "str", "b": "list", "c": "dict", "smartswitch_gateway": "str"}.items()}
+
+        def named(*values: object) -> list[str]:
+            return [problem.split()[0] for problem in inventory.empty_variables(dict(zip(options, values)), options)]
+
+        self.assertEqual(named(0, None, None, ""), [])
+        self.assertEqual(named(None, ["x", None], {}, None), ["a", "b[1]", "smartswitch_gateway"])
+        self.assertEqual(named("", [], {}, "x"), ["a"])
+
+    def test_no_address_is_made_of_a_null(self) -> None:
+        host = {"inventory_hostname": "tor1", "ansible_host": "h", "smartswitch_config_rack": None, "smartswitch_config": {"node": None}}
+        self.assertEqual(inventory.fabric_address(host, ""), "h:6364")
+        for name, slip in {
+            "smartswitch_address": {"smartswitch_address": None},
+            "ansible_host": {"ansible_host": None},
+            "smartswitch_config_host.node.address": {"smartswitch_config_host": {"node": {"address": None}}},
+        }.items():
+            with self.assertRaisesRegex(inventory.InventoryError, f"{name} of tor1 has no value"):
+                inventory.fabric_address(host | slip, "")
+
+    def test_a_lost_dataplane_is_found_in_each_form_of_toml(self) -> None:
+        for installed in "[dataplane]", ' [ "dataplane" ] # a', "[[dataplane.port]]", "dataplane = {}", "a = 1\ndataplane.cores = [1]":
+            self.assertFalse(inventory.loses_dataplane(switch(), installed), installed)
+            for sections in {}, {"dataplane": {}}, {"dataplane": {"cores": [1], "port": []}}:
+                self.assertTrue(inventory.loses_dataplane(sections, installed), installed)
+        for installed in "", "# [dataplane]", 'name = "dataplane"', 'log = "[dataplane]"', "[dataplanes]":
+            self.assertFalse(inventory.loses_dataplane({}, installed), installed)
+
+    def test_a_restart_that_ends_the_dataplane_is_found(self) -> None:
+        self.assertTrue(inventory.ends_dataplane([{"path": "node.rack", "after": "a"}, {"path": "dataplane.cores", "after": None}]))
+        self.assertFalse(inventory.ends_dataplane([{"path": "dataplane.cores", "after": "[2]"}, {"path": "dataplane.mtu", "after": None}]))
+
+
 class Role(unittest.TestCase):
     def test_a_voter_stops_only_if_a_quorum_remains(self) -> None:
         self.assertTrue(may_stop("leader", CURRENT, CURRENT))

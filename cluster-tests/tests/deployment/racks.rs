@@ -38,3 +38,15 @@ fn the_role_decides_correctly_and_documents_its_variables() {
         "cluster-tests.racks.test_role",
     ]));
 }
+
+#[test]
+fn the_playbooks_refuse_slips_in_the_inventory() {
+    let mut test = Command::new("unshare");
+    run(test.current_dir(ops().join("..")).args([
+        "--mount",
+        PYTHON,
+        "-B",
+        "-m",
+        "cluster-tests.racks.test_slips",
+    ]));
+}

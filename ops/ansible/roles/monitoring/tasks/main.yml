@@ -1,4 +1,9 @@
 # Prometheus that watches all nodes, with alerts. For a Prometheus that also watches something else, see docs/deployment.md.
+- name: Refuse list entries without a value
+  ansible.builtin.assert:
+    that: none not in (monitoring_alertmanagers or [])
+    fail_msg: An entry of monitoring_alertmanagers has no value. Give it one, or remove it.
+    quiet: true
 - name: Install Prometheus
   ansible.builtin.apt:
     name: prometheus

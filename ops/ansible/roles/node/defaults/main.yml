@@ -12,8 +12,9 @@ smartswitch_config: {}
 smartswitch_config_rack: {}
 smartswitch_config_host: {}
 smartswitch_restart: true
+smartswitch_remove_dataplane: false
 smartswitch_timeout_s: 90
 smartswitch_virtual_address: ""
 smartswitch_virtual_interface: ""
-smartswitch_virtual_router_id: "{{ smartswitch_virtual_address.split('/')[0].split('.')[-1] }}"
+smartswitch_virtual_router_id: "{{ (smartswitch_virtual_address or '').split('/')[0].split('.')[-1] }}"
 smartswitch_virtual_check: "http://127.0.0.1:9311/healthz{{ '/content' if smartswitch_sections.content is defined else '' }}"

@@ -1,41 +1,199 @@
 """Filters that derive a node's settings from the inventory, without I/O."""
 
 import re
-from collections.abc import Callable, Mapping
-from functools import reduce
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import PurePosixPath
-from typing import Any
+from typing import Any, NamedTuple
 
 Sections = Mapping[str, Any]
 
 FABRIC_PORT = 6364
 # systemd makes these folders, and lets the service write to them.
 SERVICE_FOLDERS = ("/var/lib/smartswitch", "/run/smartswitch")
+# The variables with a node's sections. Later ones win.
+LAYERS = ("smartswitch_config", "smartswitch_config_rack", "smartswitch_config_host")
+# The variables for which an empty text means "none".
+OPTIONAL_TEXTS = ("smartswitch_gateway", "smartswitch_virtual_address", "smartswitch_virtual_interface", "smartswitch_virtual_router_id")
+
+# YAML makes an empty section, an empty list and a forgotten value the same null, so only its key tells them apart.
+# A test compares these sets with docs/configuration.md.
+SECTIONS = {
+    "admin", "admin.tls", "content", "content.tls", "dataplane", "directory", "embedded", "embedded.tls", "fabric",
+    "fabric.signer", "hdfs", "join", "kafka", "kafka.sasl", "kafka.server_tls", "kafka.tls", "node", "origin.tls",
+    "pool.server_tls", "pool.tls", "proxy", "route.tls", "telemetry",
+}  # fmt: skip
+SECTION_LISTS = {
+    "dataplane.port", "fabric.peer", "filter", "function", "function.match", "kafka.view", "origin", "pool", "pool.server",
+    "route", "route.prefix",
+}  # fmt: skip
+VALUE_LISTS = {
+    "admin.hosts", "dataplane.cores", "dataplane.port.bond", "directory.founders", "hdfs.exclude", "hdfs.include",
+    "hdfs.namenodes", "hdfs.web_namenodes", "kafka.brokers", "kafka.peers", "origin.digest_headers", "origin.digest_paths",
+    "origin.drop_headers", "origin.drop_keys", "origin.follow", "origin.harmless_headers", "origin.indexes", "origin.links",
+    "origin.registries", "origin.rewrite", "pool.hash_skip", "route.deciding_order", "route.failover",
+    "route.prefix.deciding_order", "route.prefix.failover", "route.prefix.replicas", "route.replicas",
+}  # fmt: skip
+# One host may have several drives where the others have one, so a list and a single folder replace each other.
+DRIVES = "content.disk"
+# These keys take a list, or a single value.
+ONE_OR_MORE = {
+    "admin.allow", "content.clients", "embedded.clients", "hdfs.clients", "kafka.clients", "pool.clients", "route.clients",
+    DRIVES,
+}  # fmt: skip
+
+MAPPING, LIST, VALUE = "a mapping", "a list", "a single value"
 
 
-def merge(layers: list[Sections]) -> Sections:
-    """Merges layers of sections. Later values win. Lists are joined, but entries with the same `name` are merged."""
-    return reduce(merge_values, layers)
+class InventoryError(ValueError):
+    """A mistake in the inventory. The message names its key."""
 
 
-def merge_values(earlier: Any, later: Any) -> Any:
-    if isinstance(earlier, Mapping) and isinstance(later, Mapping):
-        return {**earlier, **{key: merge_values(earlier.get(key), value) for key, value in later.items()}}
-    if isinstance(earlier, list) and isinstance(later, list):
-        return merge_lists(earlier, later)
+class Place(NamedTuple):
+    """The position of a value in a layer."""
+
+    # The name for messages, such as `smartswitch_config.pool[web].vip`.
+    name: str
+    # The key in node.toml, such as `pool.vip`. It is empty for a whole layer.
+    key: str = ""
+
+    def field(self, key: str) -> "Place":
+        return Place(f"{self.name}.{key}", f"{self.key}.{key}" if self.key else str(key))
+
+    def entry(self, index: int, entry: object) -> "Place":
+        name = entry_name(entry)
+        return Place(f"{self.name}[{index if name is None else name}]", self.key)
+
+
+def merge(layers: Sequence[object], names: Sequence[str] = ()) -> Sections:
+    """Merges layers of sections. Later values win. Lists are joined, but entries with the same `name` are merged.
+
+    A null layer, section or list changes nothing. Any other null, or a clash of types, raises an `InventoryError`, which calls the layers
+    by their `names`.
+    """
+    merged: Sections = {}
+    for index, layer in enumerate(layers):
+        place = Place(names[index] if names else f"layers[{index}]")
+        if layer is not None:
+            merged = merge_values(merged, parse_section(layer, place), place)
+    return merged
+
+
+def parse_section(section: Any, place: Place) -> Sections:
+    """Checks the shape of a section, and returns it without its null sections and lists."""
+    require(section, MAPPING, place)
+    parsed = {}
+    for key, value in section.items():
+        field = place.field(key)
+        if value is not None or field.key not in SECTIONS | SECTION_LISTS | VALUE_LISTS | ONE_OR_MORE:
+            parsed[key] = parse_value(value, field)
+    return parsed
+
+
+def parse_value(value: Any, place: Place) -> Any:
+    """Checks a value. Unknown keys may have any shape, because `smartswitch check` has better messages for them."""
+    if value is None:
+        raise InventoryError(no_value(place.name))
+    if place.key in SECTION_LISTS | VALUE_LISTS:
+        require(value, LIST, place)
+    if place.key in SECTIONS or shape(value) == MAPPING:
+        return parse_section(value, place)
+    if shape(value) == LIST:
+        return [parse_entry(entry, place.entry(index, entry)) for index, entry in enumerate(value)]
+    return value
+
+
+def parse_entry(entry: Any, place: Place) -> Any:
+    if place.key in SECTION_LISTS:
+        return parse_section(entry, place)
+    if place.key in VALUE_LISTS | ONE_OR_MORE:
+        require(entry, VALUE, place)
+        return entry
+    return parse_value(entry, place)
+
+
+def require(value: object, expected: str, place: Place) -> None:
+    if value is None:
+        raise InventoryError(no_value(place.name))
+    if shape(value) != expected:
+        raise InventoryError(f"{place.name} must be {expected}, but is {shape(value)}. Compare it with `smartswitch help config`.")
+
+
+def shape(value: object) -> str:
+    if isinstance(value, Mapping):
+        return MAPPING
+    return LIST if isinstance(value, (list, tuple)) else VALUE
+
+
+def no_value(name: str) -> str:
+    return f"{name} has no value. Give it one, or remove it."
+
+
+def entry_name(entry: object) -> object:
+    """Returns the `name` by which entries of a list are merged, or `None`."""
+    name = entry.get("name") if isinstance(entry, Mapping) else None
+    return name if shape(name) == VALUE else None
+
+
+def merge_values(earlier: Any, later: Any, place: Place) -> Any:
+    if earlier is None:
+        return later
+    if shape(earlier) != shape(later):
+        if place.key == DRIVES:
+            return earlier if later == [] else later
+        raise InventoryError(f"{place.name} is {shape(later)}, but {shape(earlier)} in an earlier layer. Give both the same type.")
+    if shape(later) == MAPPING:
+        return {**earlier, **{key: merge_values(earlier.get(key), value, place.field(key)) for key, value in later.items()}}
+    if shape(later) == LIST:
+        return merge_lists(earlier, later, place)
     return later
 
 
-def merge_lists(earlier: list[Any], later: list[Any]) -> list[Any]:
+def merge_lists(earlier: list[Any], later: list[Any], place: Place) -> list[Any]:
     merged = list(earlier)
-    positions = {entry["name"]: index for index, entry in enumerate(earlier) if isinstance(entry, Mapping) and "name" in entry}
-    for entry in later:
-        if isinstance(entry, Mapping) and entry.get("name") in positions:
-            index = positions[entry["name"]]
-            merged[index] = merge_values(merged[index], entry)
-        else:
+    positions = {entry_name(entry): index for index, entry in enumerate(earlier) if entry_name(entry) is not None}
+    for index, entry in enumerate(later):
+        position = positions.get(entry_name(entry))
+        if position is None:
             merged.append(entry)
+        else:
+            merged[position] = merge_values(merged[position], entry, place.entry(index, entry))
     return merged
+
+
+def empty_variables(values: Mapping[str, Any], options: Mapping[str, Mapping[str, Any]]) -> list[str]:
+    """Returns a message for each variable or list entry that lacks its value. `options` are those of `argument_specs.yml`.
+
+    Ansible's own validation lets every null pass.
+    """
+    names = []
+    for name, value in values.items():
+        if options[name]["type"] == "list":
+            names += [f"{name}[{index}]" for index, entry in enumerate(value or []) if entry is None]
+        elif options[name]["type"] != "dict" and (value is None or (value == "" and name not in OPTIONAL_TEXTS)):
+            names.append(name)
+    return [no_value(name) for name in names]
+
+
+def loses_dataplane(sections: Sections, installed: str) -> bool:
+    """Returns whether the `installed` TOML is that of a switch, and `sections` are not. A switch has at least one port."""
+    was_switch = re.search(r"""^[ \t\[]*["']?dataplane["']?[ \t]*[\].=]""", installed, re.MULTILINE) is not None
+    return was_switch and not sections.get("dataplane", {}).get("port")
+
+
+def ends_dataplane(changes: Sequence[Mapping[str, Any]]) -> bool:
+    """Returns whether the `changes` of `smartswitch reload --json` remove [dataplane], whose key `cores` is required."""
+    return any(change["path"] == "dataplane.cores" and change["after"] is None for change in changes)
+
+
+def host_variable(host: Mapping[str, Any], name: str) -> str:
+    """Returns a variable of a host as text. Other hosts need it too, so a null must not become the text `None`."""
+    return host_text(host, name, host[name])
+
+
+def host_text(host: Mapping[str, Any], name: str, value: object) -> str:
+    if value is None:
+        raise InventoryError(no_value(f"{name} of {host['inventory_hostname']}"))
+    return str(value)
 
 
 def fabric_address(host: Mapping[str, Any], deployed: str) -> str:
@@ -45,8 +203,8 @@ def fabric_address(host: Mapping[str, Any], deployed: str) -> str:
     change that, because the first node to restart would look for its peers at addresses that they do not have yet.
     """
     if "smartswitch_address" in host:
-        return str(host["smartswitch_address"])
-    management = f"{host['ansible_host']}:{FABRIC_PORT}"
+        return host_variable(host, "smartswitch_address")
+    management = f"{host_variable(host, 'ansible_host')}:{FABRIC_PORT}"
     in_rack = setting(host, "node", "address")
     if in_rack and setting(host, "dataplane", "host_interface") and f'"{management}"' not in deployed:
         return f"{in_rack.split('/')[0]}:{FABRIC_PORT}"
@@ -55,10 +213,10 @@ def fabric_address(host: Mapping[str, Any], deployed: str) -> str:
 
 def setting(host: Mapping[str, Any], section: str, key: str) -> str:
     """Returns one text of a host's configuration, or an empty one. Other values may need variables that only that host has."""
-    for layer in "smartswitch_config_host", "smartswitch_config_rack", "smartswitch_config":
+    for layer in reversed(LAYERS):
         sections = host.get(layer)
         if isinstance(sections, Mapping) and isinstance(sections.get(section), Mapping) and key in sections[section]:
-            return str(sections[section][key])
+            return host_text(host, f"{layer}.{section}.{key}", sections[section][key])
     return ""
 
 
@@ -94,6 +252,11 @@ class FilterModule:
     def filters(self) -> dict[str, Callable[..., object]]:
         return {
             "smartswitch_merge": merge,
+            "smartswitch_merge_inventory": lambda layers: merge(layers, LAYERS),
+            "smartswitch_empty_variables": empty_variables,
+            "smartswitch_loses_dataplane": loses_dataplane,
+            "smartswitch_ends_dataplane": ends_dataplane,
+            "smartswitch_host_variable": host_variable,
             "smartswitch_fabric_address": fabric_address,
             "smartswitch_own_folders": own_folders,
             "smartswitch_shared_folders": shared_folders,

@@ -43,6 +43,9 @@ argument_specs:
       smartswitch_restart:
         description: Whether a running node may be restarted or upgraded. If not, the play fails for each node that needs it.
         type: bool
+      smartswitch_remove_dataplane:
+        description: Whether a switch may get a configuration without [dataplane]. If not, the playbook stops before it changes a host.
+        type: bool
       smartswitch_timeout_s:
         description: Maximum time of each wait for a node, or for the quorum.
         type: int

@@ -1,3 +1,16 @@
+# This check comes before any change, because a reboot would pick up the files. Other lines of the configuration may have secrets.
+- name: Look for [dataplane] in the installed configuration
+  ansible.builtin.command:
+    argv: [sh, -c, '[ ! -e "$0" ] || sed -n /dataplane/p "$0"', /etc/smartswitch/node.toml]
+  register: node_installed
+  changed_when: false
+  check_mode: false
+- name: Refuse to take the switch from a rack
+  ansible.builtin.fail:
+    msg: "{{ node_dataplane_refusal }}"
+  when: smartswitch_sections | smartswitch_loses_dataplane(node_installed.stdout) and not smartswitch_remove_dataplane | bool
+  # The other hosts would get a wrong address for this node, because that of a switch follows from `dataplane`.
+  any_errors_fatal: true
 - name: Copy the package
   ansible.builtin.copy:
     src: "{{ smartswitch_package }}"

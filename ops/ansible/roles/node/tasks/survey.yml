@@ -1,4 +1,15 @@
-# Finds out what the fleet already has: its CA, and the addresses of its nodes.
+# Checks the host's variables, and finds out what the fleet already has: its CA, and the addresses of its nodes.
+- name: Refuse variables without a value
+  ansible.builtin.fail:
+    msg: "{{ node_empty_variables | join(' ') }}"
+  vars:
+    node_options: >-
+      {{ query('file', role_path ~ '/meta/argument_specs.yml', role_path ~ '/../packet_path/meta/argument_specs.yml')
+         | map('from_yaml') | map(attribute='argument_specs.main.options') | combine }}
+    # The defaults of the role packet_path are not loaded yet.
+    node_names: "{{ query('varnames', '^(smartswitch|packet_path)_') | select('in', node_options) | list }}"
+    node_empty_variables: "{{ dict(node_names | zip(query('vars', *node_names))) | smartswitch_empty_variables(node_options) }}"
+  when: node_empty_variables | length > 0
 - name: Read the host's CA and addresses
   ansible.builtin.command:
     argv: [sh, -c, "{{ lookup('file', 'survey.sh') }}"]

@@ -13,6 +13,13 @@
   changed_when: node_reload.rc == 0 and 'reload' in (node_reload.stdout | from_json).changes | map(attribute='takes_effect')
   # An outdated node may refuse a key that it does not know, or a folder outside its sandbox.
   failed_when: node_reload.rc != 0 and node_outdated.stdout == ''
+# install.yml has compared the files. An earlier run may have installed one without [dataplane], and left the node running.
+- name: Refuse to take the switch from a rack
+  ansible.builtin.fail:
+    msg: "{{ node_dataplane_refusal }}"
+  when:
+    - node_reload.rc == 0 and (node_reload.stdout | from_json).changes | smartswitch_ends_dataplane
+    - not smartswitch_remove_dataplane | bool
 - name: List the changes that need a new process
   ansible.builtin.set_fact:
     node_pending: "{{ node_outdated.stdout_lines + node_changes | selectattr('takes_effect', 'eq', 'restart') | map(attribute='path') | list }}"

@@ -1,4 +1,16 @@
 # Prepares a host for the packet path. `ansible-playbook --check --diff` shows what would change.
+- name: Refuse variables without a value
+  ansible.builtin.assert:
+    that: query('vars', item) != [none]
+    fail_msg: "{{ item }} has no value. Give it one, or remove it."
+    quiet: true
+  loop: [packet_path_workers, packet_path_huge_pages]
+- name: Refuse list entries without a value
+  ansible.builtin.assert:
+    that: none not in (query('vars', item) | first or [])
+    fail_msg: "An entry of {{ item }} has no value. Give it one, or remove it."
+    quiet: true
+  loop: [packet_path_devices, packet_path_vm_users]
 - name: Install DPDK's drivers
   ansible.builtin.apt:
     name: [librte-meta-bus, librte-meta-mempool, librte-meta-net, ethtool]

@@ -3,7 +3,7 @@
 packet_path_members: "{{ packet_path_devices | select('match', 'net_bonding') | map('regex_findall', ',(?:member|slave)=([^,]+)') | flatten }}"
 # Full PCI addresses of the network cards. All other devices begin with "net_".
 packet_path_cards: >-
-  {{ (packet_path_devices + packet_path_members) | reject('match', 'net_') | map('split', ',') | map('first') | map('lower')
+  {{ ((packet_path_devices or []) + packet_path_members) | reject('match', 'net_') | map('split', ',') | map('first') | map('lower')
      | map('regex_replace', '^(?=[0-9a-f]{2}:)', '0000:') | list }}
 packet_path_has_af_xdp: "{{ packet_path_devices | select('match', 'net_af_xdp') | list | length > 0 }}"
 # The size of the pool of 2 MiB pages. `vm.nr_hugepages` counts pages of the default size, which may be 1 GiB.
