@@ -1,6 +1,8 @@
 """Tests the decisions of the Ansible role without hosts, and that its variables are documented."""
 
 import re
+import subprocess
+import tempfile
 import unittest
 from pathlib import Path
 
@@ -134,6 +136,20 @@ class Slips(unittest.TestCase):
     def test_a_restart_that_ends_the_dataplane_is_found(self) -> None:
         self.assertTrue(inventory.ends_dataplane([{"path": "node.rack", "after": "a"}, {"path": "dataplane.cores", "after": None}]))
         self.assertFalse(inventory.ends_dataplane([{"path": "dataplane.cores", "after": "[2]"}, {"path": "dataplane.mtu", "after": None}]))
+
+
+class Files(unittest.TestCase):
+    def test_git_and_docker_ignore_the_keys_of_an_inventory(self) -> None:
+        with tempfile.TemporaryDirectory() as folder:
+            subprocess.run(["git", "init", "--quiet", folder], check=True)
+            Path(folder, ".gitignore").write_text((ROOT / ".gitignore").read_text())
+            for key in "racks/pki/.keys/ca.key", "racks/pki/ca.key":
+                subprocess.run(["git", "-C", folder, "check-ignore", "--quiet", key], check=True)
+        self.assertLessEqual({"**/.keys", "**/pki/*.key"}, set((ROOT / "ops/container/Dockerfile.dockerignore").read_text().split()))
+
+    def test_dpdk_gets_only_the_runtime_folder_of_the_service(self) -> None:
+        folder = re.findall(r"^RuntimeDirectory=(.*)", (ROOT / "ops/package/smartswitch.service").read_text(), re.MULTILINE)[0]
+        self.assertIn(f"Environment=RUNTIME_DIRECTORY=/run/{folder}", (ROOT / "ops/package/af-xdp.conf").read_text().splitlines())
 
 
 class Role(unittest.TestCase):
