@@ -21,4 +21,4 @@ pub use buffer::Buffer;
 pub use checksums::{Checksum, PageChecksums};
 pub use chunk::{Chunk, Excerpt, Keep, MAX_CHUNK, Stored, Tier, object_for};
 pub use pages::Lender;
-pub use store::Store;
+pub use store::{DriveState, Store};

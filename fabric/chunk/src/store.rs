@@ -7,6 +7,15 @@ use naming::{Name, NameRef};
 
 use crate::{Chunk, Excerpt, Keep, Stored, Tier};
 
+/// The state of a store's drives at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DriveState {
+    /// Grows whenever a drive goes out of use or comes into use.
+    pub changes: u64,
+    /// Whether all drives that may have chunks are in use.
+    pub are_all_in_use: bool,
+}
+
 /// Chunks of this node.
 pub trait Store: Send + Sync {
     /// Returns a chunk from memory.
@@ -42,6 +51,18 @@ pub trait Store: Send + Sync {
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
     /// Returns the first chunks on disk below `prefix`. `None` if the disk does not answer.
     fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>>;
+    /// Like [`Self::list`], for the names that come after `after`.
+    fn list_after<'a>(
+        &'a self,
+        prefix: NameRef<'a>,
+        after: &'a Name,
+        limit: usize,
+    ) -> BoxFuture<'a, Option<Vec<Stored>>> {
+        Box::pin(async move {
+            let all = self.list(prefix, usize::MAX).await?;
+            Some(all.into_iter().filter(|stored| stored.name > *after).take(limit).collect())
+        })
+    }
     /// Stores a chunk if there is room. Does not wait for the disk.
     fn put(&self, name: Name, chunk: Chunk, keep: Keep);
     /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted.
@@ -79,6 +100,11 @@ pub trait Store: Send + Sync {
     /// Whether a drive still loads its index.
     fn is_loading(&self) -> bool {
         false
+    }
+    /// Returns the state of the drives. A drive that is out of use counts as empty, so a lookup has reached all drives only if all
+    /// were in use before it, and the state is the same afterwards.
+    fn drive_state(&self) -> DriveState {
+        DriveState { changes: 0, are_all_in_use: true }
     }
     /// Whether a drive is out of use, because it fails, is slow or has no space.
     fn has_bypassed_drive(&self) -> bool {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{future, io};
 
+use fabric_chunk::DriveState;
 use fabric_chunk::placement::{SliceKey, hash};
 use futures_util::future::{join_all, select_all};
 use naming::component::ComponentType;
@@ -34,6 +35,16 @@ impl Drives {
 
     pub(crate) fn are_loading(&self) -> bool {
         self.disks().any(|disk| disk.health.is_loading())
+    }
+
+    pub(crate) fn state(&self) -> DriveState {
+        let mut state = DriveState { changes: 0, are_all_in_use: true };
+        for disk in self.disks() {
+            let (changes, is_well) = disk.health.changes();
+            state.changes += changes;
+            state.are_all_in_use &= is_well || disk.has_no_space();
+        }
+        state
     }
 
     pub(crate) fn disks(&self) -> impl Iterator<Item = &Disk> {
@@ -126,9 +137,15 @@ impl Drives {
         concat(join_all(calls).await)
     }
 
-    /// Returns the first chunks below `prefix`, in the order of names. `None` if no drive answers.
-    pub(crate) async fn list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
-        let mut all = concat(join_all(self.allocated().map(|drive| drive.list(prefix, limit))).await)?;
+    /// Returns the first chunks below `prefix` that come after `after`, in the order of names. `None` if no drive answers.
+    pub(crate) async fn list(
+        &self,
+        prefix: NameRef<'_>,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Option<Vec<Stored>> {
+        let lists = self.allocated().map(|drive| drive.list_after(prefix, after, limit));
+        let mut all = concat(join_all(lists).await)?;
         all.sort_by(|one, other| one.name.as_bytes().cmp(other.name.as_bytes()));
         all.dedup_by(|one, other| one.name == other.name);
         all.truncate(limit);
@@ -242,9 +259,19 @@ impl Running {
 
     /// Returns the first chunks below `prefix`. `None` if the drive does not answer.
     pub(crate) async fn list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
+        self.list_after(prefix, None, limit).await
+    }
+
+    async fn list_after(
+        &self,
+        prefix: NameRef<'_>,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Option<Vec<Stored>> {
         let mut all: Vec<Stored> = Vec::new();
         loop {
-            let (prefix, after) = (prefix.to_name(), all.last().map(|stored| stored.name.clone()));
+            let prefix = prefix.to_name();
+            let after = all.last().map(|stored| &stored.name).or(after).cloned();
             let wanted = (limit - all.len()).min(PAGE);
             let page = self
                 .call(Job::Lookup, move |disk| disk.list(prefix.as_name(), after.as_ref(), wanted))

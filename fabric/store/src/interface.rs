@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use fabric_chunk::DriveState;
 use futures_util::future::BoxFuture;
 use naming::{Name, NameRef};
 
@@ -57,6 +58,15 @@ impl fabric_chunk::Store for Store {
         Box::pin(self.try_list(prefix, limit))
     }
 
+    fn list_after<'a>(
+        &'a self,
+        prefix: NameRef<'a>,
+        after: &'a Name,
+        limit: usize,
+    ) -> BoxFuture<'a, Option<Vec<Stored>>> {
+        Box::pin(self.list_after(prefix, after, limit))
+    }
+
     fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
         self.put(name, chunk, keep);
     }
@@ -87,6 +97,10 @@ impl fabric_chunk::Store for Store {
 
     fn is_loading(&self) -> bool {
         self.is_loading()
+    }
+
+    fn drive_state(&self) -> DriveState {
+        self.drive_state()
     }
 
     fn has_bypassed_drive(&self) -> bool {

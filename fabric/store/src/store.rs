@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use fabric_chunk::DriveState;
 use futures_util::future::{join_all, try_join_all};
 use naming::{Name, NameRef};
 use tokio::sync::Notify;
@@ -99,6 +100,11 @@ impl Store {
     /// Whether a drive still loads its index. It is bypassed meanwhile. A drive that hangs or is closed does not count.
     pub fn is_loading(&self) -> bool {
         self.0.drives.are_loading()
+    }
+
+    /// Returns the state of the drives, which tells whether a lookup has reached all of them.
+    pub fn drive_state(&self) -> DriveState {
+        self.0.drives.state()
     }
 
     /// Waits until no drive [is loading](Self::is_loading).
@@ -404,7 +410,12 @@ impl Store {
 
     /// The same as [`list`](Self::list), but `None` if the disk is bypassed or does not answer.
     pub async fn try_list(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
-        self.0.drives.list(prefix, limit).await
+        self.0.drives.list(prefix, None, limit).await
+    }
+
+    /// Like [`try_list`](Self::try_list), for the names that come after `after`.
+    pub async fn list_after(&self, prefix: NameRef<'_>, after: &Name, limit: usize) -> Option<Vec<Stored>> {
+        self.0.drives.list(prefix, Some(after), limit).await
     }
 
     /// Returns the names on disk that begin with `prefix` and are [marked](Self::mark_published) as published, or `None` if the disk does

@@ -123,6 +123,14 @@ impl Health {
         self.state().bypasses
     }
 
+    /// Returns a number that grows whenever the disk is bypassed or comes into use, and whether it is in use.
+    pub(crate) fn changes(&self) -> (u64, bool) {
+        let mut state = self.state();
+        state.notice_slowness();
+        let is_well = state.bypassed.is_none();
+        (2 * state.bypasses + u64::from(is_well), is_well)
+    }
+
     /// Bypasses the disk after an error.
     pub(crate) fn fail(&self, problem: &io::Error) {
         self.state().bypass(problem.to_string());
@@ -235,6 +243,18 @@ mod tests {
         assert!(health.is_well() && !health.is_loading());
         health.fail(&io::Error::other("no such device"));
         assert!(!health.is_loading());
+    }
+
+    #[test]
+    fn each_change_of_use_counts() {
+        let health = Health::opening(PathBuf::new());
+        assert_eq!(health.changes(), (0, false));
+        health.opened(None);
+        assert_eq!(health.changes(), (1, true));
+        health.fail(&io::Error::other("no such device"));
+        assert_eq!(health.changes(), (2, false));
+        health.recover();
+        assert_eq!(health.changes(), (3, true));
     }
 
     #[test]
