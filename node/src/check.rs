@@ -48,6 +48,10 @@ One that switches packets between memcached servers and their clients:
 `smartswitch help config` lists every key. Ends with 1 if there are errors, with 0 if there are
 warnings at most.";
 
+/// The note of `--text-only` for a file cache with the default size.
+const UNKNOWN_CACHE_NOTE: &str = "the default of `memory` in [content] is a tenth of the machine's memory, which --text-only does not read; \
+    for this node's figures, set `memory`, or run `check` on its machine without --text-only";
+
 /// Options of `check`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -65,7 +69,7 @@ pub struct CheckOptions {
     #[arg(long, conflicts_with = "user")]
     text_only: bool,
     /// Print JSON: {"ok": ..., "problems": [{"severity", "file", "line", "column", "message", "remedy"}], "notes": [...],
-    /// "memory": {"total", "caches", "buffers", "connections", "other", "limit"}}. Memory is in bytes.
+    /// "memory": {"total", "caches", "buffers", "connections", "other", "limit", "assumes_small_machine"}}. Memory is in bytes.
     #[arg(long)]
     pub json: bool,
 }
@@ -73,9 +77,10 @@ pub struct CheckOptions {
 /// Checks a configuration and prints what is wrong with it.
 ///
 /// # Errors
-/// If it cannot be read.
+/// If it cannot be read, or if an environment variable has a value that a start refuses.
 pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
     memory::detect_limit(!options.text_only)?;
+    node_budget::threads::count()?;
     // clap requires one of them.
     let path = options.file.as_deref().or(options.config.as_deref()).unwrap_or(Path::new(""));
     let user = options.user.clone().or_else(|| Some(service::user_of(path)?.name));
@@ -97,14 +102,21 @@ pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
         notes.extend(sharing::notes(&overrides, &unapplied));
     }
     let footprint = ok.then(|| memory::footprint(&file.document()));
+    let assumes_small_machine = ok && options.text_only && memory::depends_on_machine(&file.document());
+    if assumes_small_machine {
+        notes.push(UNKNOWN_CACHE_NOTE.to_owned());
+    }
     if options.json {
-        let memory = footprint.map(memory::to_json);
+        let memory = footprint.map(|footprint| memory::to_json(footprint, assumes_small_machine));
         let report = serde_json::json!({ "ok": ok, "problems": problems, "notes": notes, "memory": memory });
         say(format_args!("{report}"));
     } else {
         problems.iter().for_each(say_lines);
         notes.iter().for_each(|note| say(format_args!("note: {note}")));
-        footprint.into_iter().for_each(|footprint| say(format_args!("{}", memory::describe(footprint))));
+        if let Some(footprint) = footprint {
+            let caveat = if assumes_small_machine { "depends on the machine; on a small one, " } else { "" };
+            say(format_args!("memory: {caveat}{}", memory::describe(footprint)));
+        }
         let count = |severity| problems.iter().filter(|problem| problem.severity == severity).count();
         let file = path.display();
         match (count(Severity::Error), count(Severity::Warning)) {

@@ -102,18 +102,24 @@ pub(crate) fn check(document: &Document<'_>) {
     }
 }
 
-/// Returns the line that `check` prints.
+/// Returns whether the [`footprint`] differs between machines, because the file cache has its default size.
+pub(crate) fn depends_on_machine(document: &Document<'_>) -> bool {
+    let is_default = document.values().get("content").is_some_and(|content| content.get("memory").is_none());
+    is_default && content_part::Config::read(document).is_some_and(|content| content.default_memory_varies())
+}
+
+/// Describes a footprint for `check` and the log, beginning with "at most".
 pub(crate) fn describe(footprint: Footprint) -> String {
     let shown = if limit::get().is_some() { without_connections(footprint) } else { footprint };
     let [total, caches, buffers, connections, other] =
         [shown.total(), shown.caches, shown.buffers, shown.connections, shown.other].map(mebibytes);
     let Some(limit) = limit::get().map(mebibytes) else {
         return format!(
-            "memory: at most {total} MiB (caches {caches}, buffers {buffers}, connections {connections}, tables and code {other})"
+            "at most {total} MiB (caches {caches}, buffers {buffers}, connections {connections}, tables and code {other})"
         );
     };
     format!(
-        "memory: at most {total} MiB (caches {caches}, buffers {buffers}, tables and code {other}), {} the limit of {limit} MiB; \
+        "at most {total} MiB (caches {caches}, buffers {buffers}, tables and code {other}), {} the limit of {limit} MiB; \
          stalled connections can add up to {} MiB",
         if total <= limit { "within" } else { "which exceeds" },
         mebibytes(footprint.total() - shown.total())
@@ -125,10 +131,11 @@ fn mebibytes(bytes: u64) -> u64 {
 }
 
 /// Returns the field `memory` of `check --json`.
-pub(crate) fn to_json(footprint: Footprint) -> Value {
+pub(crate) fn to_json(footprint: Footprint, assumes_small_machine: bool) -> Value {
     let mut fields = json!(footprint);
     fields["total"] = footprint.total().into();
     fields["limit"] = limit::get().into();
+    fields["assumes_small_machine"] = assumes_small_machine.into();
     fields
 }
 

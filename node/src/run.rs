@@ -78,7 +78,7 @@ fn run_after(
 
     let footprint = memory::footprint(&file.document());
     if node_budget::limit::get().is_some() || file.document().has("content") {
-        tracing::info!("{}", memory::describe(footprint));
+        tracing::info!("memory: {}", memory::describe(footprint));
     }
     let budget = Budget::new(footprint.buffers);
     let registry = Registry::new(config.node.name.clone(), version, started, budget.clone());

@@ -80,6 +80,36 @@ fn defaults_fit_each_limit_and_a_large_one_changes_nothing() {
 }
 
 #[test]
+fn check_of_the_text_says_when_its_figures_depend_on_the_machine() {
+    let folder = fresh_directory();
+    for (limit, more, check, is_assumed) in [
+        ("none", "", "check --text-only", true),
+        ("8GiB", "", "check --text-only", true),
+        // This limit sets the default on every machine.
+        ("2GiB", "", "check --text-only", false),
+        ("none", "memory = '256MiB'", "check --text-only", false),
+        ("none", "", "check", false),
+    ] {
+        let file = configure(&folder, more);
+        let report = said(limited(limit).args(check.split(' ')).arg(&file), 0);
+        assert_eq!(report.contains("memory: at most"), !is_assumed, "{report}");
+        assert_eq!(report.contains("memory: depends on the machine"), is_assumed, "{report}");
+        assert_eq!(report.contains("a tenth of the machine's memory"), is_assumed, "{report}");
+        let shares = memory(limited(limit).args(check.split(' ')), &file);
+        assert_eq!(shares["assumes_small_machine"], is_assumed, "{report}");
+    }
+    fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
+fn the_help_gives_no_fixed_default_for_the_cache() {
+    let page = said(Command::new(SMARTSWITCH).args(["help", "config"]), 0);
+    let mut section = page.lines().skip_while(|line| !line.starts_with("[content]"));
+    let line = section.find(|line| line.contains("memory = ")).unwrap();
+    assert!(line.starts_with("# ") && line.contains("Default: a tenth of the machine's memory"), "{line}");
+}
+
+#[test]
 fn settings_that_cannot_fit_get_a_warning_and_still_start() {
     let folder = fresh_directory();
     let file = configure(&folder, "memory = '1GiB'\n[embedded]\nlisten = '127.0.0.1:0'\nmax_item = '32MiB'");

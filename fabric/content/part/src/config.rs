@@ -108,7 +108,17 @@ impl Default for Config {
 impl Config {
     /// Returns the default of `memory`, which follows the [`machine`]. Under a memory limit, the queues and the index of a disk need a part of it.
     pub fn default_memory(has_disk: bool) -> u64 {
-        limit::capped(machine::cache_bytes().max(SMALL_MEMORY), if has_disk { 10 } else { 4 })
+        Self::default_memory_on(machine::cache_bytes(), has_disk)
+    }
+
+    /// Returns whether the default of `memory` differs between machines. Under a small memory limit, it is the same on all.
+    pub fn default_memory_varies(&self) -> bool {
+        let has_disk = !self.disks.is_empty();
+        Self::default_memory_on(0, has_disk) != Self::default_memory_on(u64::MAX, has_disk)
+    }
+
+    fn default_memory_on(machine_cache_bytes: u64, has_disk: bool) -> u64 {
+        limit::capped(machine_cache_bytes.max(SMALL_MEMORY), if has_disk { 10 } else { 4 })
     }
 
     /// Returns the bytes that the node can keep.
