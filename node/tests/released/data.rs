@@ -22,9 +22,11 @@
 //! | `joined/1` | the issuer, whose ledger has a revoked token and a revoked node |
 //! | `joined/2` | a cache with a sparse object and a pin |
 //!
-//! The archives of 0.4.0 and 0.5.0 have all of this, and the nodes that [`super::fleets`] describes.
+//! The archives since 0.4.0 have all of this, and the nodes that [`super::fleets`] describes.
+//! In that of 0.6.0, `joined/2` also has a range of a file whose ETag has no quotes, and a record with a header from a `HEAD`.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::UNIX_EPOCH;
@@ -32,7 +34,7 @@ use std::time::UNIX_EPOCH;
 use cluster_tests::loopback::free_address;
 use serde_json::Value;
 
-use super::origin::{self, FILES, File, PRIVATE, SMALL, SPARSE, TAGGED, WEIGHTS, content};
+use super::origin::{self, ARTIFACT, FILES, File, PRIVATE, SMALL, SPARSE, TAGGED, WEIGHTS, content};
 use super::{download, json, released, run, start, stores, wait};
 use crate::support::{Node, agent, fresh_directory, said};
 
@@ -70,8 +72,31 @@ fn the_data_of_0_5_0_opens() {
 }
 
 #[test]
+fn the_data_of_0_6_0_opens() {
+    assert_caches_and_directories("0.6.0");
+}
+
+#[test]
+fn the_shared_range_and_the_completed_record_of_0_6_0_open() {
+    let (data, (origin, address)) = (Data::unpack("0.6.0"), origin::start());
+    let node = start_joined_cache(&data, address);
+    let packages = format!("http://{}/packages", node.address("files http://"));
+    let whole = content(ARTIFACT.0, ARTIFACT.1);
+    for (user, first, last) in [("Bearer b", 1_200_000_usize, 1_200_099), ("Bearer a", 500_000, 2_499_999)] {
+        let request = agent().get(format!("{packages}/{}", ARTIFACT.0)).header("authorization", user);
+        let mut response = request.header("range", format!("bytes={first}-{last}")).call().unwrap();
+        assert!(response.body_mut().read_to_vec().unwrap() == whole[first..=last], "{user}");
+    }
+    drop(origin);
+    let response = agent().head(format!("{packages}/headed.txt")).call().unwrap();
+    assert_eq!(response.headers()["x-amz-meta-release"], "1");
+    drop(node);
+    fs::remove_dir_all(data.folder).unwrap();
+}
+
+#[test]
 fn ranges_pins_and_ledgers_open() {
-    for release in ["0.3.0", "0.4.0", "0.5.0"] {
+    for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
         println!("release {release}");
         let data = Data::unpack(release);
         assert_ranges_and_pin(&data);
@@ -80,14 +105,19 @@ fn ranges_pins_and_ledgers_open() {
     }
 }
 
-fn assert_ranges_and_pin(data: &Data) {
-    let (_origin, address) = origin::start();
+/// Starts a lone node with the cache of `joined/2`. It reaches its origin through the proxy at `address`.
+fn start_joined_cache(data: &Data, address: SocketAddr) -> Node {
     let sections = stores(&data.folder.join("joined/2/data"), "127.0.0.1:0");
     let text = format!(
         "{ALONE}{sections}[[origin]]\nname = \"packages\"\nkind = \"packages\"\n\
          url = \"http://127.35.0.1:35000/\"\nproxy = \"http://{address}\"\n"
     );
-    let node = start(&data.folder, "alone", 1, &text);
+    start(&data.folder, "alone", 1, &text)
+}
+
+fn assert_ranges_and_pin(data: &Data) {
+    let (_origin, address) = origin::start();
+    let node = start_joined_cache(data, address);
     let url = format!("http://{}/packages/{}", node.address("files http://"), SPARSE.0);
     let whole = content(SPARSE.0, SPARSE.1);
     for (first, last) in [(1500_usize, 2499), (2_050_000, 3_200_000), (4_999_990, 4_999_999)] {

@@ -29,9 +29,24 @@ fn root_the_records_and_pooled_disks_of_0_5_0_open() {
 }
 
 #[test]
+fn root_the_records_and_pooled_disks_of_0_6_0_open() {
+    assert_mounted_nodes("0.6.0");
+}
+
+#[test]
 fn root_the_pages_and_certificates_of_0_5_0_open() {
+    assert_kept_nodes("0.5.0");
+}
+
+#[test]
+fn root_the_pages_and_certificates_of_0_6_0_open() {
+    assert_kept_nodes("0.6.0");
+}
+
+/// Checks the replaced certificate, the cached pages and the rolled-back configuration.
+fn assert_kept_nodes(release: &str) {
     enter_own_network();
-    let data = Data::unpack("0.5.0");
+    let data = Data::unpack(release);
     let cache = Node::start_file(&data.configuration("kept/2/etc/node.toml"));
     if data.is_younger_than_a_year() {
         // The issuer is down, so only the replaced certificate is valid.

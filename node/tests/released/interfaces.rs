@@ -5,6 +5,7 @@
 //! | `command`, `argument`, `flag`, `preset`, `variable` | the command line and the environment |
 //! | `key`, `default`, `word` | a key of the configuration, its default, and one of its choices |
 //! | `chart` | a value of the Helm chart, or one of its choices |
+//! | `ansible variable` | a variable of the Ansible roles |
 //! | `route`, `health`, `metric` | the admin server |
 //! | `field SOURCE PATH` | a JSON field of a route or a command |
 //! | `files` | a form of URL for files, with a header of the response |
@@ -21,7 +22,7 @@ use std::fs;
 
 use super::released;
 
-const RELEASES: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 /// Defaults that a later release has changed. `docs/upgrading.md` has a step for each.
 const CHANGED_DEFAULTS: [&str; 1] = ["default content.memory \"256MiB\""];
 

@@ -22,6 +22,9 @@ pub(super) const PRIVATE: File =
     File("private.txt", 5002, &[("etag", "\"p-1\"")], &[("authorization", "Bearer reader")]);
 /// Releases since 0.3.0 have stored some ranges of this file. Its URL has no `/files`.
 pub(super) const SPARSE: File = File("sparse.txt", 5_000_000, &[("etag", "\"1\"")], &[]);
+/// Release 0.6.0 has stored a range of this file for one user. Its ETag is a hash without quotes, so all users share the body.
+pub(super) const ARTIFACT: File =
+    File("artifact.jar", 3_000_000, &[("etag", "da39a3ee5e6b4b0d3255bfef95601890afd80709")], &[]);
 /// This file is spread over the pooled disks of two nodes.
 pub(super) const POOLED: File = File("pooled/pooled.txt", 68_000_000, &[("etag", "\"1\"")], &[]);
 /// This file was purged while the node that has it was down.
@@ -79,8 +82,10 @@ pub(super) fn serve(address: &str, routes: Router) -> (Runtime, SocketAddr) {
 async fn answer(request: Request) -> Response {
     let target =
         request.uri().path_and_query().unwrap().as_str().trim_start_matches("/files").strip_prefix('/');
-    let Some(&File(path, length, headers, _)) =
-        FILES.iter().chain([&SPARSE, &POOLED, &PURGED, &REFETCHED]).find(|file| Some(file.0) == target)
+    let Some(&File(path, length, headers, _)) = FILES
+        .iter()
+        .chain([&SPARSE, &ARTIFACT, &POOLED, &PURGED, &REFETCHED])
+        .find(|file| Some(file.0) == target)
     else {
         return StatusCode::NOT_FOUND.into_response();
     };

@@ -1,4 +1,4 @@
-//! Interfaces that need no running node: commands, the configuration, environment variables and the chart's values.
+//! Interfaces that need no running node: commands, the configuration, environment variables, the chart's values and the roles' variables.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,8 +12,8 @@ use crate::released::run;
 use crate::support::{SMARTSWITCH, fresh_directory, said};
 
 /// The kinds of lines that this module checks.
-pub(super) const KINDS: [&str; 8] =
-    ["argument ", "chart ", "command ", "default ", "flag ", "key ", "variable ", "word "];
+pub(super) const KINDS: [&str; 9] =
+    ["ansible ", "argument ", "chart ", "command ", "default ", "flag ", "key ", "variable ", "word "];
 
 #[test]
 fn released_commands_and_settings_exist() {
@@ -30,6 +30,7 @@ fn released_commands_and_settings_exist() {
         }
     }
     found.extend(variables(&folder));
+    found.extend(role_variables());
     let schema = serde_json::from_str(&chart_file("values.schema.json")).unwrap();
     chart_values(&schema, &schema, "", &mut found);
     fs::remove_dir_all(folder).unwrap();
@@ -114,6 +115,18 @@ fn variables(folder: &Path) -> Vec<String> {
         !check().env(name, "nonsense").output().unwrap().status.success()
     };
     of_kind("variable ").into_iter().filter(is_read).map(|usage| format!("variable {usage}")).collect()
+}
+
+/// Lists the options in the `argument_specs.yml` of each Ansible role.
+fn role_variables() -> Vec<String> {
+    let mut found = Vec::new();
+    for role in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../ops/ansible/roles")).unwrap() {
+        let specs = fs::read_to_string(role.unwrap().path().join("meta/argument_specs.yml")).unwrap();
+        // The options are the keys on the fourth level.
+        let names = specs.lines().filter_map(|line| line.strip_prefix("      ")?.strip_suffix(':'));
+        found.extend(names.map(|name| format!("ansible variable {name}")));
+    }
+    found
 }
 
 fn chart_file(name: &str) -> String {
