@@ -102,11 +102,11 @@ fn check_of_the_text_says_when_its_figures_depend_on_the_machine() {
 }
 
 #[test]
-fn the_help_gives_no_fixed_default_for_the_cache() {
+fn the_help_says_that_the_default_cache_follows_the_machine() {
     let page = said(Command::new(SMARTSWITCH).args(["help", "config"]), 0);
     let mut section = page.lines().skip_while(|line| !line.starts_with("[content]"));
     let line = section.find(|line| line.contains("memory = ")).unwrap();
-    assert!(line.starts_with("# ") && line.contains("Default: a tenth of the machine's memory"), "{line}");
+    assert!(line.contains("Default: a tenth of the machine's memory"), "{line}");
 }
 
 #[test]

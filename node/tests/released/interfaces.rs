@@ -23,15 +23,12 @@ use std::fs;
 use super::released;
 
 const RELEASES: [&str; 6] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
-/// Defaults that a later release has changed. `docs/upgrading.md` has a step for each.
-const CHANGED_DEFAULTS: [&str; 1] = ["default content.memory \"256MiB\""];
 
 /// Returns the lines of all releases that apply to this build.
 fn listed() -> BTreeSet<String> {
     let texts = RELEASES.map(|release| fs::read_to_string(released(release).join("interfaces.txt")).unwrap());
     let lines = texts.iter().flat_map(|text| text.lines());
     lines
-        .filter(|line| !CHANGED_DEFAULTS.contains(line))
         .filter(|line| cfg!(feature = "dpdk") || !line.starts_with("dpdk "))
         .map(|line| line.trim_start_matches("dpdk ").to_owned())
         .collect()
