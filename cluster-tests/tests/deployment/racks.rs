@@ -9,7 +9,7 @@ use crate::lab::{ops, run};
 /// Debian's Python, which has the clients that apt installs.
 const PYTHON: &str = "/usr/bin/python3";
 /// The last release.
-const RELEASE: &str = "689c7ef2";
+const RELEASE: &str = "cc630b44";
 
 fn passes(hosts: usize, program: &str, arguments: &[&str]) {
     let mut lab = Command::new(ops().join("lab/hosts"));
@@ -36,5 +36,17 @@ fn the_role_decides_correctly_and_documents_its_variables() {
         "-B",
         "-m",
         "cluster-tests.racks.test_role",
+    ]));
+}
+
+#[test]
+fn the_playbooks_refuse_slips_in_the_inventory() {
+    let mut test = Command::new("unshare");
+    run(test.current_dir(ops().join("..")).args([
+        "--mount",
+        PYTHON,
+        "-B",
+        "-m",
+        "cluster-tests.racks.test_slips",
     ]));
 }
