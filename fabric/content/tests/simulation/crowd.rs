@@ -205,7 +205,7 @@ fn check(scenarios: &[Scenario], racks: usize, seeds: u64) -> (u64, u64) {
         // A folder also sends the chunks that are in flight when a stripe moves away from its node.
         let calm_origin = if scenario.is_coarse { 1.1 } else { 1.0 };
         let holds = last <= longest
-            && most_sent <= 3.0
+            && most_sent <= if is_calm && scenario.zones == 1 { 1.2 } else { 3.0 }
             && origin <= if is_calm { calm_origin } else { 2.5 }
             && into_each_zone <= if is_calm { 1.2 } else { 2.5 };
         broken.extend((!holds).then_some(scenario.name));
@@ -234,16 +234,8 @@ fn long_a_crowd_of_1000_racks_costs_a_node_what_a_small_one_does() {
     assert!(large.0 <= 3 * small.0 && large.1 <= 3 * small.1, "{small:?} {large:?}");
 }
 
-/// One rack has the file, and eleven read it. Each node pauses again and again, for `mean_pause` on average.
-///
-/// Returns the copies from the holder and from the origin, and the time of the last rack in seconds.
-async fn starved(mean_pause: Duration, mut random: fastrand::Rng) -> [f64; 3] {
-    const CHUNKS: u64 = 64;
-    let specs = (0..12).map(|node| (node.to_string(), CHUNK_TIME / 10, CHUNK_TIME / 10)).collect();
-    let world = World::new(&mut random, Faults::none(), specs, CHUNKS as usize);
-    let read_at = |node: usize| read(world.clone(), node, world.nodes()[node].content.clone(), CHUNKS);
-    read_at(0).await.unwrap();
-    sleep(T).await;
+/// Pauses each node again and again, for `mean_pause` on average. A node runs for a quarter of the time.
+fn starve(world: &World, mean_pause: Duration, random: &mut fastrand::Rng) {
     for node in 0..world.nodes().len() {
         let (world, mut random) = (world.clone(), random.fork());
         tokio::spawn(async move {
@@ -254,6 +246,19 @@ async fn starved(mean_pause: Duration, mut random: fastrand::Rng) -> [f64; 3] {
             }
         });
     }
+}
+
+/// One rack has the file, and eleven read it. Each node pauses again and again, for `mean_pause` on average.
+///
+/// Returns the copies from the holder and from the origin, and the time of the last rack in seconds.
+async fn starved(mean_pause: Duration, mut random: fastrand::Rng) -> [f64; 3] {
+    const CHUNKS: u64 = 64;
+    let specs = (0..12).map(|node| (node.to_string(), CHUNK_TIME / 10, CHUNK_TIME / 10)).collect();
+    let world = World::new(&mut random, Faults::none(), specs, CHUNKS as usize);
+    let read_at = |node: usize| read(world.clone(), node, world.nodes()[node].content.clone(), CHUNKS);
+    read_at(0).await.unwrap();
+    sleep(T).await;
+    starve(&world, mean_pause, &mut random);
     let readers =
         (1..world.nodes().len()).map(|node| sleep(T.mul_f64(random.f64())).then(move |()| read_at(node)));
     let last = try_join_all(readers).await.unwrap().into_iter().max().unwrap();
@@ -274,4 +279,32 @@ fn a_crowd_with_starved_cpus_spares_the_holder_and_the_origin() {
         "starved CPUs, means: {holder:.2} copies from the holder, {origin:.2} from the origin, {last:.1} s"
     );
     assert!(holder <= 2.5 && origin <= 0.7);
+}
+
+/// Eight racks with thin uplinks read a small file from the folder of a ninth, while all nodes are starved.
+///
+/// Returns the copies from the folder's node, and the most copies from a reader.
+async fn starved_folder(mut random: fastrand::Rng) -> [f64; 2] {
+    const CHUNKS: u64 = 12;
+    let specs = (0..9).map(|node| (node.to_string(), 7 * CHUNK_TIME, CHUNK_TIME)).collect();
+    let world = World::new(&mut random, Faults::none(), specs, CHUNKS as usize);
+    world.set_folder(0);
+    starve(&world, Duration::from_millis(300), &mut random);
+    let (folder, readers) = world.nodes().split_first().unwrap();
+    let reads =
+        (1..).zip(readers).map(|(index, node)| read(world.clone(), index, node.content.clone(), CHUNKS));
+    try_join_all(reads).await.unwrap();
+    let most_sent = readers.iter().map(|node| node.up.chunks()).fold(0.0, f64::max);
+    [folder.up.chunks(), most_sent].map(|chunks| chunks / CHUNKS as f64)
+}
+
+/// The limit of two copies is for one moment, so single runs exceed it in sum. Only the means are checked.
+#[test]
+fn a_crowd_with_starved_cpus_spares_the_node_with_the_folder() {
+    let runs: Vec<[f64; 2]> =
+        crate::seeds(20).into_iter().map(|seed| crate::simulate(seed, starved_folder)).collect();
+    let [folder, reader] =
+        [0, 1].map(|figure| runs.iter().map(|run| run[figure]).sum::<f64>() / runs.len() as f64);
+    println!("starved CPUs, means: {folder:.2} copies from the folder, {reader:.2} from the busiest reader");
+    assert!(folder <= 2.0 && reader <= 2.0);
 }
