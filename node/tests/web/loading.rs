@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use crate::client::{get, send};
 use crate::nodes::Nodes;
-use crate::origin::{Flag, Origin};
+use crate::origin::{Flag, Origin, Reply};
 use crate::support::wait_true;
 
 /// The index stays loading while this file exists.
@@ -64,9 +64,30 @@ fn a_write_during_the_load_outlasts_a_later_restart() {
     nodes.resume(1);
     send("PUT", &nodes.url(1, "web/a"), &[], b"new");
     finish_load(&nodes);
-    wait_true("the invalidation", || nodes.log(1).contains("written during the load are invalidated"));
+    wait_true("the invalidation", || nodes.log(1).contains("out of use are invalidated"));
     nodes.restart(1);
     assert_reads(&nodes, "web/a", "new");
+    assert_reads(&nodes, "web/b", "old");
+}
+
+#[test]
+fn a_refusal_during_the_load_outlasts_a_restart_right_after_it() {
+    let is_closed = Flag::new();
+    let origin = Origin::start(move |request| match is_closed.is_set() {
+        true => Reply::new(403, "closed"),
+        false => request.file("old", b"old").with("cache-control", "public, max-age=9000"),
+    });
+    let mut nodes = Nodes::start(&origin.section("web", "honor_max_age = true"));
+    assert_reads(&nodes, "web/a", "old");
+    assert_reads(&nodes, "web/b", "old");
+    nodes.stop(1);
+    is_closed.set();
+    nodes.shell.write(HOLD_FILE, "");
+    nodes.resume(1);
+    assert_reads(&nodes, "web/a", "closed");
+    finish_load(&nodes);
+    nodes.restart(1);
+    assert_reads(&nodes, "web/a", "closed");
     assert_reads(&nodes, "web/b", "old");
 }
 

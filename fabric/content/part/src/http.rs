@@ -54,7 +54,6 @@ use axum::response::Response;
 use fabric_content::Content;
 use fabric_content::pool::Placement;
 use fabric_content::read::{EXTENT_BYTES, SEEK_BYTES};
-use fabric_store::Store;
 use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Outcome, Reason, cookies, decision, seek};
@@ -83,6 +82,8 @@ pub(crate) use upstream::tunnel::WEB;
 
 /// The polling interval for the health of the drives.
 const DRIVE_PAUSE: Duration = Duration::from_secs(1);
+/// Maximum time by which missed invalidations delay a stop or an upgrade.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP cache of this node.
 pub(crate) struct Web {
@@ -128,31 +129,26 @@ impl Web {
         }
     }
 
-    /// Finds the chunks of a drive again when it returns. While it was bypassed, they counted as missing. Never returns.
-    pub(crate) async fn watch_drives(self: Arc<Self>, store: Store) {
-        let state = || {
-            Vec::from_iter(
-                store.status().drives.iter().map(|drive| (drive.bypasses, drive.bypassed.is_some())),
-            )
-        };
-        let mut before = state();
+    /// Brings the cache up to date whenever one of its `count` drives returns. Never returns.
+    pub(crate) async fn watch_drives(self: Arc<Self>, count: usize) {
+        let mut before = self.cache.store.drive_state();
         loop {
             tokio::time::sleep(DRIVE_PAUSE).await;
-            if std::mem::replace(&mut before, state()) != before {
+            // While a single drive is out of use, no list is made.
+            if std::mem::replace(&mut before, self.cache.store.drive_state()) != before && count > 1 {
                 self.forget_misses();
             }
+            self.cache.records.repeat_invalidations().await;
         }
     }
 
-    /// Invalidates the URLs that are written while a drive loads its index, once that drive is in use.
-    pub(crate) async fn invalidate_after_load(self: Arc<Self>, store: Store) {
-        store.loaded().await;
-        self.cache.records.invalidate_after_load().await;
+    /// Writes the invalidations that a drive has missed, if it has just returned. They are lost when the process ends.
+    pub(crate) async fn save_invalidations(&self) {
+        _ = tokio::time::timeout(SAVE_TIMEOUT, self.cache.records.repeat_invalidations()).await;
     }
 
-    /// Drops the results of lookups that may have missed a drive.
+    /// Drops the lists of cached ranges, which may have missed a drive.
     pub(crate) fn forget_misses(&self) {
-        self.cache.records.forget_misses();
         self.cache.content.objects().forget_lists();
     }
 

@@ -281,9 +281,8 @@ impl ContentPart {
         tasks.spawn(folder::probe::probe_forever(self.files.watch_own()));
         tasks.spawn(Arc::clone(&self).follow_log());
         tasks.spawn(Arc::clone(&self).sweep_tables());
-        tasks.spawn(Arc::clone(&self.web).invalidate_after_load(self.store.clone()));
-        if self.config.disks.len() > 1 {
-            tasks.spawn(Arc::clone(&self.web).watch_drives(self.store.clone()));
+        if !self.config.disks.is_empty() {
+            tasks.spawn(Arc::clone(&self.web).watch_drives(self.config.disks.len()));
         }
         if let Some(routes) = self.content.routes().filter(|_| self.config.disks.is_empty()) {
             tasks.spawn(Arc::clone(routes).hand_over());
@@ -304,6 +303,7 @@ impl ContentPart {
         tasks.shutdown().await;
         // After a handover the store is read-only. It stays open then, because HDFS may still read from it.
         if !node_part::listen::handover::has_begun() {
+            self.web.save_invalidations().await;
             self.store.close().await;
         } else if let Ok(endpoint) = self.neighbours.endpoint() {
             endpoint.finish_replies().await;
@@ -403,7 +403,11 @@ impl Part for ContentPart {
     }
 
     fn hand_over(self: Arc<Self>) -> Option<BoxFuture<'static, ()>> {
-        Some(async move { self.store.hand_over().await }.boxed())
+        let hand_over = async move {
+            self.web.save_invalidations().await;
+            self.store.hand_over().await;
+        };
+        Some(hand_over.boxed())
     }
 
     /// Downloads have only the drain time of the node.

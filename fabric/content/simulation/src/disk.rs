@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use fabric_chunk::{Chunk, Keep, Stored, Tier};
+use fabric_chunk::{Chunk, DriveState, Keep, Stored, Tier};
 use fabric_content::Store;
 use futures_util::future::BoxFuture;
-use naming::{Name, NameRef};
+use naming::{Digest, Name, NameRef};
 use tokio::sync::Notify;
 
 use crate::world::{DIGEST, World};
+
+/// The time after which a read that hangs takes its drive out of use.
+const READ_LIMIT: Duration = Duration::from_secs(1);
 
 pub struct Disk {
     world: World,
@@ -25,6 +29,24 @@ struct State {
     memory: Fifo,
     unpublished: Vec<Name>,
     leaving: Vec<Name>,
+    /// The number of drives beside the first.
+    further_drives: usize,
+    /// The chunks of each drive that is out of use.
+    stalled: BTreeMap<usize, BTreeMap<Name, Chunk>>,
+    /// The drive that stalls during the next read.
+    stalling: Option<usize>,
+    /// The number of stalls and returns.
+    changes: u64,
+    /// The chunks that were put while no drive was in use.
+    late: Vec<Name>,
+    /// Whether stalled drives lose removals, as they do when their queues are full.
+    loses_removals: bool,
+}
+
+impl State {
+    fn has_healthy_drive(&self) -> bool {
+        self.stalled.len() <= self.further_drives
+    }
 }
 
 #[derive(Default)]
@@ -67,9 +89,62 @@ impl Disk {
         self.state.lock().unwrap().memory = Fifo::default();
     }
 
+    /// Spreads the chunks over several drives.
+    pub fn set_drives(&self, count: usize) {
+        self.state.lock().unwrap().further_drives = count - 1;
+    }
+
+    /// Lets stalled drives lose removals, as they do when their queues are full.
+    pub fn lose_removals(&self) {
+        self.state.lock().unwrap().loses_removals = true;
+    }
+
+    /// Takes a drive out of use. It counts as empty until it is [resumed](Self::resume).
+    pub fn stall(&self, drive: usize) {
+        let mut state = self.state.lock().unwrap();
+        let count = state.further_drives + 1;
+        let is_last = state.stalled.len() + 1 >= count;
+        let is_on_drive =
+            |name: &Name| usize::from(Digest::of(name.as_bytes()).as_bytes()[0]) % count == drive;
+        let chunks =
+            BTreeMap::from_iter(state.disk.chunks.extract_if(.., |name, _| is_last || is_on_drive(name)));
+        state.stalled.entry(drive).or_default().extend(chunks);
+        state.changes += 1;
+    }
+
+    /// Lets the next read from disk hang, and take a drive out of use.
+    pub fn stall_in_next_read(&self, drive: usize) {
+        self.state.lock().unwrap().stalling = Some(drive);
+    }
+
+    /// Uses a drive again, and writes the chunks that have waited in memory.
+    pub fn resume(&self, drive: usize) {
+        let mut state = self.state.lock().unwrap();
+        state.stalling = None;
+        let Some(chunks) = state.stalled.remove(&drive) else { return };
+        state.disk.chunks.extend(chunks);
+        state.changes += 1;
+        let late = std::mem::take(&mut state.late);
+        drop(state);
+        for name in late {
+            if let Some(chunk) = self.in_memory(name.as_name()) {
+                self.put(name, chunk, Keep::Disk);
+            }
+        }
+    }
+
     /// Frees all chunks. A world has reference cycles, and would otherwise keep them until the process ends.
     pub fn clear(&self) {
         *self.state.lock().unwrap() = State::default();
+    }
+
+    async fn find(&self, name: NameRef<'_>) -> Option<(Chunk, Tier)> {
+        if let Some(chunk) = self.in_memory(name) {
+            return Some((chunk, Tier::Memory));
+        }
+        self.world.disk_delay().await;
+        let state = self.state.lock().unwrap();
+        state.disk.chunks.get(name.as_bytes()).map(|chunk| (chunk.clone(), Tier::Disk))
     }
 
     async fn wait_for(&self, list: impl Fn(&State) -> &Vec<Name>) -> Vec<Name> {
@@ -100,27 +175,30 @@ impl Store for Disk {
 
     fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>> {
         Box::pin(async move {
-            if let Some(chunk) = self.in_memory(name) {
-                return Some((chunk, Tier::Memory));
+            let is_on_disk = !self.is_in_memory(name);
+            let stalling = self.state.lock().unwrap().stalling.take_if(|_| is_on_disk);
+            if let Some(drive) = stalling {
+                tokio::time::sleep(READ_LIMIT).await;
+                self.stall(drive);
             }
-            self.world.disk_delay().await;
-            let state = self.state.lock().unwrap();
-            state.disk.chunks.get(name.as_bytes()).map(|chunk| (chunk.clone(), Tier::Disk))
+            self.find(name).await
         })
     }
 
     fn has<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
-        Box::pin(async move { self.get(name).await.is_some() })
+        Box::pin(async move { self.find(name).await.is_some() })
     }
 
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
-        Box::pin(async move { self.get(name).await.is_none() })
+        Box::pin(async move { self.find(name).await.is_none() && self.has_healthy_drive() })
     }
 
     fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>> {
         let names = self.names();
         let below = names.iter().filter(|name| name.as_name().starts_with(prefix));
-        Box::pin(std::future::ready(Some(below.take(limit).map(stored).collect())))
+        Box::pin(std::future::ready(
+            self.has_healthy_drive().then(|| below.take(limit).map(stored).collect()),
+        ))
     }
 
     fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
@@ -129,6 +207,9 @@ impl Store for Disk {
         let is_known = state.disk.chunks.contains_key(&name) || state.leaving.contains(&name);
         if keep != Keep::Disk || self.capacity == 0 || is_known {
             return;
+        }
+        if !state.has_healthy_drive() {
+            return state.late.push(name);
         }
         state.unpublished.push(name.clone());
         if let Some(gone) = state.disk.put(name, chunk, self.capacity) {
@@ -142,6 +223,26 @@ impl Store for Disk {
         let mut state = self.state.lock().unwrap();
         state.memory.remove(name);
         state.disk.remove(name);
+        if !state.loses_removals {
+            state.stalled.values_mut().for_each(|chunks| _ = chunks.remove(name.as_bytes()));
+        }
+    }
+
+    fn restore(&self, name: &Name, chunk: Chunk) {
+        self.put(name.clone(), chunk, Keep::Disk);
+    }
+
+    fn drive_state(&self) -> DriveState {
+        let state = self.state.lock().unwrap();
+        DriveState { changes: state.changes, are_all_in_use: state.stalled.is_empty() }
+    }
+
+    fn has_bypassed_drive(&self) -> bool {
+        !self.drive_state().are_all_in_use
+    }
+
+    fn has_healthy_drive(&self) -> bool {
+        self.state.lock().unwrap().has_healthy_drive()
     }
 
     fn remove_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<u64>> {
@@ -149,7 +250,7 @@ impl Store for Disk {
         names.extend(self.state.lock().unwrap().memory.chunks.keys().cloned());
         names.retain(|name| name.as_name().starts_with(prefix));
         names.iter().for_each(|name| self.remove(name.as_name()));
-        Box::pin(std::future::ready(Some(names.len() as u64)))
+        Box::pin(std::future::ready((!self.has_bypassed_drive()).then_some(names.len() as u64)))
     }
 
     fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>> {

@@ -28,7 +28,7 @@ use crate::fields::{self, directive, has_directive};
 use crate::freshness::MUST_REVALIDATE;
 use crate::range::{self, Wanted};
 use crate::{Freshness, Reason, Record, Request, head, hub, immutable, name, seek, vendor};
-pub use evidence::{is_public, is_refusal, revokes};
+pub use evidence::{is_public, is_refusal, may_end_public, offered_version, revokes};
 
 /// Maximum length of a cacheable body that each waiter may fetch for itself, after the first reader got another one.
 pub const MAX_UNSHARED_BYTES: u64 = 8 * CHUNK_LEN;

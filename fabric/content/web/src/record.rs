@@ -380,7 +380,8 @@ impl Record {
         self.is_same_variant(older) || older.is_variant_for(request)
     }
 
-    fn is_same_variant(&self, other: &Self) -> bool {
+    /// Whether two records of a URL are for the same requests, so that the newer one replaces the other.
+    pub fn is_same_variant(&self, other: &Self) -> bool {
         (self.audience, &self.variant) == (other.audience, &other.variant)
     }
 

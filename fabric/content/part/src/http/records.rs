@@ -1,5 +1,14 @@
 //! The records of URLs and digests: in the store, and the most used ones decoded in memory.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `repair` | brings the records of a drive up to date after it was out of use |
+//! | `missed` | the table of the invalidations that such a drive has missed |
 
+mod missed;
+mod repair;
+
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -12,23 +21,24 @@ use fabric_web::{Access, Record, Request, Sha256};
 use naming::Name;
 use naming::component::ComponentType;
 use node_budget::{limit, unix_time};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
 
 use super::clock::WallClock;
 use crate::tables::{Fill, NameTable, name_table};
+use missed::{Invalidation, MISSED_BYTES, Missed};
 
 /// The memory for decoded records, and their usual number. A record with ten short headers takes about 3 KB.
-const KNOWN_BYTES: u64 = 160 << 20;
+const KNOWN_BYTES: u64 = 152 << 20;
 const USUAL_KNOWN: usize = 50_000;
 /// The memory for each of the two tables of hints about URLs.
 const HINT_BYTES: u64 = 12 << 20;
 /// The memory for the URLs of recent writes: about 20,000.
 const WRITTEN_BYTES: u64 = 8 << 20;
 /// The memory of all tables when they are full.
-pub(crate) const RECORD_BYTES: u64 = KNOWN_BYTES + 2 * HINT_BYTES + WRITTEN_BYTES;
+pub(crate) const RECORD_BYTES: u64 = KNOWN_BYTES + 2 * HINT_BYTES + WRITTEN_BYTES + MISSED_BYTES;
 /// The memory of a key's entry without names and records.
 const ENTRY_BYTES: usize = 160;
 /// Variants of one URL, such as those of different users. A further one replaces the oldest.
@@ -39,6 +49,9 @@ const FIRST_LISTING: usize = 4;
 /// The records of one key, the newest last. Each has the name of its chunk.
 type Variants = Arc<[(Name, Arc<Record>)]>;
 
+/// An entry in the table of decoded records.
+type Known = Arc<Tracked<Decoded>>;
+
 /// The decoded records of one key.
 struct Decoded {
     variants: Variants,
@@ -48,14 +61,17 @@ struct Decoded {
     refreshed: AtomicU64,
     /// Whether the disk has neither records nor bytes below the key.
     is_new: bool,
+    /// The [changes](fabric_store::DriveState::changes) of the drives at the lookup, if that may have missed a drive. The next change
+    /// makes it due again.
+    partial_in: Option<u64>,
 }
 
 impl Decoded {
-    fn new(variants: Variants, keep: Keep) -> Self {
-        Self { variants, keep, refreshed: AtomicU64::new(u64::MAX), is_new: false }
+    fn new(variants: Variants, keep: Keep, partial_in: Option<u64>) -> Self {
+        Self { variants, keep, refreshed: AtomicU64::new(u64::MAX), is_new: false, partial_in }
     }
 
-    fn tracked(self) -> Arc<Tracked<Self>> {
+    fn tracked(self) -> Known {
         Arc::new(Tracked::new(self))
     }
 }
@@ -63,8 +79,8 @@ impl Decoded {
 #[derive(Clone)]
 struct ByMemory;
 
-impl Weighter<Name, Arc<Tracked<Decoded>>> for ByMemory {
-    fn weight(&self, key: &Name, known: &Arc<Tracked<Decoded>>) -> u64 {
+impl Weighter<Name, Known> for ByMemory {
+    fn weight(&self, key: &Name, known: &Known) -> u64 {
         let records =
             known.value.variants.iter().map(|(name, record)| name.as_bytes().len() + record.memory_bytes());
         (ENTRY_BYTES + key.as_bytes().len() + records.sum::<usize>()) as u64
@@ -74,7 +90,7 @@ impl Weighter<Name, Arc<Tracked<Decoded>>> for ByMemory {
 pub(super) struct Records {
     store: Arc<dyn Store>,
     clock: WallClock,
-    known: Cache<Name, Arc<Tracked<Decoded>>, ByMemory>,
+    known: Cache<Name, Known, ByMemory>,
     /// Held while the variants of a key change. It has the version of the last record, so that versions grow.
     writing: Mutex<u64>,
     /// URLs whose last body could not be shared between readers, and whether that request was anonymous.
@@ -83,14 +99,17 @@ pub(super) struct Records {
     expected: NameTable<Sha256>,
     /// The time of the last write to a URL through this node.
     written: NameTable<Instant>,
-    /// Whether invalidations may be outstanding. A drive misses those of the URLs in `written` while it loads its index.
-    may_have_missed_writes: AtomicBool,
+    /// The invalidations that a drive may have missed.
+    missed: RwLock<Missed>,
+    /// Whether `missed` has any. It spares lookups the lock.
+    has_missed: AtomicBool,
+    /// The [changes](fabric_store::DriveState::changes) of the drives at the last repair that found nothing left to do.
+    repaired: AtomicU64,
 }
 
 impl Records {
     pub(super) fn new(store: Arc<dyn Store>, clock: WallClock) -> Self {
         Self {
-            may_have_missed_writes: AtomicBool::new(store.is_loading()),
             store,
             clock,
             known: Cache::with_weighter(limit::scaled_len(USUAL_KNOWN), limit::scaled(KNOWN_BYTES), ByMemory),
@@ -98,23 +117,23 @@ impl Records {
             unshared: name_table(HINT_BYTES),
             expected: name_table(HINT_BYTES),
             written: name_table(WRITTEN_BYTES),
+            missed: RwLock::default(),
+            has_missed: AtomicBool::new(false),
+            repaired: AtomicU64::new(0),
         }
     }
 
     pub(super) fn fill(&self) -> Fill {
-        let bytes =
-            self.known.weight() + self.unshared.weight() + self.expected.weight() + self.written.weight();
+        let hints = self.unshared.weight() + self.expected.weight();
+        let bytes = self.known.weight() + hints + self.written.weight() + self.missed.read().bytes();
         Fill { table: "records", bytes, capacity: limit::scaled(RECORD_BYTES) }
     }
 
     /// Returns the records of a URL or of a digest, the newest first.
     pub(super) async fn all(&self, key: &Name) -> impl Iterator<Item = Arc<Record>> + use<> {
-        let is_invalid = self.may_have_missed_writes.load(Ordering::Acquire) && self.was_written(key);
+        let missed = self.missed(key);
         let variants = self.variants(key).await;
-        (0..variants.len()).rev().map(move |index| {
-            let record = Arc::clone(&variants[index].1);
-            if is_invalid { record.with_access(Access::Private) } else { record }
-        })
+        (0..variants.len()).rev().map(move |index| invalidated(&variants[index], missed))
     }
 
     /// Returns the record that is the variant for a request.
@@ -127,11 +146,9 @@ impl Records {
         self.known.peek(key).is_some_and(|known| known.value.is_new)
     }
 
+    /// Returns the records of a key as they are stored. They lack its [noted invalidation](Self::missed).
     async fn variants(&self, key: &Name) -> Variants {
-        let load = async { Box::pin(self.load(key)).await.map(Decoded::tracked).ok_or(()) };
-        let Ok(known) = self.known.get_or_insert_async(key, load).await else {
-            return Variants::default();
-        };
+        let known = self.decoded(key).await;
         known.note_use();
         let Decoded { variants, keep, refreshed, .. } = &known.value;
         if !variants.is_empty()
@@ -141,6 +158,18 @@ impl Records {
             self.refresh(key);
         }
         Arc::clone(variants)
+    }
+
+    /// Returns the entry of a key, with the records of all drives that are in use.
+    async fn decoded(&self, key: &Name) -> Known {
+        loop {
+            let load = async { Ok::<_, Infallible>(Box::pin(self.load(key)).await.tracked()) };
+            let Ok(known) = self.known.get_or_insert_async(key, load).await;
+            if known.value.partial_in.is_none_or(|changes| changes == self.store.drive_state().changes) {
+                return known;
+            }
+            Box::pin(self.reload(key, &known)).await;
+        }
     }
 
     /// Keeps the stored records of a key that is in use on the disk.
@@ -163,8 +192,20 @@ impl Records {
         known.value.refreshed.store(epoch, Ordering::Relaxed);
     }
 
-    /// Reads the records of a key, and removes those that are damaged or unsafe. `None` if the disk does not answer.
-    async fn load(&self, key: &Name) -> Option<Decoded> {
+    /// Reads the records of a key from the drives that are in use.
+    async fn load(&self, key: &Name) -> Decoded {
+        let drives = self.store.drive_state();
+        match self.read(key).await {
+            Some(decoded) if !self.may_have_missed_drive(drives) => decoded,
+            partial => {
+                let variants = partial.map(|decoded| decoded.variants).unwrap_or_default();
+                Decoded::new(variants, Keep::Disk, Some(drives.changes))
+            }
+        }
+    }
+
+    /// Reads the records of a key, and removes those that are damaged, unsafe or replaced. `None` if no drive answers.
+    async fn read(&self, key: &Name) -> Option<Decoded> {
         let prefix = record::prefix(key).ok()?;
         let is_record = |stored: &Stored| stored.name.as_name().starts_with(prefix.as_name());
         let mut listed = self.store.list(key.as_name(), FIRST_LISTING).await?;
@@ -188,7 +229,8 @@ impl Records {
                 }
             }
         }
-        Some(Decoded { is_new, ..Decoded::new(variants.into(), Keep::Disk) })
+        self.remove_replaced(&mut variants);
+        Some(Decoded { is_new, ..Decoded::new(variants.into(), Keep::Disk, None) })
     }
 
     /// Stores the record of a response. A manifest is stored under its digest too, because clients may ask for it either way.
@@ -219,8 +261,12 @@ impl Records {
         access: Access,
         began: Instant,
     ) {
+        let is_chosen = |known: &Record| known.body == record.body && known.is_variant_for(request);
         for key in keys(request, record) {
-            self.mark(&key, access, |known| known.body == record.body && known.is_variant_for(request)).await;
+            match access {
+                Access::Private => self.close(&key, is_chosen).await,
+                Access::Public(_) => self.mark(&key, access, is_chosen).await,
+            }
             self.invalidate_if_written(&key, began).await;
         }
     }
@@ -257,31 +303,16 @@ impl Records {
     /// Notes a write to a URL. Its records are not public until the origin confirms them again.
     pub(super) async fn invalidate(&self, key: &Name) {
         self.written.insert(key.clone(), Instant::now());
-        self.mark(key, Access::Private, |_| true).await;
-    }
-
-    /// Repeats the invalidations that the drives have missed. They must have loaded their indexes by now.
-    pub(super) async fn invalidate_after_load(&self) {
-        if !self.may_have_missed_writes.load(Ordering::Acquire) {
-            return;
-        }
-        self.forget_misses();
-        let keys: Vec<Name> = self.written.iter().map(|(key, _)| key).collect();
-        for key in &keys {
-            // The decoded records lack those of a drive that was loading.
-            self.forget(key);
-            self.mark(key, Access::Private, |_| true).await;
-        }
-        self.may_have_missed_writes.store(false, Ordering::Release);
-        tracing::info!(
-            urls = keys.len(),
-            "no index is loading any more; URLs that were written during the load are invalidated"
-        );
+        self.close(key, |_| true).await;
     }
 
     /// Ends the lifetime of a record, so that the next request revalidates it.
     pub(super) async fn expire(&self, key: &Name, record: &Record) {
+        let drives = self.store.drive_state();
         self.mark(key, Access::Public(None), |known| known.is_public && known.body == record.body).await;
+        if self.may_have_missed_drive(drives) && !self.all(key).await.any(|known| known.body == record.body) {
+            self.note_missed(key, None);
+        }
     }
 
     /// Ends the lifetimes of all variants of a URL.
@@ -301,24 +332,37 @@ impl Records {
         }
     }
 
+    /// Makes the chosen records of a key private. If a drive is out of use, all that it has for the key count as chosen.
+    async fn close(&self, key: &Name, is_chosen: impl Fn(&Record) -> bool) {
+        let drives = self.store.drive_state();
+        self.mark(key, Access::Private, is_chosen).await;
+        if self.may_have_missed_drive(drives) {
+            self.note_missed(key, None);
+        }
+    }
+
     async fn mark(&self, key: &Name, access: Access, is_chosen: impl Fn(&Record) -> bool) {
-        for (_, old) in &*self.variants(key).await {
-            if !old.has_access(access) && is_chosen(old) {
-                let new = Arc::clone(old).with_access(access);
-                self.replace(key, Some(&new), |known| known == &**old || *known == *new).await;
+        let missed = self.missed(key);
+        for variant in &*self.variants(key).await {
+            let stored = &variant.1;
+            let old = invalidated(variant, missed);
+            if !(old.has_access(access) && stored.has_access(access)) && is_chosen(&old) {
+                let new = old.with_access(access);
+                self.replace(key, Some(&new), |known| known == &**stored || *known == *new).await;
             }
         }
     }
 
     /// Moves the records that an earlier release has stored under another key. Pinned ones are copied, because the pin is on that key.
     pub(super) async fn adopt(&self, former: &Name, key: &Name) {
+        let missed = self.missed(former);
         let earlier = self.variants(former).await;
         let is_pinned = earlier.iter().any(|(name, _)| self.store.pinned_until(name.as_name()).is_some());
         if is_pinned && !self.variants(key).await.is_empty() {
             return;
         }
-        for (_, record) in &*earlier {
-            self.replace(key, Some(record), |_| false).await;
+        for variant in &*earlier {
+            self.replace(key, Some(&invalidated(variant, missed)), |_| false).await;
         }
         self.replace(former, None, |_| !is_pinned).await;
     }
@@ -340,12 +384,11 @@ impl Records {
         new: Option<&Arc<Record>>,
         outdated: impl Fn(&Record) -> bool,
     ) {
-        let loaded = self.variants(key).await;
+        let loaded = self.decoded(key).await;
         let mut version = self.writing.lock();
-        let (mut variants, former) = match self.known.get(key) {
-            Some(known) => (known.value.variants.to_vec(), known.value.keep),
-            None => (loaded.to_vec(), Keep::Disk),
-        };
+        let known = self.known.get(key).unwrap_or(loaded);
+        let mut variants = known.value.variants.to_vec();
+        let former = known.value.keep;
         // A record on disk stays there, because this node may have bytes for it.
         let may_move = variants.is_empty() || former == Keep::Memory;
         let keep = if may_move { keep.unwrap_or(former) } else { former };
@@ -358,18 +401,32 @@ impl Records {
         let is_stored = variants.iter().any(is_kept);
         let mut removed: Vec<_> =
             variants.extract_if(.., |entry| !is_kept(entry) && outdated(&entry.1)).collect();
-        *version = (*version + 1).max(unix_time(self.clock.now()).as_nanos() as u64);
-        if !is_stored
-            && let Some(record) = new
-            && let Ok(name) = record::prefix(key)
-                .and_then(|prefix| prefix.as_name().numbered(ComponentType::VERSION, *version))
-        {
-            self.store.put(name.clone(), chunk_of(record), keep);
-            variants.push((name, Arc::clone(record)));
+        if !is_stored && let Some(record) = new {
+            variants.extend(self.put(key, record, keep, &mut version));
         }
         removed.extend(variants.drain(..variants.len().saturating_sub(MAX_VARIANTS)));
         removed.iter().for_each(|(name, _)| self.store.remove(name.as_name()));
-        self.known.insert(key.clone(), Decoded::new(variants.into(), keep).tracked());
+        self.known.insert(key.clone(), Decoded::new(variants.into(), keep, known.value.partial_in).tracked());
+    }
+
+    /// Stores a record under a new name. `version` is the content of [`Self::writing`].
+    fn put(
+        &self,
+        key: &Name,
+        record: &Arc<Record>,
+        keep: Keep,
+        version: &mut u64,
+    ) -> Option<(Name, Arc<Record>)> {
+        let prefix = record::prefix(key).ok()?;
+        let name = prefix.as_name().numbered(ComponentType::VERSION, self.next_version(version)).ok()?;
+        self.store.put(name.clone(), chunk_of(record), keep);
+        Some((name, Arc::clone(record)))
+    }
+
+    /// Raises the `last` version of a record's name, and returns it.
+    fn next_version(&self, last: &mut u64) -> u64 {
+        *last = (*last + 1).max(unix_time(self.clock.now()).as_nanos() as u64);
+        *last
     }
 
     /// Drops the records of a key from memory.
@@ -380,11 +437,6 @@ impl Records {
     /// Drops all records from memory.
     pub(super) fn forget_all(&self) {
         self.known.retain(|_, _| false);
-    }
-
-    /// Forgets which keys have no records, so that the disk is asked again.
-    pub(super) fn forget_misses(&self) {
-        self.known.retain(|_, known| !known.value.variants.is_empty());
     }
 
     /// Drops idle records from memory. Those in the store's memory stay, because they can serve without a disk.
@@ -419,6 +471,16 @@ impl Records {
     /// Returns the digest that is known before the response: from the path, or from a `HEAD`.
     pub(super) fn expected(&self, request: &Request) -> Option<Sha256> {
         request.digest().or_else(|| self.expected.get(&request.key))
+    }
+}
+
+/// Returns a stored record after the invalidation that its drive may have `missed`.
+fn invalidated((name, record): &(Name, Arc<Record>), missed: Option<Invalidation>) -> Arc<Record> {
+    let record = Arc::clone(record);
+    if missed.is_some_and(|missed| missed.covers(name, &record)) {
+        record.with_access(Access::Private)
+    } else {
+        record
     }
 }
 

@@ -7,6 +7,7 @@
 //! | `downloads` | tests: large downloads finish through trees, spans and owners |
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
 //! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |
+//! | `stalled_drives` | tests: a drive that was out of use brings back no outdated file |
 //! | `fleet` | the nodes |
 //! | `client` | sends requests, and compares the responses with those of direct access |
 //! | `peers` | the network between the nodes |
@@ -19,6 +20,7 @@ mod fleet;
 mod further_requests;
 mod origins;
 mod peers;
+mod stalled_drives;
 mod web_server;
 
 use std::cell::Cell;

@@ -311,9 +311,9 @@ impl Forwarder {
         let lacks =
             matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway && !is_throttled
                 || response.status() == StatusCode::MISDIRECTED_REQUEST;
-        // Other peers have not seen the writes that passed this node.
+        // Other peers have not seen the writes and refusals that passed this node.
         let may_be_outdated = !is_gateway
-            && self.records.was_written(&tunneled.request.http.key)
+            && self.records.may_be_outdated_at_peers(&tunneled.request.http.key)
             && outcome::is_unconfirmed(response.headers())
             && facts.record.is_none();
         // A page must not be rewritten twice. A peer of version 0.3.0 may also have rewritten a file. Neither has a length then.

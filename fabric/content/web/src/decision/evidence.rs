@@ -3,11 +3,12 @@
 
 use http::header::{self, HeaderMap};
 use http::{Method, StatusCode};
+use naming::Digest;
 
 use super::{Verdict, index, is_lasting, is_unavailable};
 use crate::body::{self, Part, Validator};
 use crate::registry::Challenge;
-use crate::{Record, Request};
+use crate::{Record, Request, sharing};
 
 /// Whether a status says that the client may not read a URL, or that its content is gone.
 pub fn is_refusal(status: StatusCode) -> bool {
@@ -27,8 +28,7 @@ pub fn is_public(
         // The token may be one that anybody gets.
         return (request.rules.is_registry && is_refused).then_some(false);
     }
-    if request.rules.is_registry && !request.rules.has_password && Challenge::of(response).is_some() {
-        // A registry demands a token for public images too.
+    if demands_token(request, response) {
         return None;
     }
     match (verdict, status.as_u16()) {
@@ -55,6 +55,30 @@ pub fn is_public(
         (_, 200 | 206 | 300..400) => Some(false),
         _ => None,
     }
+}
+
+/// Whether [`is_public`] may be `false` for some record, after this response to a client's own request. It is for a record that
+/// cannot be read at present. A record with the [`offered_version`] stays public.
+pub fn may_end_public(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
+    if !request.is_anonymous() {
+        return request.rules.is_registry && is_refusal(status);
+    }
+    let has_other_content =
+        matches!(status.as_u16(), 200 | 206 | 300..400) && status != StatusCode::NOT_MODIFIED;
+    (is_refusal(status) || has_other_content) && !demands_token(request, response)
+}
+
+/// Returns the [version](crate::Body::version) that a response to an anonymous request offers to everybody.
+pub fn offered_version(status: StatusCode, response: &HeaderMap) -> Option<Digest> {
+    if sharing::is_personal(response) {
+        return None;
+    }
+    Some(Part::of(status, response).ok()?.body.version())
+}
+
+/// Whether a registry demands a token from an anonymous client. It does so for public images too.
+fn demands_token(request: &Request, response: &HeaderMap) -> bool {
+    request.rules.is_registry && !request.rules.has_password && Challenge::of(response).is_some()
 }
 
 /// Returns whether a successful response offers the record's body to the same audience, if it tells.

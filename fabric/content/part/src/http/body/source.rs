@@ -166,7 +166,7 @@ impl RangeFetcher {
         let ClientRequest { http, site, client, .. } = &*self.request;
         let record = &self.selection.record;
         self.cache.records.expire(&http.key, record).await;
-        site.permits.revoke(http, *client, record);
+        site.permits.revoke(http, *client, record.body.digest());
         match Part::of(head.status, &head.headers) {
             Ok(part) if part.body.may_be_replica_of(&record.body) => {
                 AttemptError { error: OriginError::Changed.into(), remedy: Remedy::OTHER_REPLICA }

@@ -33,7 +33,7 @@ impl Get<'_> {
         // Only a node with the origin knows its rules. A client with a cache of its own probably gets a 304.
         request.site.server.is_some()
             && !fields::revalidates(&request.http.headers)
-            && !cache.records.was_written(&request.http.key)
+            && !cache.records.may_be_outdated_at_peers(&request.http.key)
     }
 
     /// Caches the record of a response that comes by name, and begins to receive its body. Returns `None` if this node cannot use them.

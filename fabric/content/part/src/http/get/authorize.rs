@@ -272,14 +272,21 @@ pub(super) fn observe<'a>(
     let status = fetched.response.status();
     let headers = fetched.response.headers();
     if decision::revokes(record, verdict, status, headers) {
-        request.site.permits.revoke(http, request.client, record);
+        request.site.permits.revoke(http, request.client, record.body.digest());
     }
     let access = decision::is_public(http, record, verdict, status, headers)
         .map(|is_public| if is_public { request.public_access(record, fetched) } else { Access::Private });
     // The future cannot borrow the response, whose body is not `Sync`.
     async move {
-        let Some(access) = access.filter(|access| !record.has_access(*access)) else { return };
-        Box::pin(cache.records.set_access(http, record, access, request.began)).await;
+        let Some(access) = access else { return };
+        let is_known = record.has_access(access);
+        // Beside a private record, a drive that is out of use may have a public one.
+        if !is_known || access == Access::Private {
+            Box::pin(cache.records.set_access(http, record, access, request.began)).await;
+        }
+        if is_known {
+            return;
+        }
         if http.is_anonymous() && decision::is_refusal(status) {
             Box::pin(cache.records.expire_all(&http.key)).await;
         }

@@ -32,13 +32,36 @@ impl Get<'_> {
 
     /// Notes what a new response tells about the cached one, and answers with it.
     pub(super) async fn handle_fetched(self, mut fetched: FetchResult, miss: Reason) -> Answer {
-        let Self { cache, request, .. } = self;
-        if let Ok(fetched) = &mut fetched
-            && let Some(record) = cache.records.lookup(&request.http).await
-        {
-            observe(cache, request, &record, &Verdict::Forward, fetched).await;
+        if let Ok(fetched) = &mut fetched {
+            self.note_response(fetched).await;
         }
         self.handle_response(fetched, miss).await
+    }
+
+    /// Notes what the response to the client's own request tells about the cached one. That may be on a drive that is out of use.
+    ///
+    /// The response is borrowed mutably only because its body is not `Sync`.
+    pub(super) async fn note_response(self, fetched: &mut Fetched) {
+        let Self { cache, request, .. } = self;
+        let http = &request.http;
+        let drives = cache.store.drive_state();
+        if let Some(record) = cache.records.lookup(http).await {
+            return observe(cache, request, &record, &Verdict::Forward, fetched).await;
+        }
+        if !cache.records.may_have_missed_drive(drives) {
+            return;
+        }
+        let status = fetched.response.status();
+        let headers = fetched.response.headers();
+        if !(status.is_success() || status == StatusCode::NOT_MODIFIED || decision::is_unavailable(status)) {
+            request.site.permits.revoke(http, request.client, http.digest());
+        }
+        if decision::may_end_public(http, status, headers) {
+            let spared = decision::offered_version(status, headers);
+            for key in request.former_key.iter().chain([&http.key]) {
+                cache.records.note_missed(key, spared);
+            }
+        }
     }
 
     /// Sends the client's request upstream. It has a timeout if there is a stand-in: the node for a login, or a peer with a copy.

@@ -202,7 +202,7 @@ impl Get<'_> {
 
     /// Answers a request whose bytes cannot be read or completed. Its status line has not been sent.
     pub(crate) async fn serve_unreadable(self, error: ReadError) -> Answer {
-        let Self { cache, request, .. } = self;
+        let request = self.request;
         match error {
             _ if request.role == Role::Holder => Ok(not_cached()),
             ReadError::WrongDigest => Ok(Served::new(
@@ -211,9 +211,16 @@ impl Get<'_> {
             )),
             _ => {
                 tracing::debug!(path = request.http.path, %error, "cached bytes cannot be read; the request is relayed");
-                Box::pin(bypass(cache, request, Reason::Unreadable, Body::empty())).await
+                Box::pin(self.relay_unreadable()).await
             }
         }
+    }
+
+    async fn relay_unreadable(self) -> Answer {
+        let Self { cache, request, .. } = self;
+        let mut fetched = cache.upstream.relay(request, Body::empty()).await?;
+        self.note_response(&mut fetched).await;
+        Ok(Served::new(Outcome::Bypass(Reason::Unreadable), request.pass(fetched.response, fetched.from)))
     }
 
     /// Returns a response whose body a [`BodyReader`] sends.

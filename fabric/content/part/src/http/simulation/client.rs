@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::response::Response;
 use fabric_web::Outcome;
 use futures_util::TryStreamExt as _;
@@ -58,13 +58,19 @@ impl Fleet {
         }
         let direct = file.reply(&method, &headers);
 
-        let web = &self.caches[node];
+        let web = self.cache(node);
         let target = web.sites.alone(ORIGIN, &path.parse().unwrap()).unwrap();
         let address = SocketAddr::from(([192, 0, 2, 1], 80));
         let peer = Peer { address: address.ip(), is_encrypted: false, ends: Some((address, address)) };
         let request = ClientRequest::new(method, target, headers, peer).unwrap();
         let response = timeout(DOWNLOAD_TIMEOUT, Box::pin(web.answer(request, Body::empty()))).await;
         Download { response: response.expect("the response never begins"), file, direct }
+    }
+
+    /// Requests a whole file with the credentials of a user, and waits for the status line.
+    pub(super) async fn get_as(&self, user: &'static str, node: usize, path: &str) -> Download {
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(user))]);
+        self.request_with(node, Method::GET, path, headers).await
     }
 
     /// Requests a whole file, and waits for the status line.

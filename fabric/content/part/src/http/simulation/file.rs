@@ -26,6 +26,8 @@ pub(super) struct File {
     pub(super) is_private: bool,
     pub(super) cache_control: Option<&'static str>,
     pub(super) tag: Tag,
+    /// The status with which the server refuses all reads.
+    pub(super) refusal: Option<StatusCode>,
 }
 
 /// The form of a file's `ETag`.
@@ -64,6 +66,9 @@ impl File {
 
     /// Returns the response to an authorized request.
     pub(super) fn reply(&self, method: &Method, request: &HeaderMap) -> Reply {
+        if let Some(status) = self.refusal {
+            return Reply { status, headers: HeaderMap::new(), body: 0..0 };
+        }
         let mut headers = self.headers(method);
         if request.get(header::IF_NONE_MATCH).is_some_and(|tag| Some(tag) == headers.get(header::ETAG)) {
             return Reply { status: StatusCode::NOT_MODIFIED, headers, body: 0..0 };

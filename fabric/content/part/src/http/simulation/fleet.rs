@@ -1,13 +1,15 @@
 //! Six nodes in three racks, in front of one web server.
 
-use std::cell::Cell;
-use std::sync::{Arc, OnceLock};
+use std::cell::{Cell, RefCell};
+use std::sync::{Arc, Weak};
 
 use content_simulation::network::Network;
-use content_simulation::world::{Faults, World, id, racks_of_two};
+use content_simulation::world::{Faults, Node, World, id, racks_of_two};
 use fabric_content::chunk::CHUNK_LEN;
 use fastrand::Rng;
 use node_part::config::Document;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
 
 use super::file::File;
 use super::peers::PeerPaths;
@@ -28,9 +30,19 @@ const DISK_ENTRIES: usize = 512;
 pub(super) struct Fleet {
     pub(super) world: World,
     pub(super) server: Arc<WebServer>,
-    pub(super) caches: Vec<Arc<Web>>,
+    config: Config,
+    is_pooled: bool,
+    processes: RefCell<Vec<Process>>,
+    /// The caches, as their peers reach them.
+    reachable: Arc<Mutex<Vec<Weak<Web>>>>,
     /// The number of requests that clients have sent.
     pub(super) client_requests: Cell<u64>,
+}
+
+/// The HTTP cache of one node, with its background tasks.
+struct Process {
+    web: Arc<Web>,
+    _tasks: JoinSet<()>,
 }
 
 impl Fleet {
@@ -44,36 +56,60 @@ impl Fleet {
         let text =
             format!("[content]\nmemory = '512MiB'\n[[origin]]\nname = '{ORIGIN}'\nurl = '{url}'\n{keys}");
         let config = Config::read(&Document::parse("node.toml", &text)).unwrap();
-        let Some((name, Place::Web(origin))) = config.origins.first_key_value() else { panic!("{text}") };
+        let count = world.nodes().len();
+        let fleet = Self {
+            world,
+            server,
+            config,
+            is_pooled: keys.contains(POOLED),
+            processes: RefCell::default(),
+            reachable: Arc::new(Mutex::new(vec![Weak::new(); count])),
+            client_requests: Cell::new(0),
+        };
+        fleet.processes.replace((0..count).map(|node| fleet.start(node)).collect());
+        fleet
+    }
 
-        let reachable = Arc::new(OnceLock::new());
-        let mut caches = Vec::new();
-        for (index, node) in world.nodes().iter().enumerate() {
-            let network = Arc::new(Network { world: world.clone(), node: index });
-            let outside = Outside {
-                store: Arc::clone(&node.disk) as _,
-                members: Arc::clone(&network) as _,
-                tunnel: Box::new(PeerPaths { network, caches: Arc::clone(&reachable) }),
-                dialer: Box::new(ServerPath {
-                    server: Arc::clone(&server),
-                    world: world.clone(),
-                    node: index,
-                }),
-                purges: Arc::default(),
-                clock: CLOCK,
-            };
-            let web = Web::new(node.content.clone(), outside, &config);
-            web.sites.set([(name, &**origin)].into_iter());
-            web.purges.open();
-            caches.push(web);
-            if keys.contains(POOLED) {
-                let prefix = fabric_web::name::prefix_of(&origin.identity(name)).unwrap();
-                let owners = (0..world.nodes().len()).map(|owner| (id(owner), 1)).collect();
-                node.content.routes().unwrap().set_pools([(prefix, owners)].into());
-            }
+    fn start(&self, index: usize) -> Process {
+        let Self { world, config, .. } = self;
+        let Some((name, Place::Web(origin))) = config.origins.first_key_value() else { panic!("no origin") };
+        let node = &world.nodes()[index];
+        let network = Arc::new(Network { world: world.clone(), node: index });
+        let outside = Outside {
+            store: Arc::clone(&node.disk) as _,
+            members: Arc::clone(&network) as _,
+            tunnel: Box::new(PeerPaths { network, caches: Arc::clone(&self.reachable) }),
+            dialer: Box::new(ServerPath {
+                server: Arc::clone(&self.server),
+                world: world.clone(),
+                node: index,
+            }),
+            purges: Arc::default(),
+            clock: CLOCK,
+        };
+        let web = Web::new(node.content.clone(), outside, config);
+        web.sites.set([(name, &**origin)].into_iter());
+        web.purges.open();
+        if self.is_pooled {
+            let prefix = fabric_web::name::prefix_of(&origin.identity(name)).unwrap();
+            let owners = (0..world.nodes().len()).map(|owner| (id(owner), 1)).collect();
+            node.content.routes().unwrap().set_pools([(prefix, owners)].into());
         }
-        reachable.get_or_init(|| caches.iter().map(Arc::downgrade).collect());
-        Self { world, server, caches, client_requests: Cell::new(0) }
+        self.reachable.lock()[index] = Arc::downgrade(&web);
+        // The read engine's lists stay, as they do with one drive.
+        Process { _tasks: JoinSet::from_iter([Arc::clone(&web).watch_drives(1)]), web }
+    }
+
+    /// Gives a node a new HTTP cache, which has only the chunks on its disk.
+    pub(super) fn restart(&self, node: usize) {
+        let Node { disk, content, .. } = &self.world.nodes()[node];
+        disk.evict_memory();
+        content.objects().forget_lists();
+        self.processes.borrow_mut()[node] = self.start(node);
+    }
+
+    pub(super) fn cache(&self, node: usize) -> Arc<Web> {
+        Arc::clone(&self.processes.borrow()[node].web)
     }
 
     /// Returns the bytes that the server has sent, in copies of [`LARGE_FILE`].
@@ -89,7 +125,7 @@ impl Fleet {
 
     /// Whether a note in the status of a node contains `text`.
     pub(super) fn has_note(&self, node: usize, text: &str) -> bool {
-        self.caches[node].sites.notes().iter().any(|note| note.contains(text))
+        self.cache(node).sites.notes().iter().any(|note| note.contains(text))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Carries the requests and responses of the HTTP cache between simulated nodes.
 
 use std::cmp::Reverse;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryFutureExt as _, TryStreamExt as _, stream};
 use naming::{Name, NameRef, NodeId};
 use node_part::BoxError;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -46,7 +47,7 @@ fn index_of(node: NodeId) -> usize {
 /// The paths from one node to the others.
 pub(super) struct PeerPaths {
     pub(super) network: Arc<Network>,
-    pub(super) caches: Arc<OnceLock<Vec<Weak<Web>>>>,
+    pub(super) caches: Arc<Mutex<Vec<Weak<Web>>>>,
 }
 
 impl PeerPaths {
@@ -58,7 +59,7 @@ impl PeerPaths {
     ) -> Result<PeerResponse, BoxError> {
         let world = self.network.world.clone();
         let this = self.network.node;
-        let web = self.caches.get().unwrap()[peer].upgrade().unwrap();
+        let web = self.caches.lock()[peer].upgrade().unwrap();
         header.hops.push(id(this).get());
         // The peer has a task of its own, which ends if this node gives up.
         let response = peers::respond(Arc::clone(&web), header.clone(), body);

@@ -54,6 +54,8 @@ pub(super) enum Behavior {
     Fail,
     /// Answers with status 429, and with this `Retry-After`.
     Limit(Option<&'static str>),
+    /// Answers with status 503, and with this `Retry-After`.
+    Unavailable(Option<&'static str>),
     /// Answers from a replica that has its own validator.
     OtherValidator,
 }
@@ -65,6 +67,8 @@ pub(super) struct Arrival<'a> {
     /// The number of earlier requests for the same request of a client. Direct access sends only the first.
     pub(super) repetition: u64,
     pub(super) path: &'a str,
+    /// The value of `Authorization`.
+    pub(super) user: Option<&'a str>,
 }
 
 type Script = Box<dyn FnMut(Arrival<'_>) -> Behavior + Send>;
@@ -134,7 +138,8 @@ impl WebServer {
     fn receive(&self, request: &Outgoing) -> Behavior {
         let State { script, repetitions, requests, .. } = &mut *self.0.lock();
         let repetition = repetitions.entry(request.headers.get(REQUEST_ID).cloned()).or_default();
-        let arrival = Arrival { number: *requests, repetition: *repetition, path: request.uri.path() };
+        let user = request.headers.get(header::AUTHORIZATION).and_then(|user| user.to_str().ok());
+        let arrival = Arrival { number: *requests, repetition: *repetition, path: request.uri.path(), user };
         *requests += 1;
         *repetition += 1;
         script.as_mut().map_or(Behavior::Send, |script| script(arrival))
@@ -173,6 +178,12 @@ impl ServerPath {
                 let headers = pause.map(|pause| [(header::RETRY_AFTER, pause)]);
                 return Ok((StatusCode::TOO_MANY_REQUESTS, headers, ()).into_response());
             }
+            Behavior::Unavailable(pause) => {
+                let headers = pause.map(|pause| [(header::RETRY_AFTER, pause)]);
+                return Ok((StatusCode::SERVICE_UNAVAILABLE, headers, ()).into_response());
+            }
+            // The test itself changes the file.
+            _ if !method.is_safe() => return Ok(StatusCode::NO_CONTENT.into_response()),
             // The bytes differ too, so a client notices if a node mixes them in.
             Behavior::OtherValidator => file.version += 1000,
             _ => {}

@@ -44,8 +44,8 @@ struct Scope {
 }
 
 impl Scope {
-    fn of(request: &Request, client: IpAddr, record: &Record) -> Option<Self> {
-        let manifest = Some(record.body.digest()?).filter(|_| request.manifest_of().is_some());
+    fn of(request: &Request, client: IpAddr, digest: Option<Sha256>) -> Option<Self> {
+        let manifest = Some(digest?).filter(|_| request.manifest_of().is_some());
         Some(Self { client, repository: request.repository_fingerprint()?, manifest })
     }
 }
@@ -119,7 +119,8 @@ impl Permits {
     /// Whether the registry has let this token read in the repository within `remember_s`. It must have served `record` there.
     pub(crate) fn covers(&self, request: &Request, client: IpAddr, record: &Record, now: Stamp) -> bool {
         let Some(repositories) = &self.repositories else { return false };
-        let last = Scope::of(request, client, record).and_then(|scope| repositories.get(&scope));
+        let last =
+            Scope::of(request, client, record.body.digest()).and_then(|scope| repositories.get(&scope));
         request.digest().is_some()
             && permit::may_use(request)
             && last.is_some_and(|(stamp, ttl)| now.since(stamp).is_some_and(|age| age < ttl))
@@ -138,7 +139,7 @@ impl Permits {
                 .insert(request.fingerprint(), Confirmed { object: record.object.name.clone(), stamp });
         }
         if let Some(repositories) = &self.repositories
-            && let Some(scope) = Scope::of(request, client, record)
+            && let Some(scope) = Scope::of(request, client, record.body.digest())
         {
             let permission = (stamp, self.ttl(request));
             repositories.insert(scope, permission);
@@ -147,7 +148,8 @@ impl Permits {
     }
 
     /// Ends the request's permit. For its credentials, also ends the grace period of the URL and the permission for its repository.
-    pub(crate) fn revoke(&self, request: &Request, client: IpAddr, record: &Record) {
+    /// `digest` is that of the cached body.
+    pub(crate) fn revoke(&self, request: &Request, client: IpAddr, digest: Option<Sha256>) {
         if let Some(permits) = &self.permits {
             permits.remove(&(client, permit::key(request)));
         }
@@ -155,7 +157,7 @@ impl Permits {
             confirmations.remove(&request.fingerprint());
         }
         if let Some(repositories) = &self.repositories
-            && let Some(scope) = Scope::of(request, client, record)
+            && let Some(scope) = Scope::of(request, client, digest)
         {
             repositories.remove(&scope);
             repositories.remove(&Scope { manifest: None, ..scope });

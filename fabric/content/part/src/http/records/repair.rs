@@ -1,0 +1,176 @@
+//! Brings the records of a drive up to date after it was out of use: stalled, failed, or loading its index.
+//!
+//! Such a drive counts as empty, so a lookup does not prove that there is nothing to invalidate. Each invalidation in that time is
+//! [noted](Records::note_missed), and lookups apply it to what they find later. It is written to the drive when that returns, and
+//! is dropped once a lookup on all drives finds nothing left to do. The notes are in memory only.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use fabric_store::{DriveState, Keep};
+use fabric_web::{Access, Record, record};
+use naming::{Digest, Name, NameRef};
+
+use super::missed::{Invalidation, Missed, version_of};
+use super::{Decoded, Known, Records, chunk_of};
+
+/// The number of names that a scan of the drives lists at once.
+const SCAN_PAGE: usize = 4096;
+
+impl Records {
+    /// Whether a drive has been out of use at any time since the drives had the state `before`.
+    pub(in crate::http) fn may_have_missed_drive(&self, before: DriveState) -> bool {
+        !before.are_all_in_use || self.store.drive_state() != before
+    }
+
+    /// Notes that the present records of a key are not public, also those that cannot be read now. Records with the body
+    /// version `spared` stay as they are.
+    pub(in crate::http) fn note_missed(&self, key: &Name, spared: Option<Digest>) {
+        let until = self.next_version(&mut self.writing.lock());
+        let changes = self.store.drive_state().changes;
+        self.change_missed(|missed| missed.insert(key, Invalidation { until, spared }, changes));
+    }
+
+    /// Whether this node has seen a write or a refusal for a URL, and may have no record that says so. Peers may not have seen it.
+    pub(in crate::http) fn may_be_outdated_at_peers(&self, key: &Name) -> bool {
+        self.was_written(key)
+            || self.has_missed.load(Ordering::Acquire)
+                && self.missed.read().in_table(key).is_some_and(|missed| missed.spared.is_none())
+    }
+
+    /// Returns the noted invalidation of a key. Call it before the records are read, because a repair may drop it afterwards.
+    pub(super) fn missed(&self, key: &Name) -> Option<Invalidation> {
+        if self.has_missed.load(Ordering::Acquire) { self.missed.read().get(key) } else { None }
+    }
+
+    fn change_missed(&self, change: impl FnOnce(&mut Missed)) {
+        let mut missed = self.missed.write();
+        change(&mut missed);
+        self.has_missed.store(!missed.is_empty(), Ordering::Release);
+    }
+
+    /// Writes the noted invalidations to the drives that have returned. Call it regularly, because a further call checks the result.
+    pub(in crate::http) async fn repeat_invalidations(&self) {
+        if !self.has_missed.load(Ordering::Acquire) || !self.store.has_healthy_drive() {
+            return;
+        }
+        let drives = self.store.drive_state();
+        if !drives.are_all_in_use && self.repaired.load(Ordering::Relaxed) == drives.changes {
+            return;
+        }
+        let is_table_done = self.repair_table(drives).await;
+        if self.repair_filter(drives).await && is_table_done {
+            self.repaired.store(drives.changes, Ordering::Relaxed);
+            tracing::info!(
+                "the URLs that have changed while a drive was out of use are invalidated on the working drives"
+            );
+        }
+    }
+
+    /// Repairs the keys in the table. Returns `true` if nothing was left to do, and the drives still have the state `drives`.
+    async fn repair_table(&self, drives: DriveState) -> bool {
+        let next_after = |key: &Name| self.missed.read().next_after(key);
+        let mut is_done = true;
+        let mut last = Name::root();
+        while let Some((key, invalidation)) = next_after(&last) {
+            let is_clean = self.repair(&key).await;
+            if self.store.drive_state() != drives {
+                return false;
+            }
+            if is_clean && drives.are_all_in_use {
+                self.change_missed(|missed| missed.remove(&key, invalidation));
+            }
+            is_done &= is_clean;
+            last = key;
+        }
+        is_done
+    }
+
+    /// Like [`Self::repair_table`], for the keys in the filter. It cannot list them, so all names on the drives are scanned.
+    async fn repair_filter(&self, drives: DriveState) -> bool {
+        let Some(overflows) = self.missed.read().overflows() else { return true };
+        let root = Name::root();
+        let mut is_done = true;
+        let mut last = Name::root();
+        loop {
+            let Some(mut page) = self.store.list_after(root.as_name(), &last, SCAN_PAGE).await else {
+                return false;
+            };
+            for stored in &page {
+                if let Some(key) = self.key_in_filter(stored.name.as_name()) {
+                    is_done &= self.repair(&key).await;
+                }
+            }
+            if self.store.drive_state() != drives {
+                return false;
+            }
+            let Some(stored) = page.pop() else { break };
+            last = stored.name;
+        }
+        if is_done && drives.are_all_in_use {
+            self.change_missed(|missed| missed.remove_filter(overflows));
+        }
+        is_done
+    }
+
+    /// Returns the key of a chunk, if the chunk is a record that the filter may invalidate.
+    fn key_in_filter(&self, name: NameRef<'_>) -> Option<Name> {
+        let version = version_of(name)?;
+        let key = name.parent()?.parent()?.to_name();
+        let until = self.missed.read().in_filter(&key)?.until;
+        (version <= until && name.starts_with(record::prefix(&key).ok()?.as_name())).then_some(key)
+    }
+
+    /// Repairs the records of one key. Returns `true` if nothing was left to do.
+    async fn repair(&self, key: &Name) -> bool {
+        let known = self.decoded(key).await;
+        self.reload(key, &known).await
+    }
+
+    /// Adds the records on the drives to the `known` ones, and stores the noted invalidation of the key. Returns `false` if that
+    /// has changed a record, or if `known` is not the current entry any more.
+    pub(super) async fn reload(&self, key: &Name, known: &Known) -> bool {
+        let missed = self.missed(key);
+        let stored = self.load(key).await;
+        let mut version = self.writing.lock();
+        // The drives may have been read before a removal.
+        if !self.known.peek(key).is_some_and(|current| Arc::ptr_eq(&current, known)) {
+            return false;
+        }
+        let keep = if stored.variants.is_empty() { known.value.keep } else { Keep::Disk };
+        let mut variants = stored.variants.to_vec();
+        for (name, record) in &*known.value.variants {
+            if stored.variants.iter().all(|(stored, _)| stored != name) {
+                // A record that was made while no drive was in use may have left the store's memory.
+                if keep == Keep::Disk && stored.partial_in.is_none() {
+                    self.store.restore(name, chunk_of(record));
+                }
+                variants.push((name.clone(), Arc::clone(record)));
+            }
+        }
+        variants.sort_by(|one, other| one.0.cmp(&other.0));
+        self.remove_replaced(&mut variants);
+
+        let is_covered =
+            |(name, record): &(Name, Arc<Record>)| missed.is_some_and(|missed| missed.covers(name, record));
+        let first = variants.iter().position(is_covered);
+        // The newer records are written again too, so that they remain the newer ones.
+        for variant in variants.split_off(first.unwrap_or(variants.len())) {
+            self.store.remove(variant.0.as_name());
+            let record =
+                if is_covered(&variant) { variant.1.with_access(Access::Private) } else { variant.1 };
+            variants.extend(self.put(key, &record, keep, &mut version));
+        }
+        self.known.insert(key.clone(), Decoded::new(variants.into(), keep, stored.partial_in).tracked());
+        first.is_none()
+    }
+
+    /// Removes each record that a newer one would have replaced, had its drive been in use.
+    pub(super) fn remove_replaced(&self, variants: &mut Vec<(Name, Arc<Record>)>) {
+        for index in (0..variants.len()).rev() {
+            if variants[index + 1..].iter().any(|(_, newer)| newer.is_same_variant(&variants[index].1)) {
+                self.store.remove(variants.remove(index).0.as_name());
+            }
+        }
+    }
+}
