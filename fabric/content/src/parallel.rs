@@ -80,10 +80,13 @@ impl ConnectionLimit {
         state.limit(now).saturating_sub(state.used)
     }
 
-    /// Notes a 429 or a 503. The limit falls to half of the connections in use.
+    /// Notes a 429 or a 503. The limit falls to half of the connections in use. If there are none, they are not the cause, and
+    /// the limit stays.
     pub fn back_off(&self, now: Instant) {
         let mut state = self.state();
-        state.backoff = Some((now, state.limit(now).min(state.used / 2)));
+        if state.used > 0 {
+            state.backoff = Some((now, state.limit(now).min(state.used / 2)));
+        }
     }
 
     /// Returns the number of slots in use.

@@ -114,6 +114,10 @@ pub trait Upstream: Send + Sync {
     fn is_throttled(&self) -> bool {
         false
     }
+    /// Whether the origin has asked this client for a pause that still lasts. Its credentials then send no hedge.
+    fn is_paused(&self) -> bool {
+        false
+    }
     /// Returns the origin's budget for retries and hedges. Without one, nothing is hedged.
     fn budget(&self) -> Option<&OriginBudget> {
         None

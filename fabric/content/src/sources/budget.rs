@@ -13,7 +13,7 @@ use super::hedge::HedgeLimit;
 const MAX_TOKENS: u32 = 40;
 /// The bucket gains one token in this time.
 const TOKEN_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum length of a pause. A longer `Retry-After` may be a mistake, or concern only one user.
+/// Maximum length of a pause. A longer `Retry-After` may be a mistake.
 pub const MAX_PAUSE: Duration = Duration::from_secs(3600);
 /// How long background work rests if an overloaded origin does not name a pause.
 const DEFAULT_REST: Duration = Duration::from_secs(60);
@@ -29,8 +29,6 @@ pub struct OriginBudget {
 struct State {
     /// The time at which the bucket is full again.
     full_at: Instant,
-    /// The end of the pause that the origin has asked for.
-    paused_until: Instant,
     /// The time at which background work may resume.
     resting_until: Instant,
 }
@@ -38,25 +36,24 @@ struct State {
 impl Default for OriginBudget {
     fn default() -> Self {
         let now = Instant::now();
-        let state = State { full_at: now, paused_until: now, resting_until: now };
+        let state = State { full_at: now, resting_until: now };
         Self { state: Mutex::new(state), queue: tokio::sync::Mutex::default(), hedges: HedgeLimit::new() }
     }
 }
 
 impl OriginBudget {
-    /// Notes that the origin is overloaded or limits its rate. If it names no `pause`, requests that a client waits for go on.
+    /// Notes that the origin has refused a request as overloaded, or to limit its rate. Background work then rests.
+    ///
+    /// The refusal may concern only one user or URL, so requests that a client waits for go on. Each obeys its own `Retry-After`.
     pub fn note_overload(&self, pause: Option<Duration>) {
         let end = Instant::now() + pause.unwrap_or(DEFAULT_REST).min(MAX_PAUSE);
         let mut state = self.state.lock();
         state.resting_until = state.resting_until.max(end);
-        if pause.is_some() {
-            state.paused_until = state.paused_until.max(end);
-        }
     }
 
-    /// Whether the origin has asked for a pause that still lasts.
-    pub fn is_paused(&self) -> bool {
-        Instant::now() < self.state.lock().paused_until
+    /// Notes that the origin has served a request, which ends the rest of background work.
+    pub fn note_success(&self) {
+        self.state.lock().resting_until = Instant::now();
     }
 
     /// Whether the origin may get requests that no client waits for.
@@ -64,7 +61,7 @@ impl OriginBudget {
         Instant::now() >= self.state.lock().resting_until
     }
 
-    /// Waits for the end of a pause, and takes a token. Returns `false` if that is not possible by the `deadline`.
+    /// Waits for a token, and takes it. Returns `false` if that is not possible by the `deadline`.
     pub async fn withdraw(&self, deadline: Instant) -> bool {
         let Ok(_turn) = timeout_at(deadline, self.queue.lock()).await else { return false };
         while let Err(ready) = self.try_withdraw() {
@@ -82,9 +79,8 @@ impl OriginBudget {
         let mut state = self.state.lock();
         let full_at = state.full_at.max(now) + TOKEN_INTERVAL;
         let shortfall = (full_at - now).saturating_sub(MAX_TOKENS * TOKEN_INTERVAL);
-        let ready = state.paused_until.max(now + shortfall);
-        if ready > now {
-            return Err(ready);
+        if !shortfall.is_zero() {
+            return Err(now + shortfall);
         }
         state.full_at = full_at;
         Ok(())

@@ -161,7 +161,7 @@ async fn public_check(
     check.http.method = if needs_body { Method::GET } else { Method::HEAD };
     check.http.headers =
         fields::only(&check.http.headers, |name, _| matches!(*name, header::HOST | header::USER_AGENT));
-    (is_needed && !request.site.state.budget.is_paused()).then(|| check.into_background())
+    is_needed.then(|| check.into_background())
 }
 
 /// Makes the public body of a listing hot, because clients with a token read only their own. Returns whether it is still cached.

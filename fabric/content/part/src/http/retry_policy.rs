@@ -9,6 +9,8 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use fabric_content::sources::Remedy;
 use fabric_web::decision;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::clock::WallClock;
 use super::message::response::retry_after;
@@ -22,6 +24,8 @@ pub(super) struct RetryPolicy {
     answers: AtomicU32,
     /// Whether a peer has forwarded the request after the origin had answered it. That peer retries, so this node only hedges.
     pub(super) is_answered_elsewhere: bool,
+    /// The end of the pause that the origin has asked of this client.
+    paused_until: Mutex<Option<Instant>>,
 }
 
 impl RetryPolicy {
@@ -37,6 +41,16 @@ impl RetryPolicy {
     /// Whether the client would have its response by now with direct access. Transient errors are then retried.
     pub(super) fn is_answered(&self) -> bool {
         self.answers.load(Ordering::Relaxed) > 0
+    }
+
+    /// Notes the `Retry-After` with which the origin has refused a request for this client.
+    pub(super) fn note_pause(&self, pause: Duration) {
+        *self.paused_until.lock() = Some(Instant::now() + pause);
+    }
+
+    /// Whether such a pause still lasts. The client's download is then neither hedged nor split.
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused_until.lock().is_some_and(|until| Instant::now() < until)
     }
 
     /// Whether a request that the origin leaves unanswered is sent again.

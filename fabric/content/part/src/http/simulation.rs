@@ -7,6 +7,7 @@
 //! | `downloads` | tests: large downloads finish through trees, spans and owners |
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
 //! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |
+//! | `refusals` | tests: a refusal of one user or URL changes nothing for the others |
 //! | `stalled_drives` | tests: a drive that was out of use brings back no outdated file |
 //! | `fleet` | the nodes |
 //! | `client` | sends requests, and compares the responses with those of direct access |
@@ -20,6 +21,7 @@ mod fleet;
 mod further_requests;
 mod origins;
 mod peers;
+mod refusals;
 mod stalled_drives;
 mod web_server;
 
@@ -41,6 +43,8 @@ const START_TIME: Duration = Duration::from_secs(1_800_000_000);
 const CLOCK: WallClock = WallClock(|| UNIX_EPOCH + START_TIME + START.get().elapsed());
 /// The key of an origin with pooled disks.
 const POOLED: &str = "pool_disks = 'site'";
+/// The keys of a package repository whose lifetimes count.
+const PACKAGES: &str = "kind = 'packages'\nhonor_max_age = true";
 
 thread_local! {
     /// The start of the present run.

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::members::Members;
 use super::message::error::UpstreamError;
 use super::message::fetched::{Fetched, PeerResponse};
+use super::message::response::retry_after;
 use super::origin::exchange::Server;
 use super::records::Records;
 use super::request::{ByName, ClientRequest, Role};
@@ -185,7 +186,7 @@ impl Forwarder {
                 decision::is_unavailable(status) || is_continuation && decision::is_refusal(status);
             (!has_failed).then_some(Ok(fetched))
         };
-        Hedge::default().race(budget, send(), || Some(second())).await
+        Hedge::default().race(budget, send(), || (!request.retry_policy.is_paused()).then(second)).await
     }
 
     /// Makes this node the fetcher of a URL and of its body's digest, because other nodes may know only one of them.
@@ -371,6 +372,8 @@ async fn exchange(
     request.site.state.health.responded();
     if !decision::is_unavailable(response.status()) {
         request.note_answer();
+    } else if let Some(pause) = retry_after(response.headers(), request.site.clock) {
+        request.retry_policy.note_pause(pause);
     }
     Ok(response)
 }

@@ -106,6 +106,10 @@ impl Transfer {
         }
         upstreams.extend(self.read.resolved.upstream.clone());
         upstreams.dedup_by(|one, other| Arc::ptr_eq(one, other));
+        upstreams.retain(|upstream| !upstream.is_paused());
+        if upstreams.is_empty() {
+            return None;
+        }
         let memory = self.read.content.budget().try_reserve(range.end - range.start, Priority::Transfer)?;
         Some(async move {
             let _memory = memory;

@@ -70,6 +70,10 @@ impl Upstream for RangeFetcher {
         self.request.site.state.limiter.is_saturated()
     }
 
+    fn is_paused(&self) -> bool {
+        self.request.retry_policy.is_paused()
+    }
+
     fn budget(&self) -> Option<&OriginBudget> {
         Some(&self.request.site.state.budget)
     }
@@ -84,7 +88,7 @@ impl Parts for RangeFetcher {
         // The client of a range may leave at any byte. But a blob is of use only as a whole, even if it is requested as a range.
         let may_leave = self.selection.is_range && self.request.http.digest().is_none();
         !may_leave
-            && !self.request.site.state.budget.is_paused()
+            && !self.request.retry_policy.is_paused()
             && self.request.placement.is_none()
             && !self.cache.store.has_bypassed_drive()
     }

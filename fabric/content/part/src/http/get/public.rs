@@ -124,9 +124,6 @@ async fn apply(
 
 /// Requests the body of a record as an anonymous client.
 async fn probe(server: &Server, request: &ClientRequest, record: &Record) -> Finding {
-    if request.site.state.budget.is_paused() {
-        return Finding::Unavailable;
-    }
     let send = async |method: Method| {
         let mut headers = fields::only(&request.http.headers, |name, _| name == header::ACCEPT);
         if method == Method::GET {

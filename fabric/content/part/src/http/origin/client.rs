@@ -87,8 +87,8 @@ impl Client {
         // A 503 without a pause is an ordinary outage.
         if status == 429 || pause.is_some() {
             let problem = format!(
-                "{host} limits the rate of this node with status {status}, so background revalidations pause; \
-                 raise the node's quota there, or save requests with `honor_max_age`"
+                "{host} limits the rate of this node with status {status}, so background revalidations pause while it \
+                 serves no request; raise the node's quota there, or save requests with `honor_max_age`"
             );
             self.rate_limit.note_lasting(problem, pause.unwrap_or_default());
         }

@@ -174,8 +174,11 @@ impl Server {
     /// Notes what a response tells about the origin, and prepares it for the cache.
     async fn adapt(&self, request: &Request, mut response: Response) -> Response {
         let rules = &request.rules;
-        if matches!(response.status().as_u16(), 429 | 503) {
-            self.parallel.back_off(Instant::now());
+        match response.status().as_u16() {
+            429 | 503 => self.parallel.back_off(Instant::now()),
+            // Only the last response counts, because a token or a redirect may lead to a refusal.
+            200..400 | 404 | 410 => self.client.budget.note_success(),
+            _ => {}
         }
         if let Some(challenge) =
             rules.is_registry.then(|| registry::basic_challenge(response.headers())).flatten()

@@ -1,4 +1,7 @@
 //! The queue of one origin's background revalidations.
+//!
+//! They rest after a 429 or a 503, until the origin serves a request again. If all other requests are hits, nothing would show that.
+//! So single revalidations go on as *probes*.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -6,7 +9,7 @@ use std::time::Duration;
 
 use fabric_content::sources::OriginBudget;
 use naming::Name;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,15 +21,39 @@ const MAX_RUNNING: usize = 16;
 const MAX_QUEUED: usize = 1024;
 /// The pause before a hit may repeat a revalidation that has settled nothing, as in an outage.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// Minimum time from a probe that has failed to the next one.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// Minimum time from a probe that has failed to the next one with the same object. That object may be the only one that fails.
+const SAME_PROBE_INTERVAL: Duration = Duration::from_secs(600);
 
 pub(crate) struct Refreshes {
-    objects: Mutex<HashSet<Name>>,
+    state: Mutex<State>,
     running: Semaphore,
+}
+
+#[derive(Default)]
+struct State {
+    objects: HashSet<Name>,
+    /// The recent probes that run or have failed, each with the time of its start. The newest is last.
+    probes: Vec<(Name, Instant)>,
+}
+
+impl State {
+    /// Makes the revalidation of an object a probe, if one is due.
+    fn begin_probe(&mut self, object: &Name) -> bool {
+        self.probes.retain(|(_, began)| began.elapsed() < SAME_PROBE_INTERVAL);
+        let is_due =
+            self.probes.iter().all(|(other, began)| other != object && began.elapsed() >= PROBE_INTERVAL);
+        if is_due {
+            self.probes.push((object.clone(), Instant::now()));
+        }
+        is_due
+    }
 }
 
 impl Default for Refreshes {
     fn default() -> Self {
-        Self { objects: Mutex::default(), running: Semaphore::new(MAX_RUNNING) }
+        Self { state: Mutex::default(), running: Semaphore::new(MAX_RUNNING) }
     }
 }
 
@@ -40,15 +67,20 @@ impl Refreshes {
         object: &Name,
         revalidation: impl Future<Output = bool> + Send + 'static,
     ) -> bool {
-        let mut objects = self.objects();
-        if objects.contains(object) || !budget.allows_background() {
+        let mut state = self.state.lock();
+        let is_probe = !budget.allows_background();
+        if state.objects.contains(object) {
             return true;
         }
-        if objects.len() >= MAX_QUEUED {
-            return false;
+        if state.objects.len() >= MAX_QUEUED {
+            // Hits must not become requests to an origin that needs a rest.
+            return is_probe;
         }
-        objects.insert(object.clone());
-        tokio::spawn(Arc::clone(self).run(Arc::clone(budget), object.clone(), revalidation));
+        if is_probe && !state.begin_probe(object) {
+            return true;
+        }
+        state.objects.insert(object.clone());
+        tokio::spawn(Arc::clone(self).run(Arc::clone(budget), object.clone(), is_probe, revalidation));
         true
     }
 
@@ -56,23 +88,22 @@ impl Refreshes {
         self: Arc<Self>,
         budget: Arc<OriginBudget>,
         object: Name,
+        is_probe: bool,
         revalidation: impl Future<Output = bool>,
     ) {
         let permit = self.running.acquire().await;
         // The origin may have asked for a pause while this revalidation was queued.
-        let may_run = budget.allows_background() && budget.withdraw(Instant::now() + RETRY_PAUSE).await;
+        let may_run =
+            (is_probe || budget.allows_background()) && budget.withdraw(Instant::now() + RETRY_PAUSE).await;
         let is_settled = may_run && timeout(BACKGROUND_TIMEOUT, revalidation).await.unwrap_or(false);
         drop(permit);
         if is_settled {
             budget.refund();
+            self.state.lock().probes.retain(|(other, _)| *other != object);
         } else {
             sleep(RETRY_PAUSE).await;
         }
-        self.objects().remove(&object);
-    }
-
-    fn objects(&self) -> MutexGuard<'_, HashSet<Name>> {
-        self.objects.lock()
+        self.state.lock().objects.remove(&object);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::http::{Method, StatusCode};
+use axum::http::Method;
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::Outcome;
 use futures_util::future::join_all;
@@ -10,11 +10,9 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use super::file::{COMMIT, File, Tag};
-use super::fleet::{Fleet, LARGE_FILE, LENGTH};
+use super::fleet::{Fleet, LARGE_FILE};
 use super::web_server::Behavior;
-use super::{SECOND, with_keys, with_trees};
-
-const PACKAGES: &str = "kind = 'packages'\nhonor_max_age = true";
+use super::{PACKAGES, SECOND, with_keys, with_trees};
 
 /// Gives the server `count` equal files, and returns their paths. `{}` in the `pattern` stands for a number.
 fn publish(fleet: &Fleet, pattern: &str, count: u64, file: File) -> Vec<String> {
@@ -133,8 +131,8 @@ fn a_rate_limit_suspends_background_revalidations() {
                 build().await;
             }
             sleep(SECOND).await;
-            // Only the requests that were in flight at the first response count.
-            assert!(fleet.server.requests() <= 16, "{} requests", fleet.server.requests());
+            // Only the requests that were in flight at the first response count, and one probe for each later build.
+            assert!(fleet.server.requests() <= 16 + 2, "{} requests", fleet.server.requests());
             assert!(fleet.has_note(0, "limits"));
 
             fleet.server.set_script(|_| Behavior::Send);
@@ -147,27 +145,13 @@ fn a_rate_limit_suspends_background_revalidations() {
 }
 
 #[test]
-fn an_origin_that_has_asked_for_a_pause_gets_no_hedge_and_no_parallel_range() {
-    for (pause, length) in [(4 * SECOND, 2 * CHUNK_LEN), (SECOND / 5, LENGTH)] {
-        with_trees(async |fleet, _| {
-            fleet.server.set_script(|_| Behavior::Limit(Some("1800")));
-            assert_eq!(fleet.get(0, LARGE_FILE).await.response.status(), StatusCode::TOO_MANY_REQUESTS);
-            fleet.server.set_script(move |_| Behavior::Throttle(pause));
-            fleet.download(0, 0..length).await;
-            assert_eq!(fleet.server.requests(), 1);
-        });
-    }
-}
-
-#[test]
-fn retries_wait_for_a_pause_that_another_request_was_told() {
+fn a_retry_waits_for_the_pause_that_it_was_told() {
     with_trees(async |fleet, _| {
         let end = Instant::now() + 10 * SECOND;
-        fleet.server.set_script(move |request| match (request.path, request.repetition) {
+        fleet.server.set_script(move |request| match request.repetition {
             _ if Instant::now() >= end => Behavior::Send,
-            (_, 0) => Behavior::ResetAfter(1),
-            ("/0", _) => Behavior::Limit(Some("10")),
-            _ => Behavior::Fail,
+            0 => Behavior::ResetAfter(1),
+            _ => Behavior::Limit(Some("10")),
         });
         fetch_all(fleet, &publish(fleet, "/{}", 5, File::public(CHUNK_LEN))).await;
         assert_eq!(fleet.server.requests(), 5 * 3);
