@@ -252,3 +252,41 @@ fn the_only_holder_is_spared_although_all_readers_are_slow() {
     }
     assert_eq!(readers.highest_load(), 4);
 }
+
+/// The node that has the folder, in the row of the readers 1 to 8.
+const FOLDER: u64 = 9;
+
+/// Sends a claim for a file of [`FOLDER`], with this position and ceiling in both stripes.
+fn read_folder(readers: &mut Readers, node: u64, position: u64, ceiling: Option<u64>) -> [u64; 2] {
+    readers.claim(node, |claim| {
+        claim.demand.origin_node = Some(id(FOLDER));
+        for progress in &mut claim.stripes {
+            progress.position = position;
+            progress.ceiling = ceiling;
+        }
+    })
+}
+
+#[test]
+fn slow_readers_move_to_the_node_with_the_folder_until_it_is_full() {
+    let mut readers = Readers::new(true);
+    let mut load_after_claims = |ceiling| {
+        for node in (1..=8).cycle().take(3 * 8) {
+            read_folder(&mut readers, node, 0, ceiling);
+        }
+        readers.tree.members[&id(FOLDER)].load()
+    };
+    assert_eq!(load_after_claims(None), 2);
+    assert_eq!(load_after_claims(Some(1)), 4);
+}
+
+#[test]
+fn the_node_with_the_folder_sends_a_stripe_twice_if_the_first_reader_is_far_ahead() {
+    for (lead, load) in [(4 * CHUNK_LEN, 2), (5 * CHUNK_LEN, 3)] {
+        let mut readers = Readers::new(true);
+        read_folder(&mut readers, 1, 0, None);
+        read_folder(&mut readers, 2, 0, None);
+        read_folder(&mut readers, 1, lead, None);
+        assert_eq!(readers.tree.members[&id(FOLDER)].load(), load, "{lead} bytes ahead");
+    }
+}
