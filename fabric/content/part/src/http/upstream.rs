@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::members::Members;
 use super::message::error::UpstreamError;
 use super::message::fetched::{Fetched, PeerResponse};
+use super::message::response::retry_after;
 use super::origin::exchange::Server;
 use super::records::Records;
 use super::request::{ByName, ClientRequest, Role};
@@ -185,7 +186,7 @@ impl Forwarder {
                 decision::is_unavailable(status) || is_continuation && decision::is_refusal(status);
             (!has_failed).then_some(Ok(fetched))
         };
-        Hedge::default().race(budget, send(), || Some(second())).await
+        Hedge::default().race(budget, send(), || (!request.retry_policy.is_paused()).then(second)).await
     }
 
     /// Makes this node the fetcher of a URL and of its body's digest, because other nodes may know only one of them.
@@ -311,9 +312,9 @@ impl Forwarder {
         let lacks =
             matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway && !is_throttled
                 || response.status() == StatusCode::MISDIRECTED_REQUEST;
-        // Other peers have not seen the writes that passed this node.
+        // Other peers have not seen the writes and refusals that passed this node.
         let may_be_outdated = !is_gateway
-            && self.records.was_written(&tunneled.request.http.key)
+            && self.records.may_be_outdated_at_peers(&tunneled.request.http.key)
             && outcome::is_unconfirmed(response.headers())
             && facts.record.is_none();
         // A page must not be rewritten twice. A peer of version 0.3.0 may also have rewritten a file. Neither has a length then.
@@ -371,6 +372,8 @@ async fn exchange(
     request.site.state.health.responded();
     if !decision::is_unavailable(response.status()) {
         request.note_answer();
+    } else if let Some(pause) = retry_after(response.headers(), request.site.clock) {
+        request.retry_policy.note_pause(pause);
     }
     Ok(response)
 }
