@@ -63,7 +63,7 @@ impl Fleet {
             config,
             is_pooled: keys.contains(POOLED),
             processes: RefCell::default(),
-            reachable: Arc::new(Mutex::new(vec![Weak::new(); count])),
+            reachable: Arc::new(Mutex::new((0..count).map(|_| Weak::new()).collect())),
             client_requests: Cell::new(0),
         };
         fleet.processes.replace((0..count).map(|node| fleet.start(node)).collect());
