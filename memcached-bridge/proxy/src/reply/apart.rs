@@ -19,7 +19,6 @@
 use std::time::Duration;
 
 use crate::clients::client::{ClientId, Flow};
-use crate::clients::gather::PartId;
 use crate::clients::{Clients, Cut};
 use crate::in_flight::{InFlight, MAX_REPEATS, Owner, Place};
 use crate::route::Routes;
@@ -57,11 +56,11 @@ impl Apart<'_> {
         let Some((client, place)) = self.asker(front.owner) else { return };
         // The checks below must see all that the client awaits from this connection.
         self.servers.send_waiting_reads_of(client, id);
-        let Some(backend) = self.servers.backends.get(id) else { return };
         // What the reply waits for may come on the same connection.
-        if flow == Flow::BehindAnItem && self.has_another_part(backend, front.owner) {
+        if flow == Flow::BehindAnItem && !self.move_other_parts(id, front.owner, client, place) {
             return;
         }
+        let Some(backend) = self.servers.backends.get(id) else { return };
         let is_mine = |entry: &InFlight| self.asker(entry.owner).is_some_and(|(other, _)| other == client);
         if !backend.in_flight.iter().any(is_mine) {
             return;
@@ -87,19 +86,35 @@ impl Apart<'_> {
         }
     }
 
+    /// Asks for the other parts of `owner`'s reply over the next connection of the lane, such as the hot keys of a multi-get. Returns
+    /// `false` if one stays on this connection, which then cannot be paused.
+    fn move_other_parts(&mut self, id: BackendId, owner: Owner, client: ClientId, place: Place) -> bool {
+        if !self.has_another_part(id, owner) {
+            return true;
+        }
+        // A later request of the client would overtake the parts.
+        if self.clients.get(client).is_none_or(|client| client.next_place() != place.next()) {
+            return false;
+        }
+        self.move_apart(id, client);
+        if self.servers.backends.get(id).is_some_and(|backend| backend.is_apart) {
+            self.move_entries(id, |entry| {
+                matches!(entry.owner, Owner::Part(_))
+                    && is_another_part(entry.owner, owner)
+                    && may_move(entry)
+            });
+        }
+        !self.has_another_part(id, owner)
+    }
+
     /// Whether a connection has another part of the same reply on it.
-    fn has_another_part(&self, backend: &Backend, owner: Owner) -> bool {
-        let Owner::Part(part) = owner else { return false };
-        let part_of = |entry: &InFlight| match entry.owner {
-            Owner::Part(other) => Some(other),
-            Owner::Attempt(attempt) => match self.routes.attempt_owner(attempt) {
-                Some(Owner::Part(other)) => Some(other),
-                _ => None,
-            },
-            _ => None,
+    fn has_another_part(&self, id: BackendId, owner: Owner) -> bool {
+        let final_owner = |entry: &InFlight| match entry.owner {
+            Owner::Attempt(attempt) => self.routes.attempt_owner(attempt),
+            other => Some(other),
         };
-        let is_another = |other: PartId| other.gather == part.gather && other.part != part.part;
-        backend.in_flight.iter().filter_map(part_of).any(is_another)
+        let Some(backend) = self.servers.backends.get(id) else { return false };
+        backend.in_flight.iter().filter_map(final_owner).any(|other| is_another_part(other, owner))
     }
 
     /// `len` bytes came for a client that is gone. If there are many, others need not wait for the rest.
@@ -184,25 +199,29 @@ impl Apart<'_> {
     /// Asks reads on a connection again over the next one of its lane, except those of `slow`. A client with anything else on
     /// the connection keeps its reads there, too, so that its requests are carried out in order.
     fn move_reads(&mut self, id: BackendId, slow: ClientId) {
+        let Some(backend) = self.servers.backends.get(id) else { return };
+        let client_of = |entry: &InFlight| self.asker(entry.owner).map(|(client, _)| client);
+        let staying = backend.in_flight.iter().filter(|entry| !may_move(entry));
+        let mut staying: Vec<ClientId> = staying.filter_map(client_of).chain([slow]).collect();
+        staying.sort_unstable();
+        let is_free =
+            |client| self.clients.table.contains_key(client) && staying.binary_search(&client).is_err();
+        let moves =
+            Vec::from_iter(backend.in_flight.iter().map(|entry| client_of(entry).is_some_and(is_free)));
+        let mut moves = moves.into_iter();
+        self.move_entries(id, |_| moves.next() == Some(true));
+    }
+
+    /// Asks requests of a connection again over the next one of its lane. `moves` is called for each request, the oldest first.
+    fn move_entries(&mut self, id: BackendId, mut moves: impl FnMut(&InFlight) -> bool) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         let mut from = Backend::new(backend.server, backend.protocol, backend.role, self.servers.now);
         from.outgoing = std::mem::take(&mut backend.outgoing);
         let mut in_flight = std::mem::take(&mut backend.in_flight);
-        let client_of = |entry: &InFlight| self.asker(entry.owner).map(|(client, _)| client);
-        let clients: Vec<Option<ClientId>> = in_flight.iter().map(client_of).collect();
-        // A write to copies may be repeated after a failure. Here it would come once more behind those of others.
-        let is_read = |entry: &InFlight| entry.repeatable && entry.verb.fetches();
-        let stays = |entry: &InFlight| entry.begun || !is_read(entry) || entry.repeats >= MAX_REPEATS;
-        let staying = in_flight.iter().zip(&clients).filter(|(entry, _)| stays(entry));
-        let mut staying: Vec<ClientId> = staying.filter_map(|(_, client)| *client).chain([slow]).collect();
-        staying.sort_unstable();
         let mut start = 0;
-        for (entry, client) in in_flight.iter_mut().zip(clients) {
+        for entry in &mut in_flight {
             let begins = std::mem::replace(&mut start, entry.end);
-            let moves = client.is_some_and(|client| {
-                self.clients.table.contains_key(client) && staying.binary_search(&client).is_err()
-            });
-            if moves && self.servers.ask_again(&from, entry, begins) {
+            if moves(entry) && self.servers.ask_again(&from, entry, begins) {
                 (entry.owner, entry.splits) = (Owner::Nobody, false);
             }
         }
@@ -248,4 +267,15 @@ impl Apart<'_> {
             }
         }
     }
+}
+
+/// Whether a request may be asked again over another connection. A write to copies may be repeated after a failure, but here it would
+/// come once more behind those of others.
+fn may_move(entry: &InFlight) -> bool {
+    entry.repeatable && entry.verb.fetches() && !entry.begun && entry.repeats < MAX_REPEATS
+}
+
+/// Whether two owners are different parts of the same reply.
+fn is_another_part(one: Owner, other: Owner) -> bool {
+    matches!((one, other), (Owner::Part(one), Owner::Part(other)) if one.gather == other.gather && one.part != other.part)
 }

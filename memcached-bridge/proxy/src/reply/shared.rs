@@ -22,6 +22,8 @@ impl Proxy {
             // The server has answered before it had the whole request.
             return self.garbled(id, sink);
         }
+        // The reply may be far longer than the one by which the number of gets was chosen.
+        self.clients.limit_held();
         if let Some(backend) = self.servers.backends.get_mut(id)
             && backend.in_flight.front().is_some_and(|next| next.is_joined)
         {

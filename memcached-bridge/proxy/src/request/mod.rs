@@ -363,6 +363,7 @@ impl Proxy {
         let missed = match self.caches.look(&mut self.servers, &asked, home, &key, true) {
             Looked::Hit(reply) => {
                 self.clients.reply_cached(asked.client, reply, sink);
+                self.servers.send_overtaken_read(asked.client, &key);
                 self.caches.fill_wanted(&mut self.servers);
                 return Taken::Yes;
             }

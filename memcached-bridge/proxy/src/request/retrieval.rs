@@ -26,6 +26,8 @@ pub(crate) struct Lines {
     attempts: Vec<(AttemptId, u16)>,
     /// Hot keys that wait for a shared request.
     shared: Vec<SharedKey>,
+    /// Keys that the cache has answered while an earlier get of the client waits for them.
+    overtaken: Vec<Vec<u8>>,
     /// Parts of the reply so far.
     parts: u16,
     /// Where all keys are, unless a route says it.
@@ -102,6 +104,9 @@ impl Proxy {
             self.post_lines(&asked, place, asked_for, &mut to, sink);
         }
         self.servers.writes += to.stride * to.lines.len() as u64;
+        for key in to.overtaken.drain(..) {
+            self.servers.send_overtaken_read(asked.client, &key);
+        }
         self.caches.fill_wanted(&mut self.servers);
         to.lines.clear();
         to.attempts.clear();
@@ -144,6 +149,9 @@ impl Proxy {
             let is_miss_final = several.is_none_or(|id| self.routes.destination(id).is_miss_final());
             let lookup = Lookup { home, verb: request.verb, key, hash, is_miss_final };
             if self.retrieve_hit(asked, place, lookup, to, sink) {
+                if self.servers.has_waiting_read(asked.client, key) {
+                    to.overtaken.push(key.to_vec());
+                }
                 return;
             }
             self.caches.observe(&self.servers, home, key, hash);

@@ -33,6 +33,7 @@ impl Router<'_> {
         let missed = match looked {
             Looked::Hit(reply) => {
                 self.clients.reply_cached(asked.client, reply, self.sink);
+                self.servers.send_overtaken_read(asked.client, key);
                 self.caches.fill_wanted(self.servers);
                 self.shadow(&asked, key, destination);
                 return Taken::Yes;

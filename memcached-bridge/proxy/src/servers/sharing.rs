@@ -187,15 +187,36 @@ impl Servers {
             return;
         }
         for key in request.keys() {
-            let key = self.ticket_key(&key);
-            let Some(queue) = self.waiters.of(client, key..=key).next() else { continue };
-            let Some(server) = self.backends.get(queue.backend).map(|to| to.server) else { continue };
-            let counts = self.pools[usize::from(server.pool)].shared.tracking().cache.counts();
-            // An equal read gets in line behind the waiting one, unless the cache answers it.
-            if Read::new(request, queue.read.key) != queue.read || counts.is_cached(queue.read.key) {
+            // An equal read gets in line behind the waiting one.
+            if let Some(queue) = self.queue_of_key(client, &key)
+                && Read::new(request, queue.read.key) != queue.read
+            {
                 self.send_queue(queue);
             }
         }
+    }
+
+    /// Sends a client's waiting get of a key, if it has one. Call this when the cache has answered a later get of that key.
+    #[inline]
+    pub(crate) fn send_overtaken_read(&mut self, client: ClientId, key: &[u8]) {
+        if let Some(queue) = self.queue_of_key(client, key) {
+            self.send_queue(queue);
+        }
+    }
+
+    /// Returns whether a get of this client and key waits.
+    #[inline]
+    pub(crate) fn has_waiting_read(&self, client: ClientId, key: &[u8]) -> bool {
+        self.queue_of_key(client, key).is_some()
+    }
+
+    #[inline]
+    fn queue_of_key(&self, client: ClientId, key: &[u8]) -> Option<QueueId> {
+        if self.waiters.queues.is_empty() {
+            return None;
+        }
+        let key = self.ticket_key(key);
+        self.waiters.of(client, key..=key).next()
     }
 
     /// Returns the queues in which a client has gets, each once.

@@ -257,3 +257,58 @@ fn a_key_cools_down_when_no_get_waits_for_it() {
     crowd(&mut rig, FIRST, |_| "get k\r\n");
     assert_eq!(requests_at_servers(&rig), before + FIRST);
 }
+
+#[test]
+fn a_long_multi_get_behind_a_waiting_key_keeps_its_backpressure() {
+    const KEYS: usize = 100;
+    let mut rig = rig();
+    let value = "v".repeat(MAX_UNSENT / 2);
+    let mut request = "get k".to_owned();
+    let mut reply = VALUE.strip_suffix("END\r\n").unwrap().to_owned();
+    for index in 0..KEYS {
+        rig.ask_server(0, &format!("set big{index} 0 0 {}\r\n{value}\r\n", value.len()));
+        request += &format!(" big{index}");
+        reply += &format!("VALUE big{index} 0 {}\r\n{value}\r\n", value.len());
+    }
+    crowd(&mut rig, FIRST, |_| "get k\r\n");
+    let deaf = crowd(&mut rig, 1, |_| format!("{request}\r\n"))[0];
+    rig.deafen(deaf);
+    rig.run();
+    assert!(rig.proxy.clients.commons.held < 4 * MAX_UNSENT, "{}", rig.proxy.clients.commons.held);
+    rig.hear(deaf);
+    rig.run();
+    assert!(rig.take(deaf) == reply + "END\r\n");
+}
+
+#[test]
+fn a_pipeline_of_uncacheable_reads_of_a_cached_key_is_shared() {
+    let mut rig = Rig::with(pool(1, true));
+    rig.ask_server(0, "set k 0 0 3\r\nold\r\n");
+    let client = rig.open();
+    (0..FIRST).for_each(|_| assert_eq!(rig.ask(client, "get k\r\n"), VALUE));
+    assert_eq!(rig.published("fills_installed"), 1);
+    rig.ask(client, "mg k v t\r\n".repeat(8));
+    assert_eq!(rig.published("gets_shared") as usize, 8 - FIRST - 1);
+}
+
+#[test]
+fn a_waiting_get_is_sent_when_the_cache_answers_a_later_one_of_its_client() {
+    for later in ["get k\r\n", "get k other\r\n"] {
+        let mut rig = Rig::with(pool(1, true));
+        rig.ask_server(0, "set k 0 0 3\r\nold\r\n");
+        let client = rig.open();
+        // The fill of the first round is answered, but the gets behind it are not.
+        crowd(&mut rig, FIRST, |_| "gets k\r\n");
+        crowd(&mut rig, FIRST, |_| "get k\r\n");
+        rig.send(client, b"get k\r\n");
+        rig.act();
+        while rig.proxy.servers.pools[0].counters.fills_installed == 0 {
+            rig.serve_over_link(1);
+        }
+        let before = requests_at_servers(&rig);
+        rig.send(client, later.as_bytes());
+        assert_eq!(requests_at_servers(&rig) - before, later.split(' ').count() - 1, "{later}");
+        rig.run();
+        assert_eq!(rig.take(client), VALUE.repeat(2));
+    }
+}

@@ -271,6 +271,7 @@ impl Gathers {
     fn put(&mut self, mut items: Ordered, commons: &mut Commons) {
         commons.released.extend(items.clear());
         if self.spare.len() < MAX_SPARE {
+            items.shrink();
             self.spare.push(items);
         }
     }

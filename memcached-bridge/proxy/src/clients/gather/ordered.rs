@@ -18,6 +18,8 @@ use crate::servers::backend::BackendId;
 pub(crate) const KEPT: u16 = u16::MAX;
 /// Bytes that an unused part keeps its memory for, at most.
 const KEPT_MEMORY: usize = 16 << 10;
+/// Maximum number of parts that an unused reply keeps. Each later use would walk all of them.
+const KEPT_PARTS: usize = 128;
 /// Bytes of a part from which on it gets memory for all that may come before its connection is stopped.
 const MANY_BYTES: usize = MAX_UNSENT / 4;
 
@@ -312,6 +314,12 @@ impl Ordered {
     /// `backend` is not read until what is held of the part is passed on.
     pub(super) fn pause(&mut self, part: u16, backend: BackendId) {
         self.part(part).paused = Some(backend);
+    }
+
+    /// Frees the parts beyond [`KEPT_PARTS`]. Call it after [`Self::clear`].
+    pub(super) fn shrink(&mut self) {
+        self.parts.truncate(KEPT_PARTS);
+        self.parts.shrink_to(KEPT_PARTS);
     }
 
     /// Forgets everything but its memory. Returns the connections that are not read.

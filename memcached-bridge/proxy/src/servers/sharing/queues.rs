@@ -49,7 +49,7 @@ struct Slot {
 struct Queue {
     /// The position of the last request, until it is answered. Gets wait only while there is one.
     under_way: Option<u64>,
-    /// The length of the last reply.
+    /// The length of the longest reply so far. The last one may be a miss, which says nothing about the next value.
     reply_len: Option<usize>,
     gets: VecDeque<WaitingGet>,
     /// The time at which the key became hot, or a get last had to wait.
@@ -129,7 +129,7 @@ impl HotReads {
             let (position, read) =
                 self.under_way.pop_front_if(|(position, _)| outgoing.is_answered(*position))?;
             let Some(queue) = self.queues.get_mut(&read) else { continue };
-            queue.reply_len = Some(reply_len);
+            queue.reply_len = queue.reply_len.max(Some(reply_len));
             if queue.under_way == Some(position) {
                 queue.under_way = None;
                 return Some(read);
