@@ -86,6 +86,7 @@ impl Servers {
     /// Returns the next task of the shell. Sending comes first, so that servers have work meanwhile.
     pub(crate) fn next_action(&mut self) -> Option<Action> {
         let Some(id) = self.to_backends.pop_front() else { return self.actions.pop_front() };
+        self.complete_batch(id);
         if let Some(backend) = self.backends.get_mut(id) {
             backend.announced = false;
         }

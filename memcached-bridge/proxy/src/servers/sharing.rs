@@ -1,6 +1,7 @@
 //! Shared gets: a connection carries one get of a hot key at a time, and the gets that arrive meanwhile share the next request.
 //!
-//! So a key that is not cached costs its server one reply for each connection and round trip, however many clients read it. This needs
+//! Gets that arrive before that get has left do not wait for its reply: they share a second request in the same write. So a key that
+//! is not cached costs its server one or two replies for each connection and round trip, however many clients read it. This needs
 //! no lease and no message, because the server reads the item after all of these gets have arrived.
 //!
 //! ```text
@@ -135,6 +136,18 @@ impl Servers {
         {
             self.send_next_request(QueueId { backend, read });
         }
+    }
+
+    /// Lets gets share one more request if the request that they wait for has not left either. Both then leave in the same write.
+    /// A further round trip would cost more CPU time and latency than sharing saves.
+    #[inline]
+    pub(super) fn complete_batch(&mut self, backend: BackendId) {
+        let Some(to) = self.backends.get(backend) else { return };
+        for read in to.hot_reads.unannounced() {
+            self.send_next_request(QueueId { backend, read });
+        }
+        let Some(to) = self.backends.get_mut(backend) else { return };
+        to.hot_reads.note_announced(&to.outgoing);
     }
 
     /// Puts all gets on a connection that wait for it.

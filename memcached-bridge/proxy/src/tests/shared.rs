@@ -312,3 +312,17 @@ fn a_waiting_get_is_sent_when_the_cache_answers_a_later_one_of_its_client() {
         assert_eq!(rig.take(client), VALUE.repeat(2));
     }
 }
+
+#[test]
+fn gets_that_arrive_together_need_one_round_trip() {
+    let mut rig = rig();
+    crowd(&mut rig, 10, |_| "get k\r\n");
+    rig.run();
+    let before = requests_at_servers(&rig);
+    let clients = crowd(&mut rig, 10, |_| "get k\r\n");
+    rig.act();
+    rig.serve_once();
+    rig.act();
+    assert!(clients.iter().all(|client| rig.take(*client) == VALUE));
+    assert_eq!(requests_at_servers(&rig), before + 2);
+}

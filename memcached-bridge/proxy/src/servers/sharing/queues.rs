@@ -30,6 +30,8 @@ pub(crate) struct HotReads {
     queues: BTreeMap<Read, Queue>,
     /// The requests of hot reads that are under way, in the order of their positions.
     under_way: VecDeque<(u64, Read)>,
+    /// The end of the bytes that the shell has been told to send.
+    announced: u64,
 }
 
 /// Counts the gets of a key that is not hot yet.
@@ -147,6 +149,24 @@ impl HotReads {
             self.begin_request(read, outgoing);
         }
         gets
+    }
+
+    /// Returns the reads whose last request the shell has not been told of, and whose waiting gets can share a further request.
+    #[inline]
+    pub(super) fn unannounced(&self) -> Vec<Read> {
+        let new = self.under_way.iter().rev().take_while(|(position, _)| *position > self.announced);
+        let can_share = |(position, read): &&(u64, Read)| {
+            self.queues.get(read).is_some_and(|queue| {
+                queue.under_way == Some(*position) && queue.reply_len.is_some() && !queue.gets.is_empty()
+            })
+        };
+        new.filter(can_share).map(|(_, read)| *read).collect()
+    }
+
+    /// Notes that the shell is told to send all of `outgoing`.
+    #[inline]
+    pub(super) fn note_announced(&mut self, outgoing: &Outgoing) {
+        self.announced = outgoing.end();
     }
 
     /// Returns the reads for which gets wait.
