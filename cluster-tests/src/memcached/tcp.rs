@@ -85,9 +85,10 @@ impl TcpClient {
     }
 }
 
-/// Decodes the whole replies at the start of `replies`. Each is the shortest prefix that [`decode`] takes.
+/// Decodes the complete replies at the start of `replies`. A reply ends at the first byte at which [`decode`] succeeds.
 fn decode_all(encoding: Encoding, command: &Command, replies: &[u8]) -> Vec<Outcome> {
-    let (mut outcomes, mut start) = (Vec::new(), 0);
+    let mut outcomes = Vec::new();
+    let mut start = 0;
     for end in 1..=replies.len() {
         let may_end = encoding == Encoding::Binary || replies[end - 1] == b'\n';
         if may_end && let Some(outcome) = decode(encoding, command, &replies[start..end]) {

@@ -308,7 +308,7 @@ impl Part for Memcached {
         }
         let mut config = self.config.lock();
         let merged = config.reloaded(new);
-        // A pool may be added on all nodes at once, so it must not fail a health check that has passed.
+        // Only a starting node waits for a new pool before it reports healthy. Otherwise a reload of all nodes would fail all health checks at once.
         let is_starting = self.starting().is_some() || self.serves().is_empty();
         if let Some(proxies) = self.proxies.get() {
             proxies.reload(&merged)?;

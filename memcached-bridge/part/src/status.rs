@@ -215,7 +215,7 @@ pub(crate) fn hottest(keys: Vec<hot::HotKey>) -> Vec<HotKey> {
     hot::HotKey::merge(keys).into_iter().take(SHOWN_HOT_KEYS).map(show).collect()
 }
 
-/// Like [`hottest`], for the parts of a pool. Each key has a rate above 0.
+/// Merges the hot keys that the parts of one pool report, like [`hottest`]. Each key's read rate must be above 0.
 fn merge_hot_keys(keys: impl IntoIterator<Item = HotKey>) -> Vec<HotKey> {
     let mut merged: Vec<HotKey> = Vec::new();
     for other in keys {

@@ -155,7 +155,7 @@ pub use servers::backend::{BackendId, ServerId};
 pub use servers::ending::LoginRefusal;
 pub use servers::health::Health;
 
-/// Time between two calls of [`Proxy::tick`]. A longer time counts as a stall of the thread.
+/// The interval at which to call [`Proxy::tick`]. If a call comes late, the proxy assumes that its own thread was stalled.
 pub const TICK: Duration = Duration::from_millis(20);
 /// Requests of a client that may wait for their replies.
 pub const MAX_PIPELINE: usize = 1024;

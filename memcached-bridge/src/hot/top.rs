@@ -172,7 +172,7 @@ impl TopKeys {
         true
     }
 
-    /// Adds the exact number of reads that a program in the kernel has answered.
+    /// Adds the exact number of reads that the eBPF program has answered.
     pub fn add_hits(&mut self, key_hash: u64, key: &[u8], hits: u64) {
         let hits = u32::try_from(hits).unwrap_or(u32::MAX);
         if hits > 0 {
@@ -388,7 +388,8 @@ mod tests {
 
     #[test]
     fn a_thread_does_not_wait_for_a_reader_of_its_list() {
-        let (mut top, status) = (TopKeys::new(0), WorkerStatus::new(0));
+        let mut top = TopKeys::new(0);
+        let status = WorkerStatus::new(0);
         top.tick(&status, Nanos(0));
         top.add_hits(1, b"k", 100);
         let reader = status.try_lock_hot_keys();

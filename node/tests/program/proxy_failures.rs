@@ -227,7 +227,8 @@ fn start_with_scripted_server(name: &str) -> (Node, Receiver<BufReader<TcpStream
     let (sender, connections) = mpsc::channel();
     thread::spawn(move || {
         for stream in listener.incoming() {
-            let (mut stream, sender) = (BufReader::new(stream.unwrap()), sender.clone());
+            let mut stream = BufReader::new(stream.unwrap());
+            let sender = sender.clone();
             thread::spawn(move || {
                 let mut request = String::new();
                 while stream.read_line(&mut request).is_ok() && request == "version\r\n" {

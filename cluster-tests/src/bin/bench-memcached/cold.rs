@@ -40,7 +40,8 @@ struct Subject {
 }
 
 pub(crate) fn measure(plan: &Plan, cores: &Cores, old: &Path) -> Result<Comparison, Box<dyn Error>> {
-    let (old, new) = (old.canonicalize()?, smartswitch_binary()?);
+    let old = old.canonicalize()?;
+    let new = smartswitch_binary()?;
     let old_version = String::from_utf8(Command::new(&old).arg("--version").output()?.stdout)?;
     let scratch = Scratch::new("bench-cold")?;
     let server = cores.start_server(|| Service::memcached("mc", scratch.path()))??;
@@ -63,7 +64,8 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores, old: &Path) -> Result<Comparis
                 subject.gets += subject.clients.run(4 * plan.measure / TURNS)?.1;
             }
         }
-        let (old_us, new_us) = (subjects[0].cpu_us_per_get()?, subjects[1].cpu_us_per_get()?);
+        let old_us = subjects[0].cpu_us_per_get()?;
+        let new_us = subjects[1].cpu_us_per_get()?;
         Ok([old_us, new_us, new_us / old_us])
     })
 }
@@ -80,7 +82,8 @@ fn cpu_of(node: &Service) -> Result<Duration, &'static str> {
 }
 
 fn start_node(name: &str, binary: &Path, folder: &Path, server: &Service) -> Result<Service, Box<dyn Error>> {
-    let (listen, admin) = (free_address()?, free_address()?);
+    let listen = free_address()?;
+    let admin = free_address()?;
     let pool = proxied::pool("web", &format!("listen = \"{listen}\""), "mc", [server.address()].into_iter());
     let config =
         format!("[admin]\nlisten = \"{admin}\"\n[proxy]\nthreads = 1\nkernel_path = \"never\"\n{pool}");

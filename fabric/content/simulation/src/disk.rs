@@ -35,7 +35,7 @@ struct State {
     stalled: BTreeMap<usize, BTreeMap<Name, Chunk>>,
     /// The drive that stalls during the next read.
     stalling: Option<usize>,
-    /// The number of stalls and returns.
+    /// How often a drive has stalled or recovered.
     changes: u64,
     /// The chunks that were put while no drive was in use.
     late: Vec<Name>,

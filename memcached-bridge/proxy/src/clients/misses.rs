@@ -108,7 +108,8 @@ fn binary_miss(tag: Tag, request: Option<&Request<'_>>) -> Vec<u8> {
     let returns_key =
         memcached_bridge::protocol::binary::command(tag.opcode).is_some_and(|command| command.returns_key);
     let mut reply = Vec::new();
-    binary::push_miss(&mut reply, tag, request.filter(|_| returns_key).and_then(Request::key).as_deref());
+    let key = if returns_key { request.and_then(Request::key) } else { None };
+    binary::push_miss(&mut reply, tag, key.as_deref());
     reply
 }
 

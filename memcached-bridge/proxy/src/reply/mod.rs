@@ -31,7 +31,7 @@ pub(crate) const MAX_WHOLE_ITEM: usize = 1 << 20;
 enum Reading {
     /// The piece had so many bytes.
     Piece(usize),
-    /// More bytes must come first.
+    /// More bytes must arrive before anything can be returned.
     Incomplete,
     /// The connection has been closed.
     Closed,

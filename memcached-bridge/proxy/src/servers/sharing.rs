@@ -37,7 +37,7 @@ use queues::WaitingGet;
 pub(crate) use queues::HotReads;
 pub(crate) use read::{Read, is_shareable};
 
-/// The replies to the gets that share one request may take this fraction of [`max_held_replies`]. Further gets wait for the next request.
+/// Limits how many gets share one request: their replies may total [`max_held_replies`] divided by this. Further gets wait for the next request.
 const HELD_REPLIES_DIVISOR: usize = 8;
 
 /// The waiting gets of a thread, by their clients.
@@ -150,7 +150,7 @@ impl Servers {
         to.hot_reads.note_announced(&to.outgoing);
     }
 
-    /// Puts all gets on a connection that wait for it.
+    /// Sends all gets that are queued for this server connection.
     pub(crate) fn send_waiting_reads(&mut self, backend: BackendId) {
         let Some(to) = self.backends.get(backend) else { return };
         for read in to.hot_reads.awaited() {
@@ -158,7 +158,7 @@ impl Servers {
         }
     }
 
-    /// Puts the gets of one client on a connection that wait for it.
+    /// Sends each queue of this server connection in which the client has a get.
     pub(crate) fn send_waiting_reads_of(&mut self, client: ClientId, backend: BackendId) {
         for queue in self.queues_of(client).into_iter().filter(|queue| queue.backend == backend) {
             self.send_queue(queue);

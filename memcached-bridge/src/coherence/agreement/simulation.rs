@@ -142,7 +142,8 @@ fn one_node_fetches_a_miss_for_all_and_a_write_through_any_node_ends_it() {
         world.run(10 * LEASE).unwrap();
         world
     };
-    let (with_values, mut world) = (run(false).tally, run(true));
+    let with_values = run(false).tally;
+    let mut world = run(true);
     assert_eq!(world.tally.absent_hits, with_values.hits, "{:?}", world.tally);
     assert!(with_values.hits > 10 * with_values.misses && world.tally.fills == with_values.fills);
     for write in 0..12 {

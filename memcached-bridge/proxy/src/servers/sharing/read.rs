@@ -4,7 +4,7 @@ use memcached_bridge::protocol::{Class, Dialect, Head, MetaFlags, Protocol, Requ
 
 use crate::quiet::loud_opcode;
 
-/// The multiplier of FNV-1, which mixes the bytes of a read's form.
+/// The 64-bit FNV prime. It hashes the parts of a get other than its key.
 const FORM_MULTIPLIER: u64 = 0x0100_0000_01b3;
 
 /// The hashes of a read of one key. They select its queue, but only [`are_equal`] decides whether two reads share a reply.

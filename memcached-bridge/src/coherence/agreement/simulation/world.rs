@@ -628,7 +628,7 @@ impl World {
         if mode == Mode::Node {
             return Ok(());
         }
-        // A miss names no version. It is right if the key has been absent since the floor, and then counts as the first such version.
+        // A miss carries no version. It is correct if the key was absent in version `floor` or a later one, and counts as the first such version.
         let first_absent = || (floor..=self.versions[key]).find(|version| self.is_absent(*version));
         match item.map(|(version, _)| version).or_else(first_absent) {
             Some(version) => self.returned(host, key, version, floor),

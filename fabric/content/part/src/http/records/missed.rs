@@ -1,4 +1,4 @@
-//! The invalidations that a drive may have missed, because it was out of use.
+//! Invalidations that happened while a drive was stalled or still loading, so the drive may hold outdated copies.
 //!
 //! A table has their keys. When it is full, further keys go into a Bloom filter, which forgets none, but may name others too.
 //! Such a false positive costs a revalidation.

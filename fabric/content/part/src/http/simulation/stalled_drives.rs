@@ -88,7 +88,10 @@ async fn random_stalls(fleet: &Fleet, mut random: Rng) {
     random.shuffle(&mut kept);
     for _ in 0..4 {
         // Some records are in memory too.
-        for path in kept.iter().filter(|_| random.u8(..8) == 0) {
+        for path in &kept {
+            if random.u8(..8) != 0 {
+                continue;
+            }
             fleet.fetch(0, path).await;
         }
         let drive = random.usize(..drives);

@@ -45,7 +45,7 @@ struct Scope {
 
 impl Scope {
     fn of(request: &Request, client: IpAddr, digest: Option<Sha256>) -> Option<Self> {
-        let manifest = Some(digest?).filter(|_| request.manifest_of().is_some());
+        let manifest = request.manifest_of().is_some().then_some(digest?);
         Some(Self { client, repository: request.repository_fingerprint()?, manifest })
     }
 }
