@@ -7,6 +7,7 @@ import unittest
 from pathlib import Path
 
 from ops.ansible.roles.node.filter_plugins import smartswitch_inventory as inventory
+from ops.ansible.roles.node.module_utils import smartswitch_bridge as bridge
 from ops.ansible.roles.node.module_utils import smartswitch_health as health
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -133,9 +134,97 @@ class Slips(unittest.TestCase):
         for installed in "", "# [dataplane]", 'name = "dataplane"', 'log = "[dataplane]"', "[dataplanes]":
             self.assertFalse(inventory.loses_dataplane({}, installed), installed)
 
+    def test_a_bridge_is_a_dataplane(self) -> None:
+        self.assertFalse(inventory.loses_dataplane({"dataplane": {"cores": [1], "bridge": "br0"}}, "[dataplane]"))
+        self.assertTrue(inventory.loses_dataplane({"dataplane": {"cores": [1], "bridge": ""}}, "[dataplane]"))
+
     def test_a_restart_that_ends_the_dataplane_is_found(self) -> None:
         self.assertTrue(inventory.ends_dataplane([{"path": "node.rack", "after": "a"}, {"path": "dataplane.cores", "after": None}]))
         self.assertFalse(inventory.ends_dataplane([{"path": "dataplane.cores", "after": "[2]"}, {"path": "dataplane.mtu", "after": None}]))
+
+
+def bridge_settings(*ports: str, **node: str) -> dict[str, str]:
+    sections = {
+        "node": {"address": "10.0.1.254/24", **node},
+        "dataplane": {"bridge": "br0"},
+        "pool": [{"vip": "10.0.1.100"}, {"vip": "10.9.0.1"}, {}],
+    }
+    return inventory.bridge_settings(sections, ports, "10.0.1.253", stp=False, mtu=0)
+
+
+def host_with(**interfaces: bridge.Interface) -> bridge.Host:
+    """Returns a host with the free ports eth1 and eth2. SSH uses eth0."""
+    defaults = {"eth0": bridge.Interface(addresses=["10.77.0.1/24"]), "eth1": bridge.Interface(), "eth2": bridge.Interface()}
+    ssh = bridge.SshConnection("10.77.0.254", "10.77.0.1", "eth0")
+    return bridge.Host(defaults | interfaces, ssh, installed={}, node_bridge="", node_runs=False)
+
+
+def host_with_bridge() -> bridge.Host:
+    port = bridge.Interface(uppers=["br0"])
+    host = host_with(br0=bridge.Interface("bridge", ["10.0.1.254/24"]), eth1=port)
+    return host._replace(installed=bridge_settings("eth1", "dead"), node_bridge="br0", node_runs=True)
+
+
+class Bridge(unittest.TestCase):
+    def assert_refused(self, host: bridge.Host, settings: bridge.Settings, message: str) -> None:
+        self.assertIn(message, " ".join(bridge.problems_of_new_settings(host, settings)))
+
+    def test_the_settings_follow_from_the_inventory(self) -> None:
+        self.assertEqual(bridge_settings(), {})
+        self.assertEqual(inventory.bridge_settings(switch(), ["eth1"], "", stp=False, mtu=0), {})
+        self.assertEqual(bridge_settings("eth1")["mac"], "02:53:0a:00:01:fe")
+        self.assertEqual(bridge_settings("eth1")["sources"], "10.0.1.0/24 10.9.0.1")
+        self.assertEqual(bridge_settings("eth1", gateway="10.0.1.1")["gateway"], "10.0.1.1")
+        self.assertEqual(inventory.without_bridge_keys({"node": {"gateway": "g", "mac": "m", "rack": "r"}}), {"node": {"rack": "r"}})
+
+    def test_wrong_settings_are_named(self) -> None:
+        for port, node, message in (
+            ("eth1 eth2", {}, "no name of an interface"),
+            ("eth1", {"address": "10.0.1.254"}, "prefix length"),
+            ("eth1", {"address": "${ADDRESS}/24"}, "IPv4 addresses"),
+            ("eth1", {"gateway": "10.0.2.253"}, "not in the bridge's network"),
+        ):
+            with self.assertRaisesRegex(inventory.InventoryError, message):
+                bridge_settings(port, **node)
+
+    def test_a_port_that_the_host_uses_is_refused(self) -> None:
+        settings = bridge_settings("eth1")
+        self.assertEqual(bridge.problems_of_new_settings(host_with(), settings), [])
+        for use in {"addresses": ["fd00::1/64"]}, {"uppers": ["bond0"]}, {"has_routes": True}, {"configured_in": "a file"}:
+            self.assert_refused(host_with(eth1=bridge.Interface(**use)), settings, "The host uses eth1")
+        self.assert_refused(host_with(), bridge_settings("eth9"), "no interface eth9")
+        self.assert_refused(host_with(br0=bridge.Interface("bridge")), settings, "the role has not made it")
+        self.assert_refused(host_with(eth2=bridge.Interface(addresses=["10.0.1.7/24"])), settings, "eth2 has an address in")
+
+    def test_ssh_keeps_its_path(self) -> None:
+        settings = bridge_settings("eth1")
+        self.assert_refused(host_with(eth1=bridge.Interface(uppers=["eth0"])), settings, "eth1 carries the SSH connection")
+        from_rack = bridge.SshConnection("10.0.1.9", "10.77.0.1", "eth0")
+        self.assert_refused(host_with()._replace(ssh=from_rack), settings, "The SSH connection uses 10.0.1.9")
+        through_bridge = host_with_bridge()._replace(ssh=bridge.SshConnection("10.0.1.9", "10.0.1.254", "br0"))
+        self.assertEqual(bridge.problems_of_new_settings(through_bridge, bridge_settings("eth1", "eth2", "dead")), [])
+        self.assert_refused(through_bridge, bridge_settings("eth2", "dead"), "to change: eth1.")
+        self.assert_refused(through_bridge, bridge_settings("eth1", "dead", gateway="10.0.1.1"), "to change: gateway.")
+
+    def test_a_running_node_keeps_its_bridge_and_address(self) -> None:
+        moved = bridge_settings("eth1", address="10.0.1.250/24")
+        self.assert_refused(host_with_bridge(), moved, "first stop the node")
+        self.assertEqual(bridge.problems_of_new_settings(host_with_bridge()._replace(node_runs=False), moved), [])
+        self.assert_refused(host_with_bridge(), bridge_settings("eth1") | {"bridge": "br1"}, "cannot rename")
+
+    def test_the_bridge_waits_for_the_restart_of_a_switch(self) -> None:
+        settings = bridge_settings("eth1")
+        self.assertFalse(bridge.waits_for_restart(host_with()._replace(node_runs=True), settings))
+        for host in host_with(ss0=bridge.Interface("tun", ["10.0.1.254/24"])), host_with(eth1=bridge.Interface(has_xdp_program=True)):
+            self.assertFalse(bridge.waits_for_restart(host, settings))
+            self.assertTrue(bridge.waits_for_restart(host._replace(node_runs=True), settings))
+            self.assertEqual(bridge.problems_of_new_settings(host._replace(node_runs=True), settings), [])
+
+    def test_a_switch_gets_no_port_or_address_of_a_bridge(self) -> None:
+        for host in host_with_bridge(), host_with_bridge()._replace(installed={}):
+            self.assertTrue(bridge.problems_of_switch(host, "10.0.1.254/24", ["0000:03:00.0"]))
+            self.assertTrue(bridge.problems_of_switch(host, "", ["net_af_xdp0,iface=eth1"]))
+            self.assertFalse(bridge.problems_of_switch(host, "10.0.2.254/24", ["net_af_xdp0,iface=eth2"]))
 
 
 class Files(unittest.TestCase):
@@ -188,6 +277,7 @@ class Role(unittest.TestCase):
         self.assertEqual(inventory.fabric_address(switch, ""), "10.0.1.254:6364")
         self.assertEqual(inventory.fabric_address(switch, 'listen = "10.77.0.1:6364"'), "10.77.0.1:6364")
         self.assertEqual(inventory.fabric_address(switch | {"smartswitch_address": "a:1"}, ""), "a:1")
+        self.assertEqual(inventory.fabric_address(host | {"smartswitch_config": {"dataplane": {"bridge": "br0"}}}, ""), "10.0.1.254:6364")
 
     def test_each_written_folder_is_found(self) -> None:
         sections = {

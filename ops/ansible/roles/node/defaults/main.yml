@@ -8,6 +8,9 @@ smartswitch_renew_days: 60
 smartswitch_address: "{{ node_addresses[inventory_hostname] | default(ansible_host ~ ':6364') }}"
 smartswitch_open_port: true
 smartswitch_gateway: ""
+smartswitch_bridge_ports: []
+smartswitch_bridge_stp: false
+smartswitch_bridge_mtu: 0
 smartswitch_config: {}
 smartswitch_config_rack: {}
 smartswitch_config_host: {}

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Interface
 from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
@@ -14,6 +15,11 @@ SERVICE_FOLDERS = ("/var/lib/smartswitch", "/run/smartswitch")
 LAYERS = ("smartswitch_config", "smartswitch_config_rack", "smartswitch_config_host")
 # The variables for which an empty text means "none".
 OPTIONAL_TEXTS = ("smartswitch_gateway", "smartswitch_virtual_address", "smartswitch_virtual_interface", "smartswitch_virtual_router_id")
+
+# The keys of [node] that have no effect beside a bridge. If the role makes the bridge, it applies them to the bridge.
+BRIDGE_KEYS = ("gateway", "mac")
+# The first two bytes of a node's default MAC address. The other four are its IPv4 address.
+MAC_PREFIX = bytes([0x02, 0x53])
 
 # YAML makes an empty section, an empty list and a forgotten value the same null, so only its key tells them apart.
 # A test compares these sets with docs/configuration.md.
@@ -175,14 +181,76 @@ def empty_variables(values: Mapping[str, Any], options: Mapping[str, Mapping[str
 
 
 def loses_dataplane(sections: Sections, installed: str) -> bool:
-    """Returns whether the `installed` TOML is that of a switch, and `sections` are not. A switch has at least one port."""
-    was_switch = re.search(r"""^[ \t\[]*["']?dataplane["']?[ \t]*[\].=]""", installed, re.MULTILINE) is not None
-    return was_switch and not sections.get("dataplane", {}).get("port")
+    """Returns whether the `installed` TOML has [dataplane], and `sections` have none with a port or a bridge."""
+    had_dataplane = re.search(r"""^[ \t\[]*["']?dataplane["']?[ \t]*[\].=]""", installed, re.MULTILINE) is not None
+    dataplane = sections.get("dataplane", {})
+    return had_dataplane and not dataplane.get("port") and not dataplane.get("bridge")
 
 
 def ends_dataplane(changes: Sequence[Mapping[str, Any]]) -> bool:
     """Returns whether the `changes` of `smartswitch reload --json` remove [dataplane], whose key `cores` is required."""
     return any(change["path"] == "dataplane.cores" and change["after"] is None for change in changes)
+
+
+def bridge_settings(sections: Sections, ports: Sequence[str] | None, gateway: str, stp: bool, mtu: int) -> dict[str, str]:
+    """Returns the variables of the script `smartswitch-bridge`. They are empty unless the role makes a bridge.
+
+    `ports` and `sources` are lists with spaces. Packets from the `sources` use the routing table number `table`.
+    """
+    bridge = sections.get("dataplane", {}).get("bridge")
+    if not bridge or not ports:
+        return {}
+    for name in bridge, *ports:
+        if not re.fullmatch(r"\w[\w.-]{0,14}", str(name), re.ASCII):
+            raise InventoryError(f"`{name}` is no name of an interface. Correct dataplane.bridge or smartswitch_bridge_ports.")
+    node = sections.get("node", {})
+    gateway = node.get("gateway", gateway)
+    address = bridge_address(str(node.get("address", "")), gateway)
+    return {
+        "bridge": str(bridge),
+        "ports": " ".join(map(str, ports)),
+        "stp": "1" if stp else "0",
+        "mtu": str(mtu),
+        # A switch has the same MAC address, so the rack's ARP caches stay right when it changes its form.
+        "mac": str(node.get("mac", (MAC_PREFIX + address.ip.packed).hex(":"))).lower(),
+        "address": str(address),
+        "network": str(address.network),
+        "gateway": gateway,
+        "sources": " ".join(routed_sources(sections, address)) if gateway else "",
+        "table": str(int(address.ip)),
+    }
+
+
+def bridge_address(text: str, gateway: str) -> IPv4Interface:
+    """Parses the `address` of [node], and checks that the gateway, if there is one, is in its network."""
+    if "/" not in text:
+        raise InventoryError("The bridge needs node.address with a prefix length, such as 10.0.1.254/24.")
+    try:
+        address = IPv4Interface(text)
+        is_reachable = not gateway or IPv4Address(gateway) in address.network
+    except ValueError as error:
+        raise InventoryError(f"The bridge needs IPv4 addresses in node.address and smartswitch_gateway: {error}.") from error
+    if not is_reachable:
+        raise InventoryError(f"The gateway {gateway} is not in the bridge's network, {address.network}. Correct smartswitch_gateway.")
+    return address
+
+
+def routed_sources(sections: Sections, address: IPv4Interface) -> list[str]:
+    """Returns the source addresses that always use the rack's gateway: the rack's network, and the VIPs outside of it.
+
+    The whole network is needed, because the node relays an intercepted connection from the address of its client.
+    """
+    try:
+        vips = {IPv4Address(pool["vip"]) for pool in sections.get("pool", []) if "vip" in pool}
+    except ValueError as error:
+        raise InventoryError(f"The bridge needs an IPv4 address in each pool.vip: {error}.") from error
+    return [str(address.network), *(str(vip) for vip in sorted(vips) if vip not in address.network)]
+
+
+def without_bridge_keys(sections: Sections) -> Sections:
+    """Returns the sections without the `BRIDGE_KEYS`, about which a node beside a bridge would warn."""
+    node = {key: value for key, value in sections["node"].items() if key not in BRIDGE_KEYS}
+    return {**sections, "node": node}
 
 
 def host_variable(host: Mapping[str, Any], name: str) -> str:
@@ -199,14 +267,16 @@ def host_text(host: Mapping[str, Any], name: str, value: object) -> str:
 def fabric_address(host: Mapping[str, Any], deployed: str) -> str:
     """Returns the address at which other nodes reach the node with the variables `host`.
 
-    A switch uses its address in the rack, unless the `deployed` configurations have its management address. A rolling update could not
-    change that, because the first node to restart would look for its peers at addresses that they do not have yet.
+    A node with a host interface or a bridge uses its address in the rack, unless the `deployed` configurations have its management
+    address. A rolling update could not change that, because the first node to restart would look for its peers at addresses that they do
+    not have yet.
     """
     if "smartswitch_address" in host:
         return host_variable(host, "smartswitch_address")
     management = f"{host_variable(host, 'ansible_host')}:{FABRIC_PORT}"
     in_rack = setting(host, "node", "address")
-    if in_rack and setting(host, "dataplane", "host_interface") and f'"{management}"' not in deployed:
+    interface = setting(host, "dataplane", "host_interface") or setting(host, "dataplane", "bridge")
+    if in_rack and interface and f'"{management}"' not in deployed:
         return f"{in_rack.split('/')[0]}:{FABRIC_PORT}"
     return management
 
@@ -256,6 +326,8 @@ class FilterModule:
             "smartswitch_empty_variables": empty_variables,
             "smartswitch_loses_dataplane": loses_dataplane,
             "smartswitch_ends_dataplane": ends_dataplane,
+            "smartswitch_bridge_settings": bridge_settings,
+            "smartswitch_without_bridge_keys": without_bridge_keys,
             "smartswitch_host_variable": host_variable,
             "smartswitch_fabric_address": fabric_address,
             "smartswitch_own_folders": own_folders,

@@ -11,10 +11,19 @@ argument_specs:
         type: str
         required: true
       smartswitch_gateway:
-        description: Router through which a node that is the switch of its rack reaches other racks.
+        description: Router through which a switch, or a bridge that the role makes, reaches other racks.
         type: str
+      smartswitch_bridge_ports:
+        description: Interfaces of which the role makes the `bridge` of [dataplane]. If there are none, it leaves the network alone.
+        type: list
+      smartswitch_bridge_stp:
+        description: Whether that bridge runs the spanning tree protocol.
+        type: bool
+      smartswitch_bridge_mtu:
+        description: MTU of the ports of that bridge, in bytes. 0 leaves it as it is.
+        type: int
       smartswitch_address:
-        description: Address and port of the node for other nodes. A switch defaults to its address in the rack, and other nodes to ansible_host.
+        description: Address and port of the node for other nodes. It defaults to the address in the rack for a switch or a bridge, else to ansible_host.
         type: str
       smartswitch_open_port:
         description: Whether that port is opened for UDP and TCP in firewalld or ufw.
@@ -44,7 +53,7 @@ argument_specs:
         description: Whether a running node may be restarted or upgraded. If not, the play fails for each node that needs it.
         type: bool
       smartswitch_remove_dataplane:
-        description: Whether a switch may get a configuration without [dataplane]. If not, the playbook stops before it changes a host.
+        description: Whether a node may lose its [dataplane]. If not, the playbook stops before it changes a host.
         type: bool
       smartswitch_timeout_s:
         description: Maximum time of each wait for a node, or for the quorum.

@@ -11,6 +11,9 @@
   when: smartswitch_sections | smartswitch_loses_dataplane(node_installed.stdout) and not smartswitch_remove_dataplane | bool
   # The other hosts would get a wrong address for this node, because that of a switch follows from `dataplane`.
   any_errors_fatal: true
+- name: Check the bridge
+  ansible.builtin.import_tasks: check_bridge.yml
+  when: smartswitch_sections.dataplane is defined
 - name: Copy the package
   ansible.builtin.copy:
     src: "{{ smartswitch_package }}"
@@ -56,7 +59,7 @@
   vars:
     node_own_folders: "{{ smartswitch_sections | smartswitch_own_folders }}"
     node_shared_folders: "{{ smartswitch_sections | smartswitch_shared_folders }}"
-# The ports of a switch are not prepared yet, so a full check would refuse them. update.yml does it later.
+# The bridge or the ports of a switch are not prepared yet, so a full check would refuse them. update.yml does it later.
 - name: Find out whether this release can check only the text of a switch's configuration
   ansible.builtin.command: smartswitch check --help
   register: node_check_help

@@ -10,11 +10,13 @@
   ansible.builtin.include_role:
     name: packet_path
   vars:
-    packet_path_devices: >-
-      {{ smartswitch_sections.dataplane.port | selectattr('device', 'defined') | map(attribute='device') | list +
-         smartswitch_sections.dataplane.port | selectattr('bond', 'defined') | map(attribute='bond') | flatten }}
+    packet_path_devices: "{{ node_devices }}"
+    packet_path_beside_bridge: "{{ smartswitch_sections.dataplane.bridge is defined }}"
     packet_path_workers: "{{ smartswitch_sections.dataplane.cores | length }}"
   when: smartswitch_sections.dataplane is defined
+- name: Make the rack's bridge
+  ansible.builtin.include_tasks: bridge.yml
+  when: node_bridge_settings | length > 0
 - name: Find out whether the node runs, for a dry run
   ansible.builtin.command: systemctl show --property=MainPID --value smartswitch  # noqa: command-instead-of-module
   register: node_process

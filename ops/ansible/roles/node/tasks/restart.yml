@@ -1,6 +1,8 @@
 # Replaces the node's process. A failure here stops the rolling update, because the same change would break the next node too.
+# If a switch gives way to a bridge, the restart makes that bridge. A full check would miss it.
 - name: Try the installed program and the configuration
-  ansible.builtin.command: smartswitch check --config /etc/smartswitch/node.toml
+  ansible.builtin.command: >-
+    smartswitch check --config /etc/smartswitch/node.toml {{ '--text-only' if node_bridge.waits_for_restart | default(false) else '' }}
   changed_when: false
 - name: Note the parts that are unwell already
   smartswitch_wait:
@@ -18,7 +20,7 @@
 - name: Start a new process
   when: node_quorum.problems | length == 0
   block:
-    # The status is 2 if the installed release lacks the command, and 3 if the running node cannot hand over, such as a switch.
+    # The status is 2 if the installed release lacks the command, and 3 if the running node cannot hand over, such as one with [dataplane].
     - name: Hand over to a new process
       ansible.builtin.command: smartswitch upgrade
       register: node_upgrade

@@ -4,7 +4,7 @@
     that: query('vars', item) != [none]
     fail_msg: "{{ item }} has no value. Give it one, or remove it."
     quiet: true
-  loop: [packet_path_workers, packet_path_huge_pages]
+  loop: [packet_path_beside_bridge, packet_path_workers, packet_path_huge_pages]
 - name: Refuse list entries without a value
   ansible.builtin.assert:
     that: none not in (query('vars', item) | first or [])
@@ -25,7 +25,7 @@
     mode: "0755"
 - name: Reserve huge pages
   ansible.builtin.include_tasks: huge_pages.yml
-  when: packet_path_huge_pages | int > 0
+  when: packet_path_huge_pages | int > 0 and not packet_path_beside_bridge | bool
 - name: Allow AF_XDP ports
   ansible.builtin.copy:
     src: "{{ packet_path_package_sources }}/af-xdp.conf"
