@@ -2,6 +2,7 @@
 #![allow(dead_code)]
 
 pub(crate) mod fabric;
+pub(crate) mod tc;
 
 use cluster_tests::admin::Metrics;
 use cluster_tests::linearizability::Recorder;

@@ -14,12 +14,12 @@ use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 /// The most file descriptors that one message on a Unix socket can carry (`SCM_MAX_FD`).
 const MAX_FILES: usize = 253;
 
-/// Returns a socket that holds all links of this process to TC hooks, until it is dropped.
-pub(crate) fn hold_links() -> io::Result<UnixDatagram> {
+/// Returns a socket that holds all links of the TC programs with these ids, until it is dropped.
+pub(crate) fn hold_links(programs: &[u32]) -> io::Result<UnixDatagram> {
     // aya does not expose a link's file descriptor, so the links are looked up in /proc.
     let files =
         fs::read_dir("/proc/self/fd")?.flatten().filter_map(|file| file.file_name().to_str()?.parse().ok());
-    let links: Vec<RawFd> = files.filter(|file| is_tc_link(*file)).collect();
+    let links: Vec<RawFd> = files.filter(|file| is_link_of(*file, programs)).collect();
     let (sender, holder) = UnixDatagram::pair()?;
     for links in links.chunks(MAX_FILES) {
         let message = [ControlMessage::ScmRights(links)];
@@ -28,8 +28,9 @@ pub(crate) fn hold_links() -> io::Result<UnixDatagram> {
     Ok(holder)
 }
 
-fn is_tc_link(file: RawFd) -> bool {
+fn is_link_of(file: RawFd, programs: &[u32]) -> bool {
+    let names_program = |line: &str| programs.iter().any(|id| line == format!("prog_id:\t{id}"));
     fs::read_link(format!("/proc/self/fd/{file}")).is_ok_and(|kind| kind.to_string_lossy().contains("bpf"))
         && fs::read_to_string(format!("/proc/self/fdinfo/{file}"))
-            .is_ok_and(|facts| facts.lines().any(|line| line == "link_type:\ttcx"))
+            .is_ok_and(|facts| facts.contains("link_type:\ttcx") && facts.lines().any(names_program))
 }

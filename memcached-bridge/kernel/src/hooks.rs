@@ -6,8 +6,8 @@
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions, TcHandle};
-use aya::programs::{Link as _, LinkOrder, ProgramError, TcAttachType, XdpMode};
+use aya::programs::{ProgramError, TcAttachType, XdpMode};
+use fabric_tc::{Attachment, Filter, Method};
 use nix::libc::{EOPNOTSUPP, ERANGE};
 
 use crate::machine::Interface;
@@ -16,8 +16,8 @@ use crate::{Error, machine};
 
 /// Nodes with filters in one network namespace.
 const MAX_NODES: u16 = 16;
-/// The priority of the filters, and the upper half of their handles: a number that others are unlikely to use.
-const MARK: u16 = 0x5357;
+/// The priority of the filters: a number that others are unlikely to use.
+const PRIORITY: u16 = 0x5357;
 
 pub(crate) enum Hooks {
     Links,
@@ -30,9 +30,15 @@ pub(crate) struct Number {
     _name: UnixDatagram,
 }
 
+/// Both TC programs on one interface. Dropping this detaches them.
+pub(crate) struct Attached {
+    egress: Attachment,
+    ingress: Attachment,
+}
+
 impl Hooks {
     pub(crate) fn of_this_kernel() -> Result<Self, Error> {
-        if machine::is_linux(6, 6) { Ok(Self::Links) } else { Self::filters() }
+        if fabric_tc::has_links() { Ok(Self::Links) } else { Self::filters() }
     }
 
     /// Takes a number, and removes the filters of nodes that have ended.
@@ -41,7 +47,7 @@ impl Hooks {
         let clean = |number: &Number| {
             for interface in &interfaces {
                 for hook in [TcAttachType::Ingress, TcAttachType::Egress] {
-                    remove(&interface.name, hook, number.handle(hook));
+                    number.filter(hook).remove(&interface.name, hook);
                 }
             }
         };
@@ -50,41 +56,30 @@ impl Hooks {
     }
 
     /// Attaches both programs, or none.
-    pub(crate) fn attach(&self, programs: &mut Programs, interface: &str) -> Result<(), Error> {
-        if let Self::Filters(_) = self {
-            // It may be there already. Any other failure shows below.
-            _ = tc::qdisc_add_clsact(interface);
-        }
+    pub(crate) fn attach(&self, programs: &mut Programs, interface: &str) -> Result<Attached, Error> {
         let mut attach = |name, hook| -> Result<_, Error> {
-            Ok(programs.classifier(name)?.attach_with_options(interface, hook, self.options(hook))?)
+            Ok(Attachment::new(programs.classifier(name)?, interface, hook, self.method(hook))?)
         };
         let egress = attach(EGRESS, TcAttachType::Egress)?;
-        let ingress = match self {
-            // The qdisc `ingress` puts all filters on its only hook.
-            Self::Filters(number)
-                if remove(interface, TcAttachType::Ingress, number.handle(TcAttachType::Egress)) =>
-            {
-                Err(Error::IngressQdisc)
-            }
-            _ => attach(INGRESS, TcAttachType::Ingress),
-        };
-        if ingress.is_err() {
-            _ = programs.classifier(EGRESS)?.detach(egress);
-        }
-        ingress.map(drop)
+        Ok(Attached { egress, ingress: attach(INGRESS, TcAttachType::Ingress)? })
     }
 
-    fn options(&self, hook: TcAttachType) -> TcAttachOptions {
+    fn method(&self, hook: TcAttachType) -> Method {
         match (self, hook) {
             // Next to the sockets, so that other links see the segments as they are on the wire.
-            (Self::Links, TcAttachType::Ingress) => TcAttachOptions::TcxOrder(LinkOrder::last()),
-            (Self::Links, _) => TcAttachOptions::TcxOrder(LinkOrder::first()),
-            (Self::Filters(number), _) => TcAttachOptions::Netlink(NlOptions {
-                priority: MARK,
-                handle: number.handle(hook),
-                classid: None,
-            }),
+            (Self::Links, TcAttachType::Ingress) => Method::LastLink,
+            (Self::Links, _) => Method::FirstLink,
+            (Self::Filters(number), _) => Method::Filter(number.filter(hook)),
         }
+    }
+}
+
+impl Attached {
+    /// Attaches the programs again that somebody has removed. Returns whether there were any.
+    pub(crate) fn restore(&mut self, programs: &mut Programs, interface: &str) -> Result<bool, Error> {
+        let lacked_egress = self.egress.restore(programs.classifier(EGRESS)?, interface)?;
+        let lacked_ingress = self.ingress.restore(programs.classifier(INGRESS)?, interface)?;
+        Ok(lacked_egress || lacked_ingress)
     }
 }
 
@@ -94,8 +89,8 @@ impl Number {
         Some(Self { value, _name: UnixDatagram::bind_addr(&name).ok()? })
     }
 
-    fn handle(&self, hook: TcAttachType) -> TcHandle {
-        TcHandle::new(MARK, 2 * self.value + u16::from(hook == TcAttachType::Egress))
+    fn filter(&self, hook: TcAttachType) -> Filter {
+        Filter { priority: PRIORITY, number: 2 * self.value + u16::from(hook == TcAttachType::Egress) }
     }
 }
 
@@ -115,10 +110,4 @@ pub(crate) fn attach_xdp(programs: &mut Programs, interface: &Interface) -> Resu
         }
         Err(error) => Err(error.into()),
     }
-}
-
-/// Removes a filter. Returns whether it was there.
-fn remove(interface: &str, hook: TcAttachType, handle: TcHandle) -> bool {
-    SchedClassifierLink::attached(interface, hook, MARK, handle, None)
-        .is_ok_and(|filter| filter.detach().is_ok())
 }

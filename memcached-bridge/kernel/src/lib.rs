@@ -84,6 +84,15 @@ enum Error {
     Io(#[from] std::io::Error),
 }
 
+impl From<fabric_tc::AttachError> for Error {
+    fn from(error: fabric_tc::AttachError) -> Self {
+        match error {
+            fabric_tc::AttachError::IngressQdisc => Self::IngressQdisc,
+            fabric_tc::AttachError::Refused(error) => error.into(),
+        }
+    }
+}
+
 impl From<aya::programs::ProgramError> for Error {
     fn from(error: aya::programs::ProgramError) -> Self {
         // The verifier's log can have megabytes. Its last lines have the reason.

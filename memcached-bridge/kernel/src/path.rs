@@ -9,6 +9,7 @@ use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Once, OnceLock};
 use std::thread::{self, JoinHandle};
 
+use fabric_tc::Removals;
 use memcached_bridge::offers::Offers;
 use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
@@ -64,6 +65,7 @@ struct State {
     /// The addresses of the interfaces that were tried, with the interface's index if the programs run there.
     addresses: HashMap<Ipv4Addr, Option<u32>>,
     connections: Option<Connections>,
+    removals: Removals,
     /// The thread, which takes the addresses at which clients ask for hot keys.
     keeper: Option<(Sender<Ipv4Addr>, JoinHandle<()>)>,
     /// The thread that repeats resets.
@@ -148,6 +150,11 @@ impl KernelPath {
     /// Describes why resets would not outlast a restart, and the remedy.
     pub fn fault(&self) -> Option<String> {
         self.state().prober.as_ref()?.0.journal().fault()
+    }
+
+    /// Returns the note about TC programs that somebody has removed lately.
+    pub fn note(&self) -> Option<String> {
+        self.state().removals.note()
     }
 
     /// Ends the answers for pools and routes of earlier generations. To be called before the new generation serves.

@@ -90,6 +90,11 @@ impl Programs {
         Ok(self.0.program_mut(name).ok_or(Error::Missing(name))?.try_into()?)
     }
 
+    /// Returns the kernel's ids of both TC programs.
+    pub(crate) fn classifier_ids(&mut self) -> Result<[u32; 2], Error> {
+        Ok([self.classifier(INGRESS)?.info()?.id(), self.classifier(EGRESS)?.info()?.id()])
+    }
+
     pub(crate) fn xdp(&mut self) -> Result<&mut Xdp, Error> {
         Ok(self.0.program_mut(XDP).ok_or(Error::Missing(XDP))?.try_into()?)
     }

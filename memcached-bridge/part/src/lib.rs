@@ -245,7 +245,7 @@ impl Part for Memcached {
     fn notes(&self) -> Vec<String> {
         let pools = self.pools();
         let servers = pools.iter().filter_map(PoolStatus::note);
-        servers.chain(self.neighbours.note()).chain(self.kernel.fault()).collect()
+        servers.chain(self.neighbours.note()).chain(self.kernel.fault()).chain(self.kernel.note()).collect()
     }
 
     fn details(&self) -> Vec<String> {

@@ -14,7 +14,7 @@ const LAYERS: [&[&str]; 8] = [
     &["fabric/content"],
     &["fabric/switch"],
     &["naming/directory", "fabric/dpdk", "fabric/store"],
-    &["fabric/chunk", "fabric/dataplane", "fabric/quic", "fabric/netlink", "fabric/dpdk-sys"],
+    &["fabric/chunk", "fabric/dataplane", "fabric/quic", "fabric/netlink", "fabric/tc", "fabric/dpdk-sys"],
     &["node/part"],
     &["naming"],
 ];

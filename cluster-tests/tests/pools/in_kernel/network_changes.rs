@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use socket2::SockRef;
 
 use super::{Client, DEADLINE, EMBEDDED, GET, POOL, Setup, VALUE};
+use crate::support::tc::remove_programs;
 
 const SET: &str = "set b 0 0 1\r\n2\r\n";
 
@@ -61,6 +62,17 @@ fn a_connection_that_loses_the_egress_program_ends() {
 #[test]
 fn a_connection_that_loses_the_ingress_program_ends() {
     assert_only_translated_connections_end(reroute_requests);
+}
+
+#[test]
+fn removed_programs_return_and_the_status_says_so() {
+    let setup = Setup::start("auto", None);
+    drop(setup.hot_client(POOL, POOL));
+    remove_programs(&setup.hosts.nodes, setup.node.id(), "eth0");
+    let status = || setup.hosts.admin(POOL).status().unwrap().to_string();
+    wait::until_true("the note", DEADLINE, || status().contains("removed the node's TC program from eth0"))
+        .unwrap();
+    setup.hot_client(POOL, POOL);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! The programs are loaded and attached when the first client on another machine asks for hot keys. Only XDP is attached at the start, because
 //! that may reset the card.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
 use std::os::unix::net::UnixDatagram;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::{InterfaceStatus, KernelPath};
 use crate::connections::Connections;
-use crate::hooks::{Hooks, attach_xdp};
+use crate::hooks::{Attached, Hooks, attach_xdp};
 use crate::machine::{self, Interface};
 use crate::prober::Prober;
 use crate::program::Programs;
@@ -29,7 +29,8 @@ pub(super) struct Keeper<'a> {
     path: &'a KernelPath,
     settings: Settings,
     prober: Prober,
-    /// The programs are dropped before the hooks, which hold the number of their filters.
+    /// The TC programs of each interface, by its index. They are dropped before the hooks, which hold the number of their filters.
+    attached: HashMap<u32, Attached>,
     loaded: Option<(Programs, Hooks)>,
     /// The socket that keeps the links to the TC hooks open during a [`crash`].
     _links: Option<UnixDatagram>,
@@ -43,7 +44,8 @@ impl<'a> Keeper<'a> {
         mut addresses: HashSet<Ipv4Addr>,
         wanted: &Receiver<Ipv4Addr>,
     ) -> Result<(), Error> {
-        let mut keeper = Self { path, settings, prober, loaded: None, _links: None };
+        let mut keeper =
+            Self { path, settings, prober, attached: HashMap::new(), loaded: None, _links: None };
         // Removes the filters that a crash has left.
         drop(Hooks::of_this_kernel());
         let mut diagnostics = Diagnostics::open()?;
@@ -89,8 +91,10 @@ impl<'a> Keeper<'a> {
         let Interface { name, index, .. } = interface;
         let tried = self.path.state().status.interfaces.values().find(|tried| tried.index == *index).cloned();
         if let Some(tried) = tried {
-            // A firewall may have been started since.
-            let obstacle = tried.hook.and_then(|_| self.settings.check(interface).err());
+            // A firewall may have been started since, or somebody may have removed a program.
+            let obstacle = tried
+                .hook
+                .and_then(|_| self.settings.check(interface).and_then(|()| self.restore(interface)).err());
             return Ok(obstacle.map_or(tried, |obstacle| self.give_up(interface, &obstacle)));
         }
         let (hook, error) = match self.settings.check(interface) {
@@ -98,12 +102,7 @@ impl<'a> Keeper<'a> {
             Err(error) => (None, Some(error)),
         };
         if hook.is_some() {
-            match crash::hold_links() {
-                Ok(links) => self._links = Some(links),
-                Err(error) => {
-                    tracing::warn!(%error, "after a crash, clients that wait for a reply may get no reset")
-                }
-            }
+            self.hold_links();
         }
         let reason = error.map(|error| error.to_string());
         match hook {
@@ -118,6 +117,28 @@ impl<'a> Keeper<'a> {
         let status = InterfaceStatus { hook, reason, index: *index };
         self.path.state().status.interfaces.insert(name.clone(), status.clone());
         Ok(status)
+    }
+
+    /// Attaches the TC programs to an interface again if somebody has removed them.
+    fn restore(&mut self, Interface { name, index, .. }: &Interface) -> Result<(), Error> {
+        if let Some((programs, _)) = &mut self.loaded
+            && let Some(attached) = self.attached.get_mut(index)
+            && attached.restore(programs, name)?
+        {
+            self.path.state().removals.record(name);
+            self.hold_links();
+        }
+        Ok(())
+    }
+
+    fn hold_links(&mut self) {
+        let Some((programs, _)) = &mut self.loaded else { return };
+        match programs.classifier_ids().and_then(|ids| Ok(crash::hold_links(&ids)?)) {
+            Ok(links) => self._links = Some(links),
+            Err(error) => {
+                tracing::warn!(%error, "after a crash, clients that wait for a reply may get no reset")
+            }
+        }
     }
 
     /// Resets the connections on an interface, and tracks no more there.
@@ -136,13 +157,16 @@ impl<'a> Keeper<'a> {
     fn attach(&mut self, interface: &Interface) -> Result<(Option<&'static str>, Option<Error>), Error> {
         let loaded = self.loaded.take().map_or_else(|| self.load(), Ok)?;
         let (programs, hooks) = self.loaded.insert(loaded);
-        Ok(match hooks.attach(programs, &interface.name) {
-            Err(error) => (None, Some(error)),
-            Ok(()) if self.settings.mode != Mode::Xdp => (Some("tc"), None),
-            Ok(()) => match attach_xdp(programs, interface) {
-                Ok(()) => (Some("xdp"), None),
-                Err(error) => (Some("tc"), Some(error)),
-            },
+        match hooks.attach(programs, &interface.name) {
+            Ok(attached) => self.attached.insert(interface.index, attached),
+            Err(error) => return Ok((None, Some(error))),
+        };
+        if self.settings.mode != Mode::Xdp {
+            return Ok((Some("tc"), None));
+        }
+        Ok(match attach_xdp(programs, interface) {
+            Ok(()) => (Some("xdp"), None),
+            Err(error) => (Some("tc"), Some(error)),
         })
     }
 

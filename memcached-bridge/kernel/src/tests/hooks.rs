@@ -26,13 +26,13 @@ fn root_the_kernel_keeps_the_filters_of_living_nodes_and_of_others() {
     );
     let start = || {
         let (hooks, (mut programs, ..)) = (Hooks::filters().unwrap(), Programs::load().unwrap());
-        hooks.attach(&mut programs, "a0").unwrap();
-        (programs, hooks)
+        let attached = hooks.attach(&mut programs, "a0").unwrap();
+        (programs, hooks, attached)
     };
-    let (mut living, (programs, hooks)) = (start(), start());
+    let (mut living, (_, hooks, attached)) = (start(), start());
     run("tc filter add dev a0 ingress bpf bytecode '1,6 0 0 0'");
     // As after `kill -9`.
-    std::mem::forget(programs);
+    std::mem::forget(attached);
     drop(hooks);
     assert_eq!(filters("a0", "smartswitch"), 4);
     Hooks::filters().unwrap();
@@ -42,6 +42,24 @@ fn root_the_kernel_keeps_the_filters_of_living_nodes_and_of_others() {
     assert_eq!(filters("b0", "smartswitch"), 0);
     drop(living);
     assert_eq!((filters("a0", "smartswitch"), filters("a0", "bytecode")), (0, 1));
+}
+
+#[test]
+fn root_removed_filters_are_attached_again() {
+    super::enter_new_network();
+    run("ip link add a0 type veth peer name b0");
+    let (mut programs, ..) = Programs::load().unwrap();
+    let mut attached = Hooks::filters().unwrap().attach(&mut programs, "a0").unwrap();
+    for removal in
+        ["tc qdisc del dev a0 clsact", "tc filter del dev a0 ingress", "tc filter del dev a0 egress"]
+    {
+        assert!(!attached.restore(&mut programs, "a0").unwrap());
+        run(removal);
+        assert!(attached.restore(&mut programs, "a0").unwrap(), "{removal}");
+        assert_eq!(filters("a0", "smartswitch"), 2, "{removal}");
+    }
+    run("tc qdisc del dev a0 clsact; tc qdisc add dev a0 ingress");
+    assert!(matches!(attached.restore(&mut programs, "a0"), Err(Error::IngressQdisc)));
 }
 
 /// Tries XDP on a new interface of a kind, whose port is a veth.

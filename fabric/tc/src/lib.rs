@@ -1,0 +1,145 @@
+//! Keeps eBPF programs on the TC hooks of interfaces, beside the programs of others. It neither loads programs nor knows what they do.
+//!
+//! Another tool can remove a program, for example with `tc qdisc del`. The kernel refuses to attach a program twice, so
+//! [`Attachment::restore`] simply tries again: a success shows that the program was gone. Listing the programs would need `CAP_SYS_ADMIN`.
+//!
+//! [`Removals`] reports such events in the log and the status.
+
+mod removals;
+
+use std::mem;
+
+use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle};
+use aya::programs::{Link as _, LinkOrder, ProgramError, SchedClassifier, TcAttachType};
+use aya::util::KernelVersion;
+use nix::libc::EEXIST;
+
+pub use removals::Removals;
+
+/// The upper half of the handles of all the node's filters: a number that others are unlikely to use.
+const HANDLE_MAJOR: u16 = 0x5357;
+
+/// The reason why a program is not attached.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum AttachError {
+    #[error("it has the qdisc `ingress`, which leaves no room for `clsact`")]
+    IngressQdisc,
+    #[error(transparent)]
+    Refused(#[from] ProgramError),
+}
+
+/// How a program is attached.
+#[derive(Clone, Copy, Debug)]
+pub enum Method {
+    /// By a link, before the programs of others. A link ends with its process, but needs [Linux 6.6](has_links).
+    FirstLink,
+    /// By a link, after the other links.
+    LastLink,
+    /// As a filter, which outlives a process that is killed.
+    Filter(Filter),
+}
+
+/// Identifies one of the node's filters on an interface.
+#[derive(Clone, Copy, Debug)]
+pub struct Filter {
+    /// Filters with a lower priority run first.
+    pub priority: u16,
+    /// The lower half of the handle. An ingress and an egress filter with the same priority must have different numbers.
+    pub number: u16,
+}
+
+impl Filter {
+    /// Removes the filter, whichever process has attached it. Returns whether it was there.
+    pub fn remove(self, interface: &str, hook: TcAttachType) -> bool {
+        SchedClassifierLink::attached(interface, hook, self.priority, self.handle(), None)
+            .is_ok_and(|filter| filter.detach().is_ok())
+    }
+
+    fn handle(self) -> TcHandle {
+        TcHandle::new(HANDLE_MAJOR, self.number)
+    }
+}
+
+/// Returns whether the kernel can attach TC programs by links.
+pub fn has_links() -> bool {
+    KernelVersion::current().is_ok_and(|version| version >= KernelVersion::new(6, 6, 0))
+}
+
+/// A program on one hook of one interface. Dropping this detaches the program.
+pub struct Attachment {
+    hook: TcAttachType,
+    method: Method,
+    link: SchedClassifierLink,
+}
+
+impl Attachment {
+    /// Attaches `program`. It replaces a filter with the same identity, which a killed process has left.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn new(
+        program: &mut SchedClassifier,
+        interface: &str,
+        hook: TcAttachType,
+        method: Method,
+    ) -> Result<Self, AttachError> {
+        if let Method::Filter(filter) = method {
+            filter.remove(interface, hook);
+        }
+        Ok(Self { hook, method, link: attach(program, interface, hook, method)? })
+    }
+
+    /// Attaches `program` again if it is gone, and returns whether it was. `interface` is the current name of the same interface.
+    ///
+    /// # Errors
+    /// If the program is gone, and the kernel refuses it now.
+    pub fn restore(&mut self, program: &mut SchedClassifier, interface: &str) -> Result<bool, AttachError> {
+        let link = match attach(program, interface, self.hook, self.method) {
+            Err(AttachError::Refused(error)) if os_error(&error) == Some(EEXIST) => return Ok(false),
+            attached => attached?,
+        };
+        let old = mem::replace(&mut self.link, link);
+        if let Method::Filter(_) = self.method {
+            // It owns nothing. Dropping it would remove the new filter, which has the same handle.
+            mem::forget(old);
+        }
+        Ok(true)
+    }
+}
+
+fn attach(
+    program: &mut SchedClassifier,
+    interface: &str,
+    hook: TcAttachType,
+    method: Method,
+) -> Result<SchedClassifierLink, AttachError> {
+    let options = match method {
+        Method::FirstLink => TcAttachOptions::TcxOrder(LinkOrder::first()),
+        Method::LastLink => TcAttachOptions::TcxOrder(LinkOrder::last()),
+        Method::Filter(filter) => {
+            // The qdisc may be there already. Any other failure shows when the filter is added.
+            _ = tc::qdisc_add_clsact(interface);
+            let options = NlOptions { priority: filter.priority, handle: filter.handle(), classid: None };
+            TcAttachOptions::Netlink(options)
+        }
+    };
+    let id = program.attach_with_options(interface, hook, options)?;
+    let link = program.take_link(id)?;
+    // The qdisc `ingress` accepts an egress filter, but puts it on the ingress hook.
+    if let Method::Filter(filter) = method
+        && hook == TcAttachType::Egress
+        && filter.remove(interface, TcAttachType::Ingress)
+    {
+        return Err(AttachError::IngressQdisc);
+    }
+    Ok(link)
+}
+
+fn os_error(error: &ProgramError) -> Option<i32> {
+    match error {
+        ProgramError::SyscallError(call) => call.io_error.raw_os_error(),
+        ProgramError::TcError(TcError::NetlinkError(error)) => error.raw_os_error(),
+        _ => None,
+    }
+}
