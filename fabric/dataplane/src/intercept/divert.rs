@@ -169,7 +169,11 @@ impl Divert {
             return false;
         }
         let flags = split(packet).and_then(|(_, segment)| segment.get(FLAGS).copied());
-        self.trials.diverts(path, client.port(), flags.unwrap_or(0), bypass)
+        let is_diverted = self.trials.diverts(path, client.port(), flags.unwrap_or(0), bypass);
+        if is_diverted {
+            self.relays.note_diverted(path.client);
+        }
+        is_diverted
     }
 
     fn is_client(&self, client: SocketAddrV4, server: SocketAddrV4) -> bool {

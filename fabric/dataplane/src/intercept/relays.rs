@@ -1,7 +1,7 @@
-//! The relayed connections that cross the packet path, and which node has opened each.
+//! The relayed connections that cross the packet path, and which node has opened each. Also the clients that workers have diverted.
 
 use std::iter;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
@@ -13,6 +13,8 @@ const BUCKETS: usize = RELAY_PORTS.end as usize;
 const WAYS: usize = MAX_RELAYS / BUCKETS;
 /// An entry has the client's address in its upper half, then this bit, then the second in which it expires.
 const OWN: u64 = 1 << 31;
+/// Words in the set of diverted clients. It has a bit for each address of a /16, and the clients of a larger network share bits.
+const CLIENT_WORDS: usize = (1 << 16) / 64;
 
 /// The node that has opened a relayed connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +27,16 @@ pub(super) enum Owner {
 pub struct Relays {
     buckets: Box<[[AtomicU64; WAYS]]>,
     second: AtomicU32,
+    diverted_clients: Box<[AtomicU64]>,
 }
 
 impl Default for Relays {
     fn default() -> Self {
-        Self { buckets: iter::repeat_with(Default::default).take(BUCKETS).collect(), second: 0.into() }
+        Self {
+            buckets: iter::repeat_with(Default::default).take(BUCKETS).collect(),
+            second: 0.into(),
+            diverted_clients: iter::repeat_with(Default::default).take(CLIENT_WORDS).collect(),
+        }
     }
 }
 
@@ -37,6 +44,26 @@ impl Relays {
     /// Records that this node is about to connect from `source`, whose port is one of the [`RELAY_PORTS`].
     pub fn claim(&self, source: SocketAddrV4) {
         self.insert(source, Owner::This, CLAIM_S);
+    }
+
+    /// Returns whether a worker has diverted a connection of `client`, which is in the node's network. The replies of its relayed
+    /// connections then arrive at the host interface.
+    pub fn has_diverted(&self, client: Ipv4Addr) -> bool {
+        let (word, bit) = self.bit_of(client);
+        word.load(Acquire) & bit != 0
+    }
+
+    pub(super) fn note_diverted(&self, client: Ipv4Addr) {
+        // Reading first spares each later packet a write to shared memory.
+        if !self.has_diverted(client) {
+            let (word, bit) = self.bit_of(client);
+            word.fetch_or(bit, Release);
+        }
+    }
+
+    fn bit_of(&self, client: Ipv4Addr) -> (&AtomicU64, u64) {
+        let number = client.to_bits() as usize;
+        (&self.diverted_clients[number / 64 % CLIENT_WORDS], 1 << (number % 64))
     }
 
     pub(super) fn set_time(&self, now: Nanos) {

@@ -78,7 +78,7 @@ impl Interceptor {
     }
 
     async fn connect_from(&self, client: SocketAddrV4, server: SocketAddrV4) -> io::Result<TcpStream> {
-        let interface = self.0.workers.get().map(|workers| workers.interface.as_str());
+        let interface = self.0.workers.get().and_then(|workers| workers.interface_for(*client.ip()));
         sockets::connect(client, server.into(), interface, |source| self.claim(source)).await
     }
 

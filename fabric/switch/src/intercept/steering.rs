@@ -1,7 +1,7 @@
 //! Gives the rules for the servers that are up to the kernel and to the workers.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Diverted {
 
 /// The workers of the packet path.
 pub(super) struct Workers {
-    pub(super) interface: String,
+    interface: String,
     pub(super) relays: Arc<Relays>,
     address: Ipv4Net,
     mac: MacAddr,
@@ -68,6 +68,12 @@ impl Workers {
             inboxes: config.cores.iter().map(|_| Inbox::default()).collect(),
             counters: CounterSet::new::<DivertCounters>("intercept", None, config.cores.len()),
         })
+    }
+
+    /// Returns the host interface if a worker has diverted `client`. If a Linux bridge or router has, the server's replies arrive
+    /// there, and a socket that is bound to the host interface would not get them.
+    pub(super) fn interface_for(&self, client: Ipv4Addr) -> Option<&str> {
+        (self.address.contains(&client) && self.relays.has_diverted(client)).then_some(&self.interface)
     }
 }
 
