@@ -70,7 +70,10 @@ pub struct Dataplane {
     pub kernel_path: &'static str,
     /// The TAP toward the host's kernel.
     pub host_interface: Option<String>,
+    /// The Linux bridge that switches, in place of ports and a host interface.
+    pub bridge: Option<String>,
     /// The ports, in the order of their ids.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub port: Vec<Port>,
 }
 
@@ -122,7 +125,7 @@ pub struct PoolServer {
     /// Its MAC address.
     pub mac: String,
     /// The switch port it is behind.
-    pub port: String,
+    pub port: Option<String>,
 }
 
 /// Returns `[fabric]` for a node whose certificate `smartswitch pki node` has written to `pki`. `id` is read as hexadecimal digits.

@@ -27,6 +27,7 @@ pub const RACKS: [u8; 2] = [1, 2];
 /// The network that contains all racks.
 pub const NETWORK: &str = "10.78.0.0/16";
 const HOSTS_IN_RACK: u8 = 3;
+const WORKER: u8 = 252;
 const ROUTER: u8 = 253;
 const NODE: u8 = 254;
 
@@ -37,6 +38,17 @@ pub enum Switching {
     Dpdk(Driver),
     /// A Linux bridge on the node's host. The node's address is on `br0`.
     Bridge,
+    /// Like [`Bridge`](Self::Bridge), and the node has a worker beside that bridge.
+    BesideBridge,
+    /// Like [`Bridge`](Self::Bridge), and the node has a worker on one port of that bridge. Its host interface has the address 10.78.N.252.
+    OnOwnBridge,
+}
+
+impl Switching {
+    /// Returns whether a Linux bridge switches.
+    pub fn has_bridge(self) -> bool {
+        !matches!(self, Self::Dpdk(_))
+    }
 }
 
 /// The racks. Dropping them ends the nodes and removes the namespaces.
@@ -89,7 +101,7 @@ impl RoutedRacks {
             {
                 self.router.run(|| std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value)).unwrap();
             }
-            if self.switching == Switching::Bridge {
+            if self.switching.has_bridge() {
                 let own = address(rack, NODE);
                 let lines =
                     [format!("address add {own}/16 dev br0"), format!("address delete {own}/24 dev br0")];
@@ -174,24 +186,31 @@ impl RoutedRacks {
     fn node_sections(&self, rack: u8) -> String {
         let data = self.path(&format!("data-{rack}"));
         let node = format!("[node]\nid = \"{rack}\"\nrack = \"rack{rack}\"\ndata = {data:?}\n");
-        let Switching::Dpdk(driver) = self.switching else { return node };
+        let dataplane = format!(
+            "[dataplane]\ncores = [{}]\nhuge_pages = \"never\"\nmemory_mib = 128\nkernel_path = \"{}\"\n",
+            rack - 1,
+            self.kernel_path,
+        );
+        let own = |last: u8| format!("address = \"{}/{}\"\n", address(rack, last), self.prefix_len);
+        let host_interface = "host_interface = \"ss0\"\n";
+        let driver = match self.switching {
+            Switching::Dpdk(driver) => driver,
+            Switching::Bridge => return node,
+            Switching::BesideBridge => return format!("{node}{}{dataplane}bridge = \"br0\"\n", own(NODE)),
+            Switching::OnOwnBridge => {
+                let port = "port = [{ name = \"rack\", device = \"net_af_xdp0,iface=worker\" }]\n";
+                return format!("{node}{}{dataplane}{host_interface}{port}", own(WORKER));
+            }
+        };
         let port = |(index, name): (usize, String)| {
             format!(
                 "[[dataplane.port]]\nname = \"{name}\"\ndevice = \"{}\"\n",
                 driver.device(index, &name, 1500)
             )
         };
-        format!(
-            "{node}address = \"{}/{}\"\ngateway = \"{}\"\n\
-             [dataplane]\ncores = [{}]\nhuge_pages = \"never\"\nmemory_mib = 128\nhost_interface = \"ss0\"\n\
-             kernel_path = \"{}\"\n{}",
-            address(rack, NODE),
-            self.prefix_len,
-            address(rack, ROUTER),
-            rack - 1,
-            self.kernel_path,
-            ports().enumerate().map(port).collect::<String>(),
-        )
+        let ports: String = ports().enumerate().map(port).collect();
+        let gateway = address(rack, ROUTER);
+        format!("{node}{}gateway = \"{gateway}\"\n{dataplane}{host_interface}{ports}", own(NODE))
     }
 
     fn fabric_sections(&self, rack: u8) -> String {
@@ -218,11 +237,15 @@ impl RoutedRack {
             host
         };
         let hosts = (1..=HOSTS_IN_RACK).map(host).collect();
-        if switching == Switching::Bridge {
+        if switching.has_bridge() {
             // Without an address of its own, a bridge takes that of a port.
             let mut lines = vec![format!("link add br0 address 02:53:0a:4e:0{rack}:fe up type bridge")];
             lines.extend(ports().map(|port| format!("link set {port} master br0")));
             lines.extend([format!("address add {}/24 dev br0", switch.address), default_route()]);
+            if switching == Switching::OnOwnBridge {
+                lines.push("link add name to-worker master br0 up type veth peer name worker".to_owned());
+                lines.push("link set worker up".to_owned());
+            }
             ip_batch(&switch.namespace, &lines).unwrap();
         }
         Self { switch, hosts }

@@ -15,8 +15,19 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The node's only port, if a bridge is the rack's switch.
+/// The node's only port in [`Form::OnePort`].
 const BRIDGE_PORT: &str = "rack";
+
+/// How the node is attached to its rack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// The node is the rack's switch.
+    Switch,
+    /// A Linux bridge on another host is the switch, and the node has one port of it.
+    OnePort,
+    /// The Linux bridge `br0` on the node's own host is the switch.
+    BesideBridge,
+}
 
 type Edit = Box<dyn FnOnce(&mut NodeConfig)>;
 
@@ -31,7 +42,7 @@ pub struct RackBuilder {
     mtu: u16,
     server_threads: u16,
     alone: bool,
-    has_bridge: bool,
+    form: Form,
     edits: Vec<Edit>,
 }
 
@@ -47,7 +58,7 @@ impl RackBuilder {
             mtu: 1500,
             server_threads: 1,
             alone: true,
-            has_bridge: false,
+            form: Form::Switch,
             edits: Vec::new(),
         }
     }
@@ -83,9 +94,9 @@ impl RackBuilder {
         self
     }
 
-    /// Makes a Linux bridge the rack's switch, with SmartSwitch on one of its ports.
-    pub fn on_one_port(mut self) -> Self {
-        self.has_bridge = true;
+    /// How SmartSwitch is attached to the rack.
+    pub fn form(mut self, form: Form) -> Self {
+        self.form = form;
         self
     }
 
@@ -133,7 +144,7 @@ impl RackBuilder {
     fn build_on(mut self, mut ground: Ground) -> Result<Rack, RackError> {
         let switch = ground.namespace("sw")?;
         prepare_switch(&switch)?;
-        let bridge = if self.has_bridge { ground.namespace("bridge")? } else { switch.clone() };
+        let bridge = if self.form == Form::OnePort { ground.namespace("bridge")? } else { switch.clone() };
         let mut plan = self.plan().into_iter();
         let mut attach = |count: usize| -> Result<Vec<Host>, RackError> {
             plan.by_ref().take(count).map(|planned| self.attach(&mut ground, &bridge, planned)).collect()
@@ -150,9 +161,16 @@ impl RackBuilder {
         let hosts: Vec<&Host> =
             clients.iter().chain(servers.iter().map(|server| &server.host)).chain(&others).collect();
         let mut ports: Vec<String> = hosts.iter().map(|host| host.port.clone()).collect();
-        if self.has_bridge {
-            connect_bridge(&bridge, &ports, &switch, self.mtu)?;
-            ports = vec![BRIDGE_PORT.to_owned()];
+        match self.form {
+            Form::Switch => {}
+            Form::OnePort => {
+                connect_bridge(&bridge, &ports, &switch, self.mtu)?;
+                ports = vec![BRIDGE_PORT.to_owned()];
+            }
+            Form::BesideBridge => {
+                start_bridge(&switch, &std::mem::take(&mut ports))?;
+                ip_batch(&switch.namespace, &[format!("address add {NODE_ADDRESS}/24 dev br0")])?;
+            }
         }
         let program = match self.simple.take() {
             Some(program) => program,
@@ -205,7 +223,11 @@ impl RackBuilder {
             name: format!("mc{}", index + 1),
             address: format!("{}:{}", server.host.address, super::MEMCACHED_PORT),
             mac: server.host.mac.to_string(),
-            port: if self.has_bridge { BRIDGE_PORT.to_owned() } else { server.host.port.clone() },
+            port: match self.form {
+                Form::Switch => Some(server.host.port.clone()),
+                Form::OnePort => Some(BRIDGE_PORT.to_owned()),
+                Form::BesideBridge => None,
+            },
         };
         let mut config = NodeConfig {
             node: Node { name: "tor-1".to_owned(), address: format!("{NODE_ADDRESS}/24") },
@@ -219,6 +241,7 @@ impl RackBuilder {
                 idle: "backoff",
                 kernel_path: kernel_path(),
                 host_interface: None,
+                bridge: (self.form == Form::BesideBridge).then(|| "br0".to_owned()),
                 port: ports.iter().enumerate().map(port).collect(),
             },
             more: toml::Table::new(),

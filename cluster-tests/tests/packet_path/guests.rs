@@ -33,7 +33,7 @@ pub(crate) fn function(socket: &Path) -> String {
     format!("[[function]]\nname = \"wall\"\nsocket = {socket:?}\n")
 }
 
-fn smartswitch(rack: &Rack, command: &str) -> String {
+pub(crate) fn smartswitch(rack: &Rack, command: &str) -> String {
     rack.switch_host().exec(smartswitch_binary().unwrap().to_str().unwrap(), &[command]).unwrap()
 }
 

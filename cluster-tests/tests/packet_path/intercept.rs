@@ -148,7 +148,7 @@ fn http(switching: Switching) {
     assert_eq!((metrics.sum("intercept_active"), metrics.sum("relayed")), (1.0, 2.0));
 
     // Other traffic does not reach the host.
-    let link = if switching == Switching::Bridge { "br0" } else { "ss0" };
+    let link = if switching.has_bridge() { "br0" } else { "ss0" };
     let counter = format!("/sys/class/net/{link}/statistics/rx_bytes");
     let to_host = || racks.switch(2).exec("cat", &[&counter]).unwrap().trim().parse::<usize>().unwrap();
     let before = to_host();
@@ -180,6 +180,31 @@ fn curl_on_the_packet_path() {
 #[test]
 fn curl_on_a_linux_bridge() {
     http(Switching::Bridge);
+}
+
+#[test]
+fn curl_with_a_worker_beside_the_bridge() {
+    http(Switching::BesideBridge);
+}
+
+#[test]
+fn curl_with_a_worker_on_one_port_of_the_bridge() {
+    http(Switching::OnOwnBridge);
+}
+
+#[test]
+fn check_wants_a_host_interface_only_if_the_host_is_no_bridge() {
+    let racks = RoutedRacks::build(Switching::Bridge);
+    let file = racks.path("without-host-interface.toml");
+    let dataplane = "[dataplane]\ncores = [0]\nport = [{ name = \"a\", device = \"net_null0\" }]\n";
+    std::fs::write(&file, origins(NETWORK, true) + dataplane).unwrap();
+    let binary = smartswitch_binary().unwrap();
+    let host = racks.switch(1);
+    let check = || host.exec(binary.to_str().unwrap(), &["check", file.to_str().unwrap()]);
+    set_ipv4(host, "ip_forward", "0");
+    check().unwrap();
+    ip(host, "link delete br0");
+    assert!(check().unwrap_err().to_string().contains("needs the host as a port"));
 }
 
 /// Hypervisors share one network. So the node in front of the server also intercepts the requests of the other nodes.

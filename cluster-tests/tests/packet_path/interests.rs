@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::support::fabric::{self, start};
 use crate::support::{ping, smart};
 use cluster_tests::admin::AdminClient;
-use cluster_tests::rack::{ADMIN, Driver, Host, NODE_ADDRESS};
+use cluster_tests::rack::{ADMIN, Driver, Form, Host, NODE_ADDRESS};
 use cluster_tests::scratch::Scratch;
 use cluster_tests::wait;
 use cluster_tests::wire::{Capture, UdpView};
@@ -48,6 +48,22 @@ fn tool(client: &Host, folder: &Path, node: &str, arguments: &[&str]) -> Option<
 fn answerer(capture: &Capture) -> [u8; 6] {
     let is_answer = |frame: &&Vec<u8>| UdpView::parse(frame).is_some_and(|udp| udp.from.port() == 6363);
     capture.frames().iter().rfind(is_answer).unwrap()[6..12].try_into().unwrap()
+}
+
+#[test]
+fn a_node_beside_a_bridge_answers_interests() {
+    let scratch = Scratch::new("interests").unwrap();
+    let files = scratch.path().join("files");
+    std::fs::create_dir(&files).unwrap();
+    let content = vec![b'x'; 20_000];
+    std::fs::write(files.join("a"), &content).unwrap();
+    let sections =
+        format!("[content]\nclients = ['10.77.0.0/24']\n[[origin]]\nname = 'site'\npath = {files:?}");
+    let rack = smart(Driver::AfXdp, 1).form(Form::BesideBridge);
+    let rack = rack.configure(move |config| config.more = sections.parse().unwrap()).build().unwrap();
+    let arguments = ["catchunks", "-l", "1000", "-r", "5", "/files/site/a/32=metadata"];
+    let read = || tool(rack.client(0), scratch.path(), &NODE_ADDRESS.to_string(), &arguments);
+    assert!(wait::until("the file", PATIENCE, read).unwrap() == content);
 }
 
 #[test]

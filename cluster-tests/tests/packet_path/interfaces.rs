@@ -8,6 +8,8 @@ use cluster_tests::rack::{Driver, Host, LINK, NODE_ADDRESS, Rack};
 use cluster_tests::random::Random;
 use cluster_tests::wait;
 
+use crate::guests::smartswitch;
+use crate::intercept::ip;
 use crate::support::{IN_TIME, get, ping, pool_client, set, smart};
 
 fn rack(driver: Driver) -> Rack {
@@ -28,7 +30,7 @@ fn set_offloads(rack: &Rack, state: &str) {
 }
 
 /// Returns both ends of a TCP connection.
-fn connect(from: &Host, to: &Host, address: impl Into<IpAddr>) -> (TcpStream, TcpStream) {
+pub(crate) fn connect(from: &Host, to: &Host, address: impl Into<IpAddr>) -> (TcpStream, TcpStream) {
     let address = address.into();
     let listener = to.run(|| TcpListener::bind((address, 0))).unwrap();
     let near = from.run(|| TcpStream::connect_timeout(&listener.local_addr()?, IN_TIME)).unwrap();
@@ -36,7 +38,7 @@ fn connect(from: &Host, to: &Host, address: impl Into<IpAddr>) -> (TcpStream, Tc
 }
 
 /// Sends some megabytes each way, and compares them.
-fn exchange((near, far): (TcpStream, TcpStream)) {
+pub(crate) fn exchange((near, far): (TcpStream, TcpStream)) {
     let sent = Random::new(1).bytes(3_000_001);
     for (mut writer, mut reader) in [(&near, &far), (&far, &near)] {
         let mut received = vec![0; sent.len()];
@@ -50,14 +52,14 @@ fn exchange((near, far): (TcpStream, TcpStream)) {
     }
 }
 
-fn troubles(rack: &Rack) -> String {
+pub(crate) fn troubles(rack: &Rack) -> String {
     let status = rack.admin().status().unwrap();
     let part = status["parts"].as_array().unwrap().iter().find(|part| part["name"] == "dataplane").unwrap();
     part["troubles"].to_string()
 }
 
 /// Waits until the status and the log name a trouble.
-fn wait_trouble(rack: &Rack, text: &str) {
+pub(crate) fn wait_trouble(rack: &Rack, text: &str) {
     wait::until_true(text, IN_TIME, || troubles(rack).contains(text) && rack.switch_log().contains(text))
         .unwrap();
 }
@@ -175,6 +177,60 @@ fn a_port_works_again_when_its_interface_is_created_anew() {
         use_pool(&rack);
         assert!(driver == Driver::AfPacket || before.is_none() || in_kernel() != before, "{before:?}");
     }
+}
+
+#[test]
+fn a_switch_starts_without_one_interface_and_opens_its_port_later() {
+    for driver in [Driver::AfXdp, Driver::AfPacket] {
+        let rack = rack(driver);
+        let absent = rack.client(1);
+        rack.kill_switch();
+        rack.remove_link(absent).unwrap();
+        rack.start_switch().unwrap();
+        assert!(troubles(&rack).contains("port `sw2` is missing"), "{}", troubles(&rack));
+        use_pool(&rack);
+        smartswitch(&rack, "reload");
+        rack.add_link(absent).unwrap();
+        wait_ping(absent, rack.client(0).address);
+        wait::until_true("the end of the trouble", IN_TIME, || troubles(&rack) == "[]").unwrap();
+    }
+}
+
+#[test]
+fn a_switch_starts_while_one_interface_is_down() {
+    for driver in [Driver::AfXdp, Driver::AfPacket] {
+        let rack = rack(driver);
+        rack.kill_switch();
+        ip(rack.switch_host(), "link set sw2 down");
+        rack.start_switch().unwrap();
+        use_pool(&rack);
+        ip(rack.switch_host(), "link set sw2 up");
+        wait_ping(rack.client(1), rack.client(0).address);
+    }
+}
+
+#[test]
+fn a_killed_node_with_its_own_xdp_program_starts_again() {
+    let program = format!("/usr/lib/{}-linux-gnu/bpf/xsk_def_xdp_prog_5.3.o", std::env::consts::ARCH);
+    let rack = smart(Driver::AfXdp, 1).configure(move |config| {
+        config.dataplane.port[0].device += &format!(",xdp_prog={program}");
+    });
+    let rack = rack.build().unwrap();
+    rack.kill_switch();
+    assert!(rack.switch_host().exec("ip", &["link", "show", "sw1"]).unwrap().contains("xdp"));
+    rack.start_switch().unwrap();
+    wait_ping(rack.client(0), rack.client(1).address);
+}
+
+#[test]
+fn the_log_names_a_port_whose_mtu_is_lowered() {
+    let rack = rack(Driver::AfXdp);
+    assert!(!rack.switch_log().contains("lowered"));
+    rack.stop_switch().unwrap();
+    ip(rack.switch_host(), "link set sw2 mtu 9000");
+    rack.start_switch().unwrap();
+    let log = rack.switch_log();
+    assert!(log.contains("port `sw2` has lowered the MTU of its interface from 9000 to 1500"), "{log}");
 }
 
 /// Returns how many XDP sockets exist in the network namespace of the switch.

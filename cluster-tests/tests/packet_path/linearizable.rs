@@ -4,7 +4,7 @@
 use crate::support::{pause_for, seeds, smart, until_enough_hits};
 use cluster_tests::linearizability::{Route, Workload, check};
 use cluster_tests::memcached::Encoding;
-use cluster_tests::rack::{Driver, MEMCACHED_PORT, NODE_ADDRESS, Rack};
+use cluster_tests::rack::{Driver, Form, MEMCACHED_PORT, NODE_ADDRESS, Rack};
 use cluster_tests::random::Random;
 use std::net::SocketAddrV4;
 use std::ops::Range;
@@ -139,13 +139,22 @@ fn with_clients_of_the_node_over_tcp() {
     }
 }
 
-/// The node sees no reply to a client, so it caches a key only while nobody writes it. The servers have one thread each: with several,
-/// a fill can overtake a write that has waited for longer than a lease.
 #[test]
 fn with_the_node_on_one_port_of_a_bridge() {
+    without_seeing_replies(Form::OnePort);
+}
+
+#[test]
+fn with_the_node_beside_a_bridge() {
+    without_seeing_replies(Form::BesideBridge);
+}
+
+/// The node sees no reply to a client, so it caches a key only while nobody writes it. The servers have one thread each: with several,
+/// a fill can overtake a write that has waited for longer than a lease.
+fn without_seeing_replies(form: Form) {
     const SHORT_LEASE_MS: u64 = 50;
-    let rack = smart(Driver::AfXdp, 2).on_one_port().configure(|config| {
-        config.dataplane.host_interface = Some("ss0".to_owned());
+    let rack = smart(Driver::AfXdp, 2).form(form).configure(move |config| {
+        config.dataplane.host_interface = (form == Form::OnePort).then(|| "ss0".to_owned());
         let pool = &mut config.pool[0];
         pool.listen = Some(format!("0.0.0.0:{MEMCACHED_PORT}"));
         pool.lease_ms = SHORT_LEASE_MS;

@@ -1,7 +1,8 @@
-//! Racks whose switch is a node.
+//! Racks with a node that has a packet path.
 
 #![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
 
+mod beside_bridge;
 mod ejection;
 mod guests;
 mod host_path;

@@ -200,6 +200,17 @@ fn the_fast_path_returns_with_new_interfaces_and_after_a_crash() {
 }
 
 #[test]
+fn a_removed_program_returns_and_the_status_says_so() {
+    let rack = rack();
+    let is_noted =
+        || rack.admin().status().unwrap().to_string().contains("removed the node's TC program from ss0");
+    assert!(!is_noted());
+    run(rack.switch_host(), "tc qdisc delete dev ss0 clsact");
+    wait::until_true("the note", IN_TIME, is_noted).unwrap();
+    wait::until_true("the fast path", IN_TIME, || Download::open(&rack).fast_bytes(&rack) > BYTES).unwrap();
+}
+
+#[test]
 fn a_pool_sees_a_write_from_the_host_to_its_server() {
     let rack = rack_with(|_| ());
     let server = &rack.server(0).host;

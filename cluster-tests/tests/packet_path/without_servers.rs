@@ -6,7 +6,7 @@ use crate::support::{IN_TIME, get, pool_client, set, text};
 use cluster_tests::admin::Metrics;
 use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, RequestId, TcpClient, UdpClient, frame};
-use cluster_tests::rack::{Driver, Rack, VIP};
+use cluster_tests::rack::{Driver, Form, Rack, VIP};
 use cluster_tests::random::Random;
 use cluster_tests::scratch::Scratch;
 use cluster_tests::wait;
@@ -19,10 +19,10 @@ const CLIENTS: &str = "10.77.0.0/24";
 const REQUESTS: usize = 1000;
 
 /// Two clients, no servers, and a node that is one.
-fn rack(driver: Driver) -> Rack {
-    let rack = Rack::builder("without-servers").clients(2).servers(0).driver(driver);
-    let rack = rack.configure(|config| {
-        config.dataplane.host_interface = Some("ss0".to_owned());
+fn rack(driver: Driver, form: Form) -> Rack {
+    let rack = Rack::builder("without-servers").clients(2).servers(0).driver(driver).form(form);
+    let rack = rack.configure(move |config| {
+        config.dataplane.host_interface = (form == Form::Switch).then(|| "ss0".to_owned());
         let sections = format!(
             "[embedded]\nlisten = \"{VIP}:11211\"\nclients = [\"{CLIENTS}\"]\n\
              [[pool]]\nname = \"web\"\nstore = \"embedded\"\nvip = \"{VIP}\"\nclients = [\"{CLIENTS}\"]\n"
@@ -42,8 +42,10 @@ fn over_tcp(tcp: &mut TcpClient, key: &str, command: &Command) -> Outcome {
 
 #[test]
 fn clients_over_udp_and_tcp_see_one_store() {
-    for driver in [Driver::AfXdp, Driver::AfPacket] {
-        let rack = &rack(driver);
+    for (driver, form) in
+        [(Driver::AfXdp, Form::Switch), (Driver::AfPacket, Form::Switch), (Driver::AfXdp, Form::BesideBridge)]
+    {
+        let rack = &rack(driver, form);
         rack.client(0).run(|| {
             let (mut udp, mut tcp) = (pool_client(rack), connect(rack));
             set(&mut udp, "k", b"by udp");
@@ -112,7 +114,7 @@ fn datagrams_get_the_same_bytes_as_from_memcached() {
 }
 
 fn differs(unix: u64, seed: u64) -> Result<(), String> {
-    let rack = &rack(Driver::AfXdp);
+    let rack = &rack(Driver::AfXdp, Form::Switch);
     let scratch = Scratch::new("without-servers").unwrap();
     let udp = free_address().unwrap();
     let port = udp.port().to_string();

@@ -10,6 +10,7 @@
 //! | [`fragments`] | IPv4 fragments held until their datagram is whole |
 //! | [`io`] | the seam to the shell: owned packets, ports, bursts |
 //! | [`function`] | the seam to the functions: verdicts and what a function may do |
+//! | [`named`] | the datagrams that a function gets beside a Linux bridge |
 //! | [`visit`] | visits of packets to functions in other programs |
 //! | [`intercept`] | which packets go to the node's own kernel in place of their server |
 //! | [`allowlist`] | the clients that a function serves |
@@ -29,6 +30,7 @@ pub mod function;
 pub mod intercept;
 pub mod io;
 pub mod memory;
+pub mod named;
 pub mod packet;
 pub mod stations;
 pub mod time;

@@ -6,6 +6,7 @@ use crate::errno::Errno;
 use crate::events::{is_unbound, packet_files};
 use crate::guest::{self, Guest};
 use crate::interface::Interface;
+use crate::lock::InterfaceLock;
 use crate::mempool::Mempool;
 use crate::port::{Member, PortInfo, PortProblem, PortStatistics};
 use crate::ports::PortsConfig;
@@ -53,6 +54,8 @@ pub(crate) struct Device {
     pub(crate) guest: Option<&'static Guest>,
     /// The kernel's interface behind a port of `net_af_packet` or `net_af_xdp`.
     interface: Option<Interface>,
+    /// Keeps other nodes from removing the program of a port with `xdp_prog`.
+    _program_lock: Option<InterfaceLock>,
     /// The pool of a port of `net_af_xdp` whose sockets each have a UMEM of their own.
     xdp_pool: Option<Mempool>,
     /// Whether received packets may be truncated, or lack a checksum because their sender left it to checksum offload.
@@ -74,6 +77,11 @@ impl Device {
         if is_xdp && let Some(interface) = &interface {
             interface.keep_vlan_tags();
         }
+        let program_lock = match &interface {
+            Some(interface) if spec.argument("xdp_prog").is_some() => remove_stale_program(interface),
+            _ => None,
+        };
+        let earlier_mtu = interface.as_ref().and_then(Interface::mtu);
         let earlier = packet_files(spec);
         let members = spec.nics().into_iter().filter(|_| spec.is_bond());
         let members = members
@@ -93,6 +101,7 @@ impl Device {
             xdp_pool: (is_xdp && spec.argument("shared_umem").is_none()).then_some(config.pool),
             is_unfinished: interface.as_ref().is_some_and(|interface| !is_xdp || interface.is_virtual()),
             interface,
+            _program_lock: program_lock,
             control: Mutex::new(()),
         };
         open.extend(device.numbers());
@@ -109,6 +118,9 @@ impl Device {
             resets.into_iter().for_each(reset::request);
             // SAFETY: a C string, which nobody writes while `OPEN` is locked.
             _ = io::stderr().write_all(unsafe { CStr::from_ptr(sys::fabric_bpf_warnings()) }.to_bytes());
+        }
+        if device.interface.as_ref().and_then(Interface::mtu) < earlier_mtu {
+            device.info.lowered_from_mtu = earlier_mtu;
         }
         // Dropping the device takes this lock.
         drop(open);
@@ -409,6 +421,15 @@ pub(crate) const DEFAULT_MTU: u16 = 1500;
 
 /// What DPDK adds to an MTU to get a frame's length.
 const HEADER_AND_FCS_BYTES: u32 = 18;
+
+/// Removes the `xdp_prog` of a killed node, because the driver refuses an interface that has a program. Returns `None`, and removes
+/// nothing, if a running node has the interface.
+fn remove_stale_program(interface: &Interface) -> Option<InterfaceLock> {
+    let lock = InterfaceLock::take(&interface.name).ok()??;
+    // If the program stays, the driver reports it.
+    _ = interface.remove_xdp_program();
+    Some(lock)
+}
 
 /// Finds the device's port; makes the device if it is virtual or has not been probed yet.
 fn attach(spec: &PortSpec, open: &BTreeSet<u16>) -> Result<u16, PortProblem> {

@@ -10,23 +10,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aya::Ebpf;
-use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions, TcHandle};
-use aya::programs::{Link as _, SchedClassifier, TcAttachType};
+use aya::programs::TcAttachType;
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::stations::{Bucket, Stations, StationsConfig};
 use fabric_dataplane::time::Nanos;
+use fabric_tc::{Attachment, Filter, Method};
 
 use crate::interface::Interface;
-use crate::kernel::{KernelError, TrafficCounters, load_object, map_memory};
+use crate::kernel::{KernelError, TrafficCounters, classifier, load_object, map_memory};
 use crate::spec::PortSpec;
 
 const OBJECT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/egress.o"));
 const PROGRAM: &str = "host_egress";
-/// The priority of the filter. It is the last one, because later filters would not see a redirected packet.
-const PRIORITY: u16 = u16::MAX;
-/// The handle of the filter: a number that others are unlikely to use.
-const HANDLE: TcHandle = TcHandle::new(0x5357, 1);
+/// The filter has the last priority, because later filters would not see a redirected packet.
+const FILTER: Filter = Filter { priority: u16::MAX, number: 1 };
 
 /// The indexes of the map `settings`.
 enum Setting {
@@ -51,7 +49,7 @@ pub struct EgressProgram {
     pub traffic: TrafficCounters,
     settings: &'static [AtomicU64],
     interfaces: &'static [AtomicU64],
-    filter: Option<SchedClassifierLink>,
+    filter: Option<Attachment>,
     ebpf: Ebpf,
 }
 
@@ -67,7 +65,7 @@ impl EgressProgram {
         address: Ipv4Addr,
     ) -> Result<Self, KernelError> {
         let mut ebpf = load_object(OBJECT, &[("stations", table.buckets())])?;
-        classifier(&mut ebpf)?.load()?;
+        classifier(&mut ebpf, PROGRAM)?.load()?;
         let words = map_memory(&ebpf, "stations")?;
         // SAFETY: a bucket consists of `AtomicU64` alone, without padding.
         let (_, buckets, _) = unsafe { words.align_to::<Bucket>() };
@@ -88,23 +86,23 @@ impl EgressProgram {
         Ok(program)
     }
 
-    /// Runs the program on the host interface. Call it again when the interface was created anew.
+    /// Runs the program on the host interface, unless it runs there already. Returns whether somebody had removed it.
     ///
     /// # Errors
     /// If the kernel refuses. The workers then get all packets.
-    pub fn attach(&mut self, interface: &str) -> Result<(), KernelError> {
+    pub fn attach(&mut self, interface: &str) -> Result<bool, KernelError> {
+        let program = classifier(&mut self.ebpf, PROGRAM)?;
+        if let Some(filter) = &mut self.filter {
+            return Ok(filter.restore(program, interface)?);
+        }
+        self.filter =
+            Some(Attachment::new(program, interface, TcAttachType::Egress, Method::Filter(FILTER))?);
+        Ok(false)
+    }
+
+    /// Takes the program from the host interface. Call it when that interface was created anew, which is no removal.
+    pub fn detach(&mut self) {
         self.filter = None;
-        // The qdisc may be there already. Any other failure shows below.
-        _ = tc::qdisc_add_clsact(interface);
-        let options = NlOptions { priority: PRIORITY, handle: HANDLE, classid: None };
-        let program = classifier(&mut self.ebpf)?;
-        let id = program.attach_with_options(
-            interface,
-            TcAttachType::Egress,
-            TcAttachOptions::Netlink(options),
-        )?;
-        self.filter = Some(program.take_link(id)?);
-        Ok(())
     }
 
     /// Lets the program send to a port, if it is one of `net_af_xdp`. Call it each time that the port was opened.
@@ -143,14 +141,5 @@ impl EgressProgram {
 
 /// Removes the filter that a killed node has left on a persistent TAP. It would go on with that node's MAC table and rules.
 pub(crate) fn remove_stale_filter(interface: &str) {
-    if let Ok(filter) = SchedClassifierLink::attached(interface, TcAttachType::Egress, PRIORITY, HANDLE, None)
-    {
-        // Usually there is none.
-        _ = filter.detach();
-    }
-}
-
-fn classifier(ebpf: &mut Ebpf) -> Result<&mut SchedClassifier, KernelError> {
-    let program = ebpf.program_mut(PROGRAM).ok_or(KernelError::Missing(PROGRAM))?;
-    Ok(program.try_into()?)
+    FILTER.remove(interface, TcAttachType::Egress);
 }

@@ -3,6 +3,7 @@
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::process::Command;
 use std::{io, iter, mem};
 
 use neli::consts::nl::NlmF;
@@ -14,6 +15,8 @@ use neli::types::GenlBuffer;
 use neli::utils::Groups;
 use nix::libc;
 use nix::net::if_::if_nametoindex;
+
+use crate::bridge::WORKER_END_PREFIX;
 
 /// A network interface of this host.
 #[derive(Clone, Debug)]
@@ -58,6 +61,22 @@ impl Interface {
     pub(crate) fn answers_all_arp(&self) -> bool {
         // Linux uses the higher of the two settings.
         !self.has_flag(libc::IFF_NOARP) && is_zero(&arp_ignore(&self.name)) && is_zero(&arp_ignore("all"))
+    }
+
+    /// Returns the MTU, or `None` if the interface is gone.
+    pub(crate) fn mtu(&self) -> Option<u32> {
+        let mut request = Request::new(&self.name);
+        // SAFETY: this call follows no pointer in the request, and writes the MTU.
+        unsafe { request.ask(libc::SIOCGIFMTU as _).then(|| request.0.ifr_ifru.ifru_mtu as u32) }
+    }
+
+    /// Removes the XDP program, if there is one.
+    pub(crate) fn remove_xdp_program(&self) -> io::Result<()> {
+        let output = Command::new("ip").args(["link", "set", "dev", &self.name, "xdp", "off"]).output()?;
+        if !output.status.success() {
+            return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
+        }
+        Ok(())
     }
 
     fn has_flag(&self, flag: i32) -> bool {
@@ -108,6 +127,18 @@ impl Interface {
         unsafe { self.ethtool(&mut [SET_TX_CHECKSUM, 0]) }
     }
 
+    /// Turns `txvlan` off, so that the kernel writes VLAN tags into the frames. Returns whether it succeeded.
+    pub(crate) fn send_vlan_tags(&self) -> bool {
+        // SAFETY: this is a `struct ethtool_value`.
+        unsafe { self.ethtool(&mut [SET_FLAGS, self.offload_flags() & !TX_VLAN]) }
+    }
+
+    /// Turns GRO on, as `ethtool -K NAME gro on` does. Returns whether it succeeded.
+    pub(crate) fn enable_gro(&self) -> bool {
+        // SAFETY: this is a `struct ethtool_value`.
+        unsafe { self.ethtool(&mut [SET_GRO, 1]) }
+    }
+
     fn offload_flags(&self) -> u32 {
         let mut value = [GET_FLAGS, 0];
         // SAFETY: this is a `struct ethtool_value`. If the call fails, it writes nothing.
@@ -152,7 +183,11 @@ impl Interface {
     /// virtual interface whose other end has neither GRO nor an XDP program.
     pub(crate) fn takes_redirected_frames(&self, features: Option<&Features>) -> bool {
         let features = features.and_then(|features| features.of(self));
-        features.map_or_else(|| self.is_known_card(), |features| features & SENDS_REDIRECTED != 0)
+        match features {
+            Some(features) => features & SENDS_REDIRECTED != 0,
+            // Beside a bridge, the node itself has turned GRO on at the other end of its veth.
+            None => self.is_known_card() || self.name.starts_with(WORKER_END_PREFIX),
+        }
     }
 
     fn is_known_card(&self) -> bool {
@@ -249,13 +284,15 @@ const GET_CHANNELS: u32 = 0x3c;
 const GET_RSS_TABLE: u32 = 0x38;
 const MAX_RSS_ENTRIES: usize = 4096;
 
-// `ETHTOOL_GFLAGS`, `ETHTOOL_SFLAGS` and `ETH_FLAG_RXVLAN`.
+// `ETHTOOL_GFLAGS`, `ETHTOOL_SFLAGS`, `ETH_FLAG_TXVLAN` and `ETH_FLAG_RXVLAN`.
 const GET_FLAGS: u32 = 0x25;
 const SET_FLAGS: u32 = 0x26;
+const TX_VLAN: u32 = 1 << 7;
 const RX_VLAN: u32 = 1 << 8;
 
-// `ETHTOOL_STXCSUM`.
+// `ETHTOOL_STXCSUM` and `ETHTOOL_SGRO`.
 const SET_TX_CHECKSUM: u32 = 0x17;
+const SET_GRO: u32 = 0x2c;
 
 // Of `linux/netdev.h`.
 const GET_DEVICE: u8 = 1;

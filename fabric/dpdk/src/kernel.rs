@@ -18,16 +18,16 @@
 
 use std::num::NonZeroUsize;
 use std::os::fd::AsFd as _;
-use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{io, slice};
 
 use aya::maps::{HashMap, Map, MapError, XskMap};
 use aya::programs::xdp::XdpLinkId;
-use aya::programs::{ProgramError, Xdp, XdpMode};
+use aya::programs::{ProgramError, SchedClassifier, Xdp, XdpMode};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
+use fabric_tc::AttachError;
 use nix::sys::mman::{MapFlags, ProtFlags, mmap};
 
 use crate::interface::{Features, Interface};
@@ -44,6 +44,8 @@ pub enum KernelError {
     Program(ProgramError),
     #[error("the kernel does not accept it: {reason}; it says: {log}")]
     Refused { reason: io::Error, log: String },
+    #[error(transparent)]
+    Hook(#[from] AttachError),
     #[error("one of its maps cannot be written: {0}")]
     Map(#[from] MapError),
     #[error("its memory cannot be used: {0}")]
@@ -188,15 +190,17 @@ impl KernelProgram {
         }
         let (takes_frames, sockets) =
             (interface.takes_redirected_frames(self.features.as_ref()), sockets.len() as u32);
-        self.ports.push(RunsOn { id: port, interface, first_socket, sockets, takes_frames, link: None });
+        self.ports.push(RunsOn {
+            id: port,
+            interface: interface.clone(),
+            first_socket,
+            sockets,
+            takes_frames,
+            link: None,
+        });
         self.describe(self.ports.len() - 1)?;
         // The kernel refuses to put a program that ends with its process in the place of another one.
-        let off =
-            Command::new("ip").args(["link", "set", "dev", name, "xdp", "off"]).output().map_err(failed)?;
-        if !off.status.success() {
-            let reason = String::from_utf8_lossy(&off.stderr).trim().to_owned();
-            return Err(KernelError::Attached { interface: name.to_owned(), reason });
-        }
+        interface.remove_xdp_program().map_err(failed)?;
         let link = program(&mut self.ebpf)?.attach_to_if_index(index, XdpMode::default());
         let link = link.map_err(|error| KernelError::NoProgram {
             interface: name.to_owned(),
@@ -318,6 +322,14 @@ fn station_key(vlan: u16, mac: MacAddr) -> [u8; 8] {
     key[..6].copy_from_slice(&mac.0);
     key[6..].copy_from_slice(&vlan.to_ne_bytes());
     key
+}
+
+/// Returns the TC program of this name.
+pub(crate) fn classifier<'a>(
+    ebpf: &'a mut Ebpf,
+    name: &'static str,
+) -> Result<&'a mut SchedClassifier, KernelError> {
+    Ok(ebpf.program_mut(name).ok_or(KernelError::Missing(name))?.try_into()?)
 }
 
 fn program(ebpf: &mut Ebpf) -> Result<&mut Xdp, KernelError> {

@@ -40,6 +40,8 @@
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
 //! | [`egress`] | the TC program that sends the host's TCP straight to a port |
+//! | [`bridge`] | the TC programs that put a worker beside a Linux bridge |
+//! | `lock` | tells whether another node uses an interface |
 //! | [`lcore`] | worker threads that DPDK knows, on a core of their own |
 //! | [`clock`] | cheap monotonic time |
 //!
@@ -48,6 +50,7 @@
 
 #![allow(unsafe_code)]
 
+pub mod bridge;
 mod busy_poll;
 pub mod clock;
 mod congestion;
@@ -62,6 +65,7 @@ mod interface;
 pub mod kernel;
 pub mod layout;
 pub mod lcore;
+mod lock;
 pub mod mbuf;
 pub mod mempool;
 pub mod port;
@@ -84,6 +88,7 @@ pub use huge_pages::free_huge_pages_mib;
 pub use kernel::{KernelError, KernelProgram, TrafficCounters};
 pub use layout::Layout;
 pub use lcore::{Lcore, LcoreError, LcoreThread};
+pub use lock::InterfaceLock;
 pub use mbuf::Mbuf;
 pub use mempool::{Mempool, PoolConfig, PoolError};
 pub use port::{Member, PortError, PortInfo, PortProblem, PortStatistics};

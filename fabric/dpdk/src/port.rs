@@ -11,6 +11,8 @@ pub struct PortInfo {
     pub mac: [u8; 6],
     /// The longest payload of a frame, in bytes.
     pub mtu: u16,
+    /// The MTU that its kernel interface had before, if the port has lowered it.
+    pub lowered_from_mtu: Option<u32>,
     /// Queues in use, as many to receive as to transmit: one for each worker.
     pub queues: u16,
     /// Whether it receives frames to any address. Drivers that cannot be told receive what they are given.
@@ -105,8 +107,9 @@ pub enum PortProblem {
     /// The kernel does not know the interface of a virtual device.
     #[error("this machine has no interface {0}; name one that `ip link` lists")]
     NoInterface(String),
-    /// The interface of a port that is opened again is not back yet.
-    #[error("it opens again when there is an interface {0}")]
+    /// The interface of a port that is opened again is not back yet. The message begins like that of [`Self::NoInterface`], so that a
+    /// reload recognizes a problem that the node already has.
+    #[error("this machine has no interface {0}; the port opens when there is an interface {0}")]
     InterfaceGone(String),
     /// The interface of a port that is opened again is down.
     #[error("its new interface is down; run `ip link set {0} up`")]
@@ -241,4 +244,11 @@ pub enum PortProblem {
         /// DPDK's reason.
         errno: Errno,
     },
+}
+
+impl PortProblem {
+    /// Returns whether the port's NIC or interface is not there. It may appear later.
+    pub(crate) fn is_absence(&self) -> bool {
+        matches!(self, Self::NoCard | Self::NoInterface(_))
+    }
 }

@@ -118,31 +118,33 @@ impl Driver {
 }
 
 impl Ports {
-    /// Opens the ports. Gives each worker its queues of all of them, in the order of workers.
+    /// Opens the ports. Gives each worker its queues of all of them, in the order of workers. A port whose NIC or interface is missing
+    /// stays closed, until it is [opened again](Self::reopen).
     ///
     /// # Errors
-    /// [`PortError`] of the first port that cannot be opened; the others are closed again.
+    /// [`PortError`] of the first port that cannot be opened for another reason; the others are closed again.
     pub fn open(_eal: Eal, config: &PortsConfig) -> Result<(Self, Vec<WorkerIo>), PortError> {
-        let open = |spec: &PortSpec| {
-            Driver::open(spec, config).map_err(|problem| PortError { device: spec.to_string(), problem })
+        let open = |spec: &PortSpec| match Driver::open(spec, config) {
+            Ok(driver) => Ok(Some(driver)),
+            Err(problem) if problem.is_absence() => Ok(None),
+            Err(problem) => Err(PortError { device: spec.to_string(), problem }),
         };
-        let drivers: Vec<Driver> = config.specs.iter().map(open).collect::<Result<_, _>>()?;
-        let port = |driver: &Driver| Port {
+        let drivers: Vec<Option<Driver>> = config.specs.iter().map(open).collect::<Result<_, _>>()?;
+        let port = |driver: &Option<Driver>| Port {
             drops: (0..config.workers).map(|_| Arc::default()).collect(),
-            state: Mutex::new(State { driver: Some(driver.clone()), ..State::default() }),
+            state: Mutex::new(State { driver: driver.clone(), ..State::default() }),
         };
         let ports: Vec<Port> = drivers.iter().map(port).collect();
         let worker = |number: u16| {
-            let lane = |(driver, port): (&Driver, &Port)| Lane {
-                queue: driver.queue(number),
+            let lane = |((driver, port), spec): ((&Option<Driver>, &Port), &PortSpec)| Lane {
+                queue: driver.as_ref().map_or(Queue::Closed, |driver| driver.queue(number)),
+                is_kernel_interface: kernel_interface(spec).is_some(),
                 drops: Arc::clone(&port.drops[usize::from(number)]),
                 has_backlog: false,
             };
             let (sender, changes) = mpsc::channel();
-            (
-                sender,
-                WorkerIo::new(drivers.iter().zip(&ports).map(lane).collect(), changes, number, config.pool),
-            )
+            let lanes = drivers.iter().zip(&ports).zip(&config.specs).map(lane).collect();
+            (sender, WorkerIo::new(lanes, changes, number, config.pool))
         };
         let (workers, ios) = (0..config.workers).map(worker).unzip();
         Ok((Self(Arc::new(Opened { config: config.clone(), ports, workers })), ios))

@@ -75,7 +75,14 @@ impl Tap {
         crate::egress::remove_stale_filter(name);
         let (name, mtu) = (spec.name().to_owned(), config.mtu.unwrap_or(crate::device::DEFAULT_MTU));
         Ok(Self {
-            info: PortInfo { name, mac: mac.0, mtu, queues: config.workers, promiscuous: true },
+            info: PortInfo {
+                name,
+                mac: mac.0,
+                mtu,
+                lowered_from_mtu: None,
+                queues: config.workers,
+                promiscuous: true,
+            },
             interface,
             vlan,
             queues,

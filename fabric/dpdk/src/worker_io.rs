@@ -45,6 +45,8 @@ pub(crate) struct Drops {
 #[derive(Debug)]
 pub(crate) struct Lane {
     pub(crate) queue: Queue,
+    /// Whether the port is an interface of the kernel. Its queue then tells of packets once the port is open.
+    pub(crate) is_kernel_interface: bool,
     pub(crate) drops: Arc<Drops>,
     /// Whether frames wait in the transmit ring of an XDP socket, because its link was busy. Each round then flushes the socket.
     pub(crate) has_backlog: bool,
@@ -99,12 +101,18 @@ impl WorkerIo {
     /// # Errors
     /// If the process has too many open files.
     pub fn events(&self) -> io::Result<Option<Events>> {
-        let files = || self.lanes.iter().map(|lane| lane.queue.files(self.queue));
-        if files().any(|mut files| files.next().is_none()) {
+        let can_tell = |lane: &Lane| match &lane.queue {
+            Queue::Closed => lane.is_kernel_interface,
+            queue => queue.files(self.queue).next().is_some(),
+        };
+        if !self.lanes.iter().all(can_tell) {
             return Ok(None);
         }
         let events = Events::new()?;
-        files().flatten().try_for_each(|file| events.add(file))?;
+        self.lanes
+            .iter()
+            .flat_map(|lane| lane.queue.files(self.queue))
+            .try_for_each(|file| events.add(file))?;
         Ok(Some(events))
     }
 

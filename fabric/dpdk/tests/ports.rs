@@ -268,7 +268,14 @@ fn a_device_without_driver_is_refused() {
         assert!(matches!(error.problem, PortProblem::NoDevice(_)), "{error}");
         assert!(error.to_string().starts_with(&format!("port {device}: DPDK has no such device")), "{error}");
     }
-    assert_eq!(bench.refusal(&["ffff:ff:1f.7"], 1).problem, PortProblem::NoCard);
+}
+
+#[test]
+fn a_missing_nic_leaves_only_its_own_port_closed() {
+    let bench = bench();
+    let (ports, _io) = bench.open_one(&["ffff:ff:1f.7", "net_null0"]);
+    assert_eq!([0, 1].map(|port| ports.info(PortId(port)).is_some()), [false, true]);
+    assert_eq!(ports.reopen(PortId(0)), Err(PortProblem::NoCard));
 }
 
 #[test]

@@ -3,7 +3,10 @@
 use std::io::{self, Read as _};
 use std::iter;
 
-use nix::libc::{AF_NETLINK, NLA_TYPE_MASK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use nix::libc::{
+    AF_NETLINK, NLA_TYPE_MASK, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NLMSG_DONE,
+    NLMSG_ERROR,
+};
 use socket2::{Domain, Socket, Type};
 
 /// The size of `struct nlmsghdr`.
@@ -58,6 +61,32 @@ impl Netlink {
                 }
                 rest = rest.get((len as usize).next_multiple_of(4)..).unwrap_or_default();
             }
+        }
+    }
+
+    /// Creates an object, or replaces an existing one, with a message such as `RTM_NEWADDR`.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn replace(&mut self, kind: u16, payload: &[u8]) -> io::Result<()> {
+        self.change(kind, NLM_F_CREATE | NLM_F_REPLACE, payload)
+    }
+
+    /// Deletes an object with a message such as `RTM_DELADDR`.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn delete(&mut self, kind: u16, payload: &[u8]) -> io::Result<()> {
+        self.change(kind, 0, payload)
+    }
+
+    fn change(&mut self, kind: u16, flags: i32, payload: &[u8]) -> io::Result<()> {
+        self.send(kind, NLM_F_REQUEST | NLM_F_ACK | flags, payload)?;
+        let len = self.socket.read(&mut self.reply)?;
+        // The acknowledgement begins with 0, or with a negative error number.
+        match u32_at(&self.reply[..len], HEADER_BYTES).ok_or(io::ErrorKind::InvalidData)? {
+            0 => Ok(()),
+            error => Err(io::Error::from_raw_os_error(error.wrapping_neg() as i32)),
         }
     }
 

@@ -1,5 +1,6 @@
 //! `[dataplane]`: ports, cores and memory of the packet path. And `address`, `mac`, `vlan` and `gateway` of `[node]`.
 
+mod bridge;
 mod port;
 
 use std::fmt;
@@ -56,6 +57,8 @@ pub struct Config {
     pub kernel_path: KernelPath,
     /// Name of the TAP interface to the host's kernel.
     pub host_interface: Option<String>,
+    /// Name of the Linux bridge that switches. The node's only port then leads to that bridge.
+    pub bridge: Option<String>,
     /// The ports, in the order of their ids. At least one.
     pub ports: Vec<Port>,
     /// The external functions, in the order in which packets visit them.
@@ -114,7 +117,7 @@ impl Config {
             }
             // Reports functions that lack the packet path.
             external::config::read(document, Vec::new());
-            gateway(document, None);
+            gateway(document, None, false);
             return None;
         };
         let (address, mac) = own_address(document);
@@ -130,12 +133,13 @@ impl Config {
         let kernel_path = table.word("kernel_path", &kernel_path).map(|word| word.value);
         let packet_buffers = table.integer("packet_buffers", 1024..=1 << 22);
         let mtu = table.integer("mtu", 576..=9000);
-        let host_interface = interface(&mut table);
+        let host_interface = interface(&mut table, "host_interface", "ss0").map(|name| name.value);
+        let bridge = interface(&mut table, "bridge", "br0");
         let mut config = Self {
             address,
             mac,
             vlan: vlan.map(|vlan| vlan.value as u16),
-            gateway: gateway(document, host_interface.as_ref().and(address)),
+            gateway: gateway(document, host_interface.as_ref().and(address), bridge.is_some()),
             cores,
             huge_pages,
             memory_mib: integer(&mut table, "memory_mib", 32..=1 << 20, 256) as u32,
@@ -147,6 +151,7 @@ impl Config {
             forward_bpdus: table.boolean("forward_bpdus").is_none_or(|key| key.value),
             kernel_path: kernel_path.unwrap_or_default(),
             host_interface,
+            bridge: bridge.as_ref().map(|name| name.value.clone()),
             ports: Vec::new(),
             functions: Vec::new(),
             places: Places {
@@ -160,6 +165,10 @@ impl Config {
             config.ports.extend(port::read(port, &config, &mut sockets));
         }
         config.functions = external::config::read(document, sockets);
+        if let Some(name) = bridge {
+            let port = bridge::port(document, &table, &config, &name.value, &name.span);
+            config.ports.push(port);
+        }
         #[cfg(feature = "dpdk")]
         if config.port_count() > fabric_dpdk::MAX_PORTS {
             let message = format!("DPDK opens at most {} ports", fabric_dpdk::MAX_PORTS);
@@ -174,8 +183,8 @@ impl Config {
             let is_about_mtu = matches!(error.problem, fabric_dpdk::PortProblem::Mtu { .. });
             table.probe(if is_about_mtu { "mtu" } else { "packet_buffers" }, move || Err::<(), _>(error));
         }
-        if config.ports.is_empty() {
-            let remedy = "add [[dataplane.port]] with `name` and `device`";
+        if config.ports.is_empty() && !table.has("bridge") {
+            let remedy = "add [[dataplane.port]] with `name` and `device`, or a Linux bridge as `bridge`";
             table.error(&table.span, "[dataplane] has no port", remedy);
         }
         if config.host_interface.is_some() && address.is_none() {
@@ -201,6 +210,17 @@ impl Config {
         u32::try_from(self.cores.len() * of_each).unwrap_or(u32::MAX)
     }
 
+    /// Returns whether the host's kernel has the node's `address`: on the host interface, or on the bridge.
+    pub fn host_has_address(&self) -> bool {
+        self.host_interface.is_some() || self.bridge.is_some()
+    }
+
+    /// Returns the MTU of the ports. Beside a bridge, a datagram of a filter arrives with a ticket.
+    #[cfg(feature = "dpdk")]
+    pub(crate) fn port_mtu(&self) -> u16 {
+        if self.bridge.is_some() { self.mtu + fabric_dpdk::bridge::TICKET_LEN } else { self.mtu }
+    }
+
     /// Returns the port of the host interface, or [`PortId::NONE`] if there is none.
     pub fn host_port(&self) -> PortId {
         let exists = self.host_interface.is_some() && self.address.is_some();
@@ -216,11 +236,12 @@ impl Config {
     pub(crate) fn memory(&self, held_packets: usize) -> Result<(EalOptions, PoolConfig), PortError> {
         // A device that does not parse has its own error.
         let specs: Vec<PortSpec> = self.ports.iter().filter_map(|port| port.device.parse().ok()).collect();
+        let function_ticket_len = if self.functions.is_empty() { 0 } else { TICKET_LEN as u16 };
         let layout = Layout {
             specs: &specs,
             workers: self.cores.len() as u16,
             mtu: self.mtu,
-            trailer_bytes: if self.functions.is_empty() { 0 } else { TICKET_LEN as u16 },
+            trailer_bytes: self.port_mtu() - self.mtu + function_ticket_len,
             packets: self.packet_buffers(held_packets),
         };
         let pool = layout.pool()?;
@@ -254,10 +275,15 @@ fn own_address(document: &Document<'_>) -> (Option<Ipv4Net>, MacAddr) {
 }
 
 /// Reads `gateway` of `[node]`. `host` is the address of the host interface, if there is one.
-fn gateway(document: &Document<'_>, host: Option<Ipv4Net>) -> Option<Ipv4Addr> {
+fn gateway(document: &Document<'_>, host: Option<Ipv4Net>, has_bridge: bool) -> Option<Ipv4Addr> {
     let mut table = document.table("node")?;
     let Located { value: gateway, span } =
         table.parsed::<Ipv4Addr>("gateway", "the address of a router, such as \"10.0.0.1\"")?;
+    if has_bridge {
+        let remedy = "remove it, and give the bridge a route through that router";
+        table.warn(&span, "`gateway` has no effect beside a bridge", remedy);
+        return None;
+    }
     let Some(host) = host else {
         let remedy = "add `address` to [node] and `host_interface` to [dataplane], or remove `gateway`";
         table.warn(&span, "`gateway` has no effect without a host interface", remedy);
@@ -320,15 +346,15 @@ fn probe_cores(table: &Reader<'_, '_>, _cores: &[usize]) {
     table.probe("cores", || Err::<(), _>(crate::StartError));
 }
 
-/// Reads `host_interface`. Names of Linux interfaces have at most 15 bytes (`IFNAMSIZ`).
-fn interface(table: &mut Reader<'_, '_>) -> Option<String> {
-    let name = table.text("host_interface")?;
+/// Reads the name of a Linux interface, which has at most 15 bytes (`IFNAMSIZ`).
+fn interface(table: &mut Reader<'_, '_>, key: &'static str, example: &str) -> Option<Located<String>> {
+    let name = table.text(key)?;
     let fits = (1..=15).contains(&name.value.len())
         && name.value.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b':' | b','));
     if !fits {
         let message = format!("`{}` is no name for an interface", name.value);
-        table.error(&name.span, message, "give 1 to 15 letters or digits, such as \"ss0\"");
+        table.error(&name.span, message, format!("give 1 to 15 letters or digits, such as \"{example}\""));
         return None;
     }
-    Some(name.value)
+    Some(name)
 }

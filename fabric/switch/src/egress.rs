@@ -8,6 +8,7 @@ use fabric_dataplane::packet::tcp;
 use fabric_dataplane::stations::StationsConfig;
 use fabric_dataplane::visit::Rule;
 use fabric_dpdk::{Clock, EgressProgram, KernelError, PortSpec};
+use fabric_tc::Removals;
 
 use crate::Functions;
 use crate::config::{Config, KernelPath};
@@ -18,7 +19,8 @@ pub(crate) struct Egress {
     pub(crate) program: EgressProgram,
     pub(crate) rules: RuleMap,
     /// The note for the status, if the kernel has refused to attach the program.
-    pub(crate) note: Option<String>,
+    refusal: Option<String>,
+    removals: Removals,
     interface: String,
     clock: Clock,
 }
@@ -48,14 +50,30 @@ impl Egress {
         for (port, (_, device)) in (0..).map(PortId).zip(names) {
             program.enable_port(port, device);
         }
-        let mut egress = Self { program, rules, note: None, interface, clock };
+        let mut egress =
+            Self { program, rules, refusal: None, removals: Removals::default(), interface, clock };
         egress.attach();
         Ok(Some(egress))
     }
 
-    /// Runs the program on a host interface that was just created.
+    /// Runs the program on the host interface, if that is new, or somebody has removed the program.
     pub(crate) fn attach(&mut self) {
-        self.note = self.program.attach(&self.interface).err().as_ref().map(report_refusal);
+        match self.program.attach(&self.interface) {
+            Ok(was_removed) => {
+                self.refusal = None;
+                if was_removed {
+                    self.removals.record(&self.interface);
+                }
+            }
+            Err(error) => {
+                self.refusal.get_or_insert_with(|| report_refusal(&error));
+            }
+        }
+    }
+
+    /// Returns the note for the status, if the program does not run, or was gone lately.
+    pub(crate) fn note(&self) -> Option<String> {
+        self.refusal.clone().or_else(|| self.removals.note())
     }
 
     /// Tells the program the time, so that its stations expire.

@@ -44,7 +44,8 @@ pub(crate) fn attach(
     };
     let mut runs_on = Vec::new();
     for (id, (name, _)) in ports.ids().zip(names) {
-        if kernel.attach(ports, id, names)? {
+        let is_open = ports.info(id).is_some();
+        if is_open && kernel.attach(ports, id, names)? {
             runs_on.push(name.as_str());
         }
     }

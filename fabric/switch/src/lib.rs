@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[dataplane]`, and `address`, `mac`, `vlan` and `gateway` of `[node]` |
+//! | [`bridge`] | the node beside a Linux bridge |
 //! | [`cores`] | keeps the node's other threads off the workers' cores |
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
@@ -20,6 +21,7 @@
 //! | [`status`] | workers, ports and functions for the status |
 //! | `path`, `worker`, `kernel`, `host` | ports, workers, the program in the kernel, the interface to the host's kernel (feature `dpdk`) |
 
+pub mod bridge;
 pub mod clock;
 pub mod config;
 pub mod cores;
@@ -52,9 +54,11 @@ use std::sync::Arc;
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{EachPacket, NetworkFunction, PacketFunction, WorkerId};
+use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 
+pub use bridge::FilteredPorts;
 pub use clock::Clock;
 pub use config::Config;
 #[cfg(feature = "dpdk")]
@@ -105,6 +109,14 @@ pub trait Functions: Send + Sync {
     fn host_tcp_ports(&self) -> Vec<u16> {
         Vec::new()
     }
+
+    /// Returns the datagrams to the node's addresses that the functions get beside a bridge. Called once.
+    fn named_flows(&self) -> Vec<NamedFlow> {
+        Vec::new()
+    }
+
+    /// Lets the functions select the datagrams that they filter, now and after each reload. Called once, and only beside a bridge.
+    fn select_filtered(&self, _ports: FilteredPorts) {}
 
     /// Returns how many packets the functions of one worker hold at most.
     fn held_packets(&self) -> usize {

@@ -1,7 +1,7 @@
 //! The running packet path: DPDK ports, and one worker for each core.
 //!
 //! ```text
-//! start: DPDK ─► packet buffers ─► ports ─► pinned stations ─► workers ─► maintenance thread ─► supervisor
+//! start: DPDK ─► packet buffers ─► a bridge's veth ─► ports ─► pinned stations ─► workers ─► maintenance thread ─► supervisor
 //! ```
 
 use std::collections::BTreeSet;
@@ -20,12 +20,14 @@ use fabric_dataplane::io::PortId;
 use fabric_dataplane::stations::{NoRoomToPin, Stations, StationsConfig};
 use fabric_dataplane::visit::{Chain, Function};
 use fabric_dataplane::worker::{Idle, Mailboxes, Worker};
+use fabric_dpdk::bridge::BridgeState;
 use fabric_dpdk::spec::SpecError;
 use fabric_dpdk::{
     Doorbell, Eal, EalError, KernelError, LcoreError, LcoreThread, Mempool, PoolConfig, PoolError, PortError,
     PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore, probe,
 };
 
+use crate::bridge::{Bridge, Handback, VethError};
 use crate::egress::{self, Egress};
 use crate::external::kernel::RuleMap;
 use crate::host::Host;
@@ -60,6 +62,10 @@ pub enum StartError {
     Pin(#[from] NoRoomToPin),
     #[error(transparent)]
     Host(#[from] IpError),
+    #[error("`bridge` needs a TC program: {0}")]
+    Bridge(#[source] KernelError),
+    #[error(transparent)]
+    Veth(#[from] VethError),
     #[error("`kernel_path`: {0}")]
     Kernel(#[from] KernelError),
     #[error(
@@ -76,6 +82,8 @@ pub struct Switch {
     pub(crate) traffic: Option<TrafficCounters>,
     /// The frames that the TC program of the host interface has sent.
     pub(crate) egress_traffic: Option<TrafficCounters>,
+    /// The state of the TC programs, if the node is beside a bridge.
+    pub(crate) bridge: Option<BridgeState>,
     /// Name and device of each port, by id.
     pub(crate) names: Vec<(String, PortSpec)>,
     /// The weaknesses of the NICs and the kernel, for the status.
@@ -117,8 +125,9 @@ impl Switch {
         let eal = Eal::init(&options)?;
         let pool = create_pool(eal, &buffers, &specs)?;
         let clock = fabric_dpdk::Clock::start();
+        let bridge = Bridge::open(&config, &functions)?;
         let mut opening = PortsConfig::new(specs, config.cores.len() as u16, pool);
-        opening.mtu = Some(config.mtu);
+        opening.mtu = Some(config.port_mtu());
         let (ports, ios) = Ports::open(eal, &opening)?;
         let mut notes = nic_notes(&ports, &names, &config.cores);
         let table = stations_config(&config);
@@ -146,6 +155,7 @@ impl Switch {
             ports,
             traffic: kernel.as_ref().map(|kernel| kernel.traffic),
             egress_traffic: egress.as_ref().map(|egress| egress.program.traffic),
+            bridge: bridge.as_ref().map(Bridge::state),
             names,
             stations,
             is_announcement_due: Arc::default(),
@@ -168,7 +178,7 @@ impl Switch {
                 thread::sleep(MAINTENANCE);
             }
         }));
-        switch.supervisor = Some(Supervisor::start(&switch, pins, kernel, egress, host));
+        switch.supervisor = Some(Supervisor::start(&switch, pins, kernel, egress, host, bridge));
         Ok(switch)
     }
 
@@ -197,6 +207,10 @@ impl Switch {
             let mut own: Vec<_> = functions.iter().flat_map(|functions| functions.of_worker(id)).collect();
             if index == 0 {
                 own.push(Box::new(announcer(config, functions, Arc::clone(&self.is_announcement_due))));
+            }
+            if let Some(state) = self.bridge {
+                state.beat();
+                own.push(Box::new(Handback(state)));
             }
             let mut worker = Worker::new(id, io, Arc::clone(&self.stations), mailboxes.clone(), own);
             worker.forward_bpdus(config.forward_bpdus);
@@ -243,6 +257,9 @@ impl Switch {
 impl Drop for Switch {
     /// Stops the workers between two rounds. Packets that they have received are sent.
     fn drop(&mut self) {
+        if let Some(bridge) = self.bridge {
+            bridge.stop();
+        }
         self.stop.store(true, Ordering::Release);
         for worker in &mut self.workers {
             if worker.thread.take().is_some_and(|thread| thread.join().is_err()) {

@@ -65,6 +65,7 @@ mod of_switch {
 
     use fabric_dataplane::counters::CounterSet;
     use fabric_dataplane::io::PortId;
+    use fabric_dpdk::bridge::BridgeCounters;
     use fabric_dpdk::{Member, PortStatistics};
     use futures_util::FutureExt as _;
     use futures_util::future::BoxFuture;
@@ -97,7 +98,10 @@ mod of_switch {
 
     impl Part for Switch {
         fn serves(&self) -> Vec<String> {
-            vec![format!("dataplane {} ports", self.names.len())]
+            match (self.bridge, self.names.first()) {
+                (Some(_), Some((bridge, _))) => vec![format!("dataplane beside {bridge}")],
+                _ => vec![format!("dataplane {} ports", self.names.len())],
+            }
         }
 
         fn status(&self, status: &mut Status) {
@@ -113,6 +117,9 @@ mod of_switch {
         fn metrics(&self, metrics: &mut Metrics) {
             self.collect_workers(metrics);
             self.collect_ports(metrics);
+            if let Some(bridge) = self.bridge {
+                collect_bridge(bridge.counters(), metrics);
+            }
             self.counters().for_each(|set| collect_function(&set, metrics));
             let stations = self.stations.snapshot(self.clock.now()).count() as f64;
             metrics.gauge("smartswitch_stations", "Entries in the MAC table.", &[], stations);
@@ -246,6 +253,15 @@ mod of_switch {
                 }
             }
         }
+    }
+
+    fn collect_bridge(counters: BridgeCounters, metrics: &mut Metrics) {
+        let help = "Datagrams of a filter that passed unfiltered, because they were too long or the worker did not run.";
+        metrics.counter("smartswitch_bridge_unfiltered_total", help, &[], counters.unfiltered);
+        let help = "Named datagrams that were left to the host's kernel, because they were too long or the worker did not run.";
+        metrics.counter("smartswitch_bridge_unserved_total", help, &[], counters.unserved);
+        let help = "Frames of the worker that could go neither to the bridge nor back to a port.";
+        metrics.counter("smartswitch_bridge_dropped_total", help, &[], counters.dropped);
     }
 
     fn describe_member(member: Member) -> MemberStatus {

@@ -1,5 +1,5 @@
 //! The thread that watches the ports. It opens a port again that needs a reset, or whose interface was created anew. It names
-//! the reason while a port does not work. The other ports go on meanwhile.
+//! the reason while a port does not work. The other ports go on meanwhile. It also follows the bridge, and restores TC programs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +13,7 @@ use fabric_dpdk::{PortProblem, PortSpec, Ports};
 use node_part::BoxError;
 use parking_lot::Mutex;
 
+use crate::bridge::Bridge;
 use crate::egress::Egress;
 use crate::host::Host;
 use crate::kernel::Kernel;
@@ -34,7 +35,7 @@ pub(crate) struct Problems {
     pub(crate) troubles: Vec<String>,
     /// Lost links, which a redundant network survives, and wrong settings of the ports' interfaces.
     pub(crate) faults: Vec<String>,
-    /// The reason why the host interface lacks its TC program. That only costs CPU time.
+    /// TC programs that somebody has removed, or the reason why the host interface lacks its own. That only costs CPU time.
     pub(crate) note: Option<String>,
 }
 
@@ -52,9 +53,10 @@ impl Supervisor {
         kernel: Option<Kernel>,
         egress: Option<Egress>,
         host: Option<Host>,
+        bridge: Option<Bridge>,
     ) -> Self {
-        let ((stop, stopped), problems) = (mpsc::channel(), Arc::<Mutex<Problems>>::default());
-        let (published, ports, names) = (Arc::clone(&problems), switch.ports.clone(), switch.names.clone());
+        let ports = switch.ports.clone();
+        let names = switch.names.clone();
         let mut watched = Watched {
             links: ports.ids().zip(&names).map(|(id, (name, device))| Link::new(id, name, device)).collect(),
             stations: Arc::clone(&switch.stations),
@@ -65,28 +67,29 @@ impl Supervisor {
             host,
             without_program: vec![None; names.len()],
             cut_off: vec![(0, None); names.len()],
+            causes: vec!["is missing"; names.len()],
+            troubles: Vec::new(),
+            wrong_settings: Vec::new(),
             ports,
             names,
+            bridge,
         };
+        watched.ports.ids().for_each(|port| watched.log_lowered_mtu(port));
+        // The first round precedes the node's `ready`. So a bridge has its programs by then, and the status names missing ports.
+        watched.check_interfaces();
+        let problems = Arc::new(Mutex::new(watched.check_links()));
+        let published = Arc::clone(&problems);
+        let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
-            let mut found = Problems::default();
-            let mut wrong_settings = Vec::new();
             for round in (1..=LINK_CHECKS).cycle() {
-                found.faults = watched.check_stations();
-                if round == LINK_CHECKS {
-                    found.troubles = watched.check();
-                    wrong_settings = watched.check_vlan_tags();
-                    wrong_settings.extend(watched.check_arp());
-                }
-                if let Some(egress) = &watched.egress {
-                    egress.update_time();
-                    found.note.clone_from(&egress.note);
-                }
-                found.faults.extend_from_slice(&wrong_settings);
-                published.lock().clone_from(&found);
                 if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
                     return;
                 }
+                if round == LINK_CHECKS {
+                    watched.check_interfaces();
+                }
+                let found = watched.check_links();
+                *published.lock() = found;
             }
         });
         Self { problems, stop, thread: Some(thread) }
@@ -118,9 +121,44 @@ struct Watched {
     without_program: Vec<Option<String>>,
     /// By port: the number of packets that were too long, and when it last grew.
     cut_off: Vec<(u64, Option<Instant>)>,
+    /// By port: why it was last closed, as the end of a sentence about it.
+    causes: Vec<&'static str>,
+    /// The troubles that the last check of the interfaces has found.
+    troubles: Vec<String>,
+    /// The faults that the last check of the interfaces has found.
+    wrong_settings: Vec<String>,
+    /// Dropped after `ports`, because it deletes the interface of the worker's port.
+    bridge: Option<Bridge>,
 }
 
 impl Watched {
+    /// Repairs the bridge's programs and the ports, and records the problems that remain.
+    fn check_interfaces(&mut self) {
+        let mut troubles: Vec<String> = self.bridge.iter_mut().flat_map(Bridge::maintain).collect();
+        troubles.extend(self.ports.ids().filter_map(|port| self.check_port(port)));
+        self.troubles = troubles;
+        self.kernel.iter_mut().for_each(Kernel::maintain);
+        self.wrong_settings = [self.check_vlan_tags(), self.check_arp()].concat();
+    }
+
+    /// Follows the links, and returns all current problems.
+    fn check_links(&mut self) -> Problems {
+        let mut note = None;
+        if let Some(bridge) = &mut self.bridge {
+            bridge.set_port_up(self.ports.ids().all(|port| self.ports.is_up(port)));
+            if bridge.take_mac_change() {
+                self.is_announcement_due.store(true, Ordering::Relaxed);
+            }
+            note = bridge.note();
+        }
+        if let Some(egress) = &self.egress {
+            egress.update_time();
+            note = egress.note();
+        }
+        let faults = [self.check_stations(), self.wrong_settings.clone()].concat();
+        Problems { troubles: self.troubles.clone(), faults, note }
+    }
+
     /// Updates the stations for lost links, topology changes and reloads, and has the node announce itself. Returns the faults.
     fn check_stations(&mut self) -> Vec<String> {
         let mut have_paths_changed = self.stations.take_topology_change();
@@ -137,13 +175,6 @@ impl Watched {
         self.kernel.iter_mut().for_each(|kernel| kernel.set_pins(&self.pins.current, &self.names));
         let of_kernel = self.kernel.iter().flat_map(Kernel::faults);
         self.links.iter().flat_map(Link::faults).chain(unpinned).chain(of_kernel).collect()
-    }
-
-    /// Repairs the ports, and returns the troubles that remain.
-    fn check(&mut self) -> Vec<String> {
-        let troubles = self.ports.ids().filter_map(|port| self.check_port(port)).collect();
-        self.kernel.iter_mut().for_each(Kernel::maintain);
-        troubles
     }
 
     /// Returns a fault for each port that loses the tags of its frames. `rxvlan` is turned off only when a port opens, and not all drivers
@@ -179,16 +210,19 @@ impl Watched {
 
     fn check_port(&mut self, port: PortId) -> Option<String> {
         let (name, device) = self.names[usize::from(port.0)].clone();
-        let cause = if device.nics().is_empty() { "lost its interface" } else { "needs a reset" };
         if self.ports.is_lost(port) {
+            let cause = if device.nics().is_empty() { "lost its interface" } else { "needs a reset" };
+            self.causes[usize::from(port.0)] = cause;
             tracing::warn!(port = name, "the port is closed, because it {cause}");
             self.close(port);
         }
         if self.ports.info(port).is_none() {
             if let Err(error) = self.reopen(port) {
+                let cause = self.causes[usize::from(port.0)];
                 return Some(format!("port `{name}` {cause}, and is closed: {error}"));
             }
             tracing::info!(port = name, "the port is open again");
+            self.log_lowered_mtu(port);
         }
         if device.is_host() {
             return self.check_host(port, &name);
@@ -204,7 +238,19 @@ impl Watched {
         })
     }
 
-    fn check_host(&self, port: PortId, name: &str) -> Option<String> {
+    /// Warns if opening a port has lowered the MTU of its interface, because the port now drops frames that used to pass.
+    fn log_lowered_mtu(&self, port: PortId) {
+        let Some(info) = self.ports.info(port) else { return };
+        let Some(earlier) = info.lowered_from_mtu else { return };
+        let (name, _) = &self.names[usize::from(port.0)];
+        tracing::warn!(
+            "port `{name}` has lowered the MTU of its interface from {earlier} to {}; raise `mtu` in [dataplane] if longer frames must pass",
+            info.mtu
+        );
+    }
+
+    fn check_host(&mut self, port: PortId, name: &str) -> Option<String> {
+        self.egress.iter_mut().for_each(Egress::attach);
         if !self.ports.is_up(port) {
             return Some(format!("the host interface is down; run `ip link set {name} up`"));
         }
@@ -222,7 +268,7 @@ impl Watched {
         self.ports.reopen(port)?;
         let (_, device) = &self.names[usize::from(port.0)];
         if device.is_host() {
-            self.egress.iter_mut().for_each(Egress::attach);
+            self.egress.iter_mut().for_each(|egress| egress.program.detach());
             return Ok(self
                 .host
                 .iter()

@@ -1,3 +1,4 @@
+mod bridge;
 mod complete;
 mod documentation;
 mod embedded_pools;

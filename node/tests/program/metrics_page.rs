@@ -26,7 +26,7 @@ const SECTIONS: [(&str, &[&str]); 11] = [
     ("Kafka", &["kafka"]),
     ("Directory", &["directory"]),
     ("Connections between nodes", &["fabric", "join"]),
-    ("Packet path", &["filter", "function", "interests", "port", "stations", "worker"]),
+    ("Packet path", &["bridge", "filter", "function", "interests", "port", "stations", "worker"]),
     ("memcached pools on the packet path", &["pool"]),
 ];
 
@@ -103,7 +103,7 @@ fn root_the_page_lists_the_metrics_of_the_binary() {
     assert!(documented == exported, "docs/metrics.md is outdated; run `make metrics`: {changed:#?}");
 }
 
-/// Returns `/metrics` of two nodes in a network namespace of their own. The second one gives the directory a follower.
+/// Returns `/metrics` of two nodes in a network namespace of their own. The second one is beside a bridge, and gives the directory a follower.
 fn scrape() -> String {
     unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
     // The route listens on a bridge, so that the node has an interface for its eBPF programs.
@@ -114,7 +114,9 @@ fn scrape() -> String {
     make_authority(&folder.join("pki"));
     let core = sched_getcpu().unwrap().to_string();
     let parts = ALL_PARTS.replace("FOLDER", folder.to_str().unwrap()).replace("CORE", &core);
-    let nodes = [start(&folder, 1, 2, &parts), start(&folder, 2, 1, "")];
+    let beside_bridge =
+        format!("dataplane = {{ cores = [{core}], huge_pages = \"never\", bridge = \"br0\" }}");
+    let nodes = [start(&folder, 1, 2, &parts), start(&folder, 2, 1, &beside_bridge)];
     nodes[0].ask("get a\r\n");
     agent().get("http://127.0.0.1:9340/web/a").call().unwrap();
     let text = wait(&format!("all of {LATE:?}"), || {

@@ -5,14 +5,14 @@ pub mod kind;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_dataplane::worker::TICK;
-use fabric_switch::{Functions, Packet};
+use fabric_switch::{FilteredPorts, Functions, Packet};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use node_part::config::Document;
@@ -41,6 +41,8 @@ pub struct Filters {
     mailboxes: watch::Sender<Mailboxes>,
     /// `pending[worker]` passes new filters to that worker.
     pending: Vec<Arc<PendingFilters>>,
+    /// Selects the datagrams that the worker gets, if the node is beside a bridge.
+    ports: OnceLock<FilteredPorts>,
     /// The node's address on the switch.
     own: Option<Ipv4Addr>,
     mtu: u16,
@@ -80,6 +82,7 @@ impl Filters {
             filters: Mutex::default(),
             mailboxes: watch::Sender::default(),
             pending: switch.cores.iter().map(|_| Arc::default()).collect(),
+            ports: OnceLock::new(),
             own: switch.address.map(|address| address.addr()),
             mtu: switch.mtu,
         };
@@ -124,6 +127,15 @@ impl Filters {
         }
     }
 
+    /// Has a bridge's ports send the worker the datagrams of the current filters.
+    fn update_ports(&self) {
+        let Some(ports) = self.ports.get() else { return };
+        let filters = self.filters.lock();
+        ports.replace(
+            filters.iter().map(|running| (running.config.filter.port, running.config.filter.receiver)),
+        );
+    }
+
     fn wait_for_workers(&self) {
         let deadline = Instant::now() + APPLY_TIMEOUT;
         while !self.pending.iter().all(|pending| pending.is_applied()) && Instant::now() < deadline {
@@ -157,6 +169,11 @@ impl Functions for Filters {
     fn counters(&self) -> Vec<CounterSet> {
         self.filters.lock().iter().map(|filter| filter.counters.clone()).collect()
     }
+
+    fn select_filtered(&self, ports: FilteredPorts) {
+        _ = self.ports.set(ports);
+        self.update_ports();
+    }
 }
 
 impl Part for Filters {
@@ -177,6 +194,7 @@ impl Part for Filters {
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
         let mailboxes = self.replace(FilterConfig::read(new));
+        self.update_ports();
         // Workers fill the mailbox of a removed topic until they have the new filters.
         self.wait_for_workers();
         for (topic, old) in self.mailboxes.send_replace(mailboxes.clone()) {

@@ -12,12 +12,14 @@ mod host;
 mod servers;
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddrV4;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
+use fabric_dataplane::named::NamedFlow;
 use fabric_interests::function::InterestCounters;
 use fabric_interests::host::QUESTIONS;
 use fabric_interests::{Answers, Node, Question};
@@ -72,6 +74,10 @@ impl Functions for Interests {
 
     fn counters(&self) -> Vec<CounterSet> {
         vec![self.counters.clone()]
+    }
+
+    fn named_flows(&self) -> Vec<NamedFlow> {
+        vec![NamedFlow::To(SocketAddrV4::new(self.node.address.addr(), fabric_interests::PORT))]
     }
 }
 

@@ -101,12 +101,7 @@ fn check_device(table: &Reader<'_, '_>, device: &Located<String>, _config: &Conf
 fn probe_machine(table: &Reader<'_, '_>, spec: PortSpec, workers: u16, mtu: u16) {
     let key = if table.has("bond") { "bond" } else { "device" };
     if spec.vdev_driver() == Some("net_af_xdp") && spec.argument("xdp_prog").is_none() {
-        table.probe(key, || {
-            if rights::gets_sys_admin() {
-                return Ok(());
-            }
-            Err("net_af_xdp needs CAP_SYS_ADMIN; run the node as root, or link /usr/share/smartswitch/af-xdp.conf into /etc/systemd/system/smartswitch.service.d")
-        });
+        table.probe(key, check_xdp_rights);
     }
     table.probe(key, move || {
         let is_prepared = |name: &str| rights::has_drop_in("ExecStartPre", name);
@@ -124,6 +119,17 @@ fn probe_machine(table: &Reader<'_, '_>, spec: PortSpec, workers: u16, mtu: u16)
             .filter(|nic| !is_prepared(nic.name()))
             .try_for_each(|nic| probe::access(nic, is_privileged))
     });
+}
+
+/// Checks that the node may open a port of `net_af_xdp`.
+#[cfg(feature = "dpdk")]
+pub(super) fn check_xdp_rights() -> Result<(), &'static str> {
+    if rights::gets_sys_admin() {
+        return Ok(());
+    }
+    Err(
+        "net_af_xdp needs CAP_SYS_ADMIN; run the node as root, or link /usr/share/smartswitch/af-xdp.conf into /etc/systemd/system/smartswitch.service.d",
+    )
 }
 
 /// Reads `bond`, and returns its device.

@@ -30,9 +30,10 @@ pub fn check<'s>(
         let message = format!("{owner} intercepts nobody: `clients` has no IPv4 network of other machines");
         document.error(span, message, "name the rack's network, such as clients = [\"10.0.1.0/24\"]");
     }
-    if crate::Config::read(document).is_some_and(|switch| switch.host_interface.is_none()) {
-        let remedy = "add `host_interface = \"ss0\"` to [dataplane]";
-        document.error(span, "`intercept` needs the host as a port of the switch", remedy);
+    if crate::Config::read(document).is_some_and(|switch| !switch.host_has_address())
+        && let Some(dataplane) = document.table("dataplane")
+    {
+        dataplane.probe("host_interface", check_kernel_diverts);
     }
     for server in servers {
         let is_unfit = |address: SocketAddr| address.is_ipv6() || address.ip().is_loopback();
@@ -47,6 +48,16 @@ pub fn check<'s>(
             );
         }
     }
+}
+
+/// Checks that clients pass the host's kernel, as they must if the workers cannot divert them to it.
+fn check_kernel_diverts() -> Result<(), &'static str> {
+    if linux::bridges().is_empty() && !linux::forwards() {
+        return Err(
+            "`intercept` needs the host as a port of the switch; add `host_interface = \"ss0\"` to [dataplane]",
+        );
+    }
+    Ok(())
 }
 
 fn check_rights() -> Result<(), &'static str> {

@@ -163,7 +163,7 @@ fn host_path(
     let Some(switch) = switch else { return };
     let (name, vip, port) = (&pool.name, pool.vip, pool.port);
     let found = format!("{vip}:{port}");
-    if switch.host_interface.is_none() || pool.vlan != switch.vlan {
+    if !switch.host_has_address() || pool.vlan != switch.vlan {
         let message = format!("pool `{name}` serves only unfragmented UDP requests, and no TCP");
         let remedy = match pool.vlan.filter(|_| pool.vlan != switch.vlan) {
             Some(vlan) => {

@@ -133,7 +133,13 @@ fn pool_tcp(table: &mut Reader<'_, '_>, intercept: Option<Span>) -> (Option<Pool
 
 /// Reads the VLAN of a pool. The default is the VLAN of the node's own address.
 pub(super) fn vlan(table: &mut Reader<'_, '_>, switch: Option<&fabric_switch::Config>) -> Option<u16> {
-    table.integer("vlan", 1..=4094).map(|vlan| vlan.value as u16).or_else(|| switch?.vlan)
+    let Some(vlan) = table.integer("vlan", 1..=4094) else { return switch?.vlan };
+    if switch.is_some_and(|switch| switch.bridge.is_some()) {
+        let remedy = "remove `vlan`, and make that VLAN the bridge's untagged one";
+        table.error(&vlan.span, "`bridge` and `vlan` in [[pool]] exclude one another", remedy);
+        return None;
+    }
+    Some(vlan.value as u16)
 }
 
 fn hash_tag(table: &mut Reader<'_, '_>) -> Option<[u8; 2]> {

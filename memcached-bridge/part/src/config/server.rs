@@ -30,6 +30,11 @@ pub(super) fn read(
     }
     let address = address(&mut table, pool, name.as_ref());
     let port = table.text("port").and_then(|port| {
+        if switch.is_some_and(|switch| switch.bridge.is_some()) {
+            let remedy = "remove `port`: the bridge finds the server";
+            table.error(&port.span, "a server has no `port` beside a bridge", remedy);
+            return None;
+        }
         let ports = switch.map_or(&[][..], |switch| &switch.ports);
         let index = ports.iter().position(|other| other.name == port.value);
         if index.is_none() && switch.is_some() {

@@ -4,13 +4,14 @@ pub(crate) mod status;
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
 use fabric_dataplane::io::PortId;
+use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::time::Nanos;
 use fabric_switch::config::KernelPath;
 use fabric_switch::{Clock, Functions, KernelError, KernelProgram, Packet, Station, processors};
@@ -169,6 +170,21 @@ impl Functions for PathPools {
         self.pools.iter().map(|state| state.pool().service_port).collect()
     }
 
+    fn named_flows(&self) -> Vec<NamedFlow> {
+        let mut flows = Vec::new();
+        for pool in self.pools.iter().map(|state| state.pool()) {
+            flows.push(NamedFlow::To(SocketAddrV4::new(pool.vip, pool.service_port)));
+            flows.push(NamedFlow::FragmentsTo(pool.vip));
+            // The servers' replies to the node's own requests. Beside a bridge there is one worker, and so one such port.
+            flows.push(NamedFlow::Between(pool.vip, SocketAddrV4::new(pool.node.ip, pool.upstream_port)));
+        }
+        // The built-in server gets its fragments at its socket.
+        for pool in self.embedded_pools.iter().map(|state| state.pool()) {
+            flows.push(NamedFlow::To(SocketAddrV4::new(pool.vip, pool.service_port)));
+        }
+        flows
+    }
+
     fn kernel_program(&self) -> Option<KernelProgram> {
         self.program.lock().take()
     }
@@ -274,7 +290,7 @@ fn embedded_pool(config: &config::EmbeddedPool, node: NodeAddress) -> EmbeddedPo
 
 /// Returns the node's address for a pool on `vlan`. The host's kernel gets only the frames of the node's own VLAN.
 fn node_on(vlan: Option<u16>, switch: &fabric_switch::Config) -> Option<NodeAddress> {
-    let kernel_answers_arp = switch.host_interface.is_some() && vlan == switch.vlan;
+    let kernel_answers_arp = switch.host_has_address() && vlan == switch.vlan;
     Some(NodeAddress { mac: switch.mac, ip: switch.address?.addr(), kernel_answers_arp })
 }
 

@@ -8,7 +8,8 @@ use crate::config::Config;
 use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
-const GUIDES: [(&str, &str); 14] = [
+const GUIDES: [(&str, &str); 15] = [
+    ("docs/bridge.md", include_str!("../../../../docs/bridge.md")),
     ("docs/certificates.md", include_str!("../../../../docs/certificates.md")),
     ("docs/operations.md", include_str!("../../../../docs/operations.md")),
     ("docs/intercept.md", include_str!("../../../../docs/intercept.md")),

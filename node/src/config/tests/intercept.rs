@@ -26,7 +26,6 @@ fn what_cannot_be_intercepted_is_reported() {
     for text in [POOL, ORIGIN, HDFS] {
         assert_eq!(problems(text), [""; 0]);
     }
-    let switch = "[dataplane]\ncores = [0]\nport = [{ name = \"a\", device = \"net_null0\" }]\n";
     for (text, expected) in [
         (POOL.replace(CLIENTS, ""), "intercepts nobody"),
         (ORIGIN.replace(CLIENTS, ""), "intercepts nobody"),
@@ -39,7 +38,6 @@ fn what_cannot_be_intercepted_is_reported() {
         (POOL.replace("mc2:11211", "unix:/run/a"), "cannot be intercepted"),
         (POOL.replace("mc2:11211", "[fd00::1]:11211"), "cannot be intercepted"),
         (POOL.replace("mc2", "10.0.9.1"), "twice"),
-        (format!("{POOL}{switch}"), "needs the host as a port"),
         (ORIGIN.replace("http:", "https:"), "with `http://`"),
         (ORIGIN.replace("//", "//user:secret@"), "without credentials"),
         (ORIGIN.replace("url = \"http://files/a/\"", "path = \"/srv\""), "for HTTP servers only"),

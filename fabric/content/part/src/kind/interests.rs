@@ -13,9 +13,10 @@ pub(crate) fn open(
     content: &crate::Config,
     switch: &fabric_switch::Config,
 ) -> std::io::Result<Option<Arc<Interests>>> {
-    let (Some(address), Some(_)) = (switch.address, &switch.host_interface) else {
+    let Some(address) = switch.address else { return Ok(None) };
+    if !switch.host_has_address() {
         return Ok(None);
-    };
+    }
     // A packet from the network with a loopback address is forged.
     let from_network = |client: &IpNet| match client {
         IpNet::V4(network) if !network.addr().is_loopback() => Some(*network),

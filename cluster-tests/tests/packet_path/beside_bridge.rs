@@ -1,0 +1,168 @@
+//! A Linux bridge switches, and the node's worker gets only named and filtered datagrams.
+
+mod changes;
+mod filters;
+mod outages;
+
+use std::net::{SocketAddrV4, UdpSocket};
+use std::time::Duration;
+
+use cluster_tests::memcached::{Command, Encoding, Outcome, TcpClient};
+use cluster_tests::rack::{Driver, Form, Host, MEMCACHED_PORT, NODE_ADDRESS, Rack, VIP};
+use cluster_tests::wait;
+
+use crate::intercept::ip;
+use crate::interfaces::{connect, exchange};
+use crate::support::{IN_TIME, get, heat, holder, pool_client, set, smart};
+
+/// The port of the filter, which lets datagrams with the word `error` pass.
+const SYSLOG: u16 = 514;
+/// A port without a filter.
+const PLAIN: u16 = 7000;
+/// Time after which a request is sent again while the node recovers.
+const RESEND_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns a rack with two clients, a pool of two servers over UDP and TCP, and a filter.
+fn rack() -> Rack {
+    let rack = smart(Driver::AfXdp, 2).form(Form::BesideBridge).configure(|config| {
+        config.pool[0].listen = Some(format!("{VIP}:{MEMCACHED_PORT}"));
+        config.more =
+            format!("[[filter]]\nname = 'errors'\nport = {SYSLOG}\ncontains = 'error'").parse().unwrap();
+    });
+    rack.build().unwrap()
+}
+
+fn counter(rack: &Rack, name: &str) -> f64 {
+    rack.admin().metrics().unwrap().sum(name)
+}
+
+/// Datagrams from one host to a port of another.
+struct Flow {
+    sender: UdpSocket,
+    receiver: UdpSocket,
+}
+
+impl Flow {
+    fn new(from: &Host, to: &Host, address: SocketAddrV4) -> Self {
+        let receiver = to.run(|| UdpSocket::bind(address)).unwrap();
+        receiver.set_read_timeout(Some(IN_TIME)).unwrap();
+        let sender = from.run(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+        sender.connect(address).unwrap();
+        Self { sender, receiver }
+    }
+
+    /// Returns the flow from the rack's first client to its second.
+    fn across(rack: &Rack, port: u16) -> Self {
+        Self::new(rack.client(0), rack.client(1), SocketAddrV4::new(rack.client(1).address, port))
+    }
+
+    fn send(&self, line: &str) {
+        self.sender.send(line.as_bytes()).unwrap();
+    }
+
+    fn receive(&self) -> String {
+        let mut buffer = [0; 10_000];
+        let len = self.receiver.recv(&mut buffer).unwrap();
+        String::from_utf8(buffer[..len].to_vec()).unwrap()
+    }
+
+    /// Sends a line that the filter wants behind one that it does not. Returns whether only the wanted one arrives.
+    fn is_filtered(&self) -> bool {
+        self.send("fine");
+        self.send("error");
+        let is_filtered = self.receive() == "error";
+        if !is_filtered {
+            assert_eq!(self.receive(), "error");
+        }
+        is_filtered
+    }
+}
+
+/// Waits until the filter and the pool work for the first client.
+#[track_caller]
+fn wait_functions(rack: &Rack) {
+    let mut udp = rack.client(0).run(|| pool_client(rack));
+    udp.set_deadline(RESEND_INTERVAL);
+    let answers = || udp.ask(b"get key\r\n", |_| true).is_ok_and(|reply| reply.is_some());
+    wait::until_true("the pool", IN_TIME, answers).unwrap();
+    let flow = Flow::across(rack, SYSLOG);
+    wait::until_true("the filter", IN_TIME, || flow.is_filtered()).unwrap();
+}
+
+#[test]
+fn the_pool_serves_udp_and_tcp_at_its_vip() {
+    let rack = rack();
+    rack.client(0).run(|| {
+        let mut udp = pool_client(&rack);
+        let keys: Vec<String> = (0..20).map(|number| format!("{number}-key")).collect();
+        for key in &keys {
+            set(&mut udp, key, key.as_bytes());
+            assert_eq!(get(&mut udp, key).as_deref(), Some(key.as_bytes()));
+        }
+        assert!(keys.iter().any(|key| holder(&rack, key) != holder(&rack, &keys[0])));
+
+        let in_fragments = vec![b'f'; 20_000];
+        set(&mut udp, "large", &in_fragments);
+        let mut tcp = TcpClient::connect(rack.vip()).unwrap();
+        let read = tcp.execute(Encoding::Text, b"large", &Command::Get).unwrap();
+        assert!(matches!(read, Outcome::Value { item, .. } if item.value == in_fragments));
+    });
+    assert_eq!(counter(&rack, "bridge_dropped") + counter(&rack, "bridge_unserved"), 0.0);
+}
+
+#[test]
+fn the_kernel_answers_a_hot_key() {
+    let rack = smart(Driver::AfXdp, 1).form(Form::BesideBridge);
+    let rack = rack.configure(|config| config.dataplane.kernel_path = "require").build().unwrap();
+    let hits_in_kernel = || {
+        let metrics = rack.admin().get("/metrics").unwrap();
+        let series = r#"smartswitch_pool_hits_total{pool="web",worker="kernel"} "#;
+        metrics.lines().find_map(|line| line.strip_prefix(series)).unwrap().parse::<u64>().unwrap()
+    };
+    rack.client(0).run(|| {
+        let mut udp = pool_client(&rack);
+        set(&mut udp, "hot", b"value");
+        heat(&rack, &mut udp, "hot");
+        wait::until_true("hits in the kernel", IN_TIME, || {
+            (0..20).for_each(|_| assert_eq!(get(&mut udp, "hot").as_deref(), Some(&b"value"[..])));
+            hits_in_kernel() > 0
+        })
+        .unwrap();
+    });
+}
+
+#[test]
+fn other_traffic_never_reaches_the_worker() {
+    let rack = smart(Driver::AfXdp, 1).form(Form::BesideBridge);
+    let rack = rack.configure(|config| {
+        config.more =
+            "[[filter]]\nname = 'a'\nport = 514\nreceiver = '10.77.0.99'\ncontains = 'a'".parse().unwrap();
+    });
+    let rack = rack.build().unwrap();
+    // The server's replies to probes would count as frames for the worker.
+    rack.server(0).pause().unwrap();
+    let host = rack.switch_host();
+    // The bridge now hands all frames to its own interface too, as under tcpdump.
+    ip(host, "link set br0 promisc on");
+    let first = rack.client(0);
+    let second = rack.client(1);
+    let frames = || host.exec("cat", &["/sys/class/net/ssk-br0/statistics/tx_packets"]).unwrap();
+    let before = frames();
+
+    exchange(connect(first, second, second.address));
+    exchange(connect(first, second, second.address6));
+    exchange(connect(first, host, NODE_ADDRESS));
+    exchange(connect(first, host, VIP));
+    let to_host = |address, port| Flow::new(first, host, SocketAddrV4::new(address, port));
+    // 20000 is the source port of the node's own requests.
+    for flow in [
+        Flow::across(&rack, SYSLOG),
+        Flow::across(&rack, MEMCACHED_PORT),
+        to_host(VIP, PLAIN),
+        to_host(NODE_ADDRESS, 20_000),
+    ] {
+        flow.send("line");
+        assert_eq!(flow.receive(), "line");
+    }
+    assert_eq!(frames(), before);
+}

@@ -1,0 +1,232 @@
+// The TC programs of a node beside a Linux bridge. They send the worker the few datagrams that it wants, and leave all else to the bridge.
+//
+//   port ──► from_port ──► the bridge ──► to_host ──► the host's sockets
+//              │   ▲          ▲              │
+//     datagrams│   │ those    │ the node's   │ named datagrams
+//   of a filter▼   │ that pass│ own frames   ▼
+//              the worker, behind a veth (from_worker)
+//
+// The node writes the maps: see `src/bridge.rs`, which has the same layouts.
+
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/if_packet.h>
+#include <linux/in.h>
+#include <linux/ip.h>
+#include <linux/pkt_cls.h>
+#include <stdbool.h>
+
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+// A worker that has been silent for this long gets no more datagrams.
+#define HEARTBEAT_TIMEOUT_NS 1000000000ull
+// The mark of a datagram that has passed the filters, and enters its port for the second time.
+#define FILTERED 0x53570001
+// In `receivers`: the filters of this port apply to all receivers.
+#define ANY_RECEIVER (~0ull)
+// The flag "more fragments" and the fragment offset of an IPv4 header.
+#define FRAGMENT_BITS 0x3fff
+// The VLAN id in a tag.
+#define VLAN_BITS 0xfff
+// The offset of the sender's MAC address in an ARP frame.
+#define ARP_SENDER_OFFSET (ETH_HLEN + 8)
+
+struct state {
+	// The time of the worker's last tick, by the kernel's coarse clock.
+	__u64 heartbeat;
+	// The index of the interface that leads to the worker. 0 while the worker's port is closed.
+	__u64 veth;
+	__u64 is_stopping;
+	// The index of the bridge's interface.
+	__u64 bridge;
+	// The length of the longest frame that the worker takes.
+	__u64 max_len;
+	// The worker has a fixed MAC address, and that of the bridge may change. So the programs translate between the two.
+	unsigned char worker_mac[8];
+	unsigned char bridge_mac[8];
+	// A random number that only tickets have. It never leaves the host.
+	__u64 secret;
+	// Counters.
+	__u64 unfiltered;
+	__u64 unserved;
+	__u64 dropped;
+};
+
+// Selects named datagrams. A source of 0 matches any source. A port of 0 matches fragments and packets with IP options.
+struct flow {
+	__be32 source;
+	__be32 destination;
+	__be16 port;
+	__u16 zero;
+};
+
+// Follows a filter's datagram on its way to the worker and back. To IP it is padding.
+struct ticket {
+	__u64 secret;
+	// The index of the interface at which the datagram arrived.
+	__u32 port;
+	// Makes the ticket's Internet checksum zero. The kernel may still have to compute the datagram's checksum, over the whole frame.
+	__u32 balance;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct state);
+} state SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(max_entries, 1);
+	__type(key, struct flow);
+	__type(value, __u8);
+} named SEC(".maps");
+
+// For each UDP port, the address of the receiver whose datagrams are filtered. 0 if the port has no filter.
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 65536);
+	__type(key, __u32);
+	__type(value, __u64);
+} receivers SEC(".maps");
+
+static __always_inline struct state *read_state(void)
+{
+	__u32 zero = 0;
+	return bpf_map_lookup_elem(&state, &zero);
+}
+
+// Returns whether a frame has UDP over IPv4, and reads its flow.
+static __always_inline bool read_flow(struct __sk_buff *skb, struct flow *flow)
+{
+	struct iphdr ip;
+	if (skb->protocol != bpf_htons(ETH_P_IP) || bpf_skb_load_bytes(skb, ETH_HLEN, &ip, sizeof ip) || ip.protocol != IPPROTO_UDP)
+		return false;
+	*flow = (struct flow){ .source = ip.saddr, .destination = ip.daddr };
+	if (ip.ihl != sizeof ip / 4 || ip.frag_off & bpf_htons(FRAGMENT_BITS))
+		return true;
+	return !bpf_skb_load_bytes(skb, ETH_HLEN + sizeof ip + sizeof flow->port, &flow->port, sizeof flow->port);
+}
+
+static __always_inline bool is_named(const struct flow *flow)
+{
+	struct flow from_anybody = { .destination = flow->destination, .port = flow->port };
+	return bpf_map_lookup_elem(&named, &from_anybody) || bpf_map_lookup_elem(&named, flow);
+}
+
+static __always_inline bool is_filtered(const struct flow *flow)
+{
+	__u32 port = bpf_ntohs(flow->port);
+	__u64 *found = bpf_map_lookup_elem(&receivers, &port);
+	__u64 receiver = found ? *(volatile __u64 *)found : 0;
+	return receiver && (receiver == ANY_RECEIVER || receiver == bpf_ntohl(flow->destination));
+}
+
+static __always_inline bool worker_runs(const struct state *state)
+{
+	// The heartbeat is read before the clock, so that it is never the later of the two.
+	__u64 heartbeat = *(volatile __u64 *)&state->heartbeat;
+	return state->veth && !state->is_stopping && bpf_ktime_get_coarse_ns() - heartbeat < HEARTBEAT_TIMEOUT_NS;
+}
+
+// Returns whether the ticket was appended. Otherwise the frame is unchanged.
+static __always_inline bool append_ticket(struct __sk_buff *skb, __u64 secret)
+{
+	struct ticket ticket = { .secret = secret, .port = skb->ifindex };
+	__u64 sum = (secret >> 32) + (__u32)secret + ticket.port;
+	sum = (sum >> 32) + (__u32)sum;
+	sum = (sum >> 32) + (__u32)sum;
+	ticket.balance = ~sum;
+	__u32 len = skb->len;
+	if (bpf_skb_change_tail(skb, len + sizeof ticket, 0))
+		return false;
+	// This cannot fail: the frame has just become linear and writable.
+	bpf_skb_store_bytes(skb, len, &ticket, sizeof ticket, 0);
+	return true;
+}
+
+// Runs at the ingress of each port of the bridge.
+SEC("classifier") int from_port(struct __sk_buff *skb)
+{
+	if (skb->mark == FILTERED) {
+		skb->mark = 0;
+		return TC_ACT_UNSPEC;
+	}
+	struct flow flow;
+	// The worker would forward a named datagram with its ticket.
+	if (!read_flow(skb, &flow) || !is_filtered(&flow) || is_named(&flow))
+		return TC_ACT_UNSPEC;
+	struct state *state = read_state();
+	if (!state)
+		return TC_ACT_UNSPEC;
+	// A packet with `gso_size` holds several datagrams.
+	if (!worker_runs(state) || skb->gso_size || skb->len > state->max_len || !append_ticket(skb, state->secret)) {
+		__sync_fetch_and_add(&state->unfiltered, 1);
+		return TC_ACT_UNSPEC;
+	}
+	return bpf_redirect(state->veth, 0);
+}
+
+// Runs at the ingress of the bridge's own interface, which gets the frames for the host.
+SEC("classifier") int to_host(struct __sk_buff *skb)
+{
+	// A bridge in promiscuous mode also hands up copies of other hosts' frames. Tagged frames belong to the bridge's VLAN interfaces.
+	if (skb->pkt_type != PACKET_HOST || (skb->vlan_present && skb->vlan_tci & VLAN_BITS))
+		return TC_ACT_UNSPEC;
+	struct flow flow;
+	if (!read_flow(skb, &flow) || !is_named(&flow))
+		return TC_ACT_UNSPEC;
+	struct state *state = read_state();
+	if (!state)
+		return TC_ACT_UNSPEC;
+	// The kernel splits a packet with `gso_size` into its datagrams on the way to the worker.
+	bool fits = skb->gso_size || skb->len <= state->max_len;
+	if (!worker_runs(state) || !fits || bpf_skb_store_bytes(skb, 0, state->worker_mac, ETH_ALEN, 0)) {
+		__sync_fetch_and_add(&state->unserved, 1);
+		return TC_ACT_UNSPEC;
+	}
+	return bpf_redirect(state->veth, 0);
+}
+
+static __always_inline int drop(struct state *state)
+{
+	__sync_fetch_and_add(&state->dropped, 1);
+	return TC_ACT_SHOT;
+}
+
+// Sends a frame of the node through the bridge, as the host's own.
+static __always_inline int send_own(struct __sk_buff *skb, struct state *state)
+{
+	if (!state->bridge || bpf_skb_store_bytes(skb, ETH_ALEN, state->bridge_mac, ETH_ALEN, 0))
+		return drop(state);
+	if (skb->protocol == bpf_htons(ETH_P_ARP) && bpf_skb_store_bytes(skb, ARP_SENDER_OFFSET, state->bridge_mac, ETH_ALEN, 0))
+		return drop(state);
+	return bpf_redirect(state->bridge, 0);
+}
+
+// Lets a datagram that has passed the filters enter its port again. So the bridge applies STP, VLANs and its firewall.
+static __always_inline int return_to_port(struct __sk_buff *skb, struct state *state)
+{
+	struct ticket ticket;
+	__u32 len = skb->len - sizeof ticket;
+	if (bpf_skb_load_bytes(skb, len, &ticket, sizeof ticket) || ticket.secret != state->secret || bpf_skb_change_tail(skb, len, 0))
+		return drop(state);
+	skb->mark = FILTERED;
+	return bpf_redirect(ticket.port, BPF_F_INGRESS);
+}
+
+// Runs at the ingress of the veth's end in the kernel, which gets all that the worker sends.
+SEC("classifier") int from_worker(struct __sk_buff *skb)
+{
+	struct state *state = read_state();
+	__u64 source = 0;
+	if (!state || bpf_skb_load_bytes(skb, ETH_ALEN, &source, ETH_ALEN))
+		return TC_ACT_SHOT;
+	return source == *(__u64 *)state->worker_mac ? send_own(skb, state) : return_to_port(skb, state);
+}
+
+char LICENSE[] SEC("license") = "Apache-2.0";

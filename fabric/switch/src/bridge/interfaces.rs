@@ -1,0 +1,64 @@
+//! Reads the description of interfaces from the kernel: see rtnetlink(7).
+
+use std::io;
+
+use fabric_dataplane::packet::MacAddr;
+use fabric_netlink::{Netlink, attribute, encode, u32_at};
+use nix::libc::{
+    IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, NETLINK_ROUTE,
+    RTM_GETLINK, RTM_NEWLINK,
+};
+
+/// The size of `struct ifinfomsg`, which precedes the attributes.
+const HEADER_LEN: usize = 16;
+/// The offset of the interface's index in the header.
+const INDEX_OFFSET: usize = 4;
+/// The offset of the interface's flags in the header.
+const FLAGS_OFFSET: usize = 8;
+
+/// A network interface of this host.
+#[derive(Clone, Debug)]
+pub(super) struct Interface {
+    pub(super) name: String,
+    pub(super) index: u32,
+    pub(super) mac: MacAddr,
+    /// Whether the interface is set up. It may have no carrier.
+    pub(super) is_up: bool,
+    pub(super) is_bridge: bool,
+}
+
+impl Interface {
+    /// Returns `None` if no interface has this name.
+    pub(super) fn find(name: &str) -> io::Result<Option<Self>> {
+        let request = request(IFLA_IFNAME, format!("{name}\0").as_bytes());
+        Ok(Netlink::open(NETLINK_ROUTE)?.request(RTM_GETLINK, &request, RTM_NEWLINK)?.and_then(Self::parse))
+    }
+
+    /// Returns the ports of this bridge.
+    pub(super) fn ports(&self) -> io::Result<Vec<Self>> {
+        let mut ports = Vec::new();
+        let request = request(IFLA_MASTER, &self.index.to_ne_bytes());
+        Netlink::open(NETLINK_ROUTE)?
+            .dump(RTM_GETLINK, &request, |reply| ports.extend(Self::parse(reply)))?;
+        Ok(ports)
+    }
+
+    fn parse(reply: &[u8]) -> Option<Self> {
+        let attributes = reply.get(HEADER_LEN..)?;
+        let name = attribute(attributes, IFLA_IFNAME)?.strip_suffix(b"\0")?;
+        let mac = attribute(attributes, IFLA_ADDRESS).and_then(|bytes| bytes.try_into().ok());
+        let kind = attribute(attributes, IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_KIND));
+        Some(Self {
+            name: String::from_utf8_lossy(name).into_owned(),
+            index: u32_at(reply, INDEX_OFFSET)?,
+            mac: mac.map(MacAddr).unwrap_or_default(),
+            is_up: u32_at(reply, FLAGS_OFFSET)? & IFF_UP as u32 != 0,
+            is_bridge: kind == Some(b"bridge\0"),
+        })
+    }
+}
+
+/// Returns a request for the interfaces whose attribute `kind` has this value.
+fn request(kind: u16, value: &[u8]) -> Vec<u8> {
+    [vec![0; HEADER_LEN], encode(&[(kind, value)])].concat()
+}
