@@ -76,8 +76,10 @@ impl Recorder {
         }
     }
 
-    /// Like [`returned`](Recorder::returned), for a read that was sent several times in one write. Each distinct outcome counts as a read
-    /// of its own. Equal ones would add no evidence, and each concurrent read doubles the search. Errors are left out.
+    /// Records the replies to a pipeline of equal reads, which all began with `call`.
+    ///
+    /// The history gets one read for each distinct reply, and none for an error. A repeated reply would prove nothing more, and each
+    /// concurrent read doubles the checker's search.
     pub fn returned_each(&self, call: CallId, outcomes: &[Outcome]) {
         let mut distinct: Vec<&Outcome> = Vec::new();
         for outcome in outcomes {

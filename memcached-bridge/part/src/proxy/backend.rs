@@ -104,7 +104,7 @@ async fn log_in(shell: &Shell, id: BackendId, pool: u16, stream: &mut Stream) ->
     let request = login.request(protocol);
     let reply = exchange::ask(stream, &request, |reply| Login::reply(protocol, reply));
     begin_step(shell, id);
-    let why = match within(patience(pool) / 2, reply).await {
+    let why = match within(step_timeout(pool) / 2, reply).await {
         Some(Ok(reply)) => {
             return reply.map_err(|error| LoginRefusal {
                 why: format!("{error}; see `server_password_file`"),
@@ -117,8 +117,8 @@ async fn log_in(shell: &Shell, id: BackendId, pool: u16, stream: &mut Stream) ->
     Err(LoginRefusal { why: format!("takes no login by the {name} protocol: {why}"), is_of_protocol: true })
 }
 
-/// How long a step of a connection may take. The proxy gives up after `connect_timeout`, and would not know why.
-fn patience(pool: &OpenPool) -> Duration {
+/// Returns the timeout for one step of connecting. It is shorter than the proxy's `connect_timeout`, so that the error can name the step.
+fn step_timeout(pool: &OpenPool) -> Duration {
     pool.config.tcp.as_ref().map_or(Duration::MAX, |tcp| tcp.connect_timeout.mul_f64(0.9))
 }
 
@@ -137,7 +137,7 @@ async fn within<T>(limit: Duration, step: impl Future<Output = T>) -> Option<T> 
 }
 
 async fn resolve(pool: &OpenPool, address: &str) -> Result<Vec<SocketAddr>, String> {
-    match within(patience(pool), lookup_host(address)).await {
+    match within(step_timeout(pool), lookup_host(address)).await {
         Some(Ok(addresses)) => Ok(addresses.collect()),
         _ => Err("its name does not resolve".to_owned()),
     }
