@@ -12,7 +12,8 @@ from .machines import LAB, ROOT, SCRATCH, run
 
 FOLDER = SCRATCH / "racks"
 PACKAGE = SCRATCH / "smartswitch.deb"
-PLAYBOOK = ["ansible-playbook", "-i", str(FOLDER), str(ROOT / "ops/ansible/site.yml")]
+SITE = ROOT / "ops/ansible/site.yml"
+ANSIBLE = ["ansible-playbook", "-i", str(FOLDER)]
 
 
 def pack(binary: Path, package: Path) -> None:
@@ -25,18 +26,22 @@ def write(name: str, content: object) -> None:
     file.write_text(json.dumps(content, indent=2))
 
 
-def prepare(binary: Path) -> None:
-    """Packs the binary, and tells the inventory where it is and how to reach the hosts."""
-    pack(binary, PACKAGE)
+def write_connection() -> None:
+    """Tells the inventory how to reach the hosts."""
     variables = {
         "ansible_ssh_common_args": f"-F {LAB}/ssh",
         "ansible_control_path_dir": str(SCRATCH),
         "ansible_pipelining": True,
         "ansible_python_interpreter": "/usr/bin/python3",
-        "smartswitch_package": str(PACKAGE),
-        "smartswitch_program": str(binary.resolve()),
     }
-    write("group_vars/all/lab.json", variables)
+    write("group_vars/all/connection.json", variables)
+
+
+def prepare(binary: Path) -> None:
+    """Packs the binary, and tells the inventory where it is and how to reach the hosts."""
+    pack(binary, PACKAGE)
+    write_connection()
+    write("group_vars/all/package.json", {"smartswitch_package": str(PACKAGE), "smartswitch_program": str(binary.resolve())})
 
 
 def copy_example(binary: Path) -> None:
@@ -52,13 +57,19 @@ def edit(name: str, old: str, new: str) -> None:
     (FOLDER / name).write_text(text.replace(old, new))
 
 
-def play(*options: str, failing: tuple[str, ...] = ()) -> str:
+def append(name: str, text: str) -> None:
+    with open(FOLDER / name, "a") as file:
+        file.write(text)
+
+
+def play(*options: str, failing: tuple[str, ...] = (), playbook: Path = SITE) -> str:
     """Runs the playbook, and returns its output. It must fail for exactly the hosts in `failing`, and show no key."""
-    print("site.yml", *options, flush=True)
+    print(playbook.name, *options, flush=True)
     log = SCRATCH / "site.log"
     with open(log, "w") as file:
-        environment = os.environ | {"ANSIBLE_NOCOLOR": "1", "LC_ALL": "C.UTF-8"}
-        result = subprocess.run([*PLAYBOOK, *options], env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file, check=False)
+        environment = os.environ | {"ANSIBLE_NOCOLOR": "1", "ANSIBLE_ROLES_PATH": str(SITE.parent / "roles"), "LC_ALL": "C.UTF-8"}
+        command = [*ANSIBLE, playbook, *options]
+        result = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, stdout=file, stderr=file, check=False)
     output = log.read_text()
     failed = tuple(re.findall(r"^(\S+) +: ok=.*(?:unreachable|failed)=[1-9]", output, re.MULTILINE))
     expect(failed == failing, f"{output}\nthe playbook has failed for {failed}, and should for {failing}")

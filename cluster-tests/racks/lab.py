@@ -14,7 +14,7 @@ from .hadoop import Hadoop
 from .machines import LAB, TOOLS, inside
 
 INVITATION = rf"""
-Three racks serve. Their switches are tor1, tor2 and tor3, and each has a client. Rack 4 is cabled, and has no node yet.
+Three racks serve, and each has a client. tor1, tor2 and tor3 each have a Linux bridge and a node. Rack 4 is cabled, and has no node yet.
 docs/racks.md explains these commands. Try them as root in another terminal:
 
   export LAB={shlex.quote(str(LAB))} PATH={shlex.quote(str(TOOLS))}:$PATH
@@ -33,7 +33,9 @@ docs/racks.md explains these commands. Try them as root in another terminal:
   on client1 logger --rfc3164 -d -n {network.COLLECTOR} 'error: the disk is full'
   # See the fleet. Its page is at http://10.77.0.1:9311/, and its alerts are at http://10.77.0.1:9090/alerts.
   on tor1 smartswitch status --all
-  # Change the filter. No switch restarts.
+  # Kill a node. Its rack loses no ping, and systemd starts the node again.
+  on client1 ping -q -c 50 -i 0.1 {network.COLLECTOR} & on tor1 systemctl kill --signal=KILL smartswitch; wait
+  # Change the filter. No node restarts.
   sed -i 's/contains: error/contains: well/' $LAB/hosts/racks/group_vars/smartswitch.yml
   ansible-playbook -i $LAB/hosts/racks ops/ansible/site.yml -e smartswitch_restart=false
 
@@ -46,7 +48,7 @@ def main() -> None:
     memcached.start_servers()
     Hadoop()
     inventory.copy_example(Path(sys.argv[1]))
-    subprocess.run(inventory.PLAYBOOK, check=True)
+    subprocess.run([*inventory.ANSIBLE, inventory.SITE], check=True)
     with inside("collector"), socket.socket(type=socket.SOCK_DGRAM) as collector:
         collector.bind(stream.ADDRESS)
         print(INVITATION, flush=True)

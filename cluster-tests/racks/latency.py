@@ -3,7 +3,8 @@
 ops/lab/hosts 3 /usr/bin/python3 -m cluster-tests.racks.latency BINARY
 
 First the rack's switch is a Linux bridge, no node runs, and the client shards its keys itself. Then `site.yml` deploys the example to
-the same hosts, and the client uses the virtual address. The client sends one get at a time, and pauses between two.
+the same hosts with the nodes as the switches, and the client uses the virtual address. The client sends one get at a time, and pauses
+between two.
 """
 
 import argparse
@@ -83,7 +84,7 @@ def main() -> None:
     direct.close()
     on("tor1", "ip link delete rack")
     inventory.copy_example(options.binary)
-    inventory.play()
+    inventory.play("-e", "rack_form=switch")
     rows += measure("node", memcached.connect(network.VIP), hadoop)
     file.write("\n".join([HEAD, *rows]), save=options.save)
 

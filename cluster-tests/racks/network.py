@@ -2,6 +2,7 @@
 
 import json
 
+from ..rig.expectations import Failure, wait
 from .machines import namespace, on, run
 
 VIP = "10.0.1.100"
@@ -17,16 +18,39 @@ def build(racks: int) -> None:
         plug(machine, address, "router", machine)
         on("router", f"ip address add {gateway(address)}/24 dev {machine}; ip link set {machine} up")
     for rack in range(1, racks + 1):
-        switch = f"tor{rack}"
-        client = f"10.0.{rack}.1"
-        name_namespace(switch)
-        on("router", f"ip link add rack{rack} up type veth peer name eth1 netns {namespace(switch)}")
-        on("router", f"ip address add {gateway(client)}/24 dev rack{rack}")
-        plug(f"client{rack}", client, switch, "eth2")
+        cable_rack(rack)
     for (machine, address), port in zip(CACHES.items(), ["eth3", "eth4"], strict=True):
         plug(machine, address, "tor1", port)
         # Direct server return: each server has the virtual address, and none answers ARP for it.
         on(machine, f"ip address add {VIP}/32 dev lo; sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2")
+
+
+def cable_rack(rack: int) -> None:
+    """Connects the host of a rack to the router, and to a new client."""
+    switch = f"tor{rack}"
+    client = f"10.0.{rack}.1"
+    name_namespace(switch)
+    on("router", f"ip link add rack{rack} up type veth peer name eth1 netns {namespace(switch)}")
+    on("router", f"ip address add {gateway(client)}/24 dev rack{rack}")
+    plug(f"client{rack}", client, switch, "eth2")
+
+
+def reboot(rack: int) -> None:
+    """Reboots the host of a rack. Its uplink and its client's port appear after the boot, like NICs with a slow driver."""
+    switch = f"tor{rack}"
+    read_boot_id = "cat /proc/sys/kernel/random/boot_id"
+    old_boot_id = on(switch, read_boot_id)
+    on("router", f"ip link delete rack{rack}")
+    for machine in switch, f"client{rack}":
+        run("ip", "netns", "delete", namespace(machine))
+    on(switch, "systemd-run --on-active=1ms --timer-property=AccuracySec=1ms systemctl reboot")
+    wait("the boot", lambda: on(switch, read_boot_id) != old_boot_id, timeout_s=300, interval_s=1, tolerated=(Failure,))
+    cable_rack(rack)
+
+
+def wait_for_reply(machine: str, address: str) -> None:
+    ping = f"ping -c 1 -W 1 {address}"
+    wait(f"{machine} to reach {address}", lambda: on(machine, ping), timeout_s=60, interval_s=0.2, tolerated=(Failure,))
 
 
 def bytes_to(link: str) -> int:

@@ -1,5 +1,7 @@
 """Deploys `ops/ansible/switches.example`, uses it with stock clients, and changes it while they run.
 
+Racks 1 and 4 have a Linux bridge, as the example says. The nodes of racks 2 and 3 are their switches.
+
 ops/lab/hosts 4 /usr/bin/python3 -m cluster-tests.racks.test_example BINARY LAST_RELEASE
 """
 
@@ -9,13 +11,13 @@ import sys
 from pathlib import Path
 
 from ..rig.expectations import expect, wait
-from . import inventory, memcached, network
+from . import datagrams, inventory, memcached, network, outages
 from .hadoop import LOG_BYTES, Hadoop
 from .inventory import play
 from .machines import SCRATCH, on, processes, run
 from .stream import Stream
 
-SWITCHES = ("tor1", "tor2", "tor3")
+NODES = ("tor1", "tor2", "tor3")
 NEW_RACK = '    tor4: {ansible_host: 10.77.0.4, smartswitch_id: "4", smartswitch_rack: row1/rack4, rack_network: 10.0.4}\n'
 # Maximum share of the log's size that headers, RPCs, the directory and the other clients add to a link during a job.
 OVERHEAD = 0.15
@@ -37,8 +39,20 @@ def a_dry_run_shows_the_new_configurations() -> None:
     output = play("--check", "--diff")
     for rack in 1, 2, 3:
         expect(f'+listen = "10.0.{rack}.254:6364"' in output, output)
-    on("tor1", "test ! -e /etc/smartswitch")
+    expect("+ports='eth1 eth2 eth3 eth4'" in output, output)
+    expect(output.count('+gateway = "') == 2, f"{output}\nonly the two switches should have a gateway in node.toml")
+    expect_unchanged("tor1")
     expect(not (inventory.FOLDER / "pki").exists(), "the dry run has made a CA")
+
+
+def the_port_of_ssh_is_refused() -> None:
+    output = play("--limit", "tor1", "-e", json.dumps({"smartswitch_bridge_ports": ["eth1", "host0"]}), failing=("tor1",))
+    expect("host0 carries the SSH connection" in output, output)
+    expect_unchanged("tor1")
+
+
+def expect_unchanged(host: str) -> None:
+    on(host, "for path in /etc/smartswitch /etc/default/smartswitch-bridge /sys/class/net/br0; do test ! -e $path; done")
 
 
 def the_commands_show_the_nearest_copy() -> None:
@@ -58,46 +72,58 @@ def fleet() -> dict:
     return json.loads(on("tor1", "smartswitch status --all --json"))
 
 
-def all_nodes_run(binary: Path) -> None:
+def expect_version(host: str, binary: Path) -> None:
     version = run(binary, "--version").split()[1]
-    for switch in *SWITCHES, "tor4":
-        running = json.loads(on(switch, "curl -fsS http://127.0.0.1:9311/api/status"))["node"]["version"]
-        expect(running == version, f"{switch} runs {running} in place of {version}")
+    running = json.loads(on(host, "curl -fsS http://127.0.0.1:9311/api/status"))["node"]["version"]
+    expect(running == version, f"{host} runs {running} in place of {version}")
 
 
-def changes_restart_no_switch(hadoop: Hadoop, stream: Stream) -> None:
-    before = processes(*SWITCHES)
+def changes_restart_no_node(hadoop: Hadoop, stream: Stream) -> None:
+    before = processes(*NODES)
     with stream.filtered_by("error"):
-        with open(inventory.FOLDER / "hosts.yml", "a") as hosts:
-            hosts.write(NEW_RACK)
+        inventory.append("hosts.yml", NEW_RACK)
         play()
     with stream.filtered_by("error", "fatal"):
         inventory.edit("group_vars/smartswitch.yml", "contains: error", "contains: fatal")
         play("-e", "smartswitch_restart=false")
     with stream.filtered_by("fatal"):
         job_moves(hadoop, 4, into_rack=1, from_hdfs=0)
-    expect(processes(*SWITCHES) == before, "a switch has restarted")
+    expect(processes(*NODES) == before, "a node has restarted")
 
 
-def an_upgrade_keeps_the_cache(hadoop: Hadoop, release: Path, binary: Path) -> None:
-    """Rolls the fleet back to the last release, lets that fill the cache of rack 3, and upgrades."""
+def a_switch_is_rolled_back(hadoop: Hadoop, release: Path) -> None:
+    """Rolls tor3 back to the last release, and lets that fill its cache. The next run of the playbook for tor3 upgrades it."""
     package = SCRATCH / "release.deb"
     inventory.pack(release, package)
-    play("-e", f"smartswitch_package={package}")
-    all_nodes_run(release)
+    play("--limit", "tor3", "-e", f"smartswitch_package={package}")
+    expect_version("tor3", release)
     hadoop.run_job(3)
-    play()
-    all_nodes_run(binary)
+
+
+def both_forms_are_upgraded(hadoop: Hadoop, binary: Path) -> None:
+    """Upgrades the switch tor3 from the last release. That release knows no bridge, so tor1 gets another build of its own version."""
+    build = SCRATCH / "next"
+    package = SCRATCH / "next.deb"
+    run("objcopy", "--strip-all", f"--add-section=.next={__file__}", binary, build)
+    inventory.pack(build, package)
+    inventory.append("host_vars/tor1.yml", f"smartswitch_package: {package}\n")
+    with outages.during_job(hadoop):
+        play("--limit", "tor1,tor3")
+    expect_version("tor3", binary)
     job_moves(hadoop, 3, into_rack=0, from_hdfs=0)
 
 
-def a_rack_is_removed() -> None:
-    before = processes(*SWITCHES)
+def a_rack_is_removed_and_a_switch_gets_a_bridge() -> None:
+    before = processes("tor1", "tor2")
     run("ansible", "tor4", "-i", inventory.FOLDER, "--become", "-a", "smartswitch leave")
     inventory.edit("hosts.yml", NEW_RACK, "")
+    inventory.write("host_vars/tor3.json", {"rack_form": "bridge"})
     play()
-    expect(tuple(node["name"] for node in fleet()["nodes"]) == SWITCHES, "the fleet still lists the rack")
-    expect(processes(*SWITCHES) == before, "a switch has restarted")
+    expect(tuple(node["name"] for node in fleet()["nodes"]) == NODES, "the fleet still lists the rack")
+    expect(processes("tor1", "tor2") == before, "another node has restarted")
+    on("tor3", "test -e /sys/class/net/br0/brif/eth2; test ! -e /sys/class/net/ss0")
+    for rack in 3, 4:
+        network.wait_for_reply(f"client{rack}", network.COLLECTOR)
 
 
 def main() -> None:
@@ -106,7 +132,10 @@ def main() -> None:
     memcached.start_servers()
     hadoop = Hadoop()
     inventory.copy_example(binary)
+    for host in "tor2", "tor3":
+        inventory.write(f"host_vars/{host}.json", {"rack_form": "switch"})
     a_dry_run_shows_the_new_configurations()
+    the_port_of_ssh_is_refused()
     play("--diff")
 
     stream = Stream()
@@ -117,13 +146,17 @@ def main() -> None:
             job_moves(hadoop, 1, into_rack=0, from_hdfs=0)
             job_moves(hadoop, 2, into_rack=1, from_hdfs=0)
         the_commands_show_the_nearest_copy()
-        changes_restart_no_switch(hadoop, stream)
+        changes_restart_no_node(hadoop, stream)
         counter.check()
-        an_upgrade_keeps_the_cache(hadoop, release, binary)
+        a_switch_is_rolled_back(hadoop, release)
+        with datagrams.without_loss():
+            outages.signal_during_job(hadoop, "KILL")
+            outages.signal_during_job(hadoop, "STOP")
+            both_forms_are_upgraded(hadoop, binary)
         counter.check(after_restarts=True)
         with stream.filtered_by("fatal"):
-            a_rack_is_removed()
-        counter.check()
+            a_rack_is_removed_and_a_switch_gets_a_bridge()
+        counter.check(after_restarts=True)
 
 
 if __name__ == "__main__":

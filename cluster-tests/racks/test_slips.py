@@ -55,6 +55,7 @@ class Slips(unittest.TestCase):
         """Runs a playbook with this text as `host_vars/tor1.yml`, and returns its output. Each run fails at some task."""
         (self.folder / "racks/host_vars/tor1.yml").write_text(host_vars)
         variables = {
+            "rack_form": "switch",
             "ansible_connection": "local",
             "ansible_become": False,
             "ansible_pipelining": True,
@@ -97,6 +98,10 @@ class Slips(unittest.TestCase):
     def test_empty_layers_sections_and_lists_keep_the_dataplane(self) -> None:
         empty = "smartswitch_config_rack:\nsmartswitch_config_host:\n  dataplane:\n  pool:\npacket_path_vm_users:\n"
         self.assertIn(FIRST_CHANGE, self.play(empty))
+
+    def test_a_switch_does_not_get_a_bridge_that_nobody_makes(self) -> None:
+        sections = "smartswitch_config:\n  dataplane: {cores: [1], bridge: no-such-bridge}\nsmartswitch_bridge_ports:\n"
+        self.assert_refused(self.play(sections), "The host has no bridge no-such-bridge")
 
     def test_an_empty_value_is_named(self) -> None:
         output = self.play("smartswitch_config_rack:\n  pool:\n    - name: web\n      vip:\n")

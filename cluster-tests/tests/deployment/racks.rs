@@ -11,10 +11,16 @@ const PYTHON: &str = "/usr/bin/python3";
 /// The last release.
 const RELEASE: &str = "cc630b44";
 
-fn passes(hosts: usize, program: &str, arguments: &[&str]) {
+/// Returns the command that runs a program in a lab with this number of hosts.
+fn in_lab(hosts: usize, program: &str) -> Command {
     let mut lab = Command::new(ops().join("lab/hosts"));
     lab.current_dir(ops().join("..")).arg(hosts.to_string());
     lab.args([PYTHON, "-B", "-m"]).arg(format!("cluster-tests.racks.{program}"));
+    lab
+}
+
+fn passes(hosts: usize, program: &str, arguments: &[&str]) {
+    let mut lab = in_lab(hosts, program);
     assert!(lab.arg(smartswitch_binary().unwrap()).args(arguments).status().unwrap().success());
 }
 
@@ -28,6 +34,11 @@ fn long_switches_serve_hadoop_memcached_and_a_stream_through_changes() {
 #[test]
 fn long_the_playbook_reports_failures_and_protects_the_fleet() {
     passes(3, "test_failures", &[]);
+}
+
+#[test]
+fn long_the_role_makes_a_bridge_that_survives_changes_and_reboots() {
+    assert!(in_lab(1, "test_bridge").status().unwrap().success());
 }
 
 #[test]

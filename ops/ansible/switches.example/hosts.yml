@@ -1,5 +1,5 @@
-# Racks whose nodes are their switches. docs/racks.md explains this inventory, and `make lab` deploys it.
-# `ansible_host` is in the management network, because a node's address in its rack exists only while the node runs.
+# Racks whose switches are the hosts of their nodes. docs/racks.md explains this inventory, and `make lab` deploys it.
+# `ansible_host` is in the management network, because the playbook gives the interfaces in the rack to the bridge or to the node.
 # `rack_network` belongs to this example: group_vars/smartswitch.yml derives the rack's addresses from it.
 monitoring:
   hosts:

@@ -1,6 +1,25 @@
+# The form of a rack. This variable belongs to this example. Set it for single racks in hosts.yml.
+#   bridge: a Linux bridge switches, and the node works beside it. The rack keeps its network while the node is down.
+#   switch: the node switches, with DPDK. It is faster for memcached over UDP, but each restart cuts the rack off.
+rack_form: bridge
+
+# The `dataplane` of each form.
+rack_dataplanes:
+  bridge:
+    cores: [1]
+    bridge: br0
+  switch:
+    cores: [1]
+    host_interface: ss0
+    port:
+      - {name: uplink, device: "net_af_xdp0,iface=eth1"}
+      - {name: clients, device: "net_af_xdp1,iface=eth2"}
+# The playbook makes the bridge of these interfaces. A switch ignores this list.
+smartswitch_bridge_ports: [eth1, eth2]
+
 # The rack's router, behind the uplink.
 smartswitch_gateway: "{{ rack_network }}.253"
-# AF_XDP ports need no huge pages. Remove this line if you give NICs to DPDK.
+# The AF_XDP ports of a switch need no huge pages. Remove this line if you give NICs to DPDK.
 packet_path_huge_pages: 0
 
 # The configuration of all nodes, in the words of node.toml (`smartswitch help config`).
@@ -11,12 +30,7 @@ smartswitch_config:
     listen: 0.0.0.0:9311                   # 127.0.0.1:9311 must work: the playbooks use it.
     allow: [127.0.0.0/8, 10.77.0.0/24]
 
-  dataplane:
-    cores: [1]
-    host_interface: ss0
-    port:
-      - {name: uplink, device: "net_af_xdp0,iface=eth1"}
-      - {name: clients, device: "net_af_xdp1,iface=eth2"}
+  dataplane: "{{ rack_dataplanes[rack_form] }}"
 
   content:
     listen: "{{ rack_network }}.254:9340"
