@@ -18,6 +18,26 @@ pub fn of(process: u32) -> Option<Duration> {
     clock_getcpuclockid(process).ok()?.now().ok().map(Duration::from)
 }
 
+/// Returns the sum of the CPU times of several processes or kernel threads.
+///
+/// # Errors
+/// If one of them has ended.
+pub fn of_all(processes: &[u32]) -> io::Result<Duration> {
+    let of_one = |id: &u32| of(*id).ok_or_else(|| io::Error::other(format!("process {id} has ended")));
+    processes.iter().map(of_one).sum()
+}
+
+/// Returns the process ids of the kernel threads whose names begin with `prefix`, such as `ksoftirqd/`. A container sees none.
+///
+/// # Errors
+/// If `/proc` cannot be read.
+pub fn kernel_threads(prefix: &str) -> io::Result<Vec<u32>> {
+    let ids = fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let has_prefix =
+        |id: &u32| fs::read_to_string(format!("/proc/{id}/comm")).is_ok_and(|name| name.starts_with(prefix));
+    Ok(ids.filter(has_prefix).collect())
+}
+
 /// Returns the CPU time of each thread that a process has now, by the thread's id.
 pub fn of_threads(process: u32) -> BTreeMap<u32, Duration> {
     let of_thread = |task: fs::DirEntry| {

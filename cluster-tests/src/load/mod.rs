@@ -6,6 +6,8 @@
 //! - [`open`]: requests leave when their time has come, whatever came back. It tells latency: a stall of the service
 //!   delays no request, so none of its length is omitted.
 //!
+//! [`ping`] sends one get at a time from a blocking socket. Its figures do not depend on the optimization of this crate.
+//!
 //! Over TCP every reply is checked: it has the keys that were asked for, and their values. They measure from where their
 //! sockets were opened: for a rack, open them inside a client with [`Host::run`](crate::rack::Host::run).
 
@@ -16,6 +18,7 @@ mod keys;
 mod measured;
 mod open;
 mod order;
+mod ping;
 mod prefill;
 mod reply;
 #[cfg(test)]
@@ -27,6 +30,7 @@ pub use keys::Keys;
 pub use measured::Measured;
 pub use open::{Open, open};
 pub use order::Order;
+pub use ping::ping;
 pub use prefill::prefill;
 pub use zipf::Zipf;
 

@@ -35,6 +35,13 @@ impl Order {
         Self { keys, keys_per_get: 1, requests, indices }
     }
 
+    /// One key a request, and each key in turn. No key is repeated before all others were read.
+    pub fn cycle(keys: Keys) -> Self {
+        let indices = (0..keys.count as u32).collect();
+        let requests = (0..keys.count).map(|index| Request::new(&keys, &[index])).collect();
+        Self { keys, keys_per_get: 1, requests, indices }
+    }
+
     /// As [`zipf`](Order::zipf), with that many different keys a request.
     ///
     /// # Panics

@@ -2,24 +2,30 @@
 //!
 //! | section | what it measures | from the paper |
 //! |---|---|---|
+//! | `box-cpu` | all CPU time of the middle box for a get: each form of the node, beside twemproxy | Figure 3 |
 //! | `capacity` | the time of one core for a redirect, a reply and a hit, beside a bare C loop and testpmd | "10 M requests/s" |
 //! | `defaults` | nanoseconds above testpmd of a node with default settings: redirects, and other traffic beside pools | |
 //! | `flood` | gets each second that one core redirects and answers in the kernel | |
+//! | `forms` | outages, the cost of plain TCP and memcached's latency: a Linux bridge alone, the switch, and a node beside a bridge | |
 //! | `guests` | packets to a virtual machine and through a function, beside Open vSwitch | |
-//! | `rack` | throughput, latency and CPU time in a rack of namespaces | Figure 3, Table 1 |
+//! | `rack` | throughput and latency in a rack of namespaces | Figure 3, Table 1 |
 //! | `sizes` | latency by value size at light load, in the same rack | Figure 4 |
 //!
 //! All sections run the node's binary, or the one in `SMARTSWITCH_BIN`.
 //!
 //! Sections run round by round, everything once in each round, so that what disturbs the machine disturbs all alike.
 
+mod box_cpu;
 mod capacity;
+mod default_node;
 mod defaults;
 mod flood;
+mod forms;
 mod guests;
 mod rack;
 mod replay;
 mod report;
+mod twemproxy;
 
 use std::error::Error;
 use std::fmt::Display;
@@ -50,9 +56,11 @@ struct Arguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Section {
+    BoxCpu,
     Capacity,
     Defaults,
     Flood,
+    Forms,
     Guests,
     Rack,
     Sizes,
@@ -85,6 +93,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut failures = Vec::new();
     let report = Report {
         run: Run::begin(plan.rounds),
+        box_cpu: keep(&mut failures, "box-cpu", wanted(Section::BoxCpu).then(|| box_cpu::measure(&plan))),
         capacity: keep(
             &mut failures,
             "capacity",
@@ -96,6 +105,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             wanted(Section::Defaults).then(|| defaults::measure(&plan)),
         ),
         flood: keep(&mut failures, "flood", wanted(Section::Flood).then(|| flood::measure(&plan))),
+        forms: keep(&mut failures, "forms", wanted(Section::Forms).then(|| forms::measure(&plan))),
         guests: keep(&mut failures, "guests", wanted(Section::Guests).then(|| guests::measure(&plan))),
         rack: keep(&mut failures, "rack", wanted(Section::Rack).then(|| rack::measure(&plan))),
         sizes: keep(&mut failures, "sizes", wanted(Section::Sizes).then(|| rack::sizes::measure(&plan))),

@@ -5,6 +5,7 @@ use cluster_tests::bench::report::{self, Section};
 use cluster_tests::bench::results::Run;
 use serde::Serialize;
 
+use crate::box_cpu::BoxCpu;
 use crate::capacity::Capacity;
 use crate::defaults::Defaults;
 use crate::flood::Flood;
@@ -16,6 +17,9 @@ pub(crate) struct Report {
     /// When, where and how.
     #[serde(flatten)]
     pub(crate) run: Run,
+    /// Section `box-cpu`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) box_cpu: Option<BoxCpu>,
     /// Section `capacity`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) capacity: Option<Capacity>,
@@ -25,6 +29,9 @@ pub(crate) struct Report {
     /// Section `flood`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) flood: Option<Flood>,
+    /// Section `forms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) forms: Option<Comparison>,
     /// Section `guests`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) guests: Option<Comparison>,
@@ -44,11 +51,13 @@ impl report::Report for Report {
     }
 
     fn sections(&self) -> Vec<Section> {
-        let twemproxy = self.rack.as_ref().and_then(RackResults::twemproxy_capacity);
+        let twemproxy = self.box_cpu.as_ref().and_then(|box_cpu| box_cpu.twemproxy_capacity);
         vec![
+            Section::new("memswitch-box-cpu", self.box_cpu.iter().flat_map(BoxCpu::tables)),
             Section::new("memswitch-defaults", self.defaults.as_ref().map(|defaults| defaults.rows.table())),
             Section::new("memswitch-capacity", self.capacity.as_ref().map(Capacity::table)),
             Section::new("memswitch-flood", self.flood.as_ref().map(|flood| flood.table(twemproxy))),
+            Section::new("memswitch-forms", self.forms.as_ref().map(Comparison::table)),
             Section::new("memswitch-guests", self.guests.as_ref().map(Comparison::table)),
             Section::new("memswitch-rack", self.rack.iter().flat_map(RackResults::tables)),
             Section::new("memswitch-sizes", self.sizes.as_ref().map(Comparison::table)),

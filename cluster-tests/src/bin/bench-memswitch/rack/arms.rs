@@ -8,7 +8,8 @@ use cluster_tests::load::{OWN_SOCKET, Target, Transport};
 use cluster_tests::rack::{MEMCACHED_PORT, Rack, SwitchProgram};
 use serde::{Serialize, Serializer};
 
-use super::{OUTSTANDING, twemproxy};
+use super::OUTSTANDING;
+use crate::twemproxy;
 
 /// One way from the client to the servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

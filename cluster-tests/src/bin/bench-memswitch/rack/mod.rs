@@ -1,13 +1,12 @@
-//! Throughput, latency and processor time in a rack: one client, two memcached servers, and between them the
+//! Throughput and latency in a rack: one client, two memcached servers, and between them the
 //! kernel's bridge alone, twemproxy on a host of its own, or the switch.
 //!
 //! Client, servers and middle box share the machine's cores, so throughput is that of the whole rack, not of the
-//! middle box. A rack is built anew for every group of arms in every round.
+//! middle box. The section `box-cpu` compares the boxes. A rack is built anew for every group of arms in every round.
 
 mod arms;
 mod results;
 pub(crate) mod sizes;
-mod twemproxy;
 
 use arms::Arm;
 pub(crate) use results::RackResults;
@@ -17,13 +16,12 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 
 use cluster_tests::admin::AdminClient;
-use cluster_tests::bench::cpu_time;
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::load::{self, Closed, Keys, Measured, Open, Order, Target, prefill};
 use cluster_tests::rack::{Host, MEMCACHED_PORT, Process, Rack};
 use indicatif::ProgressBar;
 
-use crate::Plan;
+use crate::{Plan, twemproxy};
 use results::{Samples, Throughput};
 
 /// Value sizes in bytes; the last two do not fit one packet.
@@ -32,9 +30,6 @@ pub(crate) const VALUE_BYTES: [usize; 5] = [32, 256, 1024, 4096, 11 * 1024];
 const SET_BYTES: usize = 4 << 20;
 const MOST_KEYS: usize = 10_000;
 const EXPONENT: f64 = 0.99;
-
-/// The node's program in the kernel.
-const KERNEL_PROGRAM: &str = "memcached";
 
 /// Requests under way in closed loop.
 const OUTSTANDING: usize = 64;
@@ -71,7 +66,6 @@ pub(crate) struct Times {
 /// If no rack can be built here at all.
 pub(crate) fn measure(plan: &Plan) -> Result<RackResults, Box<dyn Error>> {
     let steps: usize = Arm::GROUPS.iter().map(|arms| arms.len()).sum();
-    let _counts_time = aya::sys::enable_stats(aya::sys::Stats::RunTime)?;
     let bar = Progress.bar("rack", (plan.rounds * steps) as u64);
     let mut samples = Samples::default();
     for round in 0..plan.rounds {
@@ -107,7 +101,7 @@ fn measure_group(
 }
 
 /// Puts all keys into all servers: whichever a hash chooses has them.
-fn fill(rack: &Rack, sets: &[Keys]) -> Result<(), Box<dyn Error>> {
+pub(crate) fn fill(rack: &Rack, sets: &[Keys]) -> Result<(), Box<dyn Error>> {
     let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, MEMCACHED_PORT);
     for server in rack.servers() {
         let fill = || sets.iter().try_for_each(|keys| prefill(address, *keys));
@@ -123,8 +117,6 @@ struct Bench<'a> {
     target: Target,
     /// The node's counters, if it is the switch that is measured.
     admin: Option<AdminClient>,
-    /// The process whose time is taken, if there is one.
-    middle_box: Option<u32>,
     /// twemproxy, while it is measured.
     _process: Option<Process>,
 }
@@ -133,10 +125,9 @@ impl<'a> Bench<'a> {
     fn new(rack: &'a Rack, arm: Arm) -> Result<Self, Box<dyn Error>> {
         let is_twemproxy = matches!(arm, Arm::Twemproxy | Arm::TwemproxySingle);
         let process = if is_twemproxy { Some(twemproxy::start(rack)?) } else { None };
-        let id = process.as_ref().map(Process::id).or_else(|| rack.switch_process_id());
         let target = arm.target(rack);
         let admin = rack.switch_process_id().map(|_| rack.admin());
-        Ok(Self { arm, client: rack.client(0), target, admin, middle_box: id, _process: process })
+        Ok(Self { arm, client: rack.client(0), target, admin, _process: process })
     }
 
     fn run(&self, round: usize, plan: &Plan, samples: &mut Samples) -> Result<(), Box<dyn Error>> {
@@ -160,20 +151,11 @@ impl<'a> Bench<'a> {
     fn throughput(&self, order: &Order, times: &Times) -> Result<Throughput, Box<dyn Error>> {
         let mut load = self.client.run(|| Closed::open(&self.target, order, OUTSTANDING))?;
         load.run(times.warm_up)?;
-        let (answered, before) = (self.answered(), self.box_time());
+        let answered = self.answered();
         let measured = load.run(times.throughput)?;
-        let spent = before.zip(self.box_time()).map(|(before, after)| after.saturating_sub(before));
         let hit_share = answered.zip(self.answered()).map(|(before, after)| share(before, after));
         some_replies(&measured)?;
-        let per_million = |spent: Duration| spent.as_secs_f64() / measured.replies as f64 * 1e6;
-        Ok(Throughput { box_seconds_per_million: spent.map(per_million), hit_share, measured })
-    }
-
-    /// Processor time of the middle box so far: of its process, and of its program in the kernel.
-    fn box_time(&self) -> Option<Duration> {
-        let programs = aya::programs::loaded_programs().flatten();
-        let programs = programs.filter(|program| program.name_as_str() == Some(KERNEL_PROGRAM));
-        Some(cpu_time::of(self.middle_box?)? + programs.map(|program| program.run_time()).sum::<Duration>())
+        Ok(Throughput { measured, hit_share })
     }
 
     /// Gets that the node has answered itself, and those that it has sent on.

@@ -14,7 +14,6 @@ use super::{Arm, LOAD_RATE, OUTSTANDING, VALUE_BYTES};
 #[derive(Clone, Debug)]
 pub(crate) struct Throughput {
     pub(crate) measured: Measured,
-    pub(crate) box_seconds_per_million: Option<f64>,
     pub(crate) hit_share: Option<f64>,
 }
 
@@ -55,10 +54,6 @@ pub(crate) struct ThroughputRow {
     pub(crate) p50_us: Spread,
     /// 99th percentile.
     pub(crate) p99_us: Spread,
-    /// Processor seconds of the middle box for a million replies.
-    pub(crate) box_seconds_per_million: Option<Spread>,
-    /// The CPU time of the middle box for a reply, divided by that of twemproxy in the same round.
-    pub(crate) box_cpu_of_twemproxy: Option<Spread>,
     /// The share of requests that the switch answered itself.
     pub(crate) hit_share: Option<Spread>,
     /// The paper's rate.
@@ -95,9 +90,8 @@ pub(crate) struct LatencyRow {
 impl Samples {
     /// Medians and extremes.
     pub(crate) fn summarize(self) -> RackResults {
-        let rows = self.throughput.iter().filter_map(|((arm, bytes), rounds)| {
-            throughput_row(*arm, *bytes, rounds, self.throughput.get(&(Arm::Twemproxy, *bytes)))
-        });
+        let rows =
+            self.throughput.iter().filter_map(|((arm, bytes), rounds)| throughput_row(*arm, *bytes, rounds));
         RackResults {
             throughput: rows.collect(),
             light: latency_rows(&self.light, true),
@@ -107,12 +101,7 @@ impl Samples {
     }
 }
 
-fn throughput_row(
-    arm: Arm,
-    value_bytes: usize,
-    rounds: &Rounds<Throughput>,
-    twemproxy: Option<&Rounds<Throughput>>,
-) -> Option<ThroughputRow> {
+fn throughput_row(arm: Arm, value_bytes: usize, rounds: &Rounds<Throughput>) -> Option<ThroughputRow> {
     Some(ThroughputRow {
         arm,
         value_bytes,
@@ -120,9 +109,6 @@ fn throughput_row(
         lost: rounds.sum(|round| round.measured.lost),
         p50_us: rounds.spread(|round| round.measured.latency_us(0.5))?,
         p99_us: rounds.spread(|round| round.measured.latency_us(0.99))?,
-        box_seconds_per_million: rounds.spread(|round| round.box_seconds_per_million),
-        box_cpu_of_twemproxy: twemproxy
-            .and_then(|base| rounds.relative(base, |round| round.box_seconds_per_million)),
         hit_share: rounds.spread(|round| round.hit_share),
         paper_rate: arm.paper_rate().filter(|_| value_bytes == VALUE_BYTES[0]),
     })
@@ -152,12 +138,6 @@ fn latency_rows(samples: &BTreeMap<Arm, Rounds<Measured>>, light: bool) -> Vec<L
 }
 
 impl RackResults {
-    /// Millions of requests for a second of twemproxy's processor time, eight under way for each connection.
-    pub(crate) fn twemproxy_capacity(&self) -> Option<f64> {
-        let row = self.throughput.iter().find(|row| row.arm == Arm::Twemproxy)?;
-        Some(1.0 / row.box_seconds_per_million.as_ref()?.median)
-    }
-
     /// The tables a person reads.
     pub(crate) fn tables(&self) -> Vec<Table> {
         let mut tables = Vec::new();
@@ -180,18 +160,7 @@ impl RackResults {
         let title = format!(
             "Throughput of the whole rack (closed loop, {OUTSTANDING} under way, Zipf 0.99, 32 B values)"
         );
-        let heads = [
-            "arm",
-            "requests/s",
-            "of twemproxy",
-            "p50 us",
-            "p99 us",
-            "box CPU us",
-            "box CPU of twemproxy",
-            "hits",
-            "lost",
-            "paper",
-        ];
+        let heads = ["arm", "requests/s", "of twemproxy", "p50 us", "p99 us", "hits", "lost", "paper"];
         let mut table = Table::new(&title, &heads);
         let of_size = |row: &&ThroughputRow| row.value_bytes == VALUE_BYTES[0];
         let twemproxy = self.throughput.iter().filter(of_size).find(|row| row.arm == Arm::Twemproxy);
@@ -203,8 +172,6 @@ impl RackResults {
                 show(relative.as_ref(), 2),
                 row.p50_us.show(0),
                 row.p99_us.show(0),
-                show(row.box_seconds_per_million.as_ref(), 2),
-                show(row.box_cpu_of_twemproxy.as_ref(), 2),
                 row.hit_share
                     .as_ref()
                     .map_or("-".to_owned(), |share| format!("{:.0} %", share.median * 100.0)),

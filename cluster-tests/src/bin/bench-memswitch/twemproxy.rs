@@ -1,25 +1,29 @@
-//! twemproxy, Debian's `nutcracker`, on a host of its own.
+//! twemproxy, Debian's `nutcracker`, in front of the servers of a rack.
 
 use std::error::Error;
 use std::net::{SocketAddrV4, TcpStream};
 use std::time::Duration;
 
 use cluster_tests::bench::twemproxy;
-use cluster_tests::rack::{MEMCACHED_PORT, Process, Rack};
+use cluster_tests::rack::{Host, MEMCACHED_PORT, Process, Rack};
 
-/// The host that it runs on.
+/// The name of twemproxy's own host.
 pub(crate) const HOST: &str = "proxy";
 const PORT: u16 = 22121;
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// Where clients reach it.
+/// Returns the address of twemproxy on its own host.
 pub(crate) fn address(rack: &Rack) -> SocketAddrV4 {
     SocketAddrV4::new(rack.host(HOST).address, PORT)
 }
 
-/// Starts it in front of all servers of the rack, with the pool's own hash and distribution.
+/// Starts twemproxy on its own host.
 pub(crate) fn start(rack: &Rack) -> Result<Process, Box<dyn Error>> {
-    let (host, listen) = (rack.host(HOST), address(rack));
+    start_on(rack, rack.host(HOST), address(rack))
+}
+
+/// Starts twemproxy on `host`, in front of all servers of the rack, with the pool's own hash and distribution.
+pub(crate) fn start_on(rack: &Rack, host: &Host, listen: SocketAddrV4) -> Result<Process, Box<dyn Error>> {
     let servers = rack.servers().iter().map(|server| SocketAddrV4::new(server.host.address, MEMCACHED_PORT));
     let config = twemproxy::config(listen, servers);
     let file = rack.directory().join("nutcracker.yml");

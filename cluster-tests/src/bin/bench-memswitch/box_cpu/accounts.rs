@@ -1,0 +1,172 @@
+//! Divides a rack's CPU time between the middle box and the other hosts.
+//!
+//! A veth normally runs the receiver's network stack and eBPF programs inside the sender's system call, and Linux charges that time to the
+//! sender. With threaded NAPI, the sender only queues the frame, and a kernel thread of the receiving interface does the rest. So this
+//! module turns on threaded NAPI at both ends of each link. The box's time is then that of its process and of its interfaces' threads.
+//!
+//! The whole rack runs on one core, and the NAPI threads do not preempt the thread that wakes them. So the box gets its frames in batches,
+//! as a saturated box does from a NIC, however fast the client is. It also pays for no interrupt that wakes another host's core.
+
+use std::error::Error;
+use std::time::Duration;
+use std::{io, process};
+
+use cluster_tests::RackError;
+use cluster_tests::bench::cpu_time;
+use cluster_tests::rack::{Form, Host, LINK, Rack, Server, command, run};
+use nix::sched::{CpuSet, sched_setaffinity};
+use nix::unistd::Pid;
+
+use super::arms::Arm;
+use crate::twemproxy;
+
+/// The core that runs the whole rack. The rack's configuration gives the node's worker the same one.
+const CORE: usize = 1;
+/// The node's interface in [`Form::OnePort`].
+const ONE_PORT: &str = "rack";
+
+/// The process ids whose CPU time is counted.
+pub(super) struct Accounts {
+    box_process: u32,
+    /// The NAPI threads of the box's interfaces, and the core's ksoftirqd.
+    box_receiving: Vec<u32>,
+    /// The client, the servers, and the NAPI threads of all other interfaces.
+    others: Vec<u32>,
+}
+
+/// The CPU time of each account.
+#[derive(Clone, Copy)]
+pub(super) struct CpuTimes {
+    /// The box's process, with its system calls.
+    pub(super) box_process: Duration,
+    /// The box's kernel, from the arrival of a frame until it is queued for a socket or for a link. This includes XDP and TC programs.
+    pub(super) box_receiving: Duration,
+    /// The client, the servers, and a bridge that is not on the box's host.
+    pub(super) others: Duration,
+}
+
+impl Accounts {
+    /// Turns on threaded NAPI in the whole rack, and moves the box and the servers to [`CORE`].
+    pub(super) fn open(rack: &Rack, arm: Arm, box_process: u32) -> Result<Self, Box<dyn Error>> {
+        let interfaces = Interfaces::of(rack, arm);
+        // Only the box's own virtual interfaces still use softirqs, and ksoftirqd may take those over.
+        let mut box_receiving = cpu_time::kernel_threads(&format!("ksoftirqd/{CORE}\n"))?;
+        for interface in &interfaces.of_box {
+            box_receiving.extend(interface.start_napi_threads()?);
+        }
+        let mut others = vec![process::id()];
+        for interface in &interfaces.of_others {
+            others.extend(interface.start_napi_threads()?);
+        }
+        for server in rack.servers().iter().filter_map(Server::process_id) {
+            pin(server)?;
+            others.push(server);
+        }
+        pin(box_process)?;
+        Ok(Self { box_process, box_receiving, others })
+    }
+
+    /// Returns the CPU times so far.
+    pub(super) fn read(&self) -> io::Result<CpuTimes> {
+        Ok(CpuTimes {
+            box_process: cpu_time::of_all(&[self.box_process])?,
+            box_receiving: cpu_time::of_all(&self.box_receiving)?,
+            others: cpu_time::of_all(&self.others)?,
+        })
+    }
+}
+
+impl CpuTimes {
+    pub(super) fn since(self, earlier: Self) -> Self {
+        Self {
+            box_process: self.box_process.saturating_sub(earlier.box_process),
+            box_receiving: self.box_receiving.saturating_sub(earlier.box_receiving),
+            others: self.others.saturating_sub(earlier.others),
+        }
+    }
+}
+
+/// Moves the calling thread to [`CORE`].
+pub(super) fn pin_this_thread() -> nix::Result<()> {
+    let mut cores = CpuSet::new();
+    cores.set(CORE)?;
+    sched_setaffinity(Pid::from_raw(0), &cores)
+}
+
+/// Moves all threads of a process to [`CORE`].
+fn pin(process: u32) -> Result<(), RackError> {
+    let mut taskset = command(None, "taskset")?;
+    taskset.args(["--all-tasks", "--cpu-list", "--pid", &CORE.to_string(), &process.to_string()]);
+    run(&mut taskset, "").map(drop)
+}
+
+/// Both ends of all links of a rack, by their owner.
+struct Interfaces {
+    of_box: Vec<Interface>,
+    of_others: Vec<Interface>,
+}
+
+impl Interfaces {
+    fn of(rack: &Rack, arm: Arm) -> Self {
+        let hosts: Vec<&Host> =
+            rack.clients().iter().chain(rack.servers().iter().map(|server| &server.host)).collect();
+        let ports_in = |namespace: &str| -> Vec<Interface> {
+            hosts.iter().map(|host| Interface::new(namespace, &host.port)).collect()
+        };
+        let switch = rack.switch_host();
+        let mut of_others: Vec<Interface> =
+            hosts.iter().map(|host| Interface::new(&host.namespace, LINK)).collect();
+        let of_box = match arm {
+            Arm::Node(Form::Switch | Form::BesideBridge) => ports_in(&switch.namespace),
+            Arm::Node(Form::OnePort) => {
+                // The names of a rack's namespaces differ only in the host's name at their end.
+                let bridge = format!("{}bridge", switch.namespace.trim_end_matches(&switch.name));
+                of_others.extend(ports_in(&bridge));
+                of_others.push(Interface::new(&bridge, LINK));
+                vec![Interface::new(&switch.namespace, ONE_PORT)]
+            }
+            Arm::Twemproxy | Arm::TwemproxyPipelined => {
+                let proxy = rack.host(twemproxy::HOST);
+                of_others.extend(ports_in(&switch.namespace));
+                of_others.push(Interface::new(&switch.namespace, &proxy.port));
+                vec![Interface::new(&proxy.namespace, LINK)]
+            }
+        };
+        Self { of_box, of_others }
+    }
+}
+
+/// One end of a veth.
+struct Interface {
+    namespace: String,
+    name: String,
+}
+
+impl Interface {
+    fn new(namespace: &str, name: &str) -> Self {
+        Self { namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
+    /// Lets kernel threads on [`CORE`] receive the interface's frames, and returns their process ids.
+    fn start_napi_threads(&self) -> Result<Vec<u32>, Box<dyn Error>> {
+        let Self { namespace, name } = self;
+        // A veth receives through NAPI only if it has GRO, and if its peer has no TSO. `tx off` turns off TSO too.
+        run(command(Some(namespace), "ethtool")?.args(["-K", name, "tx", "off", "gro", "on"]), "")?;
+
+        // Interfaces in other namespaces have the same name, so only the new threads are this interface's.
+        let prefix = format!("napi/{name}-");
+        let earlier = cpu_time::kernel_threads(&prefix)?;
+        run(command(Some(namespace), "tee")?.arg(format!("/sys/class/net/{name}/threaded")), "1")?;
+        let mut threads = cpu_time::kernel_threads(&prefix)?;
+        threads.retain(|thread| !earlier.contains(thread));
+        if threads.is_empty() {
+            return Err(format!("no NAPI thread of {name} is visible: run this outside a container").into());
+        }
+
+        for thread in &threads {
+            pin(*thread)?;
+            run(command(None, "chrt")?.args(["--batch", "--pid", "0", &thread.to_string()]), "")?;
+        }
+        Ok(threads)
+    }
+}

@@ -1,0 +1,119 @@
+//! Compares a Linux bridge alone, the node as the switch, and the node beside a bridge.
+//!
+//! *Plain* traffic is traffic that the node neither routes by name nor filters. It flows from the client to a host without a server.
+//!
+//! | module | what it measures |
+//! |---|---|
+//! | [`bulk`] | the CPU time of a plain TCP transfer |
+//! | [`latency`] | the latency of memcached's gets, with and without such a transfer |
+//! | [`outage`] | the plain traffic that is lost while the node restarts |
+
+mod bulk;
+mod latency;
+mod outage;
+
+use std::error::Error;
+
+use cluster_tests::RackError;
+use cluster_tests::bench::comparison::{Comparison, Sheet};
+use cluster_tests::bench::progress::Progress;
+use cluster_tests::bench::rounds::Rounds;
+use cluster_tests::bench::spread::Spread;
+use cluster_tests::rack::{Form, NODE_ADDRESS, Rack, SwitchProgram};
+
+use crate::rack::fill;
+use crate::{Plan, default_node, twemproxy};
+
+/// The host that receives the plain traffic.
+const RECEIVER: &str = "receiver";
+
+/// The name of each arm, and the form of its node. The first arm has no node, and the others are compared with it.
+const ARMS: [(&str, Option<Form>); 3] = [
+    ("a Linux bridge alone", None),
+    ("the node as the switch", Some(Form::Switch)),
+    ("the node beside a bridge", Some(Form::BesideBridge)),
+];
+
+const SHEET: Sheet<7> = Sheet {
+    title: "Plain traffic and memcached in each form of a rack (default settings; CPU time includes both ends)",
+    arm: ("form", "form"),
+    figures: [
+        ("lost_at_restart_s", "lost at a restart, s", 2),
+        ("lost_at_kill_s", "lost at a kill, s", 2),
+        ("tcp_cpu_s_per_gb", "plain TCP, CPU s/GB", 2),
+        ("tcp_cpu_of_bridge", "of the bridge alone", 2),
+        ("tcp_get_p99_ms", "p99 of a TCP get beside 100 MB/s, ms", 2),
+        ("bulk_mb_per_s", "MB/s reached", 0),
+        ("hot_udp_get_p50_us", "hot UDP get, us", 0),
+    ],
+};
+
+/// The figures of one arm in one round.
+struct Sample {
+    /// `None` if the arm has no node.
+    outages: Option<outage::Outages>,
+    tcp_cpu_s_per_gb: f64,
+    beside_bulk: latency::BesideBulk,
+    hot_get_us: f64,
+}
+
+/// Measures each arm in each round, on a new rack.
+///
+/// # Errors
+/// The first failure, with the name of its arm.
+pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
+    let bar = Progress.bar("forms", (plan.rounds * ARMS.len()) as u64);
+    let mut samples = ARMS.map(|_| Rounds::default());
+    for round in 0..plan.rounds {
+        for ((name, form), rounds) in ARMS.into_iter().zip(&mut samples) {
+            bar.set_message(name);
+            rounds.insert(round, sample(form).map_err(|error| format!("{name}: {error}"))?);
+            bar.inc(1);
+        }
+    }
+    bar.finish_and_clear();
+    let bridge = &samples[0];
+    let rows = ARMS.iter().zip(&samples).map(|((name, _), rounds)| (*name, figures(rounds, bridge)));
+    Ok(SHEET.fill(rows))
+}
+
+fn sample(form: Option<Form>) -> Result<Sample, Box<dyn Error>> {
+    let rack = build_rack(form)?;
+    fill(&rack, &[latency::COLD_KEYS, latency::HOT_KEYS])?;
+    // Without a node, twemproxy serves the pool over TCP, on the same host and at the same address.
+    let _twemproxy = match form {
+        Some(_) => None,
+        None => Some(twemproxy::start_on(&rack, rack.switch_host(), latency::PROXY)?),
+    };
+    let hot_get_us = latency::hot_get_us(&rack)?;
+    let tcp_cpu_s_per_gb = bulk::cpu_s_per_gb(&rack)?;
+    let beside_bulk = latency::beside_bulk(&rack)?;
+    let outages = match form {
+        Some(_) => Some(outage::measure(&rack)?),
+        None => None,
+    };
+    Ok(Sample { outages, tcp_cpu_s_per_gb, beside_bulk, hot_get_us })
+}
+
+fn build_rack(form: Option<Form>) -> Result<Rack, RackError> {
+    let builder = Rack::builder("forms").clients(1).servers(2).host(RECEIVER);
+    if let Some(form) = form {
+        return default_node::add_to(builder, form).build();
+    }
+    let rack = builder.switch(SwitchProgram::Bridge).build()?;
+    rack.switch_host().exec("ip", &["address", "add", &format!("{NODE_ADDRESS}/24"), "dev", "br0"])?;
+    Ok(rack)
+}
+
+/// Returns the figures of one arm, in the order of the columns of [`SHEET`].
+fn figures(rounds: &Rounds<Sample>, bridge: &Rounds<Sample>) -> [Option<Spread>; 7] {
+    [
+        rounds.spread(|sample| sample.outages.map(|outages| outages.at_restart.as_secs_f64())),
+        rounds.spread(|sample| sample.outages.map(|outages| outages.at_kill.as_secs_f64())),
+        rounds.spread(|sample| sample.tcp_cpu_s_per_gb),
+        rounds.relative(bridge, |sample| sample.tcp_cpu_s_per_gb),
+        rounds.spread(|sample| sample.beside_bulk.p99_ms),
+        rounds.spread(|sample| sample.beside_bulk.bulk_mb_per_s),
+        rounds.spread(|sample| sample.hot_get_us),
+    ]
+}
