@@ -4,7 +4,7 @@
 
 mod support;
 
-use cluster_tests::rack::{Driver, LINK, Rack};
+use cluster_tests::rack::{Driver, Form, LINK, Rack};
 use cluster_tests::wait;
 use support::{IN_TIME, get, pool_client, set, smart};
 
@@ -35,6 +35,25 @@ fn the_kernel_redirects_gets() {
     assert!(redirected > 1900.0, "the kernel redirected {redirected} of 2000 gets");
     let of_servers = in_kernel(&rack, "smartswitch_pool_server_requests_total");
     assert_eq!(of_servers, redirected);
+}
+
+#[test]
+fn the_kernel_redirects_cold_keys_in_each_form() {
+    const GETS: usize = 2000;
+    for form in [Form::Switch, Form::OnePort, Form::BesideBridge] {
+        let rack =
+            smart(Driver::AfXdp, 2).form(form).configure(|config| config.dataplane.kernel_path = "require");
+        let rack = rack.build().unwrap();
+        rack.client(0).run(|| {
+            let mut udp = pool_client(&rack);
+            (0..GETS).for_each(|key| assert_eq!(get(&mut udp, &format!("{key}-key")), None));
+        });
+        // A worker gets one frame of each client a second.
+        let redirected = in_kernel(&rack, "smartswitch_pool_redirected_total");
+        assert!(redirected > 0.95 * GETS as f64, "{form:?}: the kernel redirected {redirected} gets");
+        let hairpinned = in_kernel(&rack, "smartswitch_pool_hairpinned_total");
+        assert_eq!(hairpinned, if form == Form::Switch { 0.0 } else { redirected }, "{form:?}");
+    }
 }
 
 #[test]

@@ -48,8 +48,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
     ) {
         let Some(cache) = &self.cache else { return };
         let counts = self.state.tracking().cache.counts();
-        // A sample proves only one request. The rest of its weight counts when the key is seen again.
-        let misses = counts.add(candidate.hash, weight, context.now()) - (weight - 1);
+        // A busy worker's sample proves only one request, so the rest of its weight counts when the key is seen again. The XDP program
+        // has counted all requests of its sample.
+        let unproven = weight - candidate.weight;
+        let misses = counts.add(candidate.hash, weight, context.now()) - unproven;
         if misses < cache.hot_threshold && !counts.is_cached(candidate.hash) {
             return;
         }

@@ -5,12 +5,12 @@
 //! without the program works the same, but slower.
 //!
 //! ```text
-//! words of a pool: kind and length of its ring │ networks │ servers │ counters of each processor │ cells │ ring │ epochs
+//! words of a pool: kind and length of its ring │ node │ networks │ servers │ counters of each processor │ cells │ counts │ ring │ epochs
 //! values:          the slots of each worker, see `hot::kernel`
 //! ```
 //!
-//! **Hot keys.** The worker counts requests to find them. Of the gets that the program redirects it hands one in eight to the worker, marked as
-//! such in the reserved bytes of memcached's frame. The worker clears the mark.
+//! **Hot keys.** The worker counts requests to find them. The program counts the recent gets of each key itself, so that a cold key wakes no
+//! worker. It hands each eighth get of a key to the worker, marked as such in the reserved bytes of memcached's frame. The worker clears the mark.
 //!
 //! **Writes** go to a worker, which raises the key's epoch before they leave, in memory that the program reads. See
 //! [`coherence`](memcached_bridge::coherence).
@@ -43,8 +43,13 @@ const MAX_NETWORKS: usize = 16;
 const MAX_SERVERS: usize = 1024;
 /// Entries of the largest ring.
 const RING: usize = 1 << 16;
-/// Counters of a processor before those of the servers, in this order: gets redirected, gets answered, packets dropped since a value changed.
-const COUNTERS: usize = 3;
+/// Counters of a processor before those of the servers, in this order: gets redirected, gets answered, packets dropped since a value changed,
+/// gets sent back out of their port.
+const COUNTERS: usize = 4;
+/// Entries in a pool's table of recent gets.
+const COUNTS: usize = 1 << 17;
+/// Index of the node's station among a pool's words.
+const NODE_STATION: usize = 1;
 /// Index of the word with the kernel's time minus the workers' time.
 const CLOCK: usize = 0;
 /// Index of the word with the multiplier for addresses of pools.
@@ -126,11 +131,11 @@ impl Plan {
             return None;
         }
         let counters_of_processor = COUNTERS + MAX_SERVERS;
-        let networks = 1;
+        let networks = NODE_STATION + 1;
         let servers = networks + MAX_NETWORKS;
         let counters = servers + MAX_SERVERS;
         let cells = counters + self.processors * counters_of_processor;
-        let ring = cells + if is_cached { CELLS } else { 0 };
+        let ring = cells + if is_cached { CELLS + COUNTS } else { 0 };
         // On a cache line of their own.
         let epochs = (ring + RING).next_multiple_of(8);
         let end = epochs + if is_cached { CoherenceLimits::default().words() } else { 0 };
@@ -213,6 +218,7 @@ impl KernelPool {
         });
         store(&words[plan.networks..plan.servers], networks.chain(std::iter::repeat(u64::MAX)));
         let vlan = pool.vlan.unwrap_or_default();
+        words[NODE_STATION].store(station(pool.node.mac, vlan), Ordering::Relaxed);
         let slots = plan.slots * SLOT..;
         let values = memory.values.get(slots).unwrap_or_default();
         Self { words, values, plan, bit: &described[1], vlan }
@@ -257,8 +263,15 @@ impl KernelPool {
 
     /// Publishes what the program has counted.
     pub(super) fn publish(&self, published: &Published) {
-        let [redirected, hits, drop_value_changed] = [0, 1, 2].map(|index| self.counter(index));
-        published.publish(&PoolCounters { redirected, hits, drop_value_changed, ..PoolCounters::default() });
+        let [redirected, hits, drop_value_changed, hairpinned] =
+            [0, 1, 2, 3].map(|index| self.counter(index));
+        published.publish(&PoolCounters {
+            redirected,
+            hits,
+            drop_value_changed,
+            hairpinned,
+            ..PoolCounters::default()
+        });
     }
 
     /// Returns how many requests the program has sent to all the servers that have had this index.

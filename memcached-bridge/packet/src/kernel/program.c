@@ -32,8 +32,12 @@
 #define MAX_REPLY 1408
 // Cells that tell which keys a worker may have in its own table.
 #define CELLS 16384
-// One of so many gets goes to the worker, marked, so that it finds hot keys.
+// A key's count of recent gets at which one of them goes to the worker, marked, so that it finds hot keys.
 #define SAMPLE 8
+// The table of these counts has 2 to the power of this many entries.
+#define COUNT_BITS 17
+// The bits of the second in an entry of that table.
+#define SECOND_MASK 0xffffff
 #define MARK bpf_htons(0x5308)
 // Ethernet with a tag, IPv4, UDP, and the frame of memcached.
 #define HEADERS 54
@@ -72,19 +76,28 @@ struct pool {
 	__u16 hash;
 	// Whether other nodes may write as soon as a value's lease has ended. The program then reads the exact clock, not the coarse one.
 	__u16 is_shared;
-	// The upper half has the kind of the ring, the lower one the number of its entries. 0: the worker serves all requests.
+	// The first of the words `enum state`.
 	__u32 state;
 	__u32 networks;
 	__u32 servers;
 	__u32 ring;
 	__u32 counters;
 	__u32 counters_of_cpu;
+	// The cells. The counts of recent gets follow them.
 	__u32 cells;
 	// 0: the pool has no cache.
 	__u32 epochs;
 	// The first slot.
 	__u32 values;
 	__u32 workers;
+};
+
+// Words of `state`.
+enum state {
+	// The upper half has the kind of the ring, the lower one the number of its entries. 0: the worker serves all requests.
+	RING_STATE,
+	// The node's own station.
+	NODE_STATION,
 };
 
 // Words of `epochs`.
@@ -119,7 +132,7 @@ struct value {
 enum hash { FNV1A_64, FNV1_64, FNV1A_32, FNV1_32, ONE_AT_A_TIME };
 // How a hash finds its entry in a ring: see `TableKind`.
 enum kind { UPPER_BITS = 1, REMAINDER, JUMP, RENDEZVOUS };
-enum counter { REDIRECTED, HITS, VALUE_CHANGED, REQUESTS_OF_SERVERS };
+enum counter { REDIRECTED, HITS, VALUE_CHANGED, HAIRPINNED, REQUESTS_OF_SERVERS };
 
 struct {
 	__uint(type, BPF_MAP_TYPE_XSKMAP);
@@ -396,14 +409,44 @@ static __always_inline __u32 server_of(const struct pool *pool, __u64 state, __u
 	return hash <= (__u32)entry ? entry >> 32 & 0xffff : entry >> 48;
 }
 
-// Sends the frame on to a station. Returns -1 if it has not been heard of lately, or is behind the port that the frame came from.
-static __always_inline int redirect(const struct station *from, __u64 key, __u64 now, __u64 bytes)
+// Returns the verdict that sends the frame on to a station, or -1 if the station has not been heard of lately. For a station behind the
+// frame's own port, returns `XDP_TX` if `may_hairpin`, and otherwise -1.
+static __always_inline int redirect(const struct station *from, __u64 key, __u64 now, __u64 bytes, bool may_hairpin)
 {
 	struct station *to = bpf_map_lookup_elem(&stations, &key);
-	if (!to || seconds(now) - to->heard > FRESH || to->interface == from->interface)
+	if (!to || seconds(now) - to->heard > FRESH)
+		return -1;
+	bool is_hairpin = to->interface == from->interface;
+	if (is_hairpin && !may_hairpin)
 		return -1;
 	count_traffic(1, from->port, bytes, to->port, bytes);
-	return bpf_redirect(to->interface, 0);
+	return is_hairpin ? XDP_TX : bpf_redirect(to->interface, 0);
+}
+
+// Counts a get that misses the cache. Returns whether its key's count has reached `SAMPLE`, and then begins that count again.
+//
+// An entry has the key's hash in its upper half, then the second of its last get, and the count in its lowest byte. Each second halves a
+// count, as the worker does. All processors share the table, so that a key's gets add up across queues. A race may lose one get.
+__noinline int is_sampled(__u32 counts, __u32 hash, __u64 second)
+{
+	__u64 *cell = word(counts + (hash * 0x9e3779b1u >> (32 - COUNT_BITS)));
+	if (!cell)
+		return false;
+	__u64 entry = *(volatile __u64 *)cell;
+	__u64 owner = entry >> 32;
+	__u64 age = (second - (entry >> 8)) & SECOND_MASK;
+	__u64 count = age < 8 ? (entry & 0xff) >> age : 0;
+	if (owner == hash) {
+		count += 1;
+	} else if (count > 1) {
+		// Another key wears the count down. So a flood of cold keys displaces only keys that are hardly warmer.
+		count -= 1;
+	} else {
+		owner = hash;
+		count = 1;
+	}
+	*(volatile __u64 *)cell = owner << 32 | (second & SECOND_MASK) << 8 | count % SAMPLE;
+	return count == SAMPLE;
 }
 
 // Whether the cache may be closed at this time by an interval `{from: 32 bits, until: 32 bits}`. The worker opens it again.
@@ -566,11 +609,11 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 			if (!(is_value || is_end) || workers_time < read_word(pool->epochs + VALUES_OF_WRITES))
 				return to_worker(ctx, source);
 		}
-		verdict = redirect(station, station_key(eth->h_dest, vlan), now, bytes);
+		verdict = redirect(station, station_key(eth->h_dest, vlan), now, bytes, false);
 		return verdict < 0 ? to_worker(ctx, source) : verdict;
 	}
 
-	__u64 state = read_word(pool->state);
+	__u64 state = read_word(pool->state + RING_STATE);
 	if (!state)
 		return to_worker(ctx, source);
 	// The only datagram of its request: "get ", a key, and the end of the line.
@@ -618,7 +661,7 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 		if (workers_time < read_word(pool->cells + hash % CELLS))
 			return to_worker(ctx, source);
 		__be16 *reserved = (void *)(payload + 6);
-		if (bpf_get_prandom_u32() % SAMPLE == 0) {
+		if (is_sampled(pool->cells + CELLS, hash, seconds(now))) {
 			if (!*reserved)
 				*reserved = MARK;
 			return to_worker(ctx, source);
@@ -626,10 +669,16 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 	}
 	__u32 server = server_of(pool, state, hash);
 	__u64 destination = server == ASK_WORKER ? 0 : read_word(pool->servers + server);
-	verdict = redirect(station, destination, now, bytes);
+	// A frame for another station was flooded to this port, and must not go back out. See `hairpin.rs`.
+	__u64 node = read_word(pool->state + NODE_STATION);
+	verdict = redirect(station, destination, now, bytes, station_key(eth->h_dest, vlan) == node);
 	if (verdict < 0)
 		return to_worker(ctx, source);
 	set_station(eth->h_dest, destination);
+	if (verdict == XDP_TX) {
+		set_station(eth->h_source, node);
+		count(pool, HAIRPINNED);
+	}
 	count(pool, REDIRECTED);
 	count(pool, REQUESTS_OF_SERVERS + server);
 	return verdict;

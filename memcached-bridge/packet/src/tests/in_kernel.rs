@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aya::maps::{Array, HashMap};
 use aya::programs::{TestRun as _, TestRunOptions, Xdp};
 use aya::{Ebpf, EbpfLoader};
-use fabric_dataplane::packet::MacAddr;
+use fabric_dataplane::packet::udp4::HEADERS_LEN;
+use fabric_dataplane::packet::{MacAddr, ethernet};
 use memcached_bridge::hot::kernel::SLOT;
 use memcached_bridge::protocol::udp::Frame;
 use nix::time::{ClockId, clock_gettime};
@@ -16,7 +17,7 @@ use proptest::test_runner::TestRunner;
 
 use super::rig::*;
 use crate::kernel::upkeep::RELOAD_PAUSE;
-use crate::kernel::{KernelPool, Memory, PROGRAM, Plan, station};
+use crate::kernel::{KernelPool, Memory, PROGRAM, Plan, SAMPLE, station};
 use crate::pool::Pool;
 
 const XDP_PASS: u32 = 2;
@@ -149,6 +150,50 @@ fn root_the_kernel_redirects_only_what_a_worker_redirects() {
     let config = ProptestConfig::with_cases(3000);
     TestRunner::new(config).run(&requests, |request| handles.borrow_mut()(request)).unwrap();
     assert!(redirected.get().is_some(), "the kernel redirected nothing");
+}
+
+/// The client is behind the port of the only server.
+#[test]
+fn root_the_kernel_sends_a_get_back_out_as_a_worker_does() {
+    let (mut rig, mut kernel) = both(pool(1, false));
+    kernel.update(&rig);
+    for (destination, is_sent_back) in [(NODE_MAC, true), (server_mac(0), false), (MacAddr::BROADCAST, false)]
+    {
+        let mut frame = request(CLIENT, Frame::single(7), b"get key\r\n");
+        ethernet::set_destination(&mut frame, destination);
+        // A second may end just before the program runs.
+        let sent_back = (0..2).find_map(|_| {
+            kernel.place_stations(LOOPBACK, LOOPBACK);
+            let (verdict, after) = kernel.run(&frame);
+            (verdict != XDP_PASS).then_some((verdict, after))
+        });
+        rig.arrive(server_port(0), &frame);
+        let of_worker = rig.sent_raw(server_port(0)).pop();
+        assert_eq!(of_worker.is_some(), is_sent_back, "{destination}");
+        assert_eq!(sent_back, of_worker.map(|frame| (XDP_TX, frame)), "{destination}");
+    }
+    assert_eq!(kernel.run(&reply_from(server_mac(0), SERVICE)).0, XDP_PASS, "a reply never goes back out");
+}
+
+#[test]
+fn root_the_kernel_passes_on_samples_of_a_hot_key_and_no_cold_key() {
+    const ROUNDS: usize = 800;
+    let (rig, mut kernel) = both(pool(1, true));
+    kernel.update(&rig);
+    let mut is_sampled = |key: &str| {
+        kernel.update_stations();
+        let (_, after) = kernel.run(&request(CLIENT, Frame::single(7), format!("get {key}\r\n").as_bytes()));
+        after[HEADERS_LEN + 6..].starts_with(&SAMPLE)
+    };
+    let mut samples = 0;
+    for round in 0..ROUNDS {
+        samples += usize::from(is_sampled("hot"));
+        for repetition in 1..8 {
+            assert!(!is_sampled(&format!("cold{round}")), "get {repetition} of key {round}");
+        }
+    }
+    // The end of a second halves the count, and so delays a sample.
+    assert!((ROUNDS / 10..=ROUNDS / 8).contains(&samples), "{samples}");
 }
 
 #[test]

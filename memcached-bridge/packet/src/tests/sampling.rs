@@ -1,4 +1,4 @@
-//! The XDP program and a busy worker count only a sample of the gets.
+//! The XDP program passes on only a sample of the gets, and a busy worker counts only a sample.
 
 use fabric_dataplane::io::BURST;
 use fabric_dataplane::packet::udp4::HEADERS_LEN;
@@ -47,19 +47,19 @@ fn a_busy_worker_fetches_a_hot_key_and_no_key_that_is_read_once() {
 }
 
 #[test]
-fn the_second_sample_of_the_kernel_makes_a_key_hot() {
-    for threshold in THRESHOLDS {
+fn a_sample_of_the_kernel_stands_for_eight_gets() {
+    for (threshold, samples) in [(2, 1), (8, 1), (9, 2), (24, 3)] {
         let mut rig = rig_with_threshold(threshold);
-        rig.arrive(CLIENTS, &sampled_get(0));
-        assert!(rig.take_fill(0).is_none(), "threshold {threshold}");
-        rig.arrive(CLIENTS, &sampled_get(0));
-        assert!(rig.take_fill(0).is_some(), "threshold {threshold}");
+        for sample in 1..=samples {
+            rig.arrive(CLIENTS, &sampled_get(0));
+            assert_eq!(rig.take_fill(0).is_some(), sample == samples, "threshold {threshold}");
+        }
     }
 }
 
 #[test]
 fn a_busy_worker_counts_each_sample_of_the_kernel() {
-    let mut rig = rig_with_threshold(8);
+    let mut rig = rig_with_threshold(16);
     send_full_burst(&mut rig, sampled_get);
     assert_eq!(rig.counter("fills_sent"), 0);
     send_full_burst(&mut rig, sampled_get);
