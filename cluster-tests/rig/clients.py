@@ -20,7 +20,7 @@ HANG_S = 60
 SLOW_S = 5
 # A node may serve the earlier version of a folder's file for five seconds.
 FOLDER_LAG_S = 7
-# Other nodes may miss the writes of a node that is cut off, for `lease_ms`: see docs/pools.md.
+# Other nodes may miss the writes of a node that is cut off, for `lease_ms`: see docs/consistency.md.
 CUT_OFF_LAG_S = 1.1
 SMALL = 900
 

@@ -49,7 +49,7 @@
 //!
 //! # Known limits
 //!
-//! `docs/pools.md` lists the remaining windows, under "When a value can be old". The limits of [`coherence`](super) apply too.
+//! `docs/consistency.md` lists the remaining windows, under "When a value can be old". The limits of [`coherence`](super) apply too.
 
 mod home;
 mod members;
