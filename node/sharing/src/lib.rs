@@ -2,7 +2,7 @@
 //!
 //! An operator marks sections with `fleet = true`. `smartswitch config apply` makes a new [`Version`] of them, and stores it in one
 //! record of the directory. Each node merges the newest version with its own files. The commands, and the task that follows the record,
-//! are in the binary's module `sharing`. `docs/operations.md#shared-configuration` has the rules for users.
+//! are in the binary's module `sharing`. `docs/shared-configuration.md` has the rules for users.
 //!
 //! | module | contents |
 //! |---|---|

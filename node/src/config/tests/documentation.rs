@@ -8,10 +8,10 @@ use crate::config::Config;
 use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
-const GUIDES: [(&str, &str); 15] = [
+const GUIDES: [(&str, &str); 16] = [
     ("docs/bridge.md", include_str!("../../../../docs/bridge.md")),
     ("docs/certificates.md", include_str!("../../../../docs/certificates.md")),
-    ("docs/operations.md", include_str!("../../../../docs/operations.md")),
+    ("docs/shared-configuration.md", include_str!("../../../../docs/shared-configuration.md")),
     ("docs/intercept.md", include_str!("../../../../docs/intercept.md")),
     ("docs/web.md", include_str!("../../../../docs/web.md")),
     ("README.md", include_str!("../../../../README.md")),
@@ -19,6 +19,7 @@ const GUIDES: [(&str, &str); 15] = [
     ("docs/pools.md", include_str!("../../../../docs/pools.md")),
     ("docs/routes.md", include_str!("../../../../docs/routes.md")),
     ("docs/packet-path.md", include_str!("../../../../docs/packet-path.md")),
+    ("docs/filters.md", include_str!("../../../../docs/filters.md")),
     ("docs/functions.md", include_str!("../../../../docs/functions.md")),
     ("docs/fleet.md", include_str!("../../../../docs/fleet.md")),
     ("docs/joining.md", include_str!("../../../../docs/joining.md")),
