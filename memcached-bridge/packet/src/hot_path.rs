@@ -298,7 +298,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
         for index in set_bits(counted) {
             let candidate = &candidates[index];
-            let weight = if is_busy { Sampler::WEIGHT } else { candidate.weight };
+            let weight = if is_busy && candidate.weight == 1 { Sampler::WEIGHT } else { candidate.weight };
             self.note_request(candidate, weight, burst, context);
         }
     }

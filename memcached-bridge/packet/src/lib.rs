@@ -85,7 +85,7 @@ pub use wire::REPLY_PACKET_BYTES;
 use datagrams::{Datagrams, Stretch};
 use gather::Gathers;
 use hot_path::Candidate;
-use kernel::SAMPLE;
+use kernel::{SAMPLE, gets_per_sample};
 use next_hop::{NEXT_HOPS, NextHop};
 use pool::Pool;
 use postponed::Postponed;
@@ -259,7 +259,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                     let reserved = &mut frame[udp.payload + 6..udp.payload + FRAME_LEN];
                     if *reserved == SAMPLE {
                         reserved.fill(0);
-                        candidate.weight = Sampler::WEIGHT;
+                        candidate.weight = gets_per_sample(cache.hot_threshold);
                     }
                     candidate.hash = self.state.hash(candidate.key(frame));
                     if cache.recent.may_contain(candidate.hash) {

@@ -15,16 +15,17 @@ const CACHED_WEIGHT: u32 = 4;
 #[repr(align(64))]
 struct Set([AtomicU64; WAYS]);
 
-/// The state of one key. Its word is `{tag: 23 bits, is_cached: 1, window: 24, count: 16}`.
+/// The state of one key. Its word is `{tag: 23 bits, is_cached: 1, is_written: 1, window: 23, count: 16}`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {
     tag: u64,
     is_cached: bool,
+    is_written: bool,
     window: u64,
     count: u16,
 }
 
-const WINDOW_MASK: u64 = (1 << 24) - 1;
+const WINDOW_MASK: u64 = (1 << 23) - 1;
 
 /// Counts misses by key, in a set-associative table of atomics. Each [`HOT_WINDOW`] halves all counts.
 ///
@@ -53,6 +54,7 @@ impl Counts {
     pub fn add(&self, hash: u64, weight: u16, now: Nanos) -> u16 {
         let (word, mut entry) = self.find_or_displace(hash, now);
         entry.count = entry.count.saturating_add(weight);
+        entry.is_written = false;
         word.store(entry.word(), Ordering::Relaxed);
         entry.count
     }
@@ -62,9 +64,16 @@ impl Counts {
     pub fn add_write(&self, hash: u64, now: Nanos) {
         if let Some((word, entry)) = self.find(hash) {
             let entry = entry.aged(now);
-            let entry = Entry { count: entry.count.saturating_sub(1), is_cached: false, ..entry };
+            let count = entry.count.saturating_sub(1);
+            let entry = Entry { count, is_cached: false, is_written: true, ..entry };
             word.store(entry.word(), Ordering::Relaxed);
         }
+    }
+
+    /// Returns whether the key was written since its last counted miss.
+    #[inline]
+    pub fn is_written(&self, hash: u64) -> bool {
+        self.find(hash).is_some_and(|(_, entry)| entry.is_written)
     }
 
     /// Whether the node may have a value of the key. This is only a hint.
@@ -106,13 +115,19 @@ impl Entry {
     #[inline]
     fn load(word: &AtomicU64) -> Self {
         let word = word.load(Ordering::Relaxed);
-        let window = (word >> 16) & WINDOW_MASK;
-        Self { tag: word >> 41, is_cached: word & (1 << 40) != 0, window, count: word as u16 }
+        Self {
+            tag: word >> 41,
+            is_cached: word & (1 << 40) != 0,
+            is_written: word & (1 << 39) != 0,
+            window: (word >> 16) & WINDOW_MASK,
+            count: word as u16,
+        }
     }
 
     #[inline]
     fn word(self) -> u64 {
-        (self.tag << 41) | (u64::from(self.is_cached) << 40) | (self.window << 16) | u64::from(self.count)
+        let flags = (u64::from(self.is_cached) << 40) | (u64::from(self.is_written) << 39);
+        (self.tag << 41) | flags | (self.window << 16) | u64::from(self.count)
     }
 
     /// Returns the number of windows since the last change. Another thread may be one window ahead of the caller.

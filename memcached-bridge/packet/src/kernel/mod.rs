@@ -5,12 +5,13 @@
 //! without the program works the same, but slower.
 //!
 //! ```text
-//! words of a pool: kind and length of its ring │ node │ networks │ servers │ counters of each processor │ cells │ counts │ ring │ epochs
+//! words of a pool: kind and length of its ring │ node │ gets per sample │ networks │ servers │ counters of each processor │ cells │ counts │ ring │ epochs
 //! values:          the slots of each worker, see `hot::kernel`
 //! ```
 //!
-//! **Hot keys.** The worker counts requests to find them. The program counts the recent gets of each key itself, so that a cold key wakes no
-//! worker. It hands each eighth get of a key to the worker, marked as such in the reserved bytes of memcached's frame. The worker clears the mark.
+//! **Hot keys.** The worker counts requests to find them. The program counts the recent gets of each key itself, so that the worker gets no
+//! cold key. For [a few gets](gets_per_sample) of a key it hands one to the worker, marked as a sample in the reserved bytes of memcached's frame.
+//! The worker clears the mark.
 //!
 //! **Writes** go to a worker, which raises the key's epoch before they leave, in memory that the program reads. See
 //! [`coherence`](memcached_bridge::coherence).
@@ -25,6 +26,7 @@ use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::CoherenceLimits;
 use memcached_bridge::hashing::{KeyHash, MemberIndex, Ring};
+use memcached_bridge::hot::Sampler;
 use memcached_bridge::hot::kernel::{CELLS, Place, SLOT, SLOTS, Values};
 
 use super::counters::PoolCounters;
@@ -34,7 +36,7 @@ use super::pool::{Pool, Server};
 pub const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/program.o"));
 /// Pools that the program serves at most: each is one bit of a word.
 const MAX_POOLS: usize = 64;
-/// The mark of a get that stands for [eight](memcached_bridge::hot::Sampler::WEIGHT), in the last two bytes of memcached's frame.
+/// The mark of a get that stands for [several](gets_per_sample), in the last two bytes of memcached's frame.
 pub(crate) const SAMPLE: [u8; 2] = [0x53, 0x08];
 
 /// Most networks of clients in the program's table. Workers serve the clients of further networks.
@@ -50,6 +52,8 @@ const COUNTERS: usize = 4;
 const COUNTS: usize = 1 << 17;
 /// Index of the node's station among a pool's words.
 const NODE_STATION: usize = 1;
+/// Index of the result of [`gets_per_sample`] among a pool's words.
+const GETS_PER_SAMPLE: usize = 2;
 /// Index of the word with the kernel's time minus the workers' time.
 const CLOCK: usize = 0;
 /// Index of the word with the multiplier for addresses of pools.
@@ -131,7 +135,7 @@ impl Plan {
             return None;
         }
         let counters_of_processor = COUNTERS + MAX_SERVERS;
-        let networks = NODE_STATION + 1;
+        let networks = GETS_PER_SAMPLE + 1;
         let servers = networks + MAX_NETWORKS;
         let counters = servers + MAX_SERVERS;
         let cells = counters + self.processors * counters_of_processor;
@@ -185,6 +189,12 @@ pub fn feeds_cache(pool: &Pool, pools: &[Pool]) -> bool {
     pool.cache.is_none() && pools.iter().any(|other| other.cache.is_some() && has_server_of(other))
 }
 
+/// Returns the number of a key's gets for which the program hands one to the worker. With a low `hot_threshold`, the first sample makes
+/// the key hot.
+pub(crate) fn gets_per_sample(hot_threshold: u16) -> u16 {
+    hot_threshold.clamp(2, Sampler::WEIGHT)
+}
+
 /// The program's number of a hash function.
 fn number_of(hash: KeyHash) -> Option<u32> {
     const KNOWN: [KeyHash; 5] =
@@ -219,6 +229,9 @@ impl KernelPool {
         store(&words[plan.networks..plan.servers], networks.chain(std::iter::repeat(u64::MAX)));
         let vlan = pool.vlan.unwrap_or_default();
         words[NODE_STATION].store(station(pool.node.mac, vlan), Ordering::Relaxed);
+        if let Some(cache) = &pool.cache {
+            words[GETS_PER_SAMPLE].store(gets_per_sample(cache.hot_threshold).into(), Ordering::Relaxed);
+        }
         let slots = plan.slots * SLOT..;
         let values = memory.values.get(slots).unwrap_or_default();
         Self { words, values, plan, bit: &described[1], vlan }

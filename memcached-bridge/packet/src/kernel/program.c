@@ -32,12 +32,11 @@
 #define MAX_REPLY 1408
 // Cells that tell which keys a worker may have in its own table.
 #define CELLS 16384
-// A key's count of recent gets at which one of them goes to the worker, marked, so that it finds hot keys.
-#define SAMPLE 8
-// The table of these counts has 2 to the power of this many entries.
+// The table that counts the recent gets of each key has 2 to the power of this many entries.
 #define COUNT_BITS 17
 // The bits of the second in an entry of that table.
 #define SECOND_MASK 0xffffff
+// Marks a get that goes to the worker as a sample, so that the worker finds hot keys.
 #define MARK bpf_htons(0x5308)
 // Ethernet with a tag, IPv4, UDP, and the frame of memcached.
 #define HEADERS 54
@@ -98,6 +97,8 @@ enum state {
 	RING_STATE,
 	// The node's own station.
 	NODE_STATION,
+	// The number of a key's recent gets for which one sample goes to the worker. It is at most 8.
+	GETS_PER_SAMPLE,
 };
 
 // Words of `epochs`.
@@ -423,11 +424,11 @@ static __always_inline int redirect(const struct station *from, __u64 key, __u64
 	return is_hairpin ? XDP_TX : bpf_redirect(to->interface, 0);
 }
 
-// Counts a get that misses the cache. Returns whether its key's count has reached `SAMPLE`, and then begins that count again.
+// Counts a get that misses the cache. Returns whether its key's count has reached `gets_per_sample`, and then begins that count again.
 //
 // An entry has the key's hash in its upper half, then the second of its last get, and the count in its lowest byte. Each second halves a
 // count, as the worker does. All processors share the table, so that a key's gets add up across queues. A race may lose one get.
-__noinline int is_sampled(__u32 counts, __u32 hash, __u64 second)
+__noinline int is_sampled(__u32 counts, __u32 hash, __u64 second, __u64 gets_per_sample)
 {
 	__u64 *cell = word(counts + (hash * 0x9e3779b1u >> (32 - COUNT_BITS)));
 	if (!cell)
@@ -445,8 +446,9 @@ __noinline int is_sampled(__u32 counts, __u32 hash, __u64 second)
 		owner = hash;
 		count = 1;
 	}
-	*(volatile __u64 *)cell = owner << 32 | (second & SECOND_MASK) << 8 | count % SAMPLE;
-	return count == SAMPLE;
+	bool is_due = count >= gets_per_sample;
+	*(volatile __u64 *)cell = owner << 32 | (second & SECOND_MASK) << 8 | (is_due ? 0 : count);
+	return is_due;
 }
 
 // Whether the cache may be closed at this time by an interval `{from: 32 bits, until: 32 bits}`. The worker opens it again.
@@ -661,7 +663,7 @@ SEC("xdp") int memcached(struct xdp_md *ctx)
 		if (workers_time < read_word(pool->cells + hash % CELLS))
 			return to_worker(ctx, source);
 		__be16 *reserved = (void *)(payload + 6);
-		if (is_sampled(pool->cells + CELLS, hash, seconds(now))) {
+		if (is_sampled(pool->cells + CELLS, hash, seconds(now), read_word(pool->state + GETS_PER_SAMPLE))) {
 			if (!*reserved)
 				*reserved = MARK;
 			return to_worker(ctx, source);

@@ -177,8 +177,16 @@ fn root_the_kernel_sends_a_get_back_out_as_a_worker_does() {
 
 #[test]
 fn root_the_kernel_passes_on_samples_of_a_hot_key_and_no_cold_key() {
+    check_samples(8, 8);
+    check_samples(100, 8);
+    check_samples(3, 3);
+}
+
+fn check_samples(hot_threshold: u16, gets_per_sample: usize) {
     const ROUNDS: usize = 800;
-    let (rig, mut kernel) = both(pool(1, true));
+    let mut pool = pool(1, true);
+    pool.cache.as_mut().unwrap().hot_threshold = hot_threshold;
+    let (rig, mut kernel) = both(pool);
     kernel.update(&rig);
     let mut is_sampled = |key: &str| {
         kernel.update_stations();
@@ -188,12 +196,13 @@ fn root_the_kernel_passes_on_samples_of_a_hot_key_and_no_cold_key() {
     let mut samples = 0;
     for round in 0..ROUNDS {
         samples += usize::from(is_sampled("hot"));
-        for repetition in 1..8 {
+        for repetition in 1..gets_per_sample {
             assert!(!is_sampled(&format!("cold{round}")), "get {repetition} of key {round}");
         }
     }
     // The end of a second halves the count, and so delays a sample.
-    assert!((ROUNDS / 10..=ROUNDS / 8).contains(&samples), "{samples}");
+    let expected = ROUNDS / gets_per_sample;
+    assert!((expected * 4 / 5..=expected).contains(&samples), "threshold {hot_threshold}: {samples}");
 }
 
 #[test]

@@ -47,13 +47,30 @@ fn a_busy_worker_fetches_a_hot_key_and_no_key_that_is_read_once() {
 }
 
 #[test]
-fn a_sample_of_the_kernel_stands_for_eight_gets() {
+fn a_sample_of_the_kernel_stands_for_up_to_eight_gets() {
     for (threshold, samples) in [(2, 1), (8, 1), (9, 2), (24, 3)] {
         let mut rig = rig_with_threshold(threshold);
         for sample in 1..=samples {
             rig.arrive(CLIENTS, &sampled_get(0));
             assert_eq!(rig.take_fill(0).is_some(), sample == samples, "threshold {threshold}");
         }
+    }
+}
+
+#[test]
+fn writes_between_the_samples_of_the_kernel_keep_a_key_cold() {
+    let mut rig = rig_with_threshold(8);
+    rig.arrive(CLIENTS, &sampled_get(0));
+    let fill = rig.take_fill(0).unwrap();
+    rig.reply(0, &fill, "EN\r\n");
+    for round in 0..4 {
+        for write in 0..8 {
+            rig.ask(round * 8 + write, "delete key0\r\n");
+            let asked = rig.sent(server_port(0)).pop().unwrap();
+            rig.reply(0, &asked, "NOT_FOUND\r\n");
+        }
+        rig.arrive(CLIENTS, &sampled_get(0));
+        assert!(rig.take_fill(0).is_none(), "round {round}");
     }
 }
 
