@@ -53,7 +53,7 @@ impl Channels {
                 origins(calls, Arc::clone(&part.files), new_lane(&part), Arc::clone(&part.web.peer_limiter))
             }),
             handler(services.calls(&STATIONS), |calls, part| {
-                stations(calls, part.interests.as_ref().map(|interests| interests.station()))
+                stations(calls, part.interests.as_ref().and_then(|interests| interests.offered_station()))
             }),
             handler(services.streams(&jobs::ORDERS), jobs::serve),
             handler(services.streams(&WEB), |streams, part| {

@@ -49,6 +49,8 @@ pub struct Interests {
     node: Arc<Node>,
     workers: Vec<Channel>,
     counters: CounterSet,
+    /// Whether Interests reach the workers that a neighbour passes on, with its own IP address as their destination.
+    is_on_path: bool,
 }
 
 /// The way between the host and a worker.
@@ -82,11 +84,11 @@ impl Functions for Interests {
 }
 
 impl Interests {
-    /// Prepares the workers of a node.
+    /// Prepares the workers of a node. `is_on_path` is `false` beside a bridge, where they get only Interests for the node's address.
     ///
     /// # Errors
     /// If the process has too many open files.
-    pub fn new(node: Node, workers: usize) -> io::Result<Self> {
+    pub fn new(node: Node, workers: usize, is_on_path: bool) -> io::Result<Self> {
         let channel = |_| {
             let (questions, asks) = pipe2(OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)?;
             Ok(Channel { questions, asks: Arc::new(asks), answers: Answers::new() })
@@ -96,11 +98,15 @@ impl Interests {
             ..CounterSet::new::<InterestCounters>("interests", None, workers)
         };
         let workers = (0..workers).map(channel).collect::<io::Result<_>>()?;
-        Ok(Self { node: Arc::new(node), workers, counters })
+        Ok(Self { node: Arc::new(node), workers, counters, is_on_path })
     }
 
-    /// Returns what neighbours need to pass Interests on to this node.
-    pub(crate) fn station(&self) -> Station {
+    /// Returns what neighbours need to pass Interests on to this node, or `None` if its workers would not get them.
+    pub(crate) fn offered_station(&self) -> Option<Station> {
+        self.is_on_path.then(|| self.station())
+    }
+
+    fn station(&self) -> Station {
         let Node { mac, address, clients, .. } = &*self.node;
         Station { mac: *mac, serves: Digest::of(format!("{} {clients:?}", address.trunc()).as_bytes()) }
     }
