@@ -78,7 +78,7 @@ impl Device {
             interface.keep_vlan_tags();
         }
         let program_lock = match &interface {
-            Some(interface) if spec.argument("xdp_prog").is_some() => remove_stale_program(interface),
+            Some(interface) if is_xdp => lock_interface(interface, spec),
             _ => None,
         };
         let earlier_mtu = interface.as_ref().and_then(Interface::mtu);
@@ -422,12 +422,14 @@ pub(crate) const DEFAULT_MTU: u16 = 1500;
 /// What DPDK adds to an MTU to get a frame's length.
 const HEADER_AND_FCS_BYTES: u32 = 18;
 
-/// Removes the `xdp_prog` of a killed node, because the driver refuses an interface that has a program. Returns `None`, and removes
-/// nothing, if a running node has the interface.
-fn remove_stale_program(interface: &Interface) -> Option<InterfaceLock> {
+/// Locks the interface of an AF_XDP port. For a port with `xdp_prog`, this removes the program of a killed node, because the driver then
+/// refuses an interface that has one. Returns `None`, and removes nothing, if a running node has the interface.
+fn lock_interface(interface: &Interface, spec: &PortSpec) -> Option<InterfaceLock> {
     let lock = InterfaceLock::take(&interface.name).ok()??;
-    // If the program stays, the driver reports it.
-    _ = interface.remove_xdp_program();
+    if spec.argument("xdp_prog").is_some() {
+        // If the program stays, the driver reports it.
+        _ = interface.remove_xdp_program();
+    }
     Some(lock)
 }
 
