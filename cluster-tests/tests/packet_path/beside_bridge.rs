@@ -8,7 +8,7 @@ use std::net::{SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
 use cluster_tests::memcached::{Command, Encoding, Outcome, TcpClient};
-use cluster_tests::rack::{Driver, Form, Host, MEMCACHED_PORT, NODE_ADDRESS, Rack, VIP};
+use cluster_tests::rack::{Driver, Form, Host, MEMCACHED_PORT, NODE_ADDRESS, Rack, RackBuilder, VIP};
 use cluster_tests::wait;
 
 use crate::intercept::ip;
@@ -24,12 +24,15 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns a rack with two clients, a pool of two servers over UDP and TCP, and a filter.
 fn rack() -> Rack {
-    let rack = smart(Driver::AfXdp, 2).form(Form::BesideBridge).configure(|config| {
+    builder().build().unwrap()
+}
+
+fn builder() -> RackBuilder {
+    smart(Driver::AfXdp, 2).form(Form::BesideBridge).configure(|config| {
         config.pool[0].listen = Some(format!("{VIP}:{MEMCACHED_PORT}"));
         config.more =
             format!("[[filter]]\nname = 'errors'\nport = {SYSLOG}\ncontains = 'error'").parse().unwrap();
-    });
-    rack.build().unwrap()
+    })
 }
 
 fn counter(rack: &Rack, name: &str) -> f64 {

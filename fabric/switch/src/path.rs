@@ -20,12 +20,13 @@ use fabric_dataplane::io::PortId;
 use fabric_dataplane::stations::{NoRoomToPin, Stations, StationsConfig};
 use fabric_dataplane::visit::{Chain, Function};
 use fabric_dataplane::worker::{Idle, Mailboxes, Worker};
-use fabric_dpdk::bridge::BridgeState;
+use fabric_dpdk::bridge::{BridgeState, WORKER_END_PREFIX};
 use fabric_dpdk::spec::SpecError;
 use fabric_dpdk::{
     Doorbell, Eal, EalError, KernelError, LcoreError, LcoreThread, Mempool, PoolConfig, PoolError, PortError,
     PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore, probe,
 };
+use nix::net::if_::if_nametoindex;
 
 use crate::bridge::{Bridge, Handback, VethError};
 use crate::egress::{self, Egress};
@@ -276,19 +277,26 @@ impl Drop for Switch {
 /// that sleep are told of packets, so this is switched off. On network cards it stays on, because the driver could block without it.
 fn device_for(device: &PortSpec, sleeps: bool) -> PortSpec {
     let is_configured = device.argument("busy_budget").is_some();
-    let is_card =
-        device.interface().is_some_and(|name| Path::new("/sys/class/net").join(name).join("device").exists());
-    if !sleeps || is_configured || is_card || !device.is_xdp() {
+    if !sleeps || is_configured || !device.is_xdp() || !device.interface().is_some_and(is_virtual) {
         return device.clone();
     }
     format!("{device},busy_budget=0").parse().unwrap_or_else(|_| device.clone())
 }
 
-/// Returns the function that announces the virtual addresses, and the node's own address on each of its VLANs.
+/// Returns whether an interface is known to be virtual. A missing one may turn out to be a NIC, unless the node creates it itself.
+fn is_virtual(interface: &str) -> bool {
+    let is_card = Path::new("/sys/class/net").join(interface).join("device").exists();
+    interface.starts_with(WORKER_END_PREFIX) || (if_nametoindex(interface).is_ok() && !is_card)
+}
+
+/// Returns the function that announces the virtual addresses, and the node's own address on each of its VLANs. Beside a bridge, the
+/// node's address belongs to the host, which may not even have it.
 fn announcer(config: &Config, functions: &[Arc<dyn Functions>], is_due: Arc<AtomicBool>) -> Announcer {
     let mut addresses: BTreeSet<_> =
         functions.iter().flat_map(|functions| functions.virtual_addresses()).collect();
-    if let Some(own) = config.address {
+    if let Some(own) = config.address
+        && config.bridge.is_none()
+    {
         let vlans: Vec<u16> =
             addresses.iter().map(|(vlan, _)| *vlan).chain([config.vlan.unwrap_or(0)]).collect();
         addresses.extend(vlans.into_iter().map(|vlan| (vlan, own.addr())));
@@ -370,4 +378,17 @@ fn nic_notes(ports: &Ports, names: &[(String, PortSpec)], cores: &[usize]) -> Ve
     }
     notes.iter().for_each(|note| tracing::warn!("{note}"));
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_virtual_interface_loses_busy_polling() {
+        for (interface, budget) in [("lo", Some("0")), ("ssw-br0", Some("0")), ("missing0", None)] {
+            let device = format!("net_af_xdp0,iface={interface}").parse().unwrap();
+            assert_eq!(device_for(&device, true).argument("busy_budget"), budget, "{interface}");
+        }
+    }
 }

@@ -145,7 +145,8 @@ impl Watched {
     fn check_links(&mut self) -> Problems {
         let mut note = None;
         if let Some(bridge) = &mut self.bridge {
-            bridge.set_port_up(self.ports.ids().all(|port| self.ports.is_up(port)));
+            let has_program = self.without_program.iter().all(Option::is_none);
+            bridge.set_port_up(has_program && self.ports.ids().all(|port| self.ports.is_up(port)));
             if bridge.take_mac_change() {
                 self.is_announcement_due.store(true, Ordering::Relaxed);
             }

@@ -173,5 +173,11 @@ pub(crate) fn run(
         activity.busy.store(busy, Ordering::Relaxed);
         activity.rounds.store(rounds, Ordering::Relaxed);
     }
+    // Packets that wait in the queues still leave. Under a flood, the limit ends this.
+    for _ in 0..ROUNDS {
+        if !worker.step(clock.now()).found_any() {
+            break;
+        }
+    }
     worker.publish();
 }

@@ -4,7 +4,7 @@ use cluster_tests::rack::{LINK, NODE_ADDRESS, Rack, VIP, smartswitch_binary};
 use cluster_tests::wait;
 use cluster_tests::wire::Mac;
 
-use super::{Flow, SYSLOG, counter, rack, wait_functions};
+use super::{Flow, SYSLOG, builder, counter, rack, wait_functions};
 use crate::intercept::ip;
 use crate::interfaces::{troubles, wait_ping, wait_trouble};
 use crate::support::IN_TIME;
@@ -73,13 +73,45 @@ fn clients_learn_a_new_mac_address_of_the_bridge() {
 #[test]
 fn the_veth_and_the_vip_return() {
     let rack = rack();
-    for change in
-        ["link delete ssw-br0", "link set ssk-br0 down", &format!("address delete {VIP}/32 dev br0")]
-    {
+    let delete_vip = format!("address delete {VIP}/32 dev br0");
+    for change in ["link delete ssw-br0", "link set ssk-br0 down", &delete_vip] {
         ip(rack.switch_host(), change);
         wait_functions(&rack);
         wait_ping(rack.client(0), VIP);
     }
+}
+
+#[test]
+fn the_offloads_and_the_xdp_program_of_the_veth_return() {
+    // The port now has DPDK's own XDP program, which `ip` can remove.
+    let rack = builder().configure(|config| config.dataplane.kernel_path = "never").build().unwrap();
+    let host = rack.switch_host();
+    host.exec("ethtool", &["-K", "ssk-br0", "gro", "off"]).unwrap();
+    let has_gro =
+        || host.exec("ethtool", &["-k", "ssk-br0"]).unwrap().contains("generic-receive-offload: on");
+    wait::until_true("GRO", IN_TIME, has_gro).unwrap();
+
+    ip(host, "link set ssw-br0 xdp off");
+    wait_functions(&rack);
+}
+
+#[test]
+fn the_node_does_not_announce_an_address_of_another_host() {
+    let rack = rack();
+    let host = rack.switch_host();
+    let client = rack.client(0);
+    let owner = rack.client(1);
+    rack.stop_switch().unwrap();
+    ip(host, &format!("address delete {NODE_ADDRESS}/24 dev br0"));
+    ip(host, "address add 10.77.0.253/24 dev br0");
+    ip(owner, &format!("address add {NODE_ADDRESS}/24 dev {LINK}"));
+    ip(client, &format!("neighbour replace {NODE_ADDRESS} dev {LINK} lladdr {} nud stale", owner.mac));
+    ip(client, &format!("neighbour replace {VIP} dev {LINK} lladdr {} nud stale", owner.mac));
+
+    rack.start_switch().unwrap();
+    wait_trouble(&rack, "lacks the node's address");
+    wait::until_true("the announcement", IN_TIME, || client.neighbour(VIP) != Some(owner.mac)).unwrap();
+    assert_eq!(client.neighbour(NODE_ADDRESS), Some(owner.mac));
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::io;
 use fabric_dataplane::packet::MacAddr;
 use fabric_netlink::{Netlink, attribute, encode, u32_at};
 use nix::libc::{
-    IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, NETLINK_ROUTE,
+    IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_XDP, NETLINK_ROUTE,
     RTM_GETLINK, RTM_NEWLINK,
 };
 
@@ -15,6 +15,8 @@ const HEADER_LEN: usize = 16;
 const INDEX_OFFSET: usize = 4;
 /// The offset of the interface's flags in the header.
 const FLAGS_OFFSET: usize = 8;
+/// The attribute inside `IFLA_XDP` that has the mode of the XDP program, or 0 if there is none.
+const IFLA_XDP_ATTACHED: u16 = 2;
 
 /// A network interface of this host.
 #[derive(Clone, Debug)]
@@ -25,6 +27,7 @@ pub(super) struct Interface {
     /// Whether the interface is set up. It may have no carrier.
     pub(super) is_up: bool,
     pub(super) is_bridge: bool,
+    pub(super) has_xdp_program: bool,
 }
 
 impl Interface {
@@ -48,12 +51,14 @@ impl Interface {
         let name = attribute(attributes, IFLA_IFNAME)?.strip_suffix(b"\0")?;
         let mac = attribute(attributes, IFLA_ADDRESS).and_then(|bytes| bytes.try_into().ok());
         let kind = attribute(attributes, IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_KIND));
+        let xdp_mode = attribute(attributes, IFLA_XDP).and_then(|xdp| attribute(xdp, IFLA_XDP_ATTACHED));
         Some(Self {
             name: String::from_utf8_lossy(name).into_owned(),
             index: u32_at(reply, INDEX_OFFSET)?,
             mac: mac.map(MacAddr).unwrap_or_default(),
             is_up: u32_at(reply, FLAGS_OFFSET)? & IFF_UP as u32 != 0,
             is_bridge: kind == Some(b"bridge\0"),
+            has_xdp_program: xdp_mode.is_some_and(|mode| mode != [0]),
         })
     }
 }

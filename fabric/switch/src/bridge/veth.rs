@@ -41,6 +41,8 @@ pub(super) struct Veth {
     worker_end: String,
     kernel_end: String,
     mtu: u16,
+    /// Whether the worker's end had an XDP program at the last check.
+    has_xdp_program: bool,
     _lock: InterfaceLock,
 }
 
@@ -50,7 +52,8 @@ impl Veth {
         let worker_end = end_name(WORKER_END_PREFIX, bridge);
         let Some(lock) = InterfaceLock::take(&worker_end)? else { return Err(VethError::InUse(worker_end)) };
         let kernel_end = end_name(KERNEL_END_PREFIX, bridge);
-        let veth = Self { worker_end, kernel_end, mtu: mtu + TICKET_LEN, _lock: lock };
+        let mut veth =
+            Self { worker_end, kernel_end, mtu: mtu + TICKET_LEN, has_xdp_program: false, _lock: lock };
         if Interface::find(&veth.worker_end)?.is_some() {
             veth.delete()?;
         }
@@ -58,23 +61,39 @@ impl Veth {
         Ok(veth)
     }
 
-    /// Creates the pair if it is gone, and sets it up if it is down. Returns its end in the kernel.
-    pub(super) fn restore(&self) -> Result<Interface, VethError> {
-        let Self { worker_end, kernel_end, mtu, .. } = self;
-        match (Interface::find(worker_end)?, Interface::find(kernel_end)?) {
-            (Some(worker), Some(kernel)) if worker.is_up && kernel.is_up => return Ok(kernel),
-            (Some(_), Some(_)) => {}
-            _ => ip(&format!(
-                "link add name {worker_end} mtu {mtu} type veth peer name {kernel_end} mtu {mtu}"
-            ))?,
+    /// Undoes what somebody else has changed, and returns the pair's end in the kernel. A pair that has lost its XDP program is replaced,
+    /// because only a port that is opened anew gets one.
+    pub(super) fn restore(&mut self) -> Result<Interface, VethError> {
+        let worker = Interface::find(&self.worker_end)?;
+        let kernel = Interface::find(&self.kernel_end)?;
+        let had_xdp_program = self.has_xdp_program;
+        self.has_xdp_program = worker.as_ref().is_some_and(|worker| worker.has_xdp_program);
+        match (worker, kernel) {
+            (Some(_), Some(_)) if had_xdp_program && !self.has_xdp_program => {
+                self.delete()?;
+                self.add()?;
+            }
+            (Some(worker), Some(kernel)) if worker.is_up && kernel.is_up => {}
+            (Some(_), Some(_)) => self.set_up()?,
+            _ => self.add()?,
         }
-        for end in [worker_end, kernel_end] {
+        set_veth_offloads(&self.kernel_end)?;
+        Ok(Interface::find(&self.kernel_end)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?)
+    }
+
+    fn add(&self) -> Result<(), IpError> {
+        let Self { worker_end, kernel_end, mtu, .. } = self;
+        ip(&format!("link add name {worker_end} mtu {mtu} type veth peer name {kernel_end} mtu {mtu}"))?;
+        self.set_up()
+    }
+
+    fn set_up(&self) -> Result<(), IpError> {
+        for end in [&self.worker_end, &self.kernel_end] {
             // The host must send nothing of its own here. This fails on a kernel without IPv6, which does no harm.
             _ = ip(&format!("link set dev {end} addrgenmode none"));
             ip(&format!("link set dev {end} arp off up"))?;
         }
-        set_veth_offloads(kernel_end)?;
-        Ok(Interface::find(kernel_end)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?)
+        Ok(())
     }
 
     fn delete(&self) -> Result<(), IpError> {
