@@ -126,7 +126,7 @@ impl Switch {
         let eal = Eal::init(&options)?;
         let pool = create_pool(eal, &buffers, &specs)?;
         let clock = fabric_dpdk::Clock::start();
-        let bridge = Bridge::open(&config, &functions)?;
+        let mut bridge = Bridge::open(&config, &functions)?;
         let mut opening = PortsConfig::new(specs, config.cores.len() as u16, pool);
         opening.mtu = Some(config.port_mtu());
         let (ports, ios) = Ports::open(eal, &opening)?;
@@ -171,6 +171,11 @@ impl Switch {
             supervisor: None,
         };
         switch.kernel_rules.extend(egress.iter().map(|egress| egress.rules.clone()));
+        if let Some(bridge) = &mut bridge {
+            // The workers' first probes must reach the servers. The supervisor reports the troubles.
+            bridge.maintain();
+            bridge.set_port_up(true);
+        }
         switch.start_workers(eal, ios, &config, &functions)?;
         let stop = Arc::clone(&switch.stop);
         switch.maintenance = Some(thread::spawn(move || {
