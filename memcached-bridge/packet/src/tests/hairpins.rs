@@ -10,7 +10,6 @@ use memcached_bridge::protocol::udp::Frame;
 use super::rig::*;
 
 const SHARED_PORT: PortId = PortId(1);
-const NEIGHBOUR_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 2]);
 
 fn neighbours_request(body: &str) -> Vec<u8> {
     let mut frame = request(CLIENT, Frame::single(1), body.as_bytes());

@@ -79,7 +79,9 @@ impl Kernel {
         let heard = (now.tv_sec() as u64 * 1_000_000_000 + now.tv_nsec() as u64) >> 30;
         let mut stations: HashMap<_, u64, [u64; 3]> =
             self.loaded.map_mut("stations").unwrap().try_into().unwrap();
-        stations.insert(station(CLIENT_MAC, 0), [client_interface.into(), heard, 0], 0).unwrap();
+        for client in [CLIENT_MAC, NEIGHBOUR_MAC] {
+            stations.insert(station(client, 0), [client_interface.into(), heard, 0], 0).unwrap();
+        }
         for server in 0..4 {
             stations.insert(station(server_mac(server), 0), [server_interface.into(), heard, 0], 0).unwrap();
         }
@@ -160,6 +162,7 @@ fn root_the_kernel_sends_a_get_back_out_as_a_worker_does() {
     for (destination, is_sent_back) in [(NODE_MAC, true), (server_mac(0), false), (MacAddr::BROADCAST, false)]
     {
         let mut frame = request(CLIENT, Frame::single(7), b"get key\r\n");
+        ethernet::set_source(&mut frame, NEIGHBOUR_MAC);
         ethernet::set_destination(&mut frame, destination);
         // A second may end just before the program runs.
         let sent_back = (0..2).find_map(|_| {

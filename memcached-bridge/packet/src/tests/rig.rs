@@ -29,6 +29,8 @@ pub(super) const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 pub(super) const STRANGER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 pub(super) const NODE_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 0xfe]);
 pub(super) const CLIENT_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 1]);
+/// A client that is bound to no port.
+pub(super) const NEIGHBOUR_MAC: MacAddr = MacAddr([2, 0, 0, 0, 0, 2]);
 pub(super) const CLIENT_PORT: u16 = 40_000;
 pub(super) const SERVICE: u16 = 11_211;
 pub(super) const UPSTREAM: u16 = 20_000;

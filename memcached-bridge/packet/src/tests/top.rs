@@ -45,6 +45,8 @@ fn hits_are_counted() {
 fn a_sample_of_the_kernel_stands_for_eight_reads() {
     let mut frame = request(CLIENT, Frame::single(1), b"get k\r\n");
     frame[HEADERS_LEN + 6..][..2].copy_from_slice(&SAMPLE);
-    let (reads, forwarded) = reads_of_k(&mut Rig::new(1, true), |_| frame.clone());
+    let mut pool = pool(1, true);
+    pool.cache.as_mut().unwrap().hot_threshold = 8;
+    let (reads, forwarded) = reads_of_k(&mut Rig::with(pool), |_| frame.clone());
     assert!((155.0..=160.0).contains(&reads) && forwarded == reads, "{forwarded} of {reads}");
 }
