@@ -33,10 +33,11 @@ class Hadoop:
     def run_job(self, rack: int) -> None:
         """Runs the job on the client of a rack, and checks its result."""
         output = SCRATCH / "levels"
-        run(TOOLS / "on", f"client{rack}", COMMAND, "example", "grep", "/logs", f"file://{output}", "level=[a-z]+")
+        # The example exits with 0 even if its first stage fails.
+        log = on(f"client{rack}", f"'{COMMAND}' example grep /logs 'file://{output}' 'level=[a-z]+' 2>&1")
         counted = {level: int(count) for count, level in map(str.split, (output / "part-r-00000").read_text().splitlines())}
         shutil.rmtree(output)
-        expect(counted == self.levels, f"the job has counted {counted} in place of {self.levels}")
+        expect(counted == self.levels, f"{log}\nthe job has counted {counted} in place of {self.levels}")
 
 
 def has_data_node() -> bool:
