@@ -66,8 +66,12 @@ impl Interface {
     /// Returns the MTU, or `None` if the interface is gone.
     pub(crate) fn mtu(&self) -> Option<u32> {
         let mut request = Request::new(&self.name);
-        // SAFETY: this call follows no pointer in the request, and writes the MTU.
-        unsafe { request.ask(libc::SIOCGIFMTU as _).then(|| request.0.ifr_ifru.ifru_mtu as u32) }
+        // SAFETY: this call follows no pointer in the request.
+        if !unsafe { request.ask(libc::SIOCGIFMTU as _) } {
+            return None;
+        }
+        // SAFETY: the call has written the MTU.
+        Some(unsafe { request.0.ifr_ifru.ifru_mtu } as u32)
     }
 
     /// Removes the XDP program, if there is one.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fabric_dataplane::io::PortId;
-use fabric_dataplane::packet::{MacAddr, ethernet};
+use fabric_dataplane::packet::ethernet;
 use fabric_dataplane::worker::TICK;
 use memcached_bridge::protocol::udp::Frame;
 
