@@ -16,7 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// memcached's header for a request of one datagram. All requests can have the same id, because only one is in flight.
 const UDP_HEADER: [u8; 8] = [0, 0, 0, 0, 0, 1, 0, 0];
 
-/// Sends `gets` gets for the `keys` in turn, and pauses for a millisecond after each reply. Over UDP, a reply must fit one datagram.
+/// Measures the latency of `gets` requests, which cycle through `keys`. Each request follows the previous reply after a millisecond.
+/// Over UDP, a reply must fit one datagram.
 ///
 /// Little more than two system calls lies between the two readings of the clock, so an unoptimized build measures the same latency.
 /// A stall of the service delays only one get. Use [`open`](super::open) to count all requests that a stall would delay.

@@ -11,7 +11,7 @@ const PYTHON: &str = "/usr/bin/python3";
 /// The last release.
 const RELEASE: &str = "cc630b44";
 
-/// Returns the command that runs a program in a lab with this number of hosts.
+/// Returns a command that starts `hosts` lab hosts, and then runs the Python module `cluster-tests.racks.PROGRAM`.
 fn in_lab(hosts: usize, program: &str) -> Command {
     let mut lab = Command::new(ops().join("lab/hosts"));
     lab.current_dir(ops().join("..")).arg(hosts.to_string());

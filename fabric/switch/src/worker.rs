@@ -173,7 +173,7 @@ pub(crate) fn run(
         activity.busy.store(busy, Ordering::Relaxed);
         activity.rounds.store(rounds, Ordering::Relaxed);
     }
-    // Packets that wait in the queues still leave. Under a flood, the limit ends this.
+    // Drain the receive queues before stopping. The number of rounds is limited, so that a flood cannot delay the stop.
     for _ in 0..ROUNDS {
         if !worker.step(clock.now()).found_any() {
             break;

@@ -1,4 +1,4 @@
-//! A rack whose node has the default settings, and the functions that a typical user configures.
+//! Configures a benchmark's node as a typical user would: default settings, one memcached pool and one syslog filter.
 
 use cluster_tests::rack::{Form, MEMCACHED_PORT, RackBuilder};
 

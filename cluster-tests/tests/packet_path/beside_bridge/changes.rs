@@ -83,7 +83,7 @@ fn the_veth_and_the_vip_return() {
 
 #[test]
 fn the_offloads_and_the_xdp_program_of_the_veth_return() {
-    // The port now has DPDK's own XDP program, which `ip` can remove.
+    // With `kernel_path = "never"`, the worker's veth runs DPDK's default XDP program, which `ip link` can remove.
     let rack = builder().configure(|config| config.dataplane.kernel_path = "never").build().unwrap();
     let host = rack.switch_host();
     host.exec("ethtool", &["-K", "ssk-br0", "gro", "off"]).unwrap();

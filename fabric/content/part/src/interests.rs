@@ -49,7 +49,7 @@ pub struct Interests {
     node: Arc<Node>,
     workers: Vec<Channel>,
     counters: CounterSet,
-    /// Whether Interests reach the workers that a neighbour passes on, with its own IP address as their destination.
+    /// Whether the workers also get Interests that are addressed to another node. A peer keeps that address when it forwards an Interest.
     is_on_path: bool,
 }
 

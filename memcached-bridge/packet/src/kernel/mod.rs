@@ -36,7 +36,8 @@ use super::pool::{Pool, Server};
 pub const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/program.o"));
 /// Pools that the program serves at most: each is one bit of a word.
 const MAX_POOLS: usize = 64;
-/// The mark of a get that stands for [several](gets_per_sample), in the last two bytes of memcached's frame.
+/// The XDP program writes these bytes at the end of memcached's UDP header to mark a get as a sample. The worker counts a sample as
+/// [`gets_per_sample`] gets.
 pub(crate) const SAMPLE: [u8; 2] = [0x53, 0x08];
 
 /// Most networks of clients in the program's table. Workers serve the clients of further networks.

@@ -34,7 +34,7 @@
 #define CELLS 16384
 // The table that counts the recent gets of each key has 2 to the power of this many entries.
 #define COUNT_BITS 17
-// The bits of the second in an entry of that table.
+// Masks the timestamp, in seconds, in an entry of the table of recent gets.
 #define SECOND_MASK 0xffffff
 // Marks a get that goes to the worker as a sample, so that the worker finds hot keys.
 #define MARK bpf_htons(0x5308)
@@ -75,7 +75,7 @@ struct pool {
 	__u16 hash;
 	// Whether other nodes may write as soon as a value's lease has ended. The program then reads the exact clock, not the coarse one.
 	__u16 is_shared;
-	// The first of the words `enum state`.
+	// The index of the pool's first word. `enum state` names the words that begin there.
 	__u32 state;
 	__u32 networks;
 	__u32 servers;
@@ -95,7 +95,7 @@ struct pool {
 enum state {
 	// The upper half has the kind of the ring, the lower one the number of its entries. 0: the worker serves all requests.
 	RING_STATE,
-	// The node's own station.
+	// The node's own MAC address and VLAN.
 	NODE_STATION,
 	// The number of a key's recent gets for which one sample goes to the worker. It is at most 8.
 	GETS_PER_SAMPLE,

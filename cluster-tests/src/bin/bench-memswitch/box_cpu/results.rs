@@ -65,7 +65,7 @@ impl Cost {
 pub(super) struct Samples {
     pub(super) cold: Rounds<Cost>,
     pub(super) zipf: Rounds<Cost>,
-    /// Cold keys, while the other hosts are slowed down.
+    /// The cost of a cold get in the control experiment, in which a firewall slows down the client and the servers.
     pub(super) control: Rounds<Cost>,
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct BoxCpu {
 }
 
 impl BoxCpu {
-    /// Summarizes the samples of all of [`Arm::ALL`].
+    /// Builds the result tables. `samples` must have an entry for each arm in [`Arm::ALL`].
     pub(super) fn summarize(samples: &[(Arm, Samples)]) -> Self {
         let control_rows = samples.iter().map(|(arm, samples)| {
             let figures = [
