@@ -159,7 +159,7 @@ pub trait NetworkFunction<P: PacketBuf>: Send {
     fn tcp_ports(&self) -> &[u16] {
         &[]
     }
-    /// Timers: called about every millisecond, also when nothing arrives.
+    /// Timers: called about every millisecond, and at least every ten while nothing arrives.
     fn tick(&mut self, _context: &mut dyn Context<P>) {}
     /// Copies the function's counters to where they are read. Called about every ten milliseconds.
     fn publish(&mut self) {}

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use fabric_dataplane::function::WorkerId;
 use fabric_dataplane::time::Nanos;
-use fabric_dataplane::worker::{Backoff, Idle, Mailboxes, Patience, Rest, TICK, Worker};
+use fabric_dataplane::worker::{Backoff, Idle, Mailboxes, Patience, Rest, Worker};
 use fabric_dpdk::{Clock, Doorbell, Events, Mbuf, WorkerIo};
 use nix::sys::prctl;
 use node_part::watchdog::Heartbeat;
 
-/// Rounds between two checks of the stop flag.
+/// Maximum number of rounds between two checks of the stop flag. A worker also checks it after each sleep.
 const ROUNDS: u64 = 64;
 /// How late the kernel may wake a worker. Its default of 50 µs would be half of the longest sleep.
 const TIMER_SLACK_NS: u64 = 1_000;
@@ -146,8 +146,9 @@ pub(crate) fn run(
                         guests_notify = true;
                         continue;
                     }
-                    if is_tired && wake.mailboxes.falls_asleep(id) {
-                        let is_woken = events.wait(TICK);
+                    let sleeps = is_tired && wake.mailboxes.falls_asleep(id);
+                    if sleeps {
+                        let is_woken = events.wait(patience.sleep_timeout(now));
                         wake.mailboxes.wakes_up(id);
                         now = clock.now();
                         if is_woken {
@@ -157,6 +158,9 @@ pub(crate) fn run(
                     }
                     if std::mem::take(&mut guests_notify) {
                         worker.io().ask_guests_to_notify(false);
+                    }
+                    if sleeps {
+                        break;
                     }
                 }
                 Sleep::Timed(_) => match backoff.after(worked) {

@@ -50,7 +50,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let counts = self.state.tracking().cache.counts();
         // The XDP program has counted all gets of its sample, but no writes between them. Any other sample proves only one get, so the
         // rest of its weight counts when the key is seen again.
-        let is_proven = candidate.weight > 1 && !counts.is_written(candidate.hash);
+        let is_proven = candidate.is_kernel_sample() && !counts.is_written(candidate.hash);
         let unproven = if is_proven { 0 } else { weight - 1 };
         let misses = counts.add(candidate.hash, weight, context.now()) - unproven;
         if misses < cache.hot_threshold && !counts.is_cached(candidate.hash) {

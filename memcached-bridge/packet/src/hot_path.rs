@@ -59,6 +59,11 @@ enum Looked {
 }
 
 impl Candidate {
+    /// Whether the XDP program has handed over this get in place of several. No other get has a weight.
+    pub(super) fn is_kernel_sample(&self) -> bool {
+        self.weight > 1
+    }
+
     /// The get in `frame`, if it is one: the only datagram of its request, plain `get` or `gets` of one key.
     #[inline(always)]
     pub(super) fn read(slot: usize, frame: &[u8], udp: &Udp4) -> Option<Candidate> {
@@ -274,7 +279,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             self.counters.redirected += 1;
             self.servers.count_requests(server, self.worker.0, 1);
             misses.all |= 1 << index;
-            misses.sampled_by_kernel |= u64::from(candidate.weight > 1) << index;
+            misses.sampled_by_kernel |= u64::from(candidate.is_kernel_sample()) << index;
         }
         misses
     }
@@ -298,7 +303,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
         for index in set_bits(counted) {
             let candidate = &candidates[index];
-            let weight = if is_busy && candidate.weight == 1 { Sampler::WEIGHT } else { candidate.weight };
+            let is_own_sample = is_busy && !candidate.is_kernel_sample();
+            let weight = if is_own_sample { Sampler::WEIGHT } else { candidate.weight };
             self.note_request(candidate, weight, burst, context);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::TICK;
 use crate::time::Nanos;
 
 /// Empty rounds before a worker first lets go of its core: some ten microseconds of polling.
@@ -82,6 +83,10 @@ impl Backoff {
 const MOST_PATIENCE: Duration = Duration::from_micros(30);
 /// The shortest.
 const LEAST_PATIENCE: Duration = Duration::from_micros(4);
+/// Maximum time between two ticks of a worker that gets no packets.
+const IDLE_TICK: Duration = Duration::from_millis(10);
+/// A worker sleeps for this fraction of the time since its last packet. So a timer that this packet has set is late by no more.
+const SLEEP_DIVISOR: u32 = 4;
 
 /// Decides when a worker whose ports can wake it stops polling. Sans-io: the shell sleeps.
 ///
@@ -117,6 +122,11 @@ impl Patience {
         }
         (self.last_work, self.polls_since, self.has_slept) = (now, now, false);
         false
+    }
+
+    /// Returns how long the worker sleeps if no packet wakes it.
+    pub fn sleep_timeout(&self, now: Nanos) -> Duration {
+        (now.since(self.last_work) / SLEEP_DIVISOR).clamp(TICK, IDLE_TICK)
     }
 
     /// Polls for a while, although no work was found yet. For a worker that a packet has woken: the driver of a TAP shows the packet a
@@ -157,6 +167,16 @@ mod tests {
         patience.poll_on(slept);
         assert!(!patience.is_over(false, slept + MOST_PATIENCE));
         assert!(patience.is_over(false, slept + 2 * MOST_PATIENCE));
+    }
+
+    #[test]
+    fn ticks_become_rare_while_no_packet_comes() {
+        let at = |millis| Nanos(0) + Duration::from_millis(millis);
+        let mut patience = Patience::new(at(0));
+        let timeouts = [0, 4, 20, 40, 5000].map(|millis| patience.sleep_timeout(at(millis)).as_millis());
+        assert_eq!(timeouts, [1, 1, 5, 10, 10]);
+        patience.is_over(true, at(5000));
+        assert_eq!(patience.sleep_timeout(at(5001)), TICK);
     }
 
     #[test]

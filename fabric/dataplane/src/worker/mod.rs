@@ -34,7 +34,7 @@ pub use switch::MAX_EMITTED;
 
 use switch::Switch;
 
-/// How often functions are [ticked](NetworkFunction::tick).
+/// How often functions are [ticked](NetworkFunction::tick) while packets arrive.
 pub const TICK: Duration = Duration::from_millis(1);
 /// How often counters are published.
 pub const PUBLISH: Duration = Duration::from_millis(10);
