@@ -13,7 +13,7 @@ use node_budget::Budget;
 
 use crate::chunk::CHUNK_LEN;
 use crate::claim::{Assignment, Claim};
-use crate::read::{Frames, Intent};
+use crate::read::{Frames, Intent, Seek};
 use crate::span::{Location, Query};
 use crate::{Object, Stripe};
 
@@ -123,8 +123,19 @@ pub trait Origin: Send + Sync {
     }
     /// Encodes the address and the reader's credentials for the [`Tickets`] of another node.
     fn ticket(&self) -> Vec<u8>;
-    /// Opens a range of whole pages. Only an origin at a node is asked for one stripe.
-    fn open(self: Arc<Self>, range: Range<u64>, stripe: Option<Stripe>, budget: &Budget) -> Box<dyn Frames>;
+    /// Opens a range.
+    fn open(self: Arc<Self>, read: OriginRead, budget: &Budget) -> Box<dyn Frames>;
+}
+
+/// A request to an [`Origin`].
+#[derive(Clone, Debug)]
+pub struct OriginRead {
+    /// The wanted bytes, in whole pages.
+    pub range: Range<u64>,
+    /// The only stripe of them that is wanted. Only an origin at a node is asked for one.
+    pub stripe: Option<Stripe>,
+    /// Present if the client may want only the first bytes.
+    pub seek: Option<Seek>,
 }
 
 /// The location of an origin.

@@ -15,6 +15,7 @@
 //! | `transfer` | fills a range from runs |
 //! | `download` | the readers and transfers of one object wait here for each other |
 //! | `plan` | decides without I/O who waits for whom, how far a transfer reads ahead, and which bytes stay in memory |
+//! | `seek` | the sizes of a seek's frames and requests |
 //! | `objects`, `loads` | sparse objects in the store, and reads from its disk |
 //! | `pipeline` | makes a run of requests for single chunks |
 //! | [`wire`] | the messages of a run between nodes |
@@ -29,6 +30,7 @@ mod pipeline;
 mod plan;
 mod reader;
 mod run;
+mod seek;
 mod transfer;
 pub mod wire;
 
@@ -51,6 +53,7 @@ pub use pipeline::pipeline;
 pub use plan::{Intent, SEEK_BYTES, TRANSFER_BYTES, reserve_transfer};
 pub use reader::Reader;
 pub use run::{Body, ByteStream, Frame, Frames, Run, RunError};
+pub use seek::{FIRST_FRAME_LEN, Seek};
 
 /// The smallest page of a [`Framing`].
 pub const MIN_PAGE: u64 = 4 << 10;
@@ -102,6 +105,10 @@ pub trait Upstream: Send + Sync {
     fn slice_end(&self, position: u64) -> u64;
     /// Returns the bytes that this node writes to its disk.
     fn retention(&self) -> Retention;
+    /// Returns the sizes of the requests, once the origin has been asked for the frames of a seek.
+    fn seek(&self) -> Option<Seek> {
+        None
+    }
     /// Whether a transfer goes on to its end after its readers have left.
     fn outlives_readers(&self) -> bool {
         false

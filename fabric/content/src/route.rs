@@ -112,9 +112,14 @@ impl Routes {
         })
     }
 
+    /// Whether any other node is known.
+    pub fn has_peers(&self) -> bool {
+        self.fabric.peers.exist()
+    }
+
     /// Returns the route of an object. If it is a new one, it begins at the byte `position`. `None` if this node has no peers.
     pub fn open(self: &Arc<Self>, demand: Demand, position: u64) -> Option<Route> {
-        if !self.fabric.peers.exist() {
+        if !self.has_peers() {
             return None;
         }
         let key = demand.names.first()?.clone();

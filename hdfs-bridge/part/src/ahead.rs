@@ -20,7 +20,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::HdfsPart;
 use crate::blocks::Known;
 use crate::login::Credentials;
-use crate::reading::Reading;
 
 /// Blocks that are fetched ahead at a time. Others are not fetched ahead.
 const MAX_BLOCKS: usize = 16;
@@ -123,14 +122,15 @@ async fn fetch_ahead(part: &Arc<HdfsPart>, known: Known, reader: &Reader) -> Res
     let (Some(_room), Ok(running)) = (ahead.take_room(length), ahead.running.try_acquire()) else {
         return Ok(());
     };
-    let mut reading = Reading::on_behalf(part, known, reader, 0..length).await?;
+    let mut reading = part.open_on_behalf(known, reader, 0..length).await?;
     let (block, waiting) = (&reading.object().name.clone(), Arc::<Waiting>::default());
     // Other readers may have asked for it already.
     if ahead.waiting.get(block).is_some() {
         return Ok(());
     }
     ahead.waiting.insert(block.clone(), Arc::clone(&waiting));
-    while let Some(fetched) = reading.prefetch().await.inspect_err(|_| _ = ahead.waiting.remove(block))? {
+    while !reading.rest().is_empty() {
+        let fetched = reading.prefetch().await.inspect_err(|_| _ = ahead.waiting.remove(block))?;
         if fetched > 0 {
             ahead.fetched.fetch_add(fetched, Ordering::Relaxed);
             waiting.fetched.fetch_add(fetched, Ordering::Relaxed);

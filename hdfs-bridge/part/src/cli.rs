@@ -97,14 +97,12 @@ fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
     }
     let HdfsStatus { served_bytes, origin_bytes, peer_bytes, .. } = status;
     let traffic = Traffic { served_bytes, origin_bytes, peer_bytes, ..Traffic::default() };
-    let saved = traffic.spared_bytes();
-    let percent = saved * 100 / status.served_bytes.max(1);
     say(format_args!("cluster {}: {} connections", status.cluster, status.connections));
     say(format_args!("  read here        {:>12}", HumanBytes(status.served_bytes).to_string()));
     say(format_args!("  from DataNodes   {:>12}", HumanBytes(status.origin_bytes).to_string()));
     say(format_args!("  from other nodes {:>12}", HumanBytes(status.peer_bytes).to_string()));
     say(format_args!("  from the cache   {:>12}", HumanBytes(traffic.cache_bytes()).to_string()));
-    say(format_args!("  saved            {:>12}  {percent} %", HumanBytes(saved).to_string()));
+    say(format_args!("{}", balance(served_bytes, origin_bytes)));
     if status.ahead_bytes > 0 {
         let [fetched, used] =
             [status.ahead_bytes, status.ahead_used_bytes].map(|bytes| HumanBytes(bytes).to_string());
@@ -143,4 +141,31 @@ fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
         say(format_args!("  {:>12}  {}", HumanBytes(file.bytes).to_string(), file.path));
     }
     Ok(())
+}
+
+/// Returns the line that compares the bytes that clients read with those that DataNodes sent.
+fn balance(served_bytes: u64, origin_bytes: u64) -> String {
+    let difference = served_bytes.abs_diff(origin_bytes);
+    let size = HumanBytes(difference).to_string();
+    if origin_bytes > served_bytes {
+        return format!(
+            "  lost             {size:>12}  DataNodes sent that much more than clients have read"
+        );
+    }
+    let percent = u128::from(difference) * 100 / u128::from(served_bytes.max(1));
+    format!("  saved            {size:>12}  {percent} %")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loss_is_shown_as_a_loss() {
+        let words =
+            |served, fetched| balance(served, fetched).split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!(words(0, 0), "saved 0 B 0 %");
+        assert_eq!(words(4 << 20, 1 << 20), "saved 3.00 MiB 75 %");
+        assert!(words(4 << 20, 31 << 20).starts_with("lost 27.00 MiB "));
+    }
 }

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use fabric_content::chunk::Piece;
+use fabric_content::chunk::{CHUNK_LEN, Piece};
 use fabric_content::{Content, Object};
 use node_budget::limit;
 use quick_cache::sync::Cache;
@@ -54,13 +54,28 @@ impl Demand {
         true
     }
 
+    /// Counts a read that is fetched before the name of its block is known.
+    pub(crate) fn note_miss(&self, block: u64, range: Range<u64>) {
+        if range.end - range.start <= MAX_READ {
+            self.count_miss(block, range.start / CHUNK_LEN);
+        }
+    }
+
+    /// Counts a miss in a chunk, and returns the number of its misses.
+    fn count_miss(&self, block: u64, chunk: u64) -> u8 {
+        // Two reads at once may count as one. The chunk then comes a read later.
+        let misses = match self.0.get(&(block, chunk)) {
+            Some(State::Missed(misses)) => misses.saturating_add(1),
+            _ => 1,
+        };
+        self.0.insert((block, chunk), State::Missed(misses));
+        misses
+    }
+
     /// Counts a miss in a chunk. Returns whether the whole chunk is wanted now.
     fn add(&self, block: u64, piece: &Piece) -> bool {
         let state = |chunk| self.0.get(&(block, chunk));
-        // Two reads at once may count as one. The chunk then comes a read later.
-        let misses =
-            if let Some(State::Missed(misses)) = state(piece.chunk) { misses.saturating_add(1) } else { 1 };
-        self.0.insert((block, piece.chunk), State::Missed(misses));
+        let misses = self.count_miss(block, piece.chunk);
         // A reader that comes from a wanted chunk probably reads in order.
         let goes_on = piece.range.start == 0 && piece.chunk > 0 && state(piece.chunk - 1) == Some(State::Met);
         goes_on || misses >= MISSES

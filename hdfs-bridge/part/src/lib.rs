@@ -24,7 +24,9 @@
 //! | `web` | WebHDFS |
 //! | `demand` | when small reads are worth a whole chunk |
 //! | `reads` | serves blocks like a DataNode |
-//! | `reading` | loads a range of a block, chunk by chunk |
+//! | `departure` | notices that a client has left in the middle of a reply |
+//! | `reading` | loads a range of a block, frame by frame |
+//! | `early` | the first bytes of a block, while its digest is under way |
 //! | `origin` | reads blocks from the real DataNodes |
 //! | `login` | logins of clients, and at DataNodes |
 //! | `prefetch` | fetches whole files that nobody has read yet |
@@ -44,6 +46,8 @@ pub mod cli;
 pub mod config;
 mod damage;
 mod demand;
+mod departure;
+mod early;
 mod faults;
 mod footprint;
 pub mod kind;
@@ -94,6 +98,7 @@ use blocks::Blocks;
 use calls::Entry;
 use damage::Reports;
 use demand::Demand;
+use early::EarlyFrames;
 use faults::Faults;
 use origin::DataNodes;
 use status::Counts;
@@ -150,6 +155,7 @@ pub struct HdfsPart {
     faults: Faults,
     blocks: Blocks,
     versions: Versions,
+    early: EarlyFrames,
     data_nodes: Arc<DataNodes>,
     reports: Arc<Reports>,
     ahead: ReadAhead,
@@ -181,6 +187,7 @@ impl HdfsPart {
             interceptor,
             blocks: Blocks::default(),
             versions: Versions::default(),
+            early: EarlyFrames::default(),
             data_nodes: Arc::new(DataNodes::new(rack)),
             counts: Counts::default(),
             begins: Mutex::new(Some(listeners)),

@@ -14,9 +14,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use fabric_content::chunk::{CHUNK_LEN, MAX_APPENDIX};
+use fabric_content::chunk::{self, CHUNK_LEN, MAX_APPENDIX};
+use fabric_content::read::Fragment;
 use fabric_content::topology::closeness;
-use fabric_content::{Object, OriginError};
+use fabric_content::{FetchedFrom, OriginError};
+use fabric_store::Chunk;
 use hdfs_bridge::checksums::Format;
 use hdfs_bridge::locations::Replica;
 use hdfs_bridge::login::{ANY_PROTECTION, Protection, offered};
@@ -29,6 +31,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
+pub(crate) use run::BlockOrigin;
 use transfer::Transfer;
 
 use crate::blocks::Known;
@@ -71,12 +74,7 @@ pub(crate) struct DataNodes {
 }
 
 /// A block at its DataNodes. It is read with the token of one client.
-pub(crate) struct BlockOrigin {
-    pub(crate) object: Object,
-    /// Missing bytes are fetched in multiples of this.
-    pub(crate) page: u64,
-    /// Whether missing bytes come straight from a DataNode: the read is short, or peers may have other bytes under the object's name.
-    pub(crate) skips_peers: bool,
+pub(crate) struct RemoteBlock {
     pub(crate) data_nodes: Arc<DataNodes>,
     pub(crate) reports: Arc<Reports>,
     /// Whether the reader goes on at the DataNodes after an error, as a client of block transfers does.
@@ -88,25 +86,42 @@ pub(crate) struct BlockOrigin {
 }
 
 /// A range of a block that begins and ends where a checksum does.
-pub(crate) struct Checked {
+struct Checked {
     /// The place in the block.
-    pub(crate) range: Range<u64>,
+    range: Range<u64>,
     /// Data and checksums, in the form of a chunk.
-    pub(crate) chunk: Bytes,
+    chunk: Bytes,
 }
 
-impl BlockOrigin {
+impl RemoteBlock {
     /// Returns the length of the block.
     pub(crate) fn length(&self) -> u64 {
         self.known.served().block.length()
+    }
+
+    /// Returns the rack of the replica that is read first, if the cluster has a topology.
+    fn nearest_rack(&self) -> Option<Rack> {
+        self.replicas(None).first().and_then(|replica| rack_of(replica))
+    }
+
+    /// Whether a replica is in this node's rack. No peer is nearer then.
+    pub(crate) fn is_near(&self) -> bool {
+        self.nearest_rack().as_ref() == Some(&self.data_nodes.rack)
+    }
+
+    /// Fetches a range inside one chunk with a request of its own.
+    pub(crate) async fn fetch(&self, range: Range<u64>) -> Result<Fragment, OriginError> {
+        let Checked { range, chunk } = self.read(&range, range.end, &mut None).await?;
+        let data = chunk::data(&chunk).ok_or(OriginError::Gone)?;
+        Ok(Fragment { from: FetchedFrom::Origin, start: range.start, data, entry: Some(Chunk::of(chunk)) })
     }
 
     fn replicas(&self, sender: Option<SocketAddr>) -> Vec<&Replica> {
         self.data_nodes.in_order(&self.known.served().replicas, sender)
     }
 
-    /// Reads a range from the `open` transfer, or else from the first replica that gives it. A new transfer goes up to the offset
-    /// `end`, and stays in `open` for the next range.
+    /// Reads a range inside one chunk from the `open` transfer, or else from the first replica that gives it. A new transfer goes up to
+    /// the offset `end`, and stays in `open` for the next range.
     async fn read(
         &self,
         range: &Range<u64>,
@@ -138,7 +153,12 @@ impl BlockOrigin {
                 "a replica is corrupt, and the node cannot report it".to_owned(),
             ));
         }
-        result
+        let checked = result?;
+        if checked.range.start / CHUNK_LEN != (checked.range.end - 1) / CHUNK_LEN {
+            let text = "checksums that are not aligned with chunks cannot be cached";
+            return Err(OriginError::Unavailable(text.to_owned()));
+        }
+        Ok(checked)
     }
 
     /// Reports damaged replicas. Returns false if the NameNode does not learn of one.

@@ -20,7 +20,6 @@ use crate::HdfsPart;
 use crate::ahead::Reader;
 use crate::blocks::{Known, Located};
 use crate::namenode::NameNodeClient;
-use crate::reading::Reading;
 use crate::walk::Walk;
 use crate::wire::invalid;
 
@@ -152,10 +151,10 @@ impl Prefetch {
 
     async fn fetch(&mut self, block: Known) -> Result<(), OriginError> {
         let length = block.served().block.length();
-        let mut reading = Reading::on_behalf(&self.part, block, &self.reader, 0..length).await?;
+        let mut reading = self.part.open_on_behalf(block, &self.reader, 0..length).await?;
         let _prefetching = self.part.store.prefetching();
-        while let Some(fetched) = reading.prefetch().await? {
-            self.progress.fetched += fetched;
+        while !reading.rest().is_empty() {
+            self.progress.fetched += reading.prefetch().await?;
             self.part.store.caught_up().await;
         }
         self.progress.bytes += length;

@@ -20,12 +20,13 @@ use node_part::Draining;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::HdfsPart;
 use crate::admission::STALL;
 use crate::ahead::{self, Reader};
 use crate::blocks::Known;
+use crate::departure;
 use crate::login::{self, Credentials};
 use crate::reading::{Loaded, Reading};
 use crate::wire::{Stream, decode, invalid, read_encoded, read_message, stream};
@@ -35,6 +36,8 @@ const IDLE: Duration = Duration::from_secs(10);
 /// How long a client may take for a chunk before the chunk leaves its memory. A job may compute for minutes between two reads, and
 /// there may be a thousand of them.
 const HOLD: Duration = Duration::from_secs(2);
+/// How long a client that has got only cached bytes after a seek may take to leave, before the node fetches the next ones.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(5);
 /// The longest message after a read.
 const MAX_STATUS: usize = 64;
 /// Stands in place of the version if the client logs in first.
@@ -155,13 +158,11 @@ async fn read(
     };
     let with_checksums = request.send_checksums();
     let reader = Reader { name: request.header.client.clone(), credentials: credentials.clone() };
-    let opened = async {
-        let mut reading =
-            Reading::new(part, known.clone(), request.header, credentials, true, range.clone()).await?;
-        reading.load(range.start).await.map(|first| (reading, first))
-    };
-    let (mut reading, mut loaded) = match opened.await {
-        Ok(opened) => opened,
+    let block = part.remote_block(known.clone(), request.header, credentials, true);
+    let length = block.length();
+    let mut reading = Reading::new(part, block, range.clone());
+    let mut loaded = match reading.load(range.start).await {
+        Ok(loaded) => loaded,
         Err(error) => {
             let status = match error {
                 OriginError::Refused(_) => Status::ErrorAccessToken,
@@ -172,7 +173,7 @@ async fn read(
     };
     let format = loaded.checksums.format;
     let format = if with_checksums { format } else { format.without_checksums() };
-    let (start, end) = format.align(range.start, range.end - range.start, reading.object().length);
+    let (start, end) = format.align(range.start, range.end - range.start, length);
     let checksums = ReadChecksums { format: format.to_proto(), offset: start };
     let reply = TransferReply {
         status: Status::Success.into(),
@@ -182,10 +183,11 @@ async fn read(
     let head = reply.encode_length_delimited_to_vec().into();
 
     part.counts.reads.fetch_add(1, Ordering::Relaxed);
-    part.ahead.count_use(reading.object());
     let mut reply = Reply { client, head, format, at: start, end, packets: Packets::new(start) };
+    let mut has_fetched = false;
     loop {
         let before = reply.at;
+        has_fetched |= !loaded.is_hit;
         reply.send(&mut reading, loaded).await?;
         part.counts.served(reply.at - before, known.file());
         ahead::follow(part, &known, &reader, before..reply.at);
@@ -193,14 +195,18 @@ async fn read(
             break;
         }
         // If this fails, the client sees the connection end, and goes on at another replica.
-        loaded = reading.load(reply.at).await.map_err(io::Error::other)?;
+        let Some(next) = reply.load_next(&mut reading, has_fetched).await? else {
+            reading.leave().await;
+            return Ok(());
+        };
+        loaded = next;
         if with_checksums && loaded.checksums.format != format {
             return Err(io::Error::other("the chunks of a block have different checksums"));
         }
     }
     let status: ReadStatus = timeout(STALL, read_message(client, MAX_STATUS)).await??;
     if status.status() == Status::ErrorChecksum {
-        tracing::warn!(block = %reading.object().name, "a client found wrong checksums in a block");
+        tracing::warn!(block = known.served().block.id, "a client found wrong checksums in a block");
     }
     Ok(())
 }
@@ -219,6 +225,27 @@ struct Reply<'c> {
 }
 
 impl Reply<'_> {
+    /// Loads the next data. Returns `None` if the client leaves first.
+    async fn load_next(&mut self, reading: &mut Reading, has_fetched: bool) -> io::Result<Option<Loaded>> {
+        let mut pause = None;
+        if reading.is_seek() && !reading.is_cached(self.at).await {
+            departure::sent(self.client).await?;
+            // The client has probably read the same bytes before, and then needs no more now.
+            pause = (!has_fetched).then(|| sleep(LEAVE_TIMEOUT));
+        }
+        let load = async {
+            if let Some(pause) = pause {
+                pause.await;
+            }
+            reading.load(self.at).await
+        };
+        tokio::select! {
+            biased;
+            () = departure::closed(self.client) => Ok(None),
+            loaded = load => loaded.map(Some).map_err(io::Error::other),
+        }
+    }
+
     /// Sends what the reply needs of a chunk.
     async fn send(&mut self, reading: &mut Reading, loaded: Loaded) -> io::Result<()> {
         let until = self.end.min(loaded.range().end);

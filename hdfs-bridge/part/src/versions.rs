@@ -9,8 +9,8 @@ use fabric_content::{Object, OriginError};
 use hdfs_bridge::locations::Served;
 use hdfs_bridge::proto::Block;
 use md5::{Digest as _, Md5};
-use naming::Digest;
 use naming::space::{Version, hdfs_chunk};
+use naming::{Digest, Name};
 use node_budget::limit;
 use quick_cache::sync::Cache;
 
@@ -40,6 +40,17 @@ impl Versions {
         self.epoch.load(Ordering::Relaxed)
     }
 
+    /// Returns the key of a block in the current epoch.
+    pub(crate) fn key(&self, block: &Block) -> Digest {
+        let numbers = [self.epoch(), block.id, block.generation, block.length()].map(u64::to_be_bytes);
+        Digest::of(&[numbers.as_flattened(), block.pool.as_bytes()].concat())
+    }
+
+    /// Whether the version of the block with this key is known without a request.
+    pub(crate) fn knows(&self, key: &Digest) -> bool {
+        self.known.contains_key(key)
+    }
+
     /// Forgets all versions, because a NameNode may have restarted.
     pub(crate) fn forget(&self) {
         self.epoch.fetch_add(1, Ordering::Relaxed);
@@ -59,9 +70,7 @@ impl HdfsPart {
         credentials: Option<&Credentials>,
     ) -> Result<Version, OriginError> {
         let block = &served.block;
-        let numbers =
-            [self.versions.epoch(), block.id, block.generation, block.length()].map(u64::to_be_bytes);
-        let key = Digest::of(&[numbers.as_flattened(), block.pool.as_bytes()].concat());
+        let key = self.versions.key(block);
         let find = async {
             let digest = self.data_nodes.digest(served, credentials).await?;
             if self.legacy_digest(block).await.is_some_and(|cached| cached[..] == digest) {
@@ -80,11 +89,16 @@ impl HdfsPart {
         let mut position = 0;
         while position < object.length {
             let fragment = self.content.objects().find(&object, position).await?;
-            let loaded = Loaded::of(fragment, &object).filter(|loaded| loaded.start == position)?;
+            let loaded = Loaded::of(fragment, object.length).filter(|loaded| loaded.start == position)?;
             digest.update(&loaded.checksums.values);
             position = loaded.range().end;
         }
         Some(digest.finalize().into())
+    }
+
+    /// Returns the name that all versions of a block begin with. `None` if it is too long for the fabric.
+    pub(crate) fn unversioned_name(&self, block: &Block) -> Option<Name> {
+        Some(self.object(block, legacy(block))?.name.as_name().parent()?.to_name())
     }
 
     /// Returns `None` if the block's name is too long for the fabric.

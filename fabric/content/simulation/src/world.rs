@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::outside::OriginRead;
 use fabric_content::read::{Fragment, Frame, Frames, Intent};
-use fabric_content::{Content, Fabric, Object, Origin, OriginAt, OriginError, Stripe};
+use fabric_content::{Content, Fabric, Object, Origin, OriginAt, OriginError};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NodeId, Rack};
 use node_budget::Budget;
@@ -338,7 +339,7 @@ impl Origin for Server {
         self.world.0.folder.get().map_or(OriginAt::Outside(None), |node| OriginAt::Node(id(*node)))
     }
 
-    fn open(self: Arc<Self>, range: Range<u64>, stripe: Option<Stripe>, _: &Budget) -> Box<dyn Frames> {
+    fn open(self: Arc<Self>, OriginRead { range, stripe, .. }: OriginRead, _: &Budget) -> Box<dyn Frames> {
         connection(move |frames| async move {
             let (world, Some(number)) = (&self.world, self.number) else {
                 return std::future::pending().await;

@@ -7,11 +7,14 @@ use fabric_chunk::{Chunk, Keep};
 use futures_util::future::BoxFuture;
 use naming::NodeId;
 
-use super::{Body, Frames, Framing, Intent, MIN_PAGE, ReadError, Reader, Resolved, Retention, Run, Upstream};
+use super::{
+    Body, Fragment, Frames, Framing, Intent, MIN_PAGE, ReadError, Reader, Resolved, Retention, Run, Seek,
+    Upstream,
+};
 use crate::chunk::CHUNK_LEN;
 use crate::claim::Demand;
 use crate::extents::chunk_around;
-use crate::outside::PeerRead;
+use crate::outside::{OriginRead, PeerRead};
 use crate::pool::Placement;
 use crate::sources::{Attempt, AttemptError, PeerRole, Requester, Sources};
 use crate::{Content, FetchedFrom, Object, Origin, OriginAt, OriginError, Route};
@@ -28,6 +31,8 @@ struct NamedUpstream {
     /// Present if the bytes come from the owners of pooled disks.
     placement: Option<Placement>,
     sources: OnceLock<Sources>,
+    /// Set by the first run of a seek at the origin. Later runs go on growing from there.
+    seek: OnceLock<Seek>,
 }
 
 impl NamedUpstream {
@@ -44,7 +49,15 @@ impl NamedUpstream {
             Some(_) if is_near && owner.is_none() => (Retention::Nothing, None),
             Some(placement) => (Retention::Owned, Some(placement)),
         };
-        Self { content: content.clone(), origin, intent, retention, placement, sources: OnceLock::new() }
+        Self {
+            content: content.clone(),
+            origin,
+            intent,
+            retention,
+            placement,
+            sources: OnceLock::new(),
+            seek: OnceLock::new(),
+        }
     }
 
     /// Returns `None` if no peer can do better than the origin.
@@ -103,8 +116,10 @@ impl Upstream for NamedUpstream {
         let (from, frames) = match self.open_at_peer(&range, &attempt) {
             Some((node, frames)) => (FetchedFrom::Node(node), frames),
             None => {
-                let frames = Arc::clone(&self.origin).open(range.clone(), stripe, self.content.budget());
-                (FetchedFrom::Origin, frames)
+                let is_seek = self.intent == Intent::Seek;
+                let seek = is_seek.then(|| *self.seek.get_or_init(|| Seek::at(range.start)));
+                let read = OriginRead { range: range.clone(), stripe, seek };
+                (FetchedFrom::Origin, Arc::clone(&self.origin).open(read, self.content.budget()))
             }
         };
         let run =
@@ -118,6 +133,10 @@ impl Upstream for NamedUpstream {
 
     fn retention(&self) -> Retention {
         self.retention
+    }
+
+    fn seek(&self) -> Option<Seek> {
+        self.seek.get().copied()
     }
 }
 
@@ -151,6 +170,22 @@ impl Content {
             reader.consume(fragment.range().end);
         }
         Err(OriginError::Gone)
+    }
+
+    /// Stores whole pages of one chunk, which a client has got from the origin without a [`Reader`].
+    pub async fn store_fetched(&self, object: &Object, fragment: Fragment) {
+        let range = fragment.range();
+        let len = fragment.entry.as_ref().map_or(0, |entry| entry.bytes.len());
+        self.counts().framed(object, &fragment, len);
+        let objects = self.objects();
+        let ends_with_page = range.end == object.length || range.end.is_multiple_of(MIN_PAGE);
+        if !ends_with_page || objects.cached_until(object, range.clone()).await == range.end {
+            return;
+        }
+        if let Some(stored) = objects.insert(object, fragment, Keep::Disk).await {
+            // The lookup tells the store that the bytes have had their first reader.
+            objects.in_memory(object, &stored.range());
+        }
     }
 
     /// Reads a range for a peer. Missing bytes are fetched with its ticket, or else with the credentials of this node's own reader.

@@ -13,8 +13,9 @@ use tokio::time::{Instant, timeout};
 
 use super::download::Position;
 use super::plan::{Arrival, reserve_transfer};
+use super::seek::MAX_FINISHED_LEN;
 use super::transfer::{self, Failure, Gaps};
-use super::{FRAME_TIMEOUT, Fragment, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, late};
+use super::{FRAME_TIMEOUT, Fragment, MIN_PAGE, Read, ReadError, Resolved, Run, STALL, Upstream, late};
 use crate::chunk::CHUNK_LEN;
 use crate::counters::add;
 use crate::extents::chunk_around;
@@ -165,6 +166,21 @@ impl Reader {
         };
         self.consume(end);
         Ok(if is_new { end - start } else { 0 })
+    }
+
+    /// Whether this node has the byte at `position`.
+    pub async fn is_cached(&mut self, position: u64) -> bool {
+        self.read.cached_until(position..position + 1).await > position
+    }
+
+    /// Ends the read of a client that has left. A short request of its seek is still received, so that the origin's connection serves
+    /// the next one. Dropping the reader would close that connection.
+    pub async fn leave(mut self) {
+        let Some(seek) = self.read.upstream().ok().and_then(Upstream::seek) else { return };
+        let end = seek.request_end(self.rest.start).min(self.rest.end);
+        if end.saturating_sub(self.rest.start) <= MAX_FINISHED_LEN {
+            while self.rest.start < end && self.prefetch().await.is_ok() {}
+        }
     }
 
     async fn fragment(&mut self, position: u64) -> Result<Fragment, ReadError> {

@@ -9,6 +9,7 @@ use axum::http::header;
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::OriginError;
+use fabric_content::read::Reader;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use hdfs_bridge::locations::Served;
 use hdfs_bridge::web::{Open, pieces};
@@ -18,7 +19,6 @@ use node_part::BoxError;
 use crate::HdfsPart;
 use crate::blocks::Located;
 use crate::namenode::{NameNodeClient, Reply};
-use crate::reading::Reading;
 
 /// A read whose blocks the node can serve.
 pub(super) struct Cacheable {
@@ -56,7 +56,7 @@ pub(super) async fn read(part: &Arc<HdfsPart>, open: &Open, blocks: Cacheable) -
         // The locations stay in memory until the client has the last block.
         let _held = &room;
         let (part, reader) = (Arc::clone(&part), reader.clone());
-        async move { Reading::on_behalf(&part, known, &reader, range).await.map(data) }
+        async move { part.open_on_behalf(known, &reader, range).await.map(data) }
     });
     counted.counts.reads.fetch_add(1, Ordering::Relaxed);
     let count = move |data: &Bytes| counted.counts.served(data.len() as u64, file.as_ref());
@@ -70,8 +70,8 @@ pub(super) async fn read(part: &Arc<HdfsPart>, open: &Open, blocks: Cacheable) -
 }
 
 /// Yields exactly the bytes of a range of a block.
-fn data(reading: Reading) -> impl Stream<Item = Result<Bytes, OriginError>> {
-    stream::try_unfold(reading.reader, |mut reader| async move {
+fn data(reader: Reader) -> impl Stream<Item = Result<Bytes, OriginError>> {
+    stream::try_unfold(reader, |mut reader| async move {
         if reader.rest().is_empty() {
             return Ok(None);
         }

@@ -120,7 +120,7 @@ impl Reads {
         let format = Format::new(checksums.format).unwrap();
         let skipped = range.start - checksums.offset as usize;
         assert!(skipped < format.unit());
-        let mut data = self.packets(format, checksums.offset).await.split_off(skipped);
+        let mut data = self.packets(format, checksums.offset, usize::MAX).await.split_off(skipped);
         assert!(data.len() - range.len() < format.unit());
         data.truncate(range.len());
         let status = ReadStatus { status: Status::ChecksumOk.into() };
@@ -128,7 +128,18 @@ impl Reads {
         Ok(data)
     }
 
-    async fn packets(&mut self, format: Format, start: u64) -> Vec<u8> {
+    /// Takes `len` bytes of the reply to a request from `start` on, and leaves, as Hadoop's client does after a seek.
+    pub(crate) async fn take_and_leave(mut self, start: usize, len: usize) -> Vec<u8> {
+        let reply = TransferReply::decode(&delimited(&mut self.0).await.unwrap()[..]).unwrap();
+        let checksums = reply.checksums.unwrap();
+        let skipped = start - checksums.offset as usize;
+        let data =
+            self.packets(Format::new(checksums.format).unwrap(), checksums.offset, skipped + len).await;
+        data[skipped..][..len].to_vec()
+    }
+
+    /// Reads packets up to the last one, or until they have `enough` bytes.
+    async fn packets(&mut self, format: Format, start: u64, enough: usize) -> Vec<u8> {
         let mut all = Vec::new();
         loop {
             let mut prefix = [0; PACKET_PREFIX];
@@ -143,7 +154,7 @@ impl Reads {
             assert!(format.matches(&data, &body));
             assert_eq!(header.offset as u64, start + all.len() as u64);
             all.extend(data);
-            if header.is_last {
+            if header.is_last || all.len() >= enough {
                 return all;
             }
         }

@@ -1,6 +1,7 @@
 //! A small HDFS cluster in this process: a NameNode that knows one file, and two DataNodes with its block.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -17,7 +18,7 @@ use md5::{Digest as _, Md5};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::client::delimited;
 
@@ -45,6 +46,14 @@ pub(crate) struct Cluster {
     modes: Mutex<[Mode; 2]>,
     /// Reads that the DataNodes answered.
     pub(crate) reads: AtomicU64,
+    /// The ranges of these reads.
+    pub(crate) requested: Mutex<Vec<Range<u64>>>,
+    /// Connections that have carried a read.
+    pub(crate) read_connections: AtomicU64,
+    /// Each read waits for a permit.
+    pub(crate) read_gate: Gate,
+    /// Each request for the digest waits for a permit.
+    pub(crate) digest_gate: Gate,
     /// The length of the block that the NameNode names. It is shorter in a snapshot.
     pub(crate) length: AtomicU64,
     /// Calls of `reportBadBlocks`.
@@ -53,6 +62,31 @@ pub(crate) struct Cluster {
     pub(crate) digests: AtomicU64,
     /// The bytes of the replicas. A change restarts the NameNode, and each of its connections has a receiver.
     pub(crate) stored: watch::Sender<Bytes>,
+}
+
+/// Holds requests back. It begins open.
+pub(crate) struct Gate(Semaphore);
+
+impl Gate {
+    const OPEN: usize = 1 << 30;
+
+    fn new() -> Self {
+        Self(Semaphore::new(Self::OPEN))
+    }
+
+    /// Lets so many further requests pass, and holds back the others.
+    pub(crate) fn close_after(&self, count: usize) {
+        self.0.forget_permits(usize::MAX);
+        self.0.add_permits(count);
+    }
+
+    pub(crate) fn open(&self) {
+        self.0.add_permits(Self::OPEN);
+    }
+
+    async fn pass(&self) {
+        self.0.acquire().await.unwrap().forget();
+    }
 }
 
 pub(crate) fn token(password: &'static [u8]) -> Token {
@@ -87,6 +121,10 @@ impl Cluster {
             is_standby: AtomicU8::new(0),
             modes,
             reads,
+            requested: Mutex::default(),
+            read_connections: AtomicU64::new(0),
+            read_gate: Gate::new(),
+            digest_gate: Gate::new(),
             length: AtomicU64::new(len as u64),
             reports: AtomicU64::new(0),
         });
@@ -170,6 +208,7 @@ impl Cluster {
     }
 
     async fn answer_reads(self: Arc<Self>, mut stream: TcpStream, index: usize) -> Option<()> {
+        let mut is_new = true;
         loop {
             let mut head = [0; 3];
             stream.read_exact(&mut head).await.ok()?;
@@ -179,6 +218,7 @@ impl Cluster {
                 return None;
             }
             if head == [0, 28, 85] {
+                self.digest_gate.pass().await;
                 return stream.write_all(&self.digest_reply()).await.ok();
             }
             assert_eq!(head, [0, 28, 81]);
@@ -187,7 +227,10 @@ impl Cluster {
                 stream.write_all(&refusal(Status::ErrorAccessToken, "wrong token")).await.ok()?;
                 continue;
             }
+            self.read_gate.pass().await;
             self.reads.fetch_add(1, Ordering::Relaxed);
+            self.requested.lock().unwrap().push(request.offset..request.offset + request.length);
+            self.read_connections.fetch_add(std::mem::take(&mut is_new).into(), Ordering::Relaxed);
             let mut out = self.reply(&request, mode);
             stream.write_all_buf(&mut out).await.ok()?;
             let status = ReadStatus::decode(&delimited(&mut stream).await.ok()?[..]).unwrap();

@@ -3,6 +3,8 @@
 
 mod client;
 mod cluster;
+mod early;
+mod seeks;
 mod versions;
 mod web;
 
@@ -97,6 +99,21 @@ impl Bridge {
     async fn read(&self, range: std::ops::Range<usize>) -> Result<Vec<u8>, Status> {
         let mut reads = Reads::connect(self.data).await;
         reads.read(&self.cluster.block, token(b"right"), range, true).await
+    }
+
+    /// Waits until the bridge is done with all its clients.
+    async fn idle(&self) {
+        let has_no_client = async {
+            while status(&self.part)["connections"] != 0 {
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(Duration::from_secs(30), has_no_client).await.unwrap();
+    }
+
+    /// Returns the lengths of the reads that the DataNodes have answered, in KiB.
+    fn requested_kib(&self) -> Vec<u64> {
+        self.cluster.requested.lock().unwrap().iter().map(|range| (range.end - range.start) >> 10).collect()
     }
 }
 
@@ -288,11 +305,15 @@ async fn a_block_is_read_with_its_lengths_in_snapshots_in_any_order() {
         *bridge.cluster.token.lock().unwrap() = token.clone();
         bridge.cluster.length.store(length as u64, Ordering::Relaxed);
         Calls::connect(bridge.calls).await.locate().await;
-        let before = status(&bridge.part)["origin_bytes"].clone();
         let mut reads = Reads::connect(bridge.data).await;
-        let read = reads.read(&bridge.cluster.block, token, 0..length, true).await;
-        assert!(read.unwrap() == bridge.cluster.data[..length], "{length}");
-        assert_eq!(status(&bridge.part)["origin_bytes"] == before, reader > 3, "{length}");
+        // A small block of a new length does not wait for its digest, so its first read is no hit.
+        let is_first_a_hit = reader > 3 && length != 700;
+        for is_hit in [is_first_a_hit, true] {
+            let before = status(&bridge.part)["origin_bytes"].clone();
+            let read = reads.read(&bridge.cluster.block, token.clone(), 0..length, true).await;
+            assert!(read.unwrap() == bridge.cluster.data[..length], "{length}");
+            assert_eq!(status(&bridge.part)["origin_bytes"] == before, is_hit, "{length}");
+        }
     }
     assert_eq!(status(&bridge.part)["failed_reads"], 0);
 }

@@ -16,7 +16,7 @@ use crate::cluster::token;
 use crate::{Bridge, LEN, status};
 
 /// Restarts the NameNode with these bytes in the block. Returns when the bridge has reconnected, and a client has opened the file.
-async fn restart_with(bridge: &Bridge, bytes: &[u8]) {
+pub(crate) async fn restart_with(bridge: &Bridge, bytes: &[u8]) {
     let cluster = &bridge.cluster;
     cluster.length.store(bytes.len() as u64, Ordering::Relaxed);
     cluster.stored.send_replace(bytes.to_vec().into());
@@ -30,7 +30,7 @@ async fn restart_with(bridge: &Bridge, bytes: &[u8]) {
     Calls::connect(bridge.calls).await.locate().await;
 }
 
-fn with_one_other_byte(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn with_one_other_byte(bytes: &[u8]) -> Vec<u8> {
     let mut other = bytes.to_vec();
     other[bytes.len() / 2] ^= 1;
     other

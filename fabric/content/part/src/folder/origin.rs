@@ -1,14 +1,14 @@
 //! Origins: where files really are.
 
 use std::borrow::Cow;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::outside::OriginRead;
 use fabric_content::read::{Frame, Frames, pipeline};
-use fabric_content::{Object, OriginAt, OriginError, Stripe};
+use fabric_content::{Object, OriginAt, OriginError};
 use futures_util::future::BoxFuture;
 use naming::component::ComponentType;
 use naming::{Component, Name, NameError, NameRef};
@@ -59,8 +59,8 @@ impl fabric_content::Origin for OriginFile {
         self.file.encode_to_vec()
     }
 
-    fn open(self: Arc<Self>, range: Range<u64>, stripe: Option<Stripe>, budget: &Budget) -> Box<dyn Frames> {
-        pipeline(budget, range, stripe, self.origin.round_trip(), move |index| {
+    fn open(self: Arc<Self>, read: OriginRead, budget: &Budget) -> Box<dyn Frames> {
+        pipeline(budget, read.range, read.stripe, self.origin.round_trip(), move |index| {
             let this = Arc::clone(&self);
             async move {
                 let bytes = this.origin.read(this.path.as_name(), this.file, index).await?;

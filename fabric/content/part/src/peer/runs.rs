@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use fabric_content::Content;
-use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::chunk::{self, CHUNK_LEN};
 use fabric_content::outside::PeerRead;
-use fabric_content::read::Reader;
 use fabric_content::read::wire::{FrameHeader, decode_read};
+use fabric_content::read::{Intent, Reader, Seek};
 use fabric_quic::{ChunkSender, IncomingStream};
 use fabric_store::Chunk;
 use opentelemetry::trace::FutureExt as _;
@@ -23,8 +23,9 @@ pub(crate) async fn serve(
     while let Some(IncomingStream { opening, sender, .. }) = streams.recv().await {
         let Some((read, place)) = allowed(&opening).filter(|_| sender.is_tcp()) else { continue };
         let context = trace::answer(read.object.name.as_name(), &place);
-        let (reader, content) = (content.read_for_peer(read), content.clone());
-        tokio::spawn(Sending { content, reader, sender }.run(Arc::clone(&limiter)).with_context(context));
+        let seek = (read.intent == Intent::Seek && read.stripe.is_none()).then(|| Seek::at(read.range.start));
+        let sending = Sending { content: content.clone(), reader: content.read_for_peer(read), seek, sender };
+        tokio::spawn(sending.run(Arc::clone(&limiter)).with_context(context));
     }
 }
 
@@ -36,6 +37,8 @@ fn allowed(request: &[u8]) -> Option<(PeerRead, Vec<u8>)> {
 struct Sending {
     content: Content,
     reader: Reader,
+    /// Present if the peer's client may want only the first bytes. It gets them before a whole chunk has crossed the link.
+    seek: Option<Seek>,
     sender: ChunkSender,
 }
 
@@ -62,8 +65,13 @@ impl Sending {
             self.content.note_missing(self.reader.object().chunk(self.reader.rest().start / CHUNK_LEN).ok()?);
             return None;
         };
-        let end = fragment.range().end;
-        let (start, entry) = fragment.into_entry(self.reader.rest())?;
+        let mut wanted = self.reader.rest().clone();
+        if let Some(seek) = self.seek {
+            wanted.end = wanted.end.min(seek.frame_end(wanted.start));
+        }
+        let fragment_end = fragment.range().end;
+        let (start, entry) = fragment.into_entry(&wanted)?;
+        let end = fragment_end.min(start + chunk::data(&entry.bytes)?.len() as u64);
         Some((FrameHeader { start, len: entry.bytes.len(), digest: entry.digest() }, entry, end))
     }
 
