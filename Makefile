@@ -197,9 +197,9 @@ bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	python3 -B -m cluster-tests.jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
 
-bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, and jobs in three racks. ONLY_JOB=1 for the job alone, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, jobs in three racks, and Parquet queries. ONLY_JOB=1 or ONLY_TABLES=1 for a part, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
 	$(BUILD_BENCH)
-	$(BENCH) $(if $(ONLY_JOB),--only-job)
+	$(BENCH) $(if $(ONLY_JOB),--only-job) $(if $(ONLY_TABLES),--only-tables)
 
 bench-racks: setup-racks ## The latency of memcached in the racks of `lab`, with and without a Hadoop job, beside a Linux bridge. ARGS=--save; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))

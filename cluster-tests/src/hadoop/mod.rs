@@ -223,7 +223,19 @@ impl Hadoop {
         namespace: Option<&str>,
         at: SocketAddr,
     ) -> Shell {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/hadoop/Shell.java");
+        self.client("clients/hadoop/Shell.java", name, configuration, namespace, at)
+    }
+
+    /// Like [`Self::shell`], with another program of `cluster-tests` that takes commands in the same way.
+    pub fn client(
+        &mut self,
+        source: &str,
+        name: &str,
+        configuration: &str,
+        namespace: Option<&str>,
+        at: SocketAddr,
+    ) -> Shell {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(source);
         let (address, port) = (at.ip().to_string(), at.port().to_string());
         self.start(name, configuration, namespace, &[source.to_str().unwrap(), &address, &port]);
         let stream = wait::until("the shell", PATIENCE, || TcpStream::connect(at).ok()).unwrap();

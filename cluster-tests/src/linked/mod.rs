@@ -1,6 +1,7 @@
 //! A host for nodes and a host for their clients, with one link between them. The kernel answers hot keys over TCP only on such a link.
 
 mod cable;
+mod delay;
 
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
 use std::path::PathBuf;
@@ -10,6 +11,7 @@ use crate::RackError;
 use crate::admin::AdminClient;
 use crate::rack::{Ground, Host, LINK, Process, ip_batch, smartswitch_binary};
 use cable::Cable;
+pub use delay::DelayedCable;
 
 /// The network of both hosts.
 pub const NETWORK: &str = "10.78.0.0/24";
@@ -44,17 +46,39 @@ impl Linked {
         (0..count).map(|number| Self::on(Ground::named(number == 0, &format!("{number}-"))?, None)).collect()
     }
 
+    /// Builds the hosts with a link of 1 Gbit/s and this round-trip time. Both use CUBIC, the usual default of Linux.
+    ///
+    /// # Errors
+    /// As [`build`](Self::build).
+    pub fn with_delay(round_trip: Duration) -> Result<(Self, DelayedCable), RackError> {
+        let mut ground = Ground::new(true)?;
+        let clients = host(&mut ground, "clients", 1)?;
+        let nodes = host(&mut ground, "nodes", 2)?;
+        let middle = host(&mut ground, "cable", 0)?;
+        let mtu = delay::MTU;
+        for (end, host) in [("end0", &clients), ("end1", &nodes)] {
+            wire(&middle, end, host)?;
+            ip_batch(&middle.namespace, &[format!("link set {end} mtu {mtu}")])?;
+            let commands = [
+                format!("link set {LINK} mtu {mtu} up"),
+                format!("addr add {}/24 dev {LINK}", host.address),
+                format!("route replace {NETWORK} dev {LINK} congctl cubic"),
+            ];
+            ip_batch(&host.namespace, &commands)?;
+            // The cable takes no merged frames, and finishes no checksums.
+            host.exec("ethtool", &["-K", LINK, "tso", "off", "tx", "off"])?;
+        }
+        let cable = middle.run(|| DelayedCable::between(["end0", "end1"], round_trip));
+        let cable = cable.map_err(RackError::io("open the cable"))?;
+        ground.is_built = true;
+        Ok((Self { clients, nodes, _cable: None, ground }, cable))
+    }
+
     fn on(mut ground: Ground, faults: Option<u64>) -> Result<Self, RackError> {
-        let mut host = |name, last| {
-            ground.namespace(name).map(|host| Host { address: Ipv4Addr::new(10, 78, 0, last), ..host })
-        };
-        let (clients, nodes) = (host("clients", 1)?, host("nodes", 2)?);
-        let wire = |from: &Host, name: &str, to: &Host| {
-            let add = format!("link add {name} type veth peer name {LINK} netns {}", to.namespace);
-            ip_batch(&from.namespace, &[add, format!("link set {name} up")])
-        };
+        let clients = host(&mut ground, "clients", 1)?;
+        let nodes = host(&mut ground, "nodes", 2)?;
         let cable = if let Some(seed) = faults {
-            let middle = host("cable", 0)?;
+            let middle = host(&mut ground, "cable", 0)?;
             wire(&middle, "end0", &clients)?;
             wire(&middle, "end1", &nodes)?;
             // A veth takes the frames of XDP only with GRO. The cable takes no merged frames.
@@ -167,6 +191,17 @@ impl Linked {
     pub fn kernel_path(&self, port: u16) -> Result<serde_json::Value, RackError> {
         Ok(self.admin(port).status()?["memcached"]["kernel_path"].clone())
     }
+}
+
+/// Adds a host whose address ends with `last`.
+fn host(ground: &mut Ground, name: &str, last: u8) -> Result<Host, RackError> {
+    ground.namespace(name).map(|host| Host { address: Ipv4Addr::new(10, 78, 0, last), ..host })
+}
+
+/// Connects a new interface `name` of one host to the link of another.
+fn wire(from: &Host, name: &str, to: &Host) -> Result<(), RackError> {
+    let add = format!("link add {name} type veth peer name {LINK} netns {}", to.namespace);
+    ip_batch(&from.namespace, &[add, format!("link set {name} up")])
 }
 
 fn admin_address(port: u16) -> SocketAddrV4 {

@@ -1,9 +1,10 @@
 //! `bench-hdfs`: Hadoop's clients read from a node and from a DataNode, both on this machine, in turns. Then jobs run in three racks
-//! with slow uplinks, with and without the nodes.
+//! with slow uplinks, with and without the nodes. At last, Parquet queries run behind a link with a delay.
 
 mod racks;
 mod relay;
 mod report;
+mod tables;
 
 use std::error::Error;
 use std::net::Ipv4Addr;
@@ -40,6 +41,9 @@ struct Arguments {
     /// Run only that job.
     #[arg(long)]
     only_job: bool,
+    /// Run only the Parquet queries.
+    #[arg(long, conflicts_with = "only_job")]
+    only_tables: bool,
     /// Number of times that each read is measured. It does not apply to the Hadoop job.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -48,6 +52,21 @@ struct Arguments {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let mut report = Report::begin(if arguments.only_job { 1 } else { arguments.rounds });
+    if !arguments.only_tables {
+        measure_blocks(&arguments, &mut report)?;
+    }
+    if !arguments.only_job {
+        let measured = std::thread::spawn(move || tables::measure(arguments.rounds)).join();
+        let rows = measured.map_err(|_| "a server or a client failed")?;
+        report.tables = rows.map_err(|error| error.to_string())?;
+    }
+    report.compare();
+    arguments.output.publish(&report)?;
+    Ok(())
+}
+
+/// Measures the reads of whole blocks, and the job.
+fn measure_blocks(arguments: &Arguments, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let bar = Progress.bar("hdfs", arguments.rounds as u64 + 1);
     // Each part has a thread of its own, because it moves to another network namespace.
     std::thread::scope(|scope| {
@@ -55,12 +74,12 @@ fn main() -> Result<(), Box<dyn Error>> {
             if arguments.only_job {
                 return Ok(());
             }
-            let mut ground = Ground::build(&arguments)?;
+            let mut ground = Ground::build(arguments)?;
             for round in 0..arguments.rounds {
-                ground.measure(round, &mut report)?;
+                ground.measure(round, report)?;
                 bar.inc(1);
             }
-            ground.measure_full(&arguments, &mut report)
+            ground.measure_full(arguments, report)
         });
         measured.join().map_err(|_| "a server or a client failed")?
     })?;
@@ -68,7 +87,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let measured = scope.spawn(|| {
             let mut racks = HadoopRacks::start("bench-hdfs-racks");
             if !arguments.only_job {
-                racks::read_files(&mut racks, arguments.far_mib, arguments.rounds, &mut report)?;
+                racks::read_files(&mut racks, arguments.far_mib, arguments.rounds, report)?;
             }
             report.jobs = racks::run_jobs(&racks, arguments.job_mib);
             Ok::<_, String>(())
@@ -76,8 +95,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         measured.join().map_err(|_| "a server or a job failed")?
     })?;
     bar.finish_and_clear();
-    report.compare();
-    arguments.output.publish(&report)?;
     Ok(())
 }
 

@@ -6,6 +6,8 @@ use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
+use crate::tables;
+
 /// What clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -60,6 +62,7 @@ pub(crate) struct Report {
     second_job_spine_share: Option<f64>,
     pub(crate) jobs: Vec<Job>,
     rows: Vec<Row>,
+    pub(crate) tables: Vec<tables::Row>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -115,6 +118,7 @@ impl Report {
             second_job_spine_share: None,
             jobs: Vec::new(),
             rows: Vec::new(),
+            tables: Vec::new(),
         }
     }
 
@@ -197,6 +201,10 @@ impl report::Report for Report {
             let share = format!("{:.1} %", spine_share * 100.0);
             jobs.row([(*from).to_owned(), run.to_string(), format!("{seconds:.1}"), share]);
         }
-        vec![Section::new("hdfs-reads", [reads]), Section::new("hdfs-job", [jobs])]
+        vec![
+            Section::new("hdfs-reads", [reads]),
+            Section::new("hdfs-job", [jobs]),
+            Section::new("hdfs-tables", tables::tables(&self.tables)),
+        ]
     }
 }
