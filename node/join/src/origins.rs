@@ -28,6 +28,7 @@ pub const SHARED_KEYS: &[&str] = &[
     "remember_s",
     "honor_max_age",
     "immutable_s",
+    "immutable_paths",
     "ignore_no_store",
     "grace_s",
     "harmless_headers",

@@ -51,6 +51,30 @@ fn a_public_file_is_a_hit_at_a_peer_and_after_a_restart_until_it_is_written() {
 }
 
 #[test]
+fn a_declared_file_is_a_hit_beyond_its_ttl_at_a_peer_and_after_a_restart_until_it_is_purged() {
+    // The TTL is over when the response arrives.
+    let origin = Origin::start(|request| {
+        request.file("1", b"file").with("cache-control", "max-age=60").with("age", 60)
+    });
+    let keys = "honor_max_age = true\nimmutable_paths = ['/sets/*']";
+    let mut nodes = Nodes::start(&origin.section("web", keys));
+    for path in ["web/sets/a", "web/live/a"] {
+        assert_eq!(read(&origin, &nodes.url(0, path), &[]), (200, true));
+    }
+    let before = origin.requests().len();
+    for node in [0, 1] {
+        get(&nodes.url(node, "web/sets/a"), &[]).assert(200, b"file");
+    }
+    nodes.restart(1);
+    get(&nodes.url(1, "web/sets/a"), &[]).assert(200, b"file");
+    assert_eq!(read(&origin, &nodes.url(0, "web/live/a"), &[]), (200, true));
+    assert_eq!(origin.requests().len(), before + 1, "not even a background revalidation is sent");
+    assert_eq!(read(&origin, &nodes.url(0, "web/sets/a"), ALICE), (200, true));
+    nodes.shell.run(&nodes.command(0, "forget web/sets/"));
+    assert_eq!(read(&origin, &nodes.url(1, "web/sets/a"), &[]), (200, true));
+}
+
+#[test]
 fn a_release_needs_no_max_age_but_the_setting() {
     let origin = Origin::start(|request| request.file("1", b"file"));
     let nodes = Nodes::start_each(

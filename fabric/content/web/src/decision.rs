@@ -173,7 +173,8 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
     }
     if is_self_contained(request, cached) {
         if is_fresh(request, cached) {
-            let is_due = cached.freshness.is_some_and(Freshness::is_due);
+            // An epoch reads each file of a data set once, so each hit would cost a revalidation.
+            let is_due = cached.freshness.is_some_and(Freshness::is_due) && !immutable::is_declared(request);
             return if is_due { Plan::HitAndRefresh } else { Plan::Hit };
         }
         if cached.is_permitted {

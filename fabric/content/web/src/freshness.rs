@@ -1,6 +1,7 @@
 //! How long public content is served without the origin (RFC 9111, section 4.2). It needs `honor_max_age`.
 //!
 //! An [immutable] URL stays a hit after its TTL, and is then revalidated in the background, as with `stale-while-revalidate` (RFC 5861).
+//! A file that the operator has [declared](immutable::is_declared) immutable is not revalidated until its lifetime ends.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

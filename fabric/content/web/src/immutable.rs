@@ -1,10 +1,11 @@
-//! Recognizes URLs whose content never changes: digests, commit hashes and released packages.
+//! Recognizes URLs whose content never changes: digests, commit hashes, released packages, and the operator's `immutable_paths`.
 
 use http::{HeaderMap, StatusCode, header};
 
-use crate::Request;
 use crate::fields::has_directive;
 use crate::hub::Resource;
+use crate::rules::is_listed;
+use crate::{Request, name};
 
 /// The endings of the files of packages.
 const PACKAGES: [&str; 17] = [
@@ -15,14 +16,37 @@ const PACKAGES: [&str; 17] = [
 const COMPANIONS: [&str; 6] = [".asc", ".md5", ".metadata", ".sha1", ".sha256", ".sha512"];
 /// Words in the paths of builds that are replaced under the same version.
 const MOVING: [&str; 4] = ["SNAPSHOT", "latest", "nightly", "/whl/test/"];
+/// The parameters of S3 with which a URL still names one file. Others ask for lists or metadata.
+const FILE_PARAMETERS: [&str; 2] = ["x-id", "versionId"];
 
 /// Whether a URL names its content for good. The origin may still withdraw it.
 pub fn is_immutable(request: &Request) -> bool {
     request.digest().is_some()
+        || is_declared(request)
         || Resource::of(request).is_some_and(|resource| resource.has_commit())
         || request.rules.has_packages
             && request.query().is_empty()
             && (is_release(&request.path) || is_go_metadata(&request.path))
+}
+
+/// Whether a request is for a file that `immutable_paths` covers. The list of a folder or of a bucket is no such file.
+pub fn is_declared(request: &Request) -> bool {
+    let patterns = &request.rules.immutable_paths;
+    if patterns.is_empty() {
+        return false;
+    }
+    let names_file =
+        |parameter: &str| FILE_PARAMETERS.contains(&parameter.split('=').next().unwrap_or_default());
+    // The key has one spelling of each path, and the bucket of a virtual-hosted request.
+    let path = name::path_of(request.key.as_name());
+    request.query().split_terminator('&').all(names_file)
+        && std::str::from_utf8(path).is_ok_and(|path| !path.ends_with('/') && is_listed(patterns, path))
+}
+
+/// Returns a pattern of `immutable_paths` in the spelling of cache keys.
+pub fn plain_pattern(pattern: &str) -> String {
+    let (start, path) = pattern.split_at(pattern.find('/').unwrap_or(pattern.len()));
+    format!("{start}{}", name::plain(path))
 }
 
 /// Removes the `Cache-Control` of a response to which `ignore_no_store` applies. The content then counts as one without a stated lifetime.
@@ -76,6 +100,26 @@ fn is_release(path: &str) -> bool {
 mod tests {
     use super::*;
     use crate::request::tests::request;
+
+    #[test]
+    fn the_operator_declares_files_and_no_lists() {
+        let patterns = ["/sets/*", "!*/labels.csv", "/my set/year=*"].map(plain_pattern);
+        for (path, query, expected) in [
+            ("/sets/train/1.jpg", None, true),
+            ("/sets/train/1.jpg", Some("x-id=GetObject&versionId=7"), true),
+            ("/my%20set/year%3D2020/1.jpg", None, true),
+            ("/sets/train/1.jpg", Some("tagging"), false),
+            ("/sets/", Some("list-type=2"), false),
+            ("/sets/train/", None, false),
+            ("/sets/train/labels.csv", None, false),
+            ("/sets-2/1.jpg", None, false),
+        ] {
+            let mut request = request("s3", path, &[]);
+            request.query = query.map(str::to_owned);
+            std::sync::Arc::make_mut(&mut request.rules).immutable_paths = patterns.to_vec();
+            assert_eq!(is_immutable(&request), expected, "{path} {query:?}");
+        }
+    }
 
     #[test]
     fn only_releases_commits_and_digests_are_immutable() {

@@ -94,6 +94,11 @@ pub fn plain(path: &str) -> Cow<'_, str> {
     Cow::Owned(if plain.len() > MAX_PLAIN { Digest::of(plain.as_bytes()).to_string() } else { plain })
 }
 
+/// Returns the [plain] path in a cache key.
+pub fn path_of(key: NameRef<'_>) -> &[u8] {
+    key.components().nth(2).map_or(&[], |path| path.value())
+}
+
 /// Returns the name of the URL that differs from that of `key` only by its path.
 ///
 /// # Errors

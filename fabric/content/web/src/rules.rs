@@ -58,6 +58,8 @@ pub struct Rules {
     pub honor_max_age: bool,
     /// How long after the origin's last response a public [immutable](crate::immutable) URL is a hit. It needs `honor_max_age`.
     pub immutable_lifetime: Duration,
+    /// Patterns of the paths whose files never change, spelled [as in cache keys](crate::name::plain). `!` excludes paths.
+    pub immutable_paths: Vec<String>,
     /// Whether anonymous requests for immutable URLs are cached despite `no-store`.
     pub ignore_no_store: bool,
     /// How long after the origin's last permission the same credentials may read during an outage.
@@ -252,7 +254,7 @@ fn is_plain(target: &Uri) -> bool {
 }
 
 /// Whether a path fits one of the patterns, and none of those that begin with `!`.
-fn is_listed(patterns: &[String], path: &str) -> bool {
+pub(crate) fn is_listed(patterns: &[String], path: &str) -> bool {
     let mut excluded = patterns.iter().filter_map(|pattern| pattern.strip_prefix('!'));
     patterns.iter().any(|pattern| matches(pattern, path)) && !excluded.any(|pattern| matches(pattern, path))
 }

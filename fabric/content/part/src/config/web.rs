@@ -10,7 +10,7 @@ use axum::http::uri::Authority;
 use fabric_switch::intercept;
 use fabric_web::credentials::Credentials;
 use fabric_web::rules::{DIGEST, KINDS};
-use fabric_web::{Place, Rules};
+use fabric_web::{Place, Rules, immutable};
 use ipnet::IpNet;
 use naming::{Digest, Rack};
 use node_part::config::values::{integer, tls};
@@ -29,7 +29,7 @@ const MAX_IMMUTABLE_S: u64 = 365 * 24 * 3600;
 /// The default of `parallel_ranges`: enough for four split downloads at once.
 const PARALLEL_RANGES: u64 = 32;
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 28] = [
+const KEYS: [&str; 29] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -55,6 +55,7 @@ const KEYS: [&str; 28] = [
     "trust_peers",
     "honor_max_age",
     "immutable_s",
+    "immutable_paths",
     "ignore_no_store",
     "grace_s",
     "proxy",
@@ -256,6 +257,16 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.follow.extend(follow.iter().map(|host| host.to_ascii_lowercase()));
     rules.rewrite.extend(list(table, "rewrite", "paths such as \"*/index.json\"", is_path));
     rules.indexes.extend(list(table, "indexes", "paths such as \"/api/*\"", is_path));
+    let immutable_paths = list(table, "immutable_paths", "paths such as \"/sets/*\"", is_path);
+    rules.immutable_paths = immutable_paths.iter().map(|pattern| immutable::plain_pattern(pattern)).collect();
+    if !immutable_paths.is_empty() && !rules.honor_max_age {
+        table.error(&table.span, "`immutable_paths` needs `honor_max_age`", "add `honor_max_age = true`");
+    }
+    // The pattern of a folder would match no file.
+    if let Some(folder) = immutable_paths.iter().find(|pattern| pattern.ends_with('/')) {
+        let problem = format!("`{folder}` in `immutable_paths` matches no file");
+        table.error(&table.span, problem, format!("give `{folder}*` for all files below it"));
+    }
     let is_no_login = |name: &HeaderName| !matches!(name.as_str(), "authorization" | "cookie");
     rules.harmless_headers = list(
         table,

@@ -93,7 +93,7 @@ impl Web {
         let keys: BTreeSet<NameRef<'_>> = names.iter().map(|name| name.as_name().prefix(KEY)).collect();
         let mut entries = BTreeMap::<String, CachedEntry>::new();
         for &key in &keys {
-            let Some(name) = entry_name(path_of(key), &folder) else { continue };
+            let Some(name) = entry_name(name::path_of(key), &folder) else { continue };
             let is_listed =
                 |record: &Arc<Record>| record.status == StatusCode::OK && (with_private || record.is_public);
             let Some(record) = cache.records.all(&key.to_name()).await.find(is_listed) else { continue };
@@ -210,11 +210,6 @@ async fn digest_paths(store: &Store, origin: NameRef<'_>) -> Option<Vec<Name>> {
     low[0] = b'0';
     paths.extend(store.children(origin, &low, None).await?);
     Some(paths)
-}
-
-/// Returns the path in a cache key.
-fn path_of(key: NameRef<'_>) -> &[u8] {
-    key.components().nth(ORIGIN).map_or(&[], |path| path.value())
 }
 
 /// Returns the name under which a path appears in the list of a folder, if it is the folder's own path or lies below it.
