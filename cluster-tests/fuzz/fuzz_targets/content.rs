@@ -47,7 +47,7 @@ fuzz_target!(|input: &[u8]| {
     let upgrading = [b"GET / HTTP/1.1\r\nhost: a\r\nupgrade: h2c\r\nhttp2-settings:\r\n", input].concat();
     assert!(node_part::http::upgrade_frame(&upgrading).is_none_or(|(_, frame)| frame.len() <= 16 << 10));
     _ = (Manifest::parse(input), collection::commit(input), collection::tree(input));
-    _ = (collection::objects(input), collection::next_query(&text));
+    _ = (collection::objects(input), collection::next_query(&text), collection::listed_path(input));
     _ = (Token::parse(input), write::deleted_keys(&text).count(), region::explain(input, "advice"));
     assert!(registry::pull_scope(&text).is_none_or(|scope| !scope.contains([' ', ','])));
     _ = (hub::Resource::parse(&text).map(|resource| resource.path_at("main")), npm::is_bare_tarball(&text));

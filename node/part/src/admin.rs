@@ -4,6 +4,7 @@ mod node_names;
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::Args;
@@ -24,6 +25,8 @@ pub const TOKEN_VARIABLE: &str = "SMARTSWITCH_TOKEN";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change may take: a new member of the directory has to catch up first.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long an idle connection is used again. A request on an older one could meet the moment at which the node closes it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The option `--admin`, for `#[command(flatten)]`. A command changes its help or makes it global with `mut_arg("url", ..)`.
 #[derive(Debug, Args)]
@@ -49,16 +52,18 @@ struct Refusal {
     text: String,
 }
 
-/// A node's admin server.
+/// A node's admin server. Its requests share their connections, also across threads.
 pub struct Admin {
     url: String,
+    /// Built for the first request.
+    client: OnceLock<Client>,
 }
 
 impl Admin {
     /// The admin server at `address`: a URL, or a host and a port.
     pub fn new(address: &str) -> Self {
         let scheme = if address.contains("://") { "" } else { "http://" };
-        Self { url: format!("{scheme}{}", address.trim_end_matches('/')) }
+        Self { url: format!("{scheme}{}", address.trim_end_matches('/')), client: OnceLock::new() }
     }
 
     /// Gets `path` as JSON.
@@ -171,8 +176,11 @@ impl Admin {
             )
         };
         let target = Url::parse_with_params(&url, query).map_err(|error| silent(&error))?;
-        let client = client(&target, timeout).map_err(|error| silent(&error))?;
+        let client = self.client(&target).map_err(|error| silent(&error))?;
         let mut request = client.request(method.clone(), target);
+        if let Some(timeout) = timeout {
+            request = request.timeout(timeout);
+        }
         if method == Method::POST {
             request = request.header(CHANGE_HEADER, "1");
             if let Ok(token) = std::env::var(TOKEN_VARIABLE) {
@@ -188,13 +196,18 @@ impl Admin {
             status => Err(Refusal { status, text: response.text()?.trim().to_owned() }.into()),
         }
     }
-}
 
-/// Returns a client that trusts the machine's authorities, or those in `SSL_CERT_FILE`. Plain HTTP works without any.
-fn client(url: &Url, timeout: Option<Duration>) -> reqwest::Result<Client> {
-    crate::tls::install_provider();
-    let client = Client::builder().timeout(timeout);
-    if url.scheme() == "https" { client.build() } else { client.tls_certs_only([]).build() }
+    /// Returns a client that trusts the machine's authorities, or those in `SSL_CERT_FILE`. Plain HTTP works without any.
+    fn client(&self, url: &Url) -> reqwest::Result<&Client> {
+        if let Some(client) = self.client.get() {
+            return Ok(client);
+        }
+        crate::tls::install_provider();
+        let builder = Client::builder().timeout(None).pool_idle_timeout(IDLE_TIMEOUT);
+        let builder = if url.scheme() == "https" { builder } else { builder.tls_certs_only([]) };
+        let client = builder.build()?;
+        Ok(self.client.get_or_init(|| client))
+    }
 }
 
 fn json<T: DeserializeOwned>(response: Response) -> Result<T, Box<dyn Error>> {

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::client::get;
 use crate::nodes::Nodes;
 use crate::origin::{Origin, Reply};
+use crate::support::wait;
 use crate::{MIB, random};
 
 fn is_cached(nodes: &Nodes, node: usize, path: &str) -> bool {
@@ -34,6 +35,69 @@ fn a_folder_comes_to_a_zone_with_all_below_it() {
     assert_eq!(paths.map(|path| is_cached(&nodes, 1, path)), [false; 3]);
     nodes.shell.run("ln -s . folder-0/set/loop");
     nodes.shell.assert_fails(&bring("folder-0 --nodes all"), "does a symbolic link lead back?");
+}
+
+#[test]
+fn a_list_of_paths_is_prefetched_despite_passing_errors_and_its_missing_files_are_named() {
+    let seen = std::sync::Mutex::new(std::collections::HashSet::new());
+    let origin = Origin::start(move |request| {
+        let is_first = seen.lock().unwrap().insert(request.target.clone());
+        match request.target.as_str() {
+            target if target.contains("missing") => Reply::new(404, ""),
+            target if is_first && target.ends_with('7') => Reply::new(503, ""),
+            target if is_first && target.ends_with('8') => Reply::new(429, "").with("retry-after", 1),
+            _ => request.file("1", b"file"),
+        }
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let names: String = (0..100).map(|number| format!("./a b/{number}\r\n")).collect();
+    nodes.shell.write("list", names);
+    let bring = nodes.command(0, "get web/sets/ --files-from - --nodes all");
+    let said = nodes.shell.run(&format!("{bring} < list"));
+    assert_eq!(said.matches("has it, 400 B in 100 files").count(), 2, "{said}");
+    for (node, path) in [(0, "web/sets/a%20b/7"), (1, "web/sets/a%20b/98")] {
+        assert!(is_cached(&nodes, node, path), "{path}");
+    }
+    let said =
+        nodes.shell.run(&format!("printf 'missing-1\\na b/1\\nmissing-2' | {bring} 2>&1 || echo failed"));
+    for expected in ["at /web/sets/missing-1", "at /web/sets/missing-2", "failed"] {
+        assert!(said.contains(expected) && !said.contains("a%20b"), "{said}");
+    }
+    nodes.shell.assert_fails(&format!("printf 'a\\n../b' | {bring}"), "line 2: it leads out of PATH");
+}
+
+#[test]
+fn a_prefetch_orders_many_small_files_before_its_list_has_ended() {
+    const FILES: usize = 32;
+    let requested = std::sync::Mutex::new(std::collections::HashSet::new());
+    let page = |keys: std::ops::Range<usize>, end: &str| {
+        let object = |key| format!("<Contents><Key>set/{key}</Key><Size>4</Size></Contents>");
+        Reply::new(
+            200,
+            format!("<ListBucketResult>{}{end}</ListBucketResult>", keys.map(object).collect::<String>()),
+        )
+    };
+    let origin = Origin::start(move |request| {
+        let target = &request.target;
+        if target.contains("list-type") && !target.contains("continuation-token") {
+            return page(
+                0..FILES,
+                "<IsTruncated>true</IsTruncated><NextContinuationToken>2</NextContinuationToken>",
+            );
+        }
+        if !target.contains("list-type") {
+            requested.lock().unwrap().insert(target.clone());
+        }
+        // Neither a file nor the second page arrives before all files of the first page are requested.
+        wait("the orders of a whole page", || (requested.lock().unwrap().len() >= FILES).then_some(()));
+        match target.contains("list-type") {
+            true => page(FILES..FILES + 1, "<IsTruncated>false</IsTruncated>"),
+            false => request.file("1", b"file"),
+        }
+    });
+    let nodes = Nodes::start(&origin.section("s3", "kind = 's3'"));
+    let said = nodes.shell.run(&nodes.command(0, "get s3/bucket/set/ --nodes 1"));
+    assert!(said.ends_with("in 33 files"), "{said}");
 }
 
 #[test]

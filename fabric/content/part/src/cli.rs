@@ -6,7 +6,10 @@ pub mod hdfs;
 mod jobs;
 mod list;
 mod location;
+mod prefetch;
 mod progress;
+mod queue;
+mod retries;
 mod whereabouts;
 
 use std::collections::BTreeMap;
@@ -52,6 +55,7 @@ With --nodes, PATH may also be a whole thing. Its credentials are those of its u
   smartswitch get docker/library/debian:12 --nodes all      an image (docker login)
   smartswitch get hub/owner/model@main --nodes zone:fra     a model (HF_TOKEN)
   smartswitch get s3/bucket/prefix/ --nodes 1,2a            objects (AWS_ACCESS_KEY_ID, ...)
+  smartswitch get web/sets --files-from list --nodes all    the files that a list names
 
 At the end it tells how much came from where: this node's memory or disk, other nodes, or the origin.
 curl and wget read the same files from the address in [content].";
@@ -72,6 +76,9 @@ pub struct GetOptions {
     /// Keep it from being evicted for this time, such as 90m, 24h or 7d. Pins may take half of a node's disk.
     #[arg(long, value_name = "TIME", requires = "nodes", value_parser = jobs::seconds)]
     pub pin: Option<u64>,
+    /// Prefetch only the files that FILE lists, one on each line, relative to PATH. `-` is standard input.
+    #[arg(long, value_name = "FILE", requires = "nodes", conflicts_with = "platforms", value_hint = ValueHint::FilePath)]
+    pub files_from: Option<PathBuf>,
     /// The platforms of an image, such as linux/arm64, or `all`. Default: Linux on this machine's CPU.
     #[arg(long = "platform", value_name = "PLATFORM", requires = "nodes", value_delimiter = ',')]
     pub platforms: Vec<String>,
@@ -174,7 +181,7 @@ fn field(text: &str) -> Result<(HeaderName, String), node_part::BoxError> {
 pub fn get(options: &GetOptions) -> Result<(), Box<dyn Error>> {
     let location = Location::find(&options.node.admin.client(), &options.path)?;
     if let Some(nodes) = &options.nodes {
-        return jobs::prefetch(options, &location, nodes);
+        return prefetch::prefetch(options, &location, nodes);
     }
     let path = &location.path;
     let mut headers = options.given_headers();

@@ -26,7 +26,7 @@
 
 mod body;
 mod cache;
-mod clock;
+pub(crate) mod clock;
 mod commands;
 pub(crate) mod file_version;
 mod get;

@@ -23,6 +23,45 @@ pub struct Member {
     pub length: u64,
 }
 
+/// A line that is no path in a user's list of files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BadLine {
+    /// It is no UTF-8, or has control characters.
+    #[error("it is no text in UTF-8: save the list in that encoding, with one path on each line")]
+    NoText,
+    /// It is a URL.
+    #[error("it is a URL: give paths relative to PATH")]
+    Url,
+    /// It has a `..`.
+    #[error("it leads out of PATH")]
+    Outside,
+}
+
+/// Reads a line of a user's list of files, as `find` or an editor writes it. Returns its relative path, or `None` if it is blank or names
+/// a folder.
+///
+/// # Errors
+/// [`BadLine`].
+pub fn listed_path(line: &[u8]) -> Result<Option<&str>, BadLine> {
+    let line = std::str::from_utf8(line).map_err(|_| BadLine::NoText)?;
+    let line = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    if line.trim().is_empty() {
+        return Ok(None);
+    }
+    if line.contains(char::is_control) {
+        return Err(BadLine::NoText);
+    }
+    if line.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/')) {
+        return Err(BadLine::Url);
+    }
+    let path = line.trim_start_matches("./").trim_start_matches('/');
+    if path.split('/').any(|part| part == "..") {
+        return Err(BadLine::Outside);
+    }
+    let is_folder = matches!(path, "" | ".") || path.ends_with('/');
+    Ok(Some(path).filter(|_| !is_folder))
+}
+
 /// A manifest of a registry (OCI Image Format, and Docker's schema 2).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Manifest {
@@ -208,8 +247,35 @@ mod tests {
         assert_eq!(next_query("<h/a?p=1>; rel=\"prev\""), None);
     }
 
+    #[test]
+    fn a_line_is_a_path_or_an_error() {
+        for (line, expected) in [
+            (&b"train/a b%20#1.jpg\n"[..], Ok(Some("train/a b%20#1.jpg"))),
+            (b"\xef\xbb\xbf./a.jpg\r\n", Ok(Some("a.jpg"))),
+            (b"/a..jpg", Ok(Some("a..jpg"))),
+            (b" \t\r\n", Ok(None)),
+            (b".\n", Ok(None)),
+            (b"train/\n", Ok(None)),
+            (b"a/../../b", Err(BadLine::Outside)),
+            (b"s3://bucket/a.jpg", Err(BadLine::Url)),
+            (b"a.jpg\t7\n", Err(BadLine::NoText)),
+            (b"a\0.\0j\0", Err(BadLine::NoText)),
+            (b"\xfc.jpg", Err(BadLine::NoText)),
+        ] {
+            assert_eq!(listed_path(line), expected, "{}", line.escape_ascii());
+        }
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_listed_path_stays_below_its_base(line in "[./a\r ]{0,12}") {
+            if let Ok(Some(path)) = listed_path(line.as_bytes()) {
+                prop_assert!(!path.starts_with('/') && path.split('/').all(|part| part != ".."));
+                prop_assert!(line.contains(path));
+            }
+        }
 
         #[test]
         fn any_name_reads_back(name in "[ -~ü]{1,40}", length: u64) {

@@ -7,6 +7,7 @@ use ring::{digest, hmac};
 use time::OffsetDateTime;
 
 /// The credentials of an account, and the region of the bucket.
+#[derive(Clone)]
 pub struct Signer {
     /// `AWS_ACCESS_KEY_ID`
     pub key_id: String,

@@ -1,30 +1,31 @@
 //! Expands an image, a model, a folder or a prefix of a bucket into its files, with the operator's credentials.
 //!
-//! The lists are read through the node, as any client reads them. Nodes get what they get from other clients: tokens, signatures, and
+//! The lists are read page by page through the node, as any client reads them. Nodes get what they get from other clients: tokens, signatures, and
 //! the password of a registry that has no tokens. The secret key for S3 stays in the command.
 
 mod bucket;
 mod folder;
 mod image;
+mod listed;
 mod model;
 
 use std::io::Read as _;
+use std::iter;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Method, StatusCode};
-use fabric_web::Place;
+use fabric_web::{Place, decision};
 use node_part::BoxError;
 use node_part::terminal::say_error;
 use percent_encoding::utf8_percent_encode;
 
 use super::client::{Client, Headers};
+use super::retries;
 use super::{GetOptions, Location, encode, refusal};
 use crate::UNRESERVED;
 use crate::jobs::describe::Description;
 
-/// Files and folders of one collection, at most.
-const MAX_FILES: usize = 1_000_000;
-/// Pages of one list, at most.
+/// Maximum number of pages of one list. S3 has a thousand files on each.
 const MAX_PAGES: usize = 100_000;
 /// Bytes of one page, at most. A folder with a million entries has less.
 const MAX_PAGE: u64 = 256 << 20;
@@ -39,17 +40,37 @@ pub(super) struct File {
     pub(super) length: Option<u64>,
 }
 
-/// The files of a job. There is at least one.
-pub(super) struct Collection {
+/// A part of a collection.
+#[derive(Default)]
+pub(super) struct Page {
     pub(super) files: Vec<File>,
     /// The lists by which clients find the files. Nodes fetch them too, but they do not count as files.
     pub(super) lists: Vec<File>,
+}
+
+impl From<Vec<File>> for Page {
+    fn from(files: Vec<File>) -> Self {
+        Self { files, lists: Vec::new() }
+    }
+}
+
+/// The files of a job.
+pub(super) struct Collection {
+    /// Each page is requested when the iterator reaches it. The caller stops at the first error.
+    pub(super) pages: Box<dyn Iterator<Item = Result<Page, BoxError>>>,
     pub(super) credentials: Box<dyn Credentials>,
 }
 
 impl Collection {
     fn new(files: Vec<File>, credentials: impl Credentials + 'static) -> Self {
-        Self { files, lists: Vec::new(), credentials: Box::new(credentials) }
+        Self::paged(iter::once(Ok(files.into())), credentials)
+    }
+
+    fn paged(
+        pages: impl Iterator<Item = Result<Page, BoxError>> + 'static,
+        credentials: impl Credentials + 'static,
+    ) -> Self {
+        Self { pages: Box::new(pages), credentials: Box::new(credentials) }
     }
 }
 
@@ -94,7 +115,7 @@ impl OriginClient {
 
     /// Returns the `Authorization` that the operator has given.
     fn authorization(&self) -> Option<&str> {
-        self.headers.iter().find(|(name, _)| name == "authorization").map(|(_, value)| value.as_str())
+        authorization(&self.headers)
     }
 
     /// Sends a request for `target`, a path at the node with its query.
@@ -113,9 +134,17 @@ impl OriginClient {
         Ok(Response { status, headers, body })
     }
 
-    /// Gets a page. `hint` says how to give credentials. Some servers answer 404 without them.
+    /// Gets a page, with retries while the origin is unavailable. `hint` says how to give credentials. Some servers answer 404 without
+    /// them.
     fn get(&self, target: &str, credentials: &dyn Credentials, hint: &str) -> Result<Response, BoxError> {
-        let response = self.send(Method::GET, target, credentials)?;
+        let mut response = self.send(Method::GET, target, credentials)?;
+        for pause in retries::pauses() {
+            if !decision::is_unavailable(response.status) {
+                break;
+            }
+            std::thread::sleep(pause);
+            response = self.send(Method::GET, target, credentials)?;
+        }
         let reason = match response.status {
             StatusCode::OK => return Ok(response),
             status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND)
@@ -136,27 +165,26 @@ pub(super) fn expand(
     description: Option<Description>,
 ) -> Result<Collection, BoxError> {
     let (name, path) = split(&location.path);
+    if let Some(list) = &options.files_from {
+        return listed::expand(options, list, name, path, description);
+    }
     let origin = || OriginClient::new(options, name);
     let collection = match description {
-        Some(Description::Folder) => Some(folder::expand(&origin()?, path)?),
+        Some(Description::Folder) => Some(folder::expand(origin()?, path)),
         // A URL with a query stands for one response.
         Some(Description::Http(_)) if location.query.is_some() => None,
         Some(Description::Http(server)) => match server.kind.as_str() {
             "registry" if image::is_image(path) => {
                 Some(image::expand(origin()?, server.url.parse::<Place>()?, path, &options.platforms)?)
             }
-            "huggingface" if model::is_model(path) => Some(model::expand(&origin()?, path)?),
-            "s3" => Some(bucket::expand(&origin()?, &server.url.parse()?, path)?),
+            "huggingface" if model::is_model(path) => Some(model::expand(origin()?, path)?),
+            "s3" => Some(bucket::expand(origin()?, &server.url.parse()?, path)?),
             _ => None,
         },
         Some(Description::File) | None => None,
     };
     let files = vec![File { path: location.target(), length: None }];
-    let collection = collection.unwrap_or_else(|| Collection::new(files, options.given_headers()));
-    if collection.files.is_empty() {
-        return Err(format!("{} has no files", location.path).into());
-    }
-    Ok(collection)
+    Ok(collection.unwrap_or_else(|| Collection::new(files, options.given_headers())))
 }
 
 /// Returns the paths that `forget` purges for the path of a command.
@@ -175,6 +203,10 @@ pub(super) fn prefixes(whole: &str, description: Option<Description>) -> Result<
         _ => Vec::new(),
     };
     Ok([whole.to_owned()].into_iter().chain(more.iter().map(|path| format!("{name}/{path}"))).collect())
+}
+
+fn authorization(headers: &Headers) -> Option<&str> {
+    headers.iter().find(|(name, _)| name == "authorization").map(|(_, value)| value.as_str())
 }
 
 /// Splits `ORIGIN/PATH`.
@@ -197,29 +229,24 @@ fn encode_part(part: &str) -> String {
     utf8_percent_encode(part, UNRESERVED).to_string()
 }
 
-/// Fails if a collection has grown too large.
-fn check_count(count: usize) -> Result<(), BoxError> {
-    if count > MAX_FILES {
-        Err(format!("it has more than {MAX_FILES} files: give a part of it").into())
-    } else {
-        Ok(())
-    }
-}
-
-/// Collects the files of all pages of a list. `page` gets the token that the page before has returned.
+/// Returns the pages of a list. `request` gets the token that it has returned with the page before.
 fn paginate(
-    mut page: impl FnMut(Option<&str>) -> Result<(Vec<File>, Option<String>), BoxError>,
-) -> Result<Vec<File>, BoxError> {
-    let (mut files, mut token) = (Vec::new(), None);
-    for _ in 0..MAX_PAGES {
-        let (more, next) = page(token.as_deref())?;
-        files.extend(more);
-        check_count(files.len())?;
-        match next {
-            None => return Ok(files),
-            next if next == token => break,
-            next => token = next,
+    mut request: impl FnMut(Option<&str>) -> Result<(Page, Option<String>), BoxError>,
+) -> impl Iterator<Item = Result<Page, BoxError>> {
+    let mut token = None;
+    let mut count = 0;
+    iter::from_fn(move || {
+        if count > 0 && token.is_none() {
+            return None;
         }
-    }
-    Err("the origin's list does not end".into())
+        count += 1;
+        let previous = token.take();
+        Some(request(previous.as_deref()).and_then(|(page, next)| {
+            if next.is_some() && (next == previous || count == MAX_PAGES) {
+                return Err(format!("the origin's list does not end, or has over {MAX_PAGES} pages").into());
+            }
+            token = next;
+            Ok(page)
+        }))
+    })
 }

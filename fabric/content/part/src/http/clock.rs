@@ -7,7 +7,7 @@ use std::time::SystemTime;
 pub(crate) struct WallClock(pub(super) fn() -> SystemTime);
 
 impl WallClock {
-    pub(super) const SYSTEM: Self = Self(SystemTime::now);
+    pub(crate) const SYSTEM: Self = Self(SystemTime::now);
 
     pub(super) fn now(self) -> SystemTime {
         self.0()

@@ -7,7 +7,7 @@ use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
-use fabric_web::Sha256;
+use fabric_web::{Outcome, Reason, Sha256, decision};
 use futures_util::StreamExt as _;
 use headers::{ContentLength, HeaderMapExt as _};
 use node_part::BoxError;
@@ -16,6 +16,8 @@ use tokio::sync::mpsc;
 use super::pin::bytes_in;
 use super::{Order, Report, THIS_NODE};
 use crate::ContentPart;
+use crate::http::clock::WallClock;
+use crate::http::message::response::retry_after;
 use crate::reply::is_copy;
 
 /// Begins the error for a file that the cache does not store, in all releases.
@@ -44,7 +46,7 @@ impl ContentPart {
         for (name, value) in order.headers.lines().filter_map(|line| line.split_once(':')) {
             headers.try_append(name.parse::<HeaderName>()?, value.trim().parse()?)?;
         }
-        let (mut redirects, uri, reply) = self.open(order.path.parse()?, &headers).await?;
+        let (mut redirects, uri, reply) = self.open(order.path.parse()?, &headers, report).await?;
         let length = reply.headers().typed_get().map(|ContentLength(length)| length);
         if !is_copy(&reply) && length != Some(0) {
             let text = "it is a folder, or it is uncacheable; `curl -v` shows why in Cache-Status";
@@ -161,8 +163,13 @@ impl ContentPart {
         Ok(())
     }
 
-    /// Returns the URLs that redirect to a file, the file's own URL, and its reply.
-    async fn open(&self, mut uri: Uri, headers: &HeaderMap) -> Result<(Vec<Uri>, Uri, Response), BoxError> {
+    /// Returns the URLs that redirect to a file, the file's own URL, and its reply. Notes in `report` if an error may pass.
+    async fn open(
+        &self,
+        mut uri: Uri,
+        headers: &HeaderMap,
+        report: &mut Report,
+    ) -> Result<(Vec<Uri>, Uri, Response), BoxError> {
         let mut redirects = Vec::new();
         for _ in 0..MAX_REDIRECTS {
             let mut request = Request::get(&uri).body(Body::empty())?;
@@ -173,6 +180,7 @@ impl ContentPart {
                 return Ok((redirects, uri, reply));
             }
             let Some(place) = reply.headers().get(header::LOCATION) else {
+                report.retry_after_s = pause_before_retry(&reply).map(|pause| pause.as_secs());
                 let (head, body) = reply.into_parts();
                 let text = to_bytes(body, MAX_REFUSAL).await.unwrap_or_default();
                 return Err(
@@ -195,4 +203,11 @@ impl ContentPart {
         }
         Err("the origin redirects too often".into())
     }
+}
+
+/// Returns the pause that a refusal asks for, which may be zero. `None` if a further request would get the same refusal.
+fn pause_before_retry(reply: &Response) -> Option<Duration> {
+    let has_wrong_digest = reply.extensions().get() == Some(&Outcome::Bypass(Reason::Inconsistent));
+    let may_pass = decision::is_unavailable(reply.status()) && !has_wrong_digest;
+    may_pass.then(|| retry_after(reply.headers(), WallClock::SYSTEM).unwrap_or_default())
 }

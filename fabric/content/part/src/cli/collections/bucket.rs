@@ -10,18 +10,28 @@ use node_part::BoxError;
 use percent_encoding::percent_decode_str;
 
 use super::{
-    Collection, Credentials, File, Headers, OriginClient, encode_name, encode_part, paginate, variable,
+    Collection, Credentials, File, Headers, OriginClient, Page, authorization, encode_name, encode_part,
+    paginate, variable,
 };
 
 const HINT: &str =
     "check the bucket, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and AWS_REGION";
 
 /// Addresses each request to the store's own host, which the node passes on, and signs it if there is a key.
-struct Account {
+#[derive(Clone)]
+pub(super) struct Account {
     signer: Option<Signer>,
     place: Place,
     front: String,
     given: Headers,
+}
+
+impl Account {
+    /// `front` is `/ORIGIN`. The keys in the environment apply unless the operator has `given` an `Authorization`.
+    pub(super) fn new(place: &Place, front: &str, given: &Headers) -> Self {
+        let signer = signer().filter(|_| authorization(given).is_none());
+        Self { signer, place: place.clone(), front: front.to_owned(), given: given.clone() }
+    }
 }
 
 impl Credentials for Account {
@@ -65,29 +75,24 @@ fn signer() -> Option<Signer> {
     })
 }
 
-pub(super) fn expand(origin: &OriginClient, place: &Place, path: &str) -> Result<Collection, BoxError> {
+pub(super) fn expand(origin: OriginClient, place: &Place, path: &str) -> Result<Collection, BoxError> {
     let path = percent_decode_str(path).decode_utf8()?;
     // The origin's `url` may name the bucket, in its path or in its host.
     let is_one_bucket =
         !place.path().is_empty() || [".s3.", ".s3-"].iter().any(|s3| place.host().contains(s3));
     let (bucket, key) =
         if is_one_bucket { ("", &*path) } else { path.split_once('/').unwrap_or((&path, "")) };
-    let signer = signer().filter(|_| origin.authorization().is_none());
-    let [anonymous, account] = [None, signer].map(|signer| Account {
-        signer,
-        place: place.clone(),
-        front: origin.front.clone(),
-        given: origin.headers.clone(),
-    });
+    let account = Account::new(place, &origin.front, &origin.headers);
+    let anonymous = Account { signer: None, ..account.clone() };
     let root = match bucket {
         "" if is_one_bucket => format!("{}/", origin.front),
         "" => return Err("give a bucket after the origin".into()),
         bucket => format!("{}/{}/", origin.front, encode_part(bucket)),
     };
-    let file = |key: &str, length| File { path: format!("{root}{}", encode_name(key)), length };
+    let file = |root: &str, key: &str, length| File { path: format!("{root}{}", encode_name(key)), length };
     let mut prefix = key.to_owned();
     if !key.is_empty() && !key.ends_with('/') {
-        let object = file(key, None);
+        let object = file(&root, key, None);
         // Nodes may read an object although this machine is no client.
         match origin.send(Method::HEAD, &object.path, &anonymous) {
             Ok(response) if response.status != StatusCode::OK => {}
@@ -98,14 +103,17 @@ pub(super) fn expand(origin: &OriginClient, place: &Place, path: &str) -> Result
         }
         prefix.push('/');
     }
-    let files = paginate(|token| {
+    let lister = account.clone();
+    let pages = paginate(move |token| {
         let token =
             token.map(|token| format!("continuation-token={}&", encode_part(token))).unwrap_or_default();
         let target = format!("{root}?{token}encoding-type=url&list-type=2&prefix={}", encode_part(&prefix));
-        let (objects, next) = collection::objects(&origin.get(&target, &account, HINT)?.body)?;
+        let (objects, next) = collection::objects(&origin.get(&target, &lister, HINT)?.body)?;
         // Some programs mark a folder by an empty object.
         let objects = objects.into_iter().filter(|object| object.length > 0 || !object.name.ends_with('/'));
-        Ok((objects.map(|Member { name, length }| file(&name, Some(length))).collect(), next))
-    })?;
-    Ok(Collection::new(files, account))
+        let files: Vec<File> =
+            objects.map(|Member { name, length }| file(&root, &name, Some(length))).collect();
+        Ok((Page::from(files), next))
+    });
+    Ok(Collection::paged(pages, account))
 }
