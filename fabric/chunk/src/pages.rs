@@ -1,11 +1,12 @@
 //! The pages of long chunks, and their loans to sockets.
 //!
-//! A full chunk has a mapping from the `pool`. A shorter one has whole pages of the `heap`, because a process can have only so many mappings.
+//! A full chunk has a mapping from the `pool`, which is cut from an `arena`. A shorter one has whole pages of the `heap`, because a process can have only so many mappings.
 //!
 //! A socket can send these pages without a copy. It then refers to them until the client has read them, and the kernel does not say when
 //! that is. So pages that were [lent](Lender::lend) are never written again: they leave the process, and the kernel frees them after the
 //! last socket.
 
+mod arena;
 mod heap;
 mod pool;
 
@@ -16,11 +17,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use memmap2::MmapMut;
 use parking_lot::RwLock;
 use rustix::param::page_size;
 
 use crate::MAX_CHUNK;
+use arena::Mapping;
 use heap::HeapPages;
 
 /// The data of a full chunk.
@@ -32,8 +33,9 @@ const MIN_LENT_BYTES: usize = 64 << 10;
 /// The offset of a new chunk in its mapping, so that the data behind its length of 4 bytes begins at a page. On AMD processors, the
 /// kernel's copy from the page cache takes more than twice as long to an address just behind the start of a page.
 pub(crate) const START: usize = 4096 - 4;
-/// The length of a mapping. A read from disk also brings parts of the blocks at both ends of a chunk.
-const MAPPING: usize = MAX_CHUNK.next_multiple_of(4096) + 4096;
+/// The length of a mapping: a full chunk with the usual checksums of HDFS, and the rest of its first and last block on disk. In a huge
+/// page all of it takes memory, so the rare longer chunks are on the heap.
+const POOLED_LEN: usize = FULL + (16 << 10);
 /// Parts of [`FROZEN`]. Each has its own lock.
 const SHARDS: usize = 64;
 
@@ -46,7 +48,7 @@ type Shard = RwLock<BTreeMap<usize, Lender>>;
 pub struct Pages(Option<Memory>);
 
 enum Memory {
-    Pooled(MmapMut),
+    Pooled(Mapping),
     Heap(HeapPages),
 }
 
@@ -56,23 +58,22 @@ impl Pages {
         (MIN_PAGES * page_size()..=MAX_CHUNK).contains(&len)
     }
 
-    /// Returns pages that hold any chunk, with the rest of its first and last block on disk.
-    ///
-    /// # Errors
-    /// If the system refuses the memory.
-    pub fn pooled() -> io::Result<Self> {
-        Ok(Self(Some(Memory::Pooled(pool::take()?))))
-    }
-
     /// Returns pages with at least `len` bytes.
     ///
     /// # Errors
     /// If the system refuses the memory.
     pub fn with_len(len: usize) -> io::Result<Self> {
-        if (FULL..=MAPPING).contains(&len) {
-            return Self::pooled();
-        }
-        Ok(Self(Some(Memory::Heap(HeapPages::new(len)?))))
+        let is_full = (FULL..=POOLED_LEN).contains(&len);
+        let memory = if is_full { Memory::Pooled(pool::take()?) } else { Memory::Heap(HeapPages::new(len)?) };
+        Ok(Self(Some(memory)))
+    }
+
+    /// Like [`Self::with_len`], for a buffer that is dropped soon. Unlike new pages of the heap, it need not be cleared.
+    ///
+    /// # Errors
+    /// If the system refuses the memory.
+    pub fn temporary(len: usize) -> io::Result<Self> {
+        Self::with_len(len.max(FULL))
     }
 
     /// Returns `range` as the bytes of a chunk.
@@ -95,7 +96,7 @@ impl Pages {
 impl AsRef<[u8]> for Pages {
     fn as_ref(&self) -> &[u8] {
         match &self.0 {
-            Some(Memory::Pooled(mapping)) => mapping,
+            Some(Memory::Pooled(mapping)) => mapping.as_ref(),
             Some(Memory::Heap(pages)) => pages.as_ref(),
             None => &[],
         }
@@ -105,7 +106,7 @@ impl AsRef<[u8]> for Pages {
 impl AsMut<[u8]> for Pages {
     fn as_mut(&mut self) -> &mut [u8] {
         match &mut self.0 {
-            Some(Memory::Pooled(mapping)) => mapping,
+            Some(Memory::Pooled(mapping)) => mapping.as_mut(),
             Some(Memory::Heap(pages)) => pages.as_mut(),
             None => &mut [],
         }
@@ -161,8 +162,8 @@ impl Lender {
             return None;
         }
         let address = bytes.as_ptr().addr();
-        // Chunks are sharded by their first byte, which is at most `MAPPING` bytes earlier. So two shards must be searched.
-        [address, address.saturating_sub(MAPPING)].into_iter().find_map(|near| {
+        // Chunks are sharded by their first byte, which is at most `MAX_CHUNK` bytes earlier. So two shards must be searched.
+        [address, address.saturating_sub(MAX_CHUNK)].into_iter().find_map(|near| {
             let frozen = shard(near).read();
             let (_, lender) = frozen.range(..=address).next_back()?;
             lender.0.addresses.contains(&address).then(|| lender.clone())
@@ -188,7 +189,7 @@ impl Lender {
 
 /// Returns the shard of a chunk that starts at `address`.
 fn shard(address: usize) -> &'static Shard {
-    &FROZEN[address / MAPPING % SHARDS]
+    &FROZEN[address / MAX_CHUNK % SHARDS]
 }
 
 #[cfg(test)]
@@ -210,7 +211,7 @@ mod tests {
 
     #[test]
     fn both_ends_of_each_chunk_have_its_lender() {
-        let lengths = [MAPPING, 100_000, 700_000].repeat(8);
+        let lengths = [MAX_CHUNK, 100_000, 700_000].repeat(8);
         let chunks =
             Vec::from_iter(lengths.into_iter().map(|len| Pages::with_len(len).unwrap().freeze(0..len)));
         for chunk in &chunks {

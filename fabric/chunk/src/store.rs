@@ -49,9 +49,9 @@ pub trait Store: Send + Sync {
     }
     /// Whether the chunk is certainly not here. `false` if the disk does not answer.
     fn lacks<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool>;
-    /// Returns the first chunks on disk below `prefix`. `None` if the disk does not answer.
+    /// Returns the first chunks on disk below `prefix`, or those in memory if there is no disk. `None` if the disk does not answer.
     fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>>;
-    /// Like [`Self::list`], for the names that come after `after`.
+    /// Like [`Self::list`], for the names on disk that come after `after`.
     fn list_after<'a>(
         &'a self,
         prefix: NameRef<'a>,

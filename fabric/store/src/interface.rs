@@ -55,7 +55,7 @@ impl fabric_chunk::Store for Store {
     }
 
     fn list<'a>(&'a self, prefix: NameRef<'a>, limit: usize) -> BoxFuture<'a, Option<Vec<Stored>>> {
-        Box::pin(self.try_list(prefix, limit))
+        Box::pin(self.list_lowest_tier(prefix, limit))
     }
 
     fn list_after<'a>(

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use naming::{Name, NameRef};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
-use crate::Chunk;
 use crate::ordered::{SharedName, from, to_name};
 use crate::policy::{Key, Ranking, Use};
+use crate::{Chunk, Stored};
 
 /// The memory that an entry takes beside its name and its content, roughly.
 const OVERHEAD: u64 = 240;
@@ -81,8 +81,17 @@ impl Memory {
         Some(chunk)
     }
 
-    /// Returns the names that begin with `prefix`.
-    pub(crate) fn names_below(&self, prefix: NameRef<'_>) -> Vec<Name> {
+    /// Returns the first `limit` chunks whose names begin with `prefix`.
+    pub(crate) fn list(&self, prefix: NameRef<'_>, limit: usize) -> Vec<Stored> {
+        let describe = |name: Name| {
+            let length = self.get(Key::of(name.as_name()), name.as_name())?.bytes.len().try_into().ok()?;
+            Some(Stored { name, digest: None, length })
+        };
+        self.names_below(prefix, limit).into_iter().filter_map(describe).collect()
+    }
+
+    /// Returns the first `limit` names that begin with `prefix`.
+    pub(crate) fn names_below(&self, prefix: NameRef<'_>, limit: usize) -> Vec<Name> {
         let mut found: Vec<Name> = Vec::new();
         loop {
             let start = match found.last() {
@@ -92,7 +101,7 @@ impl Memory {
             let names = self.names();
             let rest = names.range::<[u8], _>((start, Bound::Unbounded));
             let below = rest.take_while(|name| name.starts_with(prefix.as_bytes()));
-            let page: Vec<SharedName> = below.take(PAGE).cloned().collect();
+            let page: Vec<SharedName> = below.take(PAGE.min(limit - found.len())).cloned().collect();
             drop(names);
             found.extend(page.iter().map(|name| to_name(name)));
             if page.len() < PAGE {

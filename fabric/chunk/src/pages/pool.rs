@@ -6,22 +6,21 @@
 use std::sync::Once;
 use std::{io, thread};
 
-use memmap2::{Advice, MmapMut};
 use node_budget::limit;
 use parking_lot::{Condvar, Mutex};
 
-use super::{FULL, MAPPING, START};
+use super::arena::Mapping;
 
 /// A thread prepares mappings while the pool has fewer than these.
 const MIN_SPARE: usize = 4;
 /// Mappings that the pool keeps. Further ones are unmapped.
 const MAX_SPARE: usize = 24;
 
-static SPARE: Mutex<Vec<MmapMut>> = Mutex::new(Vec::new());
+static SPARE: Mutex<Vec<Mapping>> = Mutex::new(Vec::new());
 static RUNS_LOW: Condvar = Condvar::new();
 
 /// Takes a mapping from the pool, or makes one.
-pub(super) fn take() -> io::Result<MmapMut> {
+pub(super) fn take() -> io::Result<Mapping> {
     static PREPARER: Once = Once::new();
     // Without the thread, each caller prepares its own mapping.
     PREPARER.call_once(|| _ = thread::Builder::new().name("store-pages".to_owned()).spawn(prepare));
@@ -31,32 +30,21 @@ pub(super) fn take() -> io::Result<MmapMut> {
         RUNS_LOW.notify_one();
     }
     drop(spare);
-    mapping.map_or_else(map, Ok)
+    mapping.map_or_else(Mapping::new, Ok)
 }
 
 /// Keeps a mapping for the next chunk, unless the pool is full.
-pub(super) fn recycle(mapping: MmapMut) {
+pub(super) fn recycle(mapping: Mapping) {
     let mut spare = SPARE.lock();
     if spare.len() < limit::scaled_len(MAX_SPARE).max(2 * MIN_SPARE) {
         spare.push(mapping);
     }
 }
 
-/// Makes a mapping, with the pages that each full chunk needs.
-fn map() -> io::Result<MmapMut> {
-    let mapping = MmapMut::map_anon(MAPPING)?;
-    // Adjacent mappings merge, so they could share a transparent huge page, which stays in memory after one of them is unmapped.
-    // A kernel without such pages refuses the advice.
-    _ = mapping.advise(Advice::NoHugePage);
-    // One call costs half as much as a fault for each page. Linux before 5.14 refuses it, and the pages then fault.
-    _ = mapping.advise_range(Advice::PopulateWrite, 0, START + 4 + FULL);
-    Ok(mapping)
-}
-
 /// Refills the pool. If the system has no memory to map, it tries again when a mapping is next taken.
 fn prepare() {
     loop {
-        let mapping = map();
+        let mapping = Mapping::new();
         let mut spare = SPARE.lock();
         match mapping {
             Ok(mapping) => {

@@ -185,6 +185,12 @@ impl Objects {
             }
             fragment
         };
+        // Most small objects are cached whole. The read itself then shows whether this one is, without a listing and a lookup.
+        if object.chunks() == 1
+            && let Some(fragment) = read(Extent::new(object, 0..object.length)).await
+        {
+            return Some(fragment);
+        }
         if let Some(extent) = self.extent_at(object, position).await
             && let Some(fragment) = read(extent).await
         {

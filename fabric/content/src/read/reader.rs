@@ -332,7 +332,7 @@ impl Reader {
         };
         let mut found = objects.in_memory(candidates().next()?, &chunk_around(own, position));
         let Range { start, end } = read.resolved.range;
-        let is_short = position < end && end - start <= MAX_SHORT;
+        let is_short = position < end && end - start <= MAX_SHORT && end - start < own.length;
         for object in candidates() {
             if found.is_none() && read.keep() == Keep::Disk && is_short {
                 found = Box::pin(objects.excerpt(object, &(position..end), read.is_framed())).await;

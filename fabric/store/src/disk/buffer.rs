@@ -1,7 +1,29 @@
 //! Buffers for `O_DIRECT`, which wants memory, offsets and lengths in whole blocks.
 
+use std::cell::RefCell;
+use std::io;
+
+use fabric_chunk::pages::Pages;
+
 /// The unit of direct I/O: no disk has larger blocks.
 pub(super) const BLOCK: usize = 4096;
+
+/// The length of each reading thread's own buffer. It holds any range of 64 KiB, with the rest of its first and last block.
+const SMALL_LEN: usize = (64 << 10) + 2 * BLOCK;
+
+/// Runs `read` with an aligned buffer of `len` bytes, for bytes that are copied out of it. The content of the buffer is arbitrary.
+///
+/// # Errors
+/// If the system refuses the memory.
+pub(super) fn with_buffer<T>(len: usize, read: impl FnOnce(&mut [u8]) -> T) -> io::Result<T> {
+    thread_local! {
+        static SMALL: RefCell<Buffer> = RefCell::new(Buffer::new(SMALL_LEN));
+    }
+    if len <= SMALL_LEN {
+        return Ok(SMALL.with_borrow_mut(|buffer| read(&mut buffer.as_mut_slice()[..len])));
+    }
+    Ok(read(&mut Pages::temporary(len)?.as_mut()[..len]))
+}
 
 /// Memory that begins at a multiple of [`BLOCK`].
 pub(super) struct Buffer {

@@ -8,7 +8,7 @@ use fabric_chunk::PageChecksums;
 use fabric_chunk::pages::Pages;
 use naming::{Name, NameRef};
 
-use super::buffer::BLOCK;
+use super::buffer::{BLOCK, with_buffer};
 use super::integrity::whole_pages;
 use super::row::Row;
 use super::{Change, Disk, file};
@@ -41,19 +41,17 @@ impl Disk {
         let pages = whole_pages(range, chunk_len);
         let start = row.offset as usize + pages.start;
         let read = (start % BLOCK + pages.len()).next_multiple_of(BLOCK);
-        // The pages of a zeroed vector would fault again for each range.
-        let Ok(mut buffer) = Pages::pooled() else { return Ok(None) };
         let from = self.offset(row.region.slot, (start - start % BLOCK) as u64);
-        let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
-        let bytes = &buffer.as_ref()[start % BLOCK..][..pages.len()];
-        if result.is_err() || !row.integrity.verify_pages(&checksums, pages.start, bytes) {
-            return Ok(None);
-        }
+        let storage = self.storage()?;
+        let read_range = |buffer: &mut [u8]| {
+            storage.device.read_at(buffer, from).ok()?;
+            let bytes = &buffer[start % BLOCK..][..pages.len()];
+            let is_intact = row.integrity.verify_pages(&checksums, pages.start, bytes);
+            is_intact.then(|| Bytes::copy_from_slice(&bytes[range.start - pages.start..][..range.len()]))
+        };
+        let Ok(Some(bytes)) = with_buffer(read, read_range) else { return Ok(None) };
         self.health.note_progress();
-        Ok(Some(Excerpt {
-            bytes: Bytes::copy_from_slice(&bytes[range.start - pages.start..][..range.len()]),
-            chunk_len,
-        }))
+        Ok(Some(Excerpt { bytes, chunk_len }))
     }
 
     /// Returns the page checksums of a chunk. Once another process may have reused its place, a chunk is only verified as a whole.
@@ -86,37 +84,44 @@ impl Disk {
         let (start, length) = (row.offset as usize, row.length as usize);
         let skipped = start % BLOCK;
         let read = (skipped + length).next_multiple_of(BLOCK);
-        if length <= MAX_CHUNK && (start - skipped + read) as u64 <= self.tuning.region {
-            let pages = if Pages::suit(length) { Pages::with_len(read) } else { Pages::pooled() };
-            // A lack of memory is no fault of the disk.
-            let Ok(mut buffer) = pages else { return Ok(None) };
-            let from = self.offset(row.region.slot, (start - skipped) as u64);
-            let result = self.storage()?.device.read_at(&mut buffer.as_mut()[..read], from);
-            let range = skipped..skipped + length;
-            let is_intact = |bytes| {
-                checksums.is_some_and(|sums| row.integrity.verify_pages(&sums, 0, bytes))
-                    || row.integrity.verify(bytes)
-            };
-            if result.is_ok() && is_intact(&buffer.as_ref()[range.clone()]) {
-                let bytes = match Pages::suit(length) {
-                    true => buffer.freeze(range),
-                    false => Bytes::copy_from_slice(&buffer.as_ref()[range]),
-                };
-                return Ok(Some(match row.integrity.digest() {
-                    Some(digest) => Chunk::checked(bytes, digest),
-                    None => Chunk::of(bytes),
-                }));
-            }
-            // A file that was truncated is no reason to bypass the disk.
-            if let Err(problem) = result
-                && problem.kind() != io::ErrorKind::UnexpectedEof
-            {
-                self.remove_damaged(name, row)?;
-                return Err(problem);
-            }
+        if length > MAX_CHUNK || (start - skipped + read) as u64 > self.tuning.region {
+            self.remove_damaged(name, row)?;
+            return Ok(None);
+        }
+        let from = self.offset(row.region.slot, (start - skipped) as u64);
+        let range = skipped..skipped + length;
+        let storage = self.storage()?;
+        // Returns whether the chunk is intact.
+        let read_into = |buffer: &mut [u8]| -> io::Result<bool> {
+            storage.device.read_at(buffer, from)?;
+            let bytes = &buffer[range.clone()];
+            Ok(checksums.is_some_and(|sums| row.integrity.verify_pages(&sums, 0, bytes))
+                || row.integrity.verify(bytes))
+        };
+        let attempt = if Pages::suit(length) {
+            Pages::with_len(read).map(|mut pages| {
+                let is_intact = read_into(&mut pages.as_mut()[..read])?;
+                Ok(is_intact.then(|| pages.freeze(range.clone())))
+            })
+        } else {
+            with_buffer(read, |buffer| -> io::Result<_> {
+                Ok(read_into(buffer)?.then(|| Bytes::copy_from_slice(&buffer[range.clone()])))
+            })
+        };
+        // A lack of memory is no fault of the disk.
+        let Ok(result) = attempt else { return Ok(None) };
+        if let Ok(Some(bytes)) = result {
+            return Ok(Some(match row.integrity.digest() {
+                Some(digest) => Chunk::checked(bytes, digest),
+                None => Chunk::of(bytes),
+            }));
         }
         self.remove_damaged(name, row)?;
-        Ok(None)
+        match result {
+            // A file that was truncated is no reason to bypass the disk.
+            Err(problem) if problem.kind() != io::ErrorKind::UnexpectedEof => Err(problem),
+            _ => Ok(None),
+        }
     }
 
     fn remove_damaged(&self, name: NameRef<'_>, row: &Row) -> io::Result<()> {

@@ -70,9 +70,17 @@ impl Store {
         Some(names)
     }
 
+    /// Like [`try_list`](Self::try_list), but a store without a disk lists its memory.
+    pub(crate) async fn list_lowest_tier(&self, prefix: NameRef<'_>, limit: usize) -> Option<Vec<Stored>> {
+        if self.0.drives.is_empty() {
+            return Some(self.0.memory.list(prefix, limit));
+        }
+        self.try_list(prefix, limit).await
+    }
+
     /// Returns the names below `prefix` that are in memory, and those that wait for the disk.
     fn names_in_memory(&self, prefix: NameRef<'_>) -> Vec<Name> {
-        let mut names = self.0.memory.names_below(prefix);
+        let mut names = self.0.memory.names_below(prefix, usize::MAX);
         names.extend(self.0.drives.disks().flat_map(|disk| disk.queue.names_below(prefix)));
         names
     }

@@ -127,6 +127,10 @@ impl Cache {
                 return Located { verified: Some(verified.object.clone()), ..located };
             }
         }
+        // If the store has lost that body since, its reader fetches it before the response begins.
+        if self.records.take_listed_body(&request.http.key, record) {
+            return Coverage::Complete.into();
+        }
         self.coverage(request, &record.object, selection, lookahead).await
     }
 

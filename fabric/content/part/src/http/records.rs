@@ -61,6 +61,8 @@ struct Decoded {
     refreshed: AtomicU64,
     /// Whether the disk has neither records nor bytes below the key.
     is_new: bool,
+    /// Whether the listing of the key has shown the whole body of its only record. The first request that relies on it resets it.
+    has_listed_body: AtomicBool,
     /// The [changes](fabric_store::DriveState::changes) of the drives at the lookup, if that may have missed a drive. The next change
     /// makes it due again.
     partial_in: Option<u64>,
@@ -68,7 +70,14 @@ struct Decoded {
 
 impl Decoded {
     fn new(variants: Variants, keep: Keep, partial_in: Option<u64>) -> Self {
-        Self { variants, keep, refreshed: AtomicU64::new(u64::MAX), is_new: false, partial_in }
+        Self {
+            variants,
+            keep,
+            refreshed: AtomicU64::new(u64::MAX),
+            is_new: false,
+            has_listed_body: AtomicBool::new(false),
+            partial_in,
+        }
     }
 
     fn tracked(self) -> Known {
@@ -146,6 +155,17 @@ impl Records {
         self.known.peek(key).is_some_and(|known| known.value.is_new)
     }
 
+    /// Whether the store had all of a record's body when the record was loaded. It is `true` only once, for the request that has
+    /// caused that load, and saves it two lookups on disk.
+    pub(super) fn take_listed_body(&self, key: &Name, record: &Record) -> bool {
+        self.known.peek(key).is_some_and(|known| {
+            let Decoded { variants, has_listed_body, .. } = &known.value;
+            has_listed_body.load(Ordering::Relaxed)
+                && variants.iter().all(|(_, listed)| listed.object == record.object)
+                && has_listed_body.swap(false, Ordering::Relaxed)
+        })
+    }
+
     /// Returns the records of a key as they are stored. They lack its [noted invalidation](Self::missed).
     async fn variants(&self, key: &Name) -> Variants {
         let known = self.decoded(key).await;
@@ -216,7 +236,8 @@ impl Records {
             listed = self.store.list(prefix.as_name(), usize::MAX).await?;
         }
         let mut variants = Vec::new();
-        for stored in listed.into_iter().filter(is_record) {
+        let (records, bodies): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_record);
+        for stored in records {
             let Some((chunk, _)) = self.store.get(stored.name.as_name()).await else { continue };
             match chunk::data(&chunk.bytes).map_or(Err(DecodeError::Damaged), |data| Record::decode(&data)) {
                 Ok(record) => variants.push((stored.name, Arc::new(record))),
@@ -230,7 +251,11 @@ impl Records {
             }
         }
         self.remove_replaced(&mut variants);
-        Some(Decoded { is_new, ..Decoded::new(variants.into(), Keep::Disk, None) })
+        let has_listed_body = AtomicBool::new(match &variants[..] {
+            [(_, record)] => is_whole_body(&record.object, &bodies),
+            _ => false,
+        });
+        Some(Decoded { is_new, has_listed_body, ..Decoded::new(variants.into(), Keep::Disk, None) })
     }
 
     /// Stores the record of a response. A manifest is stored under its digest too, because clients may ask for it either way.
@@ -484,6 +509,11 @@ fn invalidated((name, record): &(Name, Arc<Record>), missed: Option<Invalidation
     }
 }
 
+/// Whether an object is a single chunk, which is among the `listed` ones.
+fn is_whole_body(object: &Object, listed: &[Stored]) -> bool {
+    object.chunks() == 1 && object.chunk(0).is_ok_and(|name| listed.iter().any(|stored| stored.name == name))
+}
+
 fn chunk_of(record: &Record) -> Chunk {
     let encoded = record.encode();
     let mut bytes = chunk::empty(encoded.len());
@@ -499,7 +529,10 @@ fn keys(request: &Request, record: &Record) -> impl Iterator<Item = Name> + use<
 
 #[cfg(test)]
 mod tests {
+    use axum::http::{Method, StatusCode, header};
     use fabric_store::{DiskSettings, Settings, Store};
+    use fabric_web::Part;
+    use naming::Digest;
 
     use super::*;
 
@@ -521,6 +554,34 @@ mod tests {
             assert_eq!(records.is_new(&key), is_new, "{key}");
             records.replace(&key, None, |_| false).await;
             assert!(!records.is_new(&key));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_without_a_disk_finds_a_record_and_its_body_in_memory() {
+        let store = Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap();
+        let request = Request {
+            method: Method::GET,
+            path: "/a".to_owned(),
+            query: None,
+            headers: HeaderMap::new(),
+            node: String::new(),
+            front: String::new(),
+            key: fabric_web::name::of_url(&Digest::of(b"origin"), None, "/a", "").unwrap(),
+            rules: Arc::default(),
+        };
+        let headers = [(header::ETAG, "\"1\""), (header::CONTENT_LENGTH, "4")];
+        let headers = headers.map(|(name, value)| (name, value.parse().unwrap())).into_iter().collect();
+        let body = Part::of(StatusCode::OK, &headers).unwrap().body;
+        let record = Arc::new(Record::new(&request, body, StatusCode::OK, &headers).unwrap());
+        let records = Records::new(Arc::new(store.clone()), WallClock::SYSTEM);
+        records.insert(&request, &record, Instant::now()).await;
+        for has_body in [false, true] {
+            records.forget_all();
+            assert_eq!(records.lookup(&request).await.unwrap().object, record.object);
+            let taken = [(); 2].map(|()| records.take_listed_body(&request.key, &record));
+            assert_eq!(taken, [has_body, false]);
+            store.put(record.object.chunk(0).unwrap(), Chunk::of("body"), Keep::Disk);
         }
     }
 

@@ -28,8 +28,9 @@ impl Store for CountingDisk {
         None
     }
 
-    fn get<'a>(&'a self, _: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>> {
-        self.answer(None)
+    fn get<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, Option<(Chunk, Tier)>> {
+        let is_stored = self.listed.contains(&name.to_name()) && name != self.evicted.as_name();
+        self.answer(is_stored.then(|| (Chunk::of(&b"\x04\0\0\0data"[..]), Tier::Disk)))
     }
 
     fn has<'a>(&'a self, name: NameRef<'a>) -> BoxFuture<'a, bool> {
@@ -87,4 +88,14 @@ async fn a_large_range_is_checked_with_few_calls() {
     assert_eq!(objects.cached_until(&object, 0..object.length).await, 4500 * CHUNK_LEN);
     assert!(disk.calls.load(Ordering::Relaxed) <= 5);
     assert_eq!(objects.cached_until(&object, 4501 * CHUNK_LEN..object.length).await, object.length);
+}
+
+#[tokio::test]
+async fn a_small_object_is_read_with_one_call() {
+    let object = Object { name: "/web/a/v=1".parse().unwrap(), length: 4 };
+    let listed = vec![object.chunk(0).unwrap()];
+    let disk = Arc::new(CountingDisk { listed, evicted: Name::root(), calls: AtomicUsize::new(0) });
+    let objects = Objects::new(Arc::clone(&disk) as Arc<dyn Store>, Arc::default(), &Budget::new(1 << 30));
+    assert_eq!(objects.find(&object, 0).await.unwrap().data, "data");
+    assert_eq!(disk.calls.load(Ordering::Relaxed), 1);
 }
