@@ -206,7 +206,8 @@ impl Ground {
         Ok(cache)
     }
 
-    /// Starts an nginx that honours lifetimes. It has no slices, which would only cost it time with whole files.
+    /// Starts an nginx that honours lifetimes, and assumes an hour without one. It has no slices, which would only cost it time with whole
+    /// files.
     pub(crate) fn nginx_without_slices(&mut self) -> Result<Cache, Box<dyn Error>> {
         let rack = self.proxies.len() as u64 + 1;
         let http = format!(
@@ -219,7 +220,7 @@ impl Ground {
              location / {
                proxy_pass http://origin; proxy_http_version 1.1; proxy_set_header Connection '';
                proxy_buffer_size 32k; proxy_buffers 4 64k;
-               proxy_cache all; proxy_cache_key $uri; proxy_cache_lock on;
+               proxy_cache all; proxy_cache_key $uri; proxy_cache_lock on; proxy_cache_valid 200 1h;
              }";
         let (cache, proxy) = self.start_nginx(rack, &http, server)?;
         self.proxies.push(proxy);

@@ -10,7 +10,7 @@ use cluster_tests::fleet::address;
 use cluster_tests::rack::{Process, find_program};
 use serde_json::Value;
 
-use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, Revalidation, in_turn, random_file};
+use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, in_turn, random_file};
 use crate::report::{NGINX, NODE, Report, Sample};
 use crate::{Case, idle, reader};
 
@@ -34,7 +34,7 @@ pub(crate) fn measure(
     let (file, room) = (files.join("large"), (rounds as u64 + 1) * (mib << 20));
     random_file(&file, mib << 20)?;
     let mut ground = Ground::new(files)?;
-    let caches = [(NODE, ground.node(LARGE, room, room, "")), (NGINX, ground.nginx(Revalidation::Never)?)];
+    let caches = [(NODE, ground.node(LARGE, room, room, "")), (NGINX, ground.nginx_without_slices()?)];
     let small = ground.node(SMALL, LEAST_MEMORY_BYTES, room, "");
     let full = ground.node(FULL, mib << 20, room, "");
     fs::hard_link(&file, files.join("fill"))?;

@@ -8,6 +8,7 @@
 mod byte_costs;
 mod costs;
 mod crowd;
+mod epochs;
 mod ground;
 mod growth;
 mod host_port;
@@ -97,6 +98,8 @@ enum Case {
     Folder,
     /// Files of 4 KB with 20 ms to the origin.
     Far,
+    /// Epochs over a data set of small files, with 20 ms to the origin.
+    Epochs,
     /// CPU time of a first read and of a hit of 4 KB, on a lone node and in a fleet of three.
     SmallCosts,
     /// A hit, a first read, a pin, a purge and a start, by the number of objects and by capacity.
@@ -171,6 +174,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             Case::Small => small::hot(files.path(), rounds, &mut report)?,
             Case::Folder => small::folder(files.path(), rounds, &mut report)?,
             Case::Far => small::far(files.path(), rounds, &mut report)?,
+            Case::Epochs => report.epochs = Some(epochs::measure(files.path(), epochs::FILES, rounds)?),
             Case::SmallCosts => small_costs::measure(files.path(), objects, rounds, &mut report)?,
             Case::Growth => report.growth = Some(growth::measure(files.path(), objects, rounds)?),
             Case::Threads => report.threads = Some(threads::measure(files.path(), rounds)?),

@@ -56,6 +56,8 @@ pub(crate) struct Report {
     pub(crate) costs: Option<Costs>,
     /// The cost of a byte, for the cache and for the machine.
     pub(crate) bytes: Option<Comparison>,
+    /// Epochs over small files from a distant origin.
+    pub(crate) epochs: Option<Comparison>,
     /// Costs by the number of objects and by capacity.
     pub(crate) growth: Option<Growth>,
     /// Hits by the number of threads.
@@ -156,6 +158,7 @@ impl Report {
             crowd,
             costs,
             bytes: None,
+            epochs: None,
             growth: None,
             threads: None,
             rows,
@@ -428,6 +431,7 @@ impl report::Report for Report {
             .map(|(first, repeated)| crate::segments::table(first, repeated));
         let mut sections = vec![
             Section::new("fabric-costs", self.costs.iter().flat_map(Costs::tables)),
+            Section::new("fabric-epochs", self.epochs.as_ref().map(Comparison::table)),
             Section::new("fabric-bytes", self.bytes.as_ref().map(Comparison::table)),
             Section::new("fabric-large", [self.speed_table(Case::Large)]),
             Section::new("fabric-host-port", [self.speed_table(Case::HostPort)]),

@@ -5,7 +5,7 @@ use cluster_tests::scratch::Scratch;
 use serde_json::json;
 
 use crate::report::{LONE_NODE, NGINX, Report};
-use crate::{growth, small, small_costs, threads};
+use crate::{epochs, growth, small, small_costs, threads};
 
 const OBJECTS: usize = 100;
 
@@ -25,6 +25,15 @@ fn long_small_files_are_compared_with_nginx() {
         assert!(saved["small_files_cpu_ratio"][case][LONE_NODE]["median"].is_number(), "{case}");
     }
     assert!(report.to_markdown().contains("sum of three nodes"));
+}
+
+#[test]
+fn long_epochs_are_compared_with_nginx() {
+    let files = Scratch::new("bench-fabric-files").unwrap();
+    let saved = json!(epochs::measure(files.path(), OBJECTS, 1).unwrap());
+    for epoch in 0..3 {
+        assert!(saved[epoch]["speed_ratio"]["median"].is_number(), "{epoch}");
+    }
 }
 
 #[test]
