@@ -112,6 +112,11 @@ class Manifests(unittest.TestCase):
         self.assertIn("post-delete", "".join(hooks))
         self.assertNotIn("priorityClassName", "".join(hooks))
 
+    def test_a_collector_turns_tracing_on(self) -> None:
+        self.assertNotIn("otlp", render(ONLY_IMAGE))
+        text = render(ONLY_IMAGE, "--set=tracing.otlp=http://collector:4318,tracing.sample=1")
+        self.assertRegex(text, r'otlp = "http://collector:4318"\s+sample = 1\n')
+
     def test_the_quota_names_the_system_priorities(self) -> None:
         for values, expected in {
             "logLevel=info": ['["system-node-critical","system-cluster-critical"]'],

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use node_part::config::values::{hosts, identity, listen, loopback, networks};
 use node_part::config::{Document, File, Problem, Reader, Severity, quote};
 use node_part::node::Node;
-use node_part::sampling::{Sampling, TracedKeys};
+use node_part::sampling::TracedKeys;
 use node_part::secret_url::SecretUrl;
 use node_part::tls::Tls;
 
@@ -124,20 +124,10 @@ pub struct Telemetry {
     pub log: Filter,
     /// OpenTelemetry collector that gets traces by OTLP over HTTP, such as `http://127.0.0.1:4318`.
     pub otlp: Option<SecretUrl>,
-    /// Share of requests over kernel sockets that are traced, 0 to 1.
-    pub sample: f64,
+    /// Share of requests over kernel sockets that are traced, 0 to 1. `None` leaves it to the environment and the default.
+    pub sample: Option<f64>,
     /// How traces name keys.
     pub keys: TracedKeys,
-}
-
-impl Telemetry {
-    /// Default of `sample`: enough to see what a busy node does, too few to slow it.
-    const SAMPLE: f64 = 0.001;
-
-    /// Returns which requests are traced: none without a collector.
-    pub fn sampling(&self) -> Sampling {
-        Sampling::of_share(if self.otlp.is_some() { self.sample } else { 0.0 })
-    }
 }
 
 fn telemetry(mut table: Reader<'_, '_>) -> Telemetry {
@@ -158,7 +148,7 @@ fn telemetry(mut table: Reader<'_, '_>) -> Telemetry {
     }
     let keys = table.word("keys", &[("hash", TracedKeys::Hash), ("plain", TracedKeys::Plain)]);
     table.finish();
-    let sample = sample.map_or(Telemetry::SAMPLE, |sample| sample.value);
+    let sample = sample.map(|sample| sample.value);
     Telemetry {
         log: log.map(|log| log.value).unwrap_or_default(),
         otlp: otlp.map(|otlp| otlp.value),

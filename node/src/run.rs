@@ -81,7 +81,13 @@ fn run_after(
         tracing::info!("memory: {}", memory::describe(footprint));
     }
     let budget = Budget::new(footprint.buffers);
-    let registry = Registry::new(config.node.name.clone(), version, started, budget.clone());
+    let registry = Registry::new(
+        config.node.name.clone(),
+        version,
+        started,
+        budget.clone(),
+        telemetry.trace_problem.clone(),
+    );
     let (running, (sender, opened)) = (Running::default(), unbounded_channel());
     // At an upgrade, the old process has followed the shared configuration until now.
     let may_be_behind = options.config.is_some() && predecessor.is_none();
@@ -90,7 +96,7 @@ fn run_after(
     let mut wiring = Wiring {
         node: config.node.clone(),
         budget,
-        sampling: config.telemetry.sampling(),
+        sampling: telemetry.sampling,
         tracer,
         traced_keys: config.telemetry.keys,
         barrier: Barrier::new(shared_lists),

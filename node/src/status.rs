@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::certificates::Certificate;
 use crate::memory;
+use crate::telemetry::TraceProblem;
 
 /// The parts of the running node, for the admin server.
 pub(crate) struct Registry {
@@ -26,6 +27,7 @@ pub(crate) struct Registry {
     budget: Budget,
     entries: Mutex<Vec<Entry>>,
     certificates: Mutex<Vec<Certificate>>,
+    trace_problem: TraceProblem,
 }
 
 #[derive(Clone)]
@@ -121,8 +123,22 @@ pub struct NodeStatus {
 
 impl Registry {
     /// A registry without parts. `name` is the node's.
-    pub(crate) fn new(name: String, version: &'static str, started: Instant, budget: Budget) -> Self {
-        Self { name, version, started, budget, entries: Mutex::default(), certificates: Mutex::default() }
+    pub(crate) fn new(
+        name: String,
+        version: &'static str,
+        started: Instant,
+        budget: Budget,
+        trace_problem: TraceProblem,
+    ) -> Self {
+        Self {
+            name,
+            version,
+            started,
+            budget,
+            entries: Mutex::default(),
+            certificates: Mutex::default(),
+            trace_problem,
+        }
     }
 
     fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
@@ -201,7 +217,14 @@ impl Registry {
             .map(Entry::describe)
             .chain([self.describe_certificates()])
             .filter(|part| [&part.serves, &part.troubles, &part.faults].iter().any(|lines| !lines.is_empty()))
+            .chain(self.describe_traces())
             .collect()
+    }
+
+    /// Describes why traces are not sent, as the note of a part `traces`. Clients do not suffer, so that is no fault.
+    fn describe_traces(&self) -> Option<PartStatus> {
+        let notes = vec![self.trace_problem.get()?];
+        Some(PartStatus { name: "traces".to_owned(), runs: true, notes, ..PartStatus::default() })
     }
 
     /// Describes the expired certificates as the faults of a part `tls`, because several parts may use one file.

@@ -9,20 +9,20 @@
 //! A thread of the exporter's own sends them in batches. When the collector does not take them they are dropped: no
 //! request waits for a trace.
 
+mod destination;
 mod escape;
+mod exporter;
 
 use std::io::{self, IsTerminal};
 use std::str::FromStr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use node_part::sampling::TRACE;
+use node_part::sampling::{Sampling, TRACE};
 use node_part::secret_url::redact;
-use opentelemetry::global;
 use opentelemetry::trace::TracerProvider as _;
-use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
+use opentelemetry::{KeyValue, global};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::{SdkTracer, SdkTracerProvider};
+use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
 use tracing_opentelemetry::OpenTelemetryLayer;
 use tracing_subscriber::filter::{FilterExt as _, LevelFilter, filter_fn};
 use tracing_subscriber::layer::{Layer, SubscriberExt as _};
@@ -30,12 +30,13 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
 use crate::{config, journal};
+use destination::Destination;
 use escape::{EscapedFields, EscapedJson};
+use exporter::Exporter;
+pub(crate) use exporter::TraceProblem;
 
 /// What the instrumentation is called in traces.
 const SCOPE: &str = "smartswitch";
-/// How long the collector may take for a batch.
-const TIMEOUT: Duration = Duration::from_secs(5);
 
 type Traces = Option<OpenTelemetryLayer<Registry, SdkTracer>>;
 
@@ -104,6 +105,9 @@ pub struct Telemetry {
     has_filter: bool,
     traces: reload::Handle<Traces, Registry>,
     provider: Option<SdkTracerProvider>,
+    /// Which requests are traced: none without a collector.
+    pub(crate) sampling: Sampling,
+    pub(crate) trace_problem: TraceProblem,
 }
 
 /// Traces cannot be sent.
@@ -134,7 +138,15 @@ impl Telemetry {
         tracing_subscriber::registry().with(traces).with(log).init();
         // The subscriber lives as long as the process.
         let log = Log(Arc::new(move |filter| _ = level.reload(filter)));
-        Self { log, format, has_filter, traces: handle, provider: None }
+        Self {
+            log,
+            format,
+            has_filter,
+            traces: handle,
+            provider: None,
+            sampling: Sampling::default(),
+            trace_problem: TraceProblem::default(),
+        }
     }
 
     pub(crate) fn log(&self) -> Log {
@@ -155,22 +167,20 @@ impl Telemetry {
         if !self.has_filter {
             self.log.set(&config.log);
         }
-        let Some(collector) = &config.otlp else { return Ok(None) };
-        let error =
-            |reason: String| ExportError { collector: collector.to_string(), reason: redact(&reason) };
-        let exporter = SpanExporter::builder()
-            .with_http()
-            .with_endpoint(format!("{}/v1/traces", collector.expose().as_str().trim_end_matches('/')))
-            .with_timeout(TIMEOUT)
-            .build()
-            .map_err(|source| error(source.to_string()))?;
-        let resource = Resource::builder()
-            .with_service_name("smartswitch")
-            .with_attribute(opentelemetry::KeyValue::new("service.instance.id", node.to_owned()))
-            .with_attribute(opentelemetry::KeyValue::new("service.version", version))
+        // The variables may be meant for other programs on the machine, so the node starts despite a wrong one.
+        let destination =
+            Destination::of(config, variable).inspect_err(|problem| self.trace_problem.set(problem));
+        let Ok(Some(Destination { url, sampling })) = destination else { return Ok(None) };
+        let error = |reason: String| ExportError { collector: redact(&url), reason: redact(&reason) };
+        let exporter =
+            Exporter::new(&url, self.trace_problem.clone()).map_err(|source| error(source.to_string()))?;
+        let provider = SdkTracerProvider::builder()
+            // The node makes spans only for the requests that it has sampled.
+            .with_sampler(Sampler::AlwaysOn)
+            .with_batch_exporter(exporter)
+            .with_resource(resource(node, version))
             .build();
-        let provider =
-            SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource).build();
+        self.sampling = sampling;
         global::set_tracer_provider(provider.clone());
         let tracer = provider.tracer(SCOPE);
         let layer = tracing_opentelemetry::layer().with_tracer(tracer.clone());
@@ -178,6 +188,23 @@ impl Telemetry {
         self.provider = Some(provider);
         Ok(Some(tracer))
     }
+}
+
+/// Returns an environment variable that is not empty.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}
+
+/// Describes the node for the collector. The SDK adds the attributes and the service's name that the environment has.
+fn resource(node: &str, version: &'static str) -> Resource {
+    let builder = Resource::builder()
+        .with_attribute(KeyValue::new("service.instance.id", node.to_owned()))
+        .with_attribute(KeyValue::new("service.version", version));
+    let names_service =
+        |attributes: String| attributes.split(',').any(|pair| pair.trim_start().starts_with("service.name="));
+    let has_name = variable("OTEL_SERVICE_NAME").is_some()
+        || variable("OTEL_RESOURCE_ATTRIBUTES").is_some_and(names_service);
+    if has_name { builder.build() } else { builder.with_service_name("smartswitch").build() }
 }
 
 impl Drop for Telemetry {

@@ -52,6 +52,11 @@ ports:
 # Set this with `helm template` or Argo CD, which would make a new CA each time.
 existingSecret: ""
 logLevel: info
+tracing:
+  # An OpenTelemetry collector that takes OTLP over HTTP, such as http://collector.monitoring:4318. Without it, nothing is traced.
+  otlp: ""
+  # The share of requests that are traced, from 0 to 1.
+  sample: 0.001
 # The hooks of `helm test` and `helm uninstall` are rendered only if Helm sees a cluster, because `kubectl apply` would run them at once.
 # Set this for Argo CD, which renders without a cluster, and runs hooks at the right time.
 alwaysRenderHooks: false

@@ -13,6 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use naming::Digest;
 use node_budget::{Priority, Reservation};
+use opentelemetry::trace::FutureExt as _;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -85,7 +86,11 @@ impl HdfsPart {
                     let frame = Arc::new(EarlyFrame::new(Arc::clone(block), range, memory));
                     frames.push(Arc::clone(&frame));
                     let fetch = frame.fetch.clone();
-                    tokio::spawn(Arc::clone(self).store_when_named(key, Arc::clone(block), frame));
+                    tokio::spawn(
+                        Arc::clone(self)
+                            .store_when_named(key, Arc::clone(block), frame)
+                            .with_current_context(),
+                    );
                     fetch
                 }
             }
@@ -111,7 +116,7 @@ impl HdfsPart {
 impl EarlyFrame {
     fn new(block: Arc<RemoteBlock>, range: Range<u64>, memory: Reservation) -> Self {
         let wanted = range.clone();
-        let fetch = async move { block.fetch(wanted).await }.boxed().shared();
+        let fetch = async move { block.fetch(wanted).await }.with_current_context().boxed().shared();
         Self { range, fetch, done: CancellationToken::new(), _memory: memory }
     }
 }

@@ -46,12 +46,13 @@ impl Kind for Hdfs {
     fn open(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Opening {
         let Some(config) = Config::read(document) else { return Ok(None) };
         let (interceptor, rack) = (interceptor(wiring), wiring.node.rack.clone());
+        let sampling = wiring.sampling;
         let content = content_part::kind::content(wiring)
             .as_ref()
             .ok_or("it waits for the part `content`, which keeps its blocks")?;
         let part =
             HdfsPart::new(Opened::open(config)?, rack, content.content(), content.store(), interceptor);
-        let part = Arc::new(HdfsPart { census: Some(Arc::clone(content)), ..part });
+        let part = Arc::new(HdfsPart { census: Some(Arc::clone(content)), sampling, ..part });
         part.content.accept_tickets("hdfs", Arc::downgrade(&part) as _);
         let prefix = Name::of([b"hdfs", part.config.cluster.as_bytes()].map(Component::generic))?;
         content.set_policy(prefix, part.config.policy);

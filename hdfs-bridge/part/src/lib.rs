@@ -24,6 +24,7 @@
 //! | `web` | WebHDFS |
 //! | `demand` | when small reads are worth a whole chunk |
 //! | `reads` | serves blocks like a DataNode |
+//! | `record` | counts and traces a read |
 //! | `departure` | notices that a client has left in the middle of a reply |
 //! | `reading` | loads a range of a block, frame by frame |
 //! | `early` | the first bytes of a block, while its digest is under way |
@@ -57,6 +58,7 @@ mod origin;
 mod prefetch;
 mod reading;
 mod reads;
+mod record;
 mod status;
 mod versions;
 mod walk;
@@ -100,6 +102,7 @@ use damage::Reports;
 use demand::Demand;
 use early::EarlyFrames;
 use faults::Faults;
+use node_part::sampling::Sampling;
 use origin::DataNodes;
 use status::Counts;
 use versions::Versions;
@@ -163,6 +166,8 @@ pub struct HdfsPart {
     /// Files whose new blocks are not placed as usual, by their id.
     placements: Cache<u64, Placement>,
     counts: Counts,
+    /// Which reads are traced.
+    sampling: Sampling,
     /// Taken when the part begins to serve.
     begins: Mutex<Option<Listeners>>,
 }
@@ -190,6 +195,7 @@ impl HdfsPart {
             early: EarlyFrames::default(),
             data_nodes: Arc::new(DataNodes::new(rack)),
             counts: Counts::default(),
+            sampling: Sampling::default(),
             begins: Mutex::new(Some(listeners)),
         }
     }

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use content_part::trace;
 use fabric_content::chunk::{self, CHUNK_LEN, MAX_APPENDIX};
 use fabric_content::read::Fragment;
 use fabric_content::topology::closeness;
@@ -25,6 +26,7 @@ use hdfs_bridge::login::{ANY_PROTECTION, Protection, offered};
 use hdfs_bridge::proto::{ClientHeader, ReadBlock, Status, TransferReply};
 use hdfs_bridge::transfer::{MAX_REQUEST, Operation, request};
 use naming::Rack;
+use opentelemetry::KeyValue;
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use tokio::io::AsyncWriteExt as _;
@@ -175,8 +177,22 @@ impl RemoteBlock {
         is_reported
     }
 
-    /// Asks a DataNode for a range, and reads its reply up to the first packet.
+    /// Like [`Self::open`], with a span that lasts as long as the transfer.
     async fn request(&self, node: SocketAddr, range: Range<u64>) -> Result<Transfer, OriginError> {
+        let context = trace::call("read at DataNode", || {
+            let mut attributes = server_attributes(node);
+            attributes.push(KeyValue::new("hdfs.offset", range.start as i64));
+            attributes.push(KeyValue::new("hdfs.length", (range.end - range.start) as i64));
+            attributes
+        });
+        let note_failure = |error: &OriginError| trace::note_error(&context, "no_reply", error);
+        let mut transfer = self.open(node, range).await.inspect_err(note_failure)?;
+        transfer.context = context;
+        Ok(transfer)
+    }
+
+    /// Asks a DataNode for a range, and reads its reply up to the first packet.
+    async fn open(&self, node: SocketAddr, range: Range<u64>) -> Result<Transfer, OriginError> {
         let lost = |error| self.data_nodes.note_failure(node, &error);
         let (offset, length) = (range.start, range.end - range.start);
         let read = ReadBlock { header: self.header.clone(), offset, length, send_checksums: Some(true) };
@@ -208,8 +224,10 @@ impl RemoteBlock {
                 "its checksum size is not supported: `dfs.bytes-per-checksum` must be from 64 to 1 MiB";
             return Err(OriginError::Unavailable(text.to_owned()));
         }
-        let chunk = transfer.chunk(len).await.map_err(|error| data_nodes.note_failure(node, &error))?;
-        let Some(chunk) = chunk else {
+        let chunk = transfer.chunk(len).await.map_err(|error| data_nodes.note_failure(node, &error));
+        let Some(chunk) = chunk.inspect_err(|error| trace::note_error(&transfer.context, "cut", error))?
+        else {
+            trace::note_error(&transfer.context, "corrupt", "the replica has wrong checksums");
             data_nodes.corrupt.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(%node, block = self.header.block.block.id, "a replica has wrong checksums");
             return Ok(None);
@@ -230,6 +248,14 @@ impl RemoteBlock {
         }
         None
     }
+}
+
+/// Returns the attributes that name a DataNode in a span.
+fn server_attributes(node: SocketAddr) -> Vec<KeyValue> {
+    vec![
+        KeyValue::new("server.address", node.ip().to_string()),
+        KeyValue::new("server.port", i64::from(node.port())),
+    ]
 }
 
 /// Turns a DataNode's refusal into an error.

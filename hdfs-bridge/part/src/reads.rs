@@ -1,10 +1,11 @@
 //! Serves blocks like a DataNode.
 
+use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use fabric_content::OriginError;
@@ -17,6 +18,7 @@ use hdfs_bridge::proto::{
 };
 use hdfs_bridge::transfer::{self, MAX_REQUEST, Operation, PACKET_DATA, Packets, Pieces, VERSION, refusal};
 use node_part::Draining;
+use opentelemetry::trace::FutureExt as _;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -29,6 +31,7 @@ use crate::blocks::Known;
 use crate::departure;
 use crate::login::{self, Credentials};
 use crate::reading::{Loaded, Reading};
+use crate::record::Record;
 use crate::wire::{Stream, decode, invalid, read_encoded, read_message, stream};
 
 /// How long a connection may wait for its next request. Hadoop's clients close idle connections after 3 s.
@@ -48,6 +51,7 @@ const UNKNOWN: &str = "this block token was not issued through this node";
 
 /// Serves a connection: one request after the other.
 pub(crate) async fn serve(part: Arc<HdfsPart>, client: TcpStream, mut draining: Draining) -> io::Result<()> {
+    let address = client.peer_addr()?.ip();
     let mut client = stream(client);
     let mut credentials = None;
     loop {
@@ -71,7 +75,12 @@ pub(crate) async fn serve(part: Arc<HdfsPart>, client: TcpStream, mut draining: 
             _ => return Ok(()),
         }
         match timeout(IDLE, request(&part, &mut client)).await?? {
-            Request::Read(request) => read(&part, &mut client, request, credentials.clone()).await?,
+            Request::Read(request) => {
+                let range = request.offset..request.offset.saturating_add(request.length);
+                let record = Record::of_block(&part, address, request.header.block.block.id, range);
+                let context = record.context.clone();
+                read(&part, &mut client, request, credentials.clone(), record).with_context(context).await?;
+            }
             Request::Checksum { blocks, request } => {
                 checksum(&part, &mut client, blocks, &request, credentials.as_deref()).await?;
             }
@@ -151,11 +160,16 @@ async fn read(
     client: &mut Stream,
     request: ReadBlock,
     credentials: Option<Arc<Credentials>>,
+    mut record: Record,
 ) -> io::Result<()> {
     let (known, range) = match allowed(part, &request) {
         Ok(allowed) => allowed,
-        Err((status, reason)) => return client.write_all(&part.refuse(status, reason)).await,
+        Err((status, reason)) => {
+            record.refuse();
+            return client.write_all(&part.refuse(status, reason)).await;
+        }
     };
+    record.set_file(known.file().cloned());
     let with_checksums = request.send_checksums();
     let reader = Reader { name: request.header.client.clone(), credentials: credentials.clone() };
     let block = part.remote_block(known.clone(), request.header, credentials, true);
@@ -163,12 +177,13 @@ async fn read(
     let mut reading = Reading::new(part, block, range.clone());
     let mut loaded = match reading.load(range.start).await {
         Ok(loaded) => loaded,
+        Err(error @ OriginError::Refused(_)) => {
+            record.refuse();
+            return client.write_all(&part.refuse(Status::ErrorAccessToken, &error.to_string())).await;
+        }
         Err(error) => {
-            let status = match error {
-                OriginError::Refused(_) => Status::ErrorAccessToken,
-                _ => Status::Error,
-            };
-            return client.write_all(&part.refuse(status, &error.to_string())).await;
+            record.fail(&error);
+            return client.write_all(&part.refuse(Status::Error, &error.to_string())).await;
         }
     };
     let format = loaded.checksums.format;
@@ -182,28 +197,31 @@ async fn read(
     };
     let head = reply.encode_length_delimited_to_vec().into();
 
-    part.counts.reads.fetch_add(1, Ordering::Relaxed);
-    let mut reply = Reply { client, head, format, at: start, end, packets: Packets::new(start) };
+    record.note_first_bytes();
+    let mut reply = Reply { client, record, head, format, at: start, end, packets: Packets::new(start) };
     let mut has_fetched = false;
     loop {
         let before = reply.at;
         has_fetched |= !loaded.is_hit;
         reply.send(&mut reading, loaded).await?;
-        part.counts.served(reply.at - before, known.file());
+        reply.record.count_sent(reply.at - before);
         ahead::follow(part, &known, &reader, before..reply.at);
         if reply.at == end {
             break;
         }
         // If this fails, the client sees the connection end, and goes on at another replica.
         let Some(next) = reply.load_next(&mut reading, has_fetched).await? else {
+            drop(reply);
             reading.leave().await;
             return Ok(());
         };
         loaded = next;
         if with_checksums && loaded.checksums.format != format {
-            return Err(io::Error::other("the chunks of a block have different checksums"));
+            return Err(reply.cut("the chunks of a block have different checksums"));
         }
     }
+    reply.record.complete();
+    drop(reply);
     let status: ReadStatus = timeout(STALL, read_message(client, MAX_STATUS)).await??;
     if status.status() == Status::ErrorChecksum {
         tracing::warn!(block = known.served().block.id, "a client found wrong checksums in a block");
@@ -214,6 +232,7 @@ async fn read(
 /// A reply that is being sent.
 struct Reply<'c> {
     client: &'c mut Stream,
+    record: Record,
     /// What stands before the packets, until it is sent.
     head: Bytes,
     format: Format,
@@ -233,17 +252,26 @@ impl Reply<'_> {
             // The client has probably read the same bytes before, and then needs no more now.
             pause = (!has_fetched).then(|| sleep(LEAVE_TIMEOUT));
         }
+        self.record.waiting_since = Some(Instant::now());
         let load = async {
             if let Some(pause) = pause {
                 pause.await;
             }
             reading.load(self.at).await
         };
-        tokio::select! {
+        let loaded = tokio::select! {
             biased;
-            () = departure::closed(self.client) => Ok(None),
-            loaded = load => loaded.map(Some).map_err(io::Error::other),
-        }
+            () = departure::closed(self.client) => return Ok(None),
+            loaded = load => loaded,
+        };
+        self.record.waiting_since = None;
+        loaded.map(Some).map_err(|error| self.cut(error))
+    }
+
+    /// Notes that the node cannot complete the reply, and returns the error that ends the connection.
+    fn cut(&mut self, error: impl Display) -> io::Error {
+        self.record.fail(&error);
+        io::Error::other(error.to_string())
     }
 
     /// Sends what the reply needs of a chunk.
@@ -260,7 +288,7 @@ impl Reply<'_> {
             let sent = all - out.remaining();
             drop((out, pin));
             self.client.write_all(&little).await?;
-            let loaded = reading.reload(self.at..until).await.map_err(io::Error::other)?;
+            let loaded = reading.reload(self.at..until).await.map_err(|error| self.cut(error))?;
             (out, pin) = (self.encode(&loaded, until).0, reading.budget().pin(&loaded.data));
             out.advance(sent);
         }

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use hdfs_bridge::bypass::Bypass;
 use node_budget::limit;
+use node_part::ending::Endings;
 use node_part::limits::Admission;
-use node_part::metrics::Metrics;
+use node_part::metrics::{Histogram, Metrics};
 use node_part::report::Traffic;
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,10 @@ pub(crate) struct Counts {
     pub(crate) refused_requests: AtomicU64,
     /// Reads of blocks, and of files over WebHDFS.
     pub(crate) reads: AtomicU64,
+    /// All requests for reads, also the refused ones.
+    pub(crate) endings: Endings,
+    /// The time until a read has its first bytes.
+    pub(crate) waits: Histogram,
     served_bytes: AtomicU64,
     /// Traffic that is not cached, by its reason.
     bypassed: [AtomicU64; Bypass::ALL.len()],
@@ -112,6 +117,8 @@ impl Default for Counts {
             lost_namenodes: AtomicU64::new(0),
             refused_requests: AtomicU64::new(0),
             reads: AtomicU64::new(0),
+            endings: Endings::default(),
+            waits: Histogram::default(),
             served_bytes: AtomicU64::new(0),
             bypassed: Default::default(),
             files: Cache::new(limit::scaled_len(MAX_FILES)),
@@ -219,6 +226,10 @@ impl HdfsPart {
             let (help, is_up) = ("Whether a NameNode accepts connections.", error.is_none().into());
             metrics.gauge("smartswitch_hdfs_namenode_up", help, &[("namenode", address)], is_up);
         }
+        let help = "Reads of blocks, and of files over WebHDFS, by how they ended.";
+        self.counts.endings.collect(metrics, "smartswitch_hdfs_reads_total", help, &[]);
+        let help = "Time that clients waited for the first bytes of a read, or for its refusal.";
+        self.counts.waits.collect(metrics, "smartswitch_hdfs_wait_seconds", help, &[]);
         for (reason, count) in &status.uncached {
             let help = "Blocks, reads or connections that were not cached.";
             metrics.counter("smartswitch_hdfs_uncached_total", help, &[("reason", reason)], *count);

@@ -18,6 +18,7 @@
 //! | [`report`] | the node's summary for the view of the fleet |
 //! | [`retries`] | turns a background task that keeps failing into a fault |
 //! | [`metrics`] | counters and gauges for Prometheus |
+//! | [`ending`] | how a request has ended for its client |
 //! | [`limits`] | connections and requests for each client |
 //! | [`footprint`] | the most memory that a part can take |
 //! | [`listen`] | listeners over TCP and Unix sockets, their errors, and which process has a port |
@@ -33,6 +34,7 @@ pub mod admin;
 pub mod barrier;
 pub mod cause;
 pub mod config;
+pub mod ending;
 pub mod footprint;
 pub mod http;
 pub mod kind;

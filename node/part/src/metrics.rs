@@ -1,7 +1,11 @@
 //! The Prometheus text format, version 0.0.4.
 
+mod histogram;
+
 use std::collections::BTreeMap;
 use std::fmt::Write;
+
+pub use histogram::{Buckets, Histogram};
 
 /// What a metric does over time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

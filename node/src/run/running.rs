@@ -148,7 +148,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_part_that_fails_or_panics_is_a_fault_of_that_part_alone() {
-        let registry = Registry::new("node".to_owned(), "0", Instant::now(), Budget::new(1 << 20));
+        let registry =
+            Registry::new("node".to_owned(), "0", Instant::now(), Budget::new(1 << 20), Default::default());
         let mut running = Running::default();
         let parts = [
             ("a", Ending(|| Err("no disk".into()))),

@@ -104,7 +104,8 @@ fn a_read_is_one_trace_over_both_nodes() {
     let mut spans = Vec::new();
     let trace = loop {
         spans.extend(next_spans(&batches));
-        let is_read = |span: &&Span| span.name == "read file" && seen(span, &["url.path"]) == ["/shared/a"];
+        let is_read =
+            |span: &&Span| span.name == "GET /shared/*" && seen(span, &["url.path"]) == ["/shared/a"];
         let Some(read) = spans.iter().find(is_read) else { continue };
         let trace: Vec<&Span> = spans.iter().filter(|span| span.trace_id == read.trace_id).collect();
         if trace.iter().any(|span| span.name == "answer node") {
@@ -117,6 +118,105 @@ fn a_read_is_one_trace_over_both_nodes() {
     let asked =
         trace.iter().filter(|span| span.name == "ask node").map(|span| &span.span_id).collect::<Vec<_>>();
     assert!(parents("answer node").iter().all(|parent| asked.contains(parent)), "{trace:#?}");
+}
+
+/// Starts an origin that refuses paths with `broken`, and sends the second byte of other files only after a message.
+fn slow_origin() -> (u16, Sender<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let (release, released) = mpsc::channel();
+    thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            let head: Vec<String> = BufReader::new(&stream)
+                .lines()
+                .map(Result::unwrap)
+                .take_while(|line| !line.is_empty())
+                .collect();
+            let status = if head[0].contains("broken") { 500 } else { 200 };
+            write!(stream, "HTTP/1.1 {status} X\r\ncontent-length: 2\r\nconnection: close\r\n\r\na").unwrap();
+            if status == 200 {
+                released.recv().unwrap();
+            }
+            _ = stream.write_all(b"b");
+        }
+    });
+    (port, release)
+}
+
+fn start_cache(environment: &str, telemetry: &str, origin: u16) -> Node {
+    let file = crate::support::fresh_directory().join("node.toml");
+    let text = format!(
+        "[admin]\nlisten = '127.0.0.1:0'\n[telemetry]\n{telemetry}\n[content]\nlisten = '127.0.0.1:0'\n\
+         [[origin]]\nname = 'depot'\nurl = 'http://127.0.0.1:{origin}/'\n"
+    );
+    std::fs::write(&file, text).unwrap();
+    Node::start_after(environment, &["--config", file.to_str().unwrap()], std::process::Stdio::inherit())
+}
+
+/// Sends a request in the sampled trace whose id repeats `byte`. Returns once the status line has come.
+fn traced_request(node: &Node, path: &str, byte: u8) -> BufReader<TcpStream> {
+    let address = node.ready.split_once(" files http://").unwrap().1.split('/').next().unwrap();
+    let mut stream = TcpStream::connect(address).unwrap();
+    let parent = format!("00-{}-{}-01", format!("{byte:02x}").repeat(16), "07".repeat(8));
+    write!(stream, "GET {path} HTTP/1.1\r\nhost: node\r\ntraceparent: {parent}\r\nconnection: close\r\n\r\n")
+        .unwrap();
+    let mut reader = BufReader::new(stream);
+    line(&mut reader);
+    reader
+}
+
+#[test]
+fn a_clients_trace_has_its_whole_download_and_the_request_to_the_origin() {
+    let (port, batches) = collector();
+    let (origin, release) = slow_origin();
+    let environment =
+        format!("export OTEL_EXPORTER_OTLP_ENDPOINT=http://127.0.0.1:{port} OTEL_SERVICE_NAME=rack-cache");
+    let mut node = start_cache(&environment, "", origin);
+    let mut download = traced_request(&node, "/depot/file?token=secret", 1);
+    let released_at = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;
+    release.send(()).unwrap();
+    download.read_to_end(&mut Vec::new()).unwrap();
+    traced_request(&node, "/depot/broken", 2).read_to_end(&mut Vec::new()).unwrap();
+    assert!(node.stop(Signal::SIGTERM).success());
+
+    let resources: Vec<_> = batches.try_iter().flat_map(|batch| batch.resource_spans).collect();
+    let service = attribute(&resources[0].resource.as_ref().unwrap().attributes, "service.name");
+    assert_eq!(service.as_deref(), Some("rack-cache"));
+    let spans: Vec<Span> = resources
+        .into_iter()
+        .flat_map(|resource| resource.scope_spans)
+        .flat_map(|scope| scope.spans)
+        .collect();
+    assert!(!format!("{spans:?}").contains("secret"));
+    for (byte, status, result) in [(1, "200", "complete"), (2, "500", "server_error")] {
+        let of_kind =
+            |kind| spans.iter().find(|span| span.trace_id == [byte; 16] && span.kind() == kind).unwrap();
+        let server = of_kind(SpanKind::Server);
+        let client = of_kind(SpanKind::Client);
+        assert_eq!((server.name.as_str(), &server.parent_span_id[..]), ("GET /depot/*", &[7; 8][..]));
+        assert_eq!(seen(server, &["http.response.status_code", "smartswitch.result"]), [status, result]);
+        assert_eq!(client.parent_span_id, server.span_id);
+        assert_eq!(
+            seen(client, &["http.response.status_code", "server.port"]),
+            [status, &origin.to_string()]
+        );
+        for span in [server, client] {
+            assert_eq!(span.status.as_ref().unwrap().code() == StatusCode::Error, status == "500");
+            assert!(span.end_time_unix_nano > released_at, "{span:?}");
+        }
+    }
+}
+
+#[test]
+fn the_status_names_a_collector_that_takes_no_traces() {
+    let (origin, _release) = slow_origin();
+    let telemetry = format!("otlp = 'http://user:secret@127.0.0.1:{origin}/broken'");
+    let node = start_cache("export OTEL_BSP_SCHEDULE_DELAY=10", &telemetry, origin);
+    traced_request(&node, "/depot/broken", 1);
+    let status = wait("a note", || {
+        Some(node.http("/api/status").1).filter(|status| status.contains("traces are not sent"))
+    });
+    assert!(status.contains("/broken/v1/traces") && !status.contains("secret"), "{status}");
 }
 
 /// The values of some attributes; empty where one is missing.

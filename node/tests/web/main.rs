@@ -40,6 +40,7 @@ mod pooled;
 mod ranges;
 mod relay;
 mod reloaded_keys;
+mod responses;
 mod services;
 mod tls;
 mod transfers;

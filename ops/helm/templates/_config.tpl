@@ -14,6 +14,14 @@
 {{- $readers := .Values.adminClients | default (.Values.serviceMonitor.enabled | ternary .Values.clients list) -}}
 [telemetry]
 log = {{ toJson .Values.logLevel }}
+{{- with .Values.tracing }}
+{{- if .otlp }}
+otlp = {{ toJson .otlp }}
+{{- if hasKey . "sample" }}
+sample = {{ toJson .sample }}
+{{- end }}
+{{- end }}
+{{- end }}
 
 [admin]
 listen = "{{ include "smartswitch.anyAddress" . }}:{{ .Values.ports.admin }}"

@@ -223,7 +223,6 @@ impl Web {
                 cookies::mark(&request.site.identity, response.headers_mut());
             }
             spelling::restore(&mut response).await;
-            request.site.state.metrics.count_request(outcome, request.began.elapsed());
         }
         request.for_peer(response, facts)
     }

@@ -45,10 +45,11 @@ mod peer;
 mod pools;
 mod reply;
 mod report;
+mod responses;
 mod server;
 mod status;
 mod tables;
-mod trace;
+pub mod trace;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

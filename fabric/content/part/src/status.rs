@@ -187,7 +187,8 @@ impl ContentPart {
             ("nodes", counters.nodes_bytes),
             ("origin", counters.origin_bytes),
         ] {
-            let help = "Bytes of content by where they came from.";
+            let help =
+                "Bytes by where the node got them. A hit counts its whole chunk, also for a short range.";
             metrics.counter("smartswitch_content_bytes_total", help, &[("from", source)], bytes);
         }
         let entries = self.content.routes().map_or(0, |routes| routes.entries());
@@ -216,6 +217,10 @@ impl ContentPart {
         let help = "Bytes that HTTP origins sent to this node, headers included.";
         metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.sites.received());
         disk::collect(&self.store.status(), metrics);
+        // A series must be at 0 before its first request, or a rate would miss that request.
+        for origin in self.files.own().keys().map(String::as_str).chain([""]) {
+            self.web.sites.responses.entry(origin);
+        }
         self.web.sites.collect(metrics);
         self.fills().for_each(|fill| fill.collect(metrics));
     }

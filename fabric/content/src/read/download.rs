@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout};
 
 use super::fragment::Fragment;
 use super::plan::{Arrival, Coming, Memory, Plan};
-use super::{Upstream, Verifier};
-use crate::{FetchedFrom, Object, OriginError, Stripe};
+use super::{ReadError, Upstream, Verifier};
+use crate::{FetchedFrom, Object, Stripe};
 
 /// How long a reader waits for another reader's request for the same uncached bytes, before it sends its own.
 /// That request may hang, and cannot be sent again once its token has expired.
@@ -64,7 +64,7 @@ impl Downloads {
                 upstreams: Mutex::default(),
                 verifier: OnceLock::new(),
                 first_peer: OnceLock::new(),
-                vanished: Mutex::default(),
+                final_error: Mutex::default(),
             });
             downloads.insert(object.clone(), Arc::downgrade(&download));
             download
@@ -93,8 +93,9 @@ pub(super) struct Download {
     pub(super) verifier: OnceLock<Arc<dyn Verifier>>,
     /// The first peer that has sent bytes. It is the last resort if other sources refuse the rest.
     pub(super) first_peer: OnceLock<NodeId>,
-    /// When the origin last said that this version is gone. That holds for all readers that were waiting then.
-    pub(super) vanished: Mutex<Option<(Instant, OriginError)>>,
+    /// The last error that no other reader's request would mend, with its time: the version is gone, or its responses have broken off
+    /// despite all retries. It holds for all readers that were waiting then.
+    pub(super) final_error: Mutex<Option<(Instant, ReadError)>>,
 }
 
 impl Download {

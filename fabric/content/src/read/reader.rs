@@ -247,8 +247,8 @@ impl Reader {
         {
             return Err(error);
         }
-        if let Some((_, error)) = read.download.vanished.lock().clone().filter(|(at, _)| *at > began) {
-            return Err(error.into());
+        if let Some((_, error)) = read.download.final_error.lock().clone().filter(|(at, _)| *at > began) {
+            return Err(error);
         }
         if read.is_framed() && began.elapsed() >= FRAME_TIMEOUT {
             return Err(late().into());

@@ -80,8 +80,13 @@ fn drive(mut transfers: Vec<Transfer>, mut first: Option<Run>) -> Failure {
                 Ok(_) | Err(Stop::Unwanted) => return,
                 Err(Stop::Failed(error)) => {
                     tracing::debug!(name = %read.object().name, %error, "a transfer ends early");
-                    if let ReadError::Origin(error @ (OriginError::Changed | OriginError::Gone)) = &error {
-                        *read.download.vanished.lock() = Some((Instant::now(), error.clone()));
+                    let is_final = match error {
+                        ReadError::Origin(OriginError::Changed | OriginError::Gone) => true,
+                        ReadError::Broken => !read.is_framed(),
+                        _ => false,
+                    };
+                    if is_final {
+                        *read.download.final_error.lock() = Some((Instant::now(), error.clone()));
                     }
                     _ = failed.send(error);
                     return;

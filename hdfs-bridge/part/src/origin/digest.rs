@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use content_part::trace;
 use fabric_content::OriginError;
 use hdfs_bridge::locations::Served;
 use hdfs_bridge::proto::{Block, BlockChecksum, BlockHeader};
@@ -11,7 +12,7 @@ use hdfs_bridge::transfer::{Operation, request};
 use prost::Message as _;
 use tokio::time::timeout;
 
-use super::{DataNodes, SILENCE, successful};
+use super::{DataNodes, SILENCE, server_attributes, successful};
 use crate::login::Credentials;
 use crate::wire::{decode, invalid};
 
@@ -28,10 +29,10 @@ impl DataNodes {
         let request = request(Operation::Checksum, &BlockChecksum { header }.encode_to_vec());
         let mut result = Err(OriginError::Gone);
         for replica in self.in_order(&served.replicas, None) {
+            let context = trace::call("checksum at DataNode", || server_attributes(replica.address));
             result = self.digest_at(replica.address, credentials, &request).await;
-            if result.is_ok() {
-                break;
-            }
+            let Err(error) = &result else { break };
+            trace::note_error(&context, "no_reply", error);
         }
         result
     }

@@ -10,6 +10,7 @@ use fabric_store::Buffer;
 use hdfs_bridge::checksums::{Checksums, Format};
 use hdfs_bridge::proto::{PacketHeader, ReadStatus, Status};
 use hdfs_bridge::transfer::{PACKET_PREFIX, PacketLengths};
+use opentelemetry::Context;
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
@@ -23,6 +24,8 @@ pub(super) struct Transfer {
     pub(super) format: Format,
     /// The part of the block that is still to come.
     pub(super) left: Range<u64>,
+    /// It keeps the span of the request open, if the read is traced.
+    pub(super) context: Context,
     stream: Stream,
     /// Bytes of data in the current packet that are not read yet.
     unread: usize,
@@ -35,7 +38,16 @@ pub(super) struct Transfer {
 
 impl Transfer {
     pub(super) fn new(node: SocketAddr, stream: Stream, format: Format, left: Range<u64>) -> Self {
-        Self { node, format, left, stream, unread: 0, sums: Bytes::new(), surplus: 0 }
+        Self {
+            node,
+            format,
+            left,
+            context: Context::new(),
+            stream,
+            unread: 0,
+            sums: Bytes::new(),
+            surplus: 0,
+        }
     }
 
     /// Reads the next `len` bytes, which end where a checksum does, in the form of a chunk. `None` if a checksum is wrong.

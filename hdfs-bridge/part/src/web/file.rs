@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use axum::body::Body;
 use axum::http::header;
@@ -15,10 +14,12 @@ use hdfs_bridge::locations::Served;
 use hdfs_bridge::web::{Open, pieces};
 use node_budget::Reservation;
 use node_part::BoxError;
+use opentelemetry::trace::FutureExt as _;
 
 use crate::HdfsPart;
 use crate::blocks::Located;
 use crate::namenode::{NameNodeClient, Reply};
+use crate::record::Record;
 
 /// A read whose blocks the node can serve.
 pub(super) struct Cacheable {
@@ -50,23 +51,35 @@ pub(super) async fn read(part: &Arc<HdfsPart>, open: &Open, blocks: Cacheable) -
     let reader = namenode.reader("smartswitch-webhdfs").await?;
     let (blocks, ranges): (Vec<_>, Vec<_>) = pieces.into_iter().unzip();
     let length: u64 = ranges.iter().map(|range| range.end - range.start).sum();
-    let (part, file) = (Arc::clone(part), Some(Arc::from(&*open.file)));
-    let (blocks, counted) = (Located { file: file.clone(), blocks }.known(), Arc::clone(&part));
-    let streams = stream::iter(blocks.zip(ranges)).then(move |(known, range)| {
+    let file = Some(Arc::from(&*open.file));
+    let mut record = Record::of_file(part);
+    record.set_file(file.clone());
+    let part = Arc::clone(part);
+    let streams = stream::iter(Located { file, blocks }.known().zip(ranges)).then(move |(known, range)| {
         // The locations stay in memory until the client has the last block.
         let _held = &room;
         let (part, reader) = (Arc::clone(&part), reader.clone());
         async move { part.open_on_behalf(known, &reader, range).await.map(data) }
     });
-    counted.counts.reads.fetch_add(1, Ordering::Relaxed);
-    let count = move |data: &Bytes| counted.counts.served(data.len() as u64, file.as_ref());
-    let mut rest = streams.try_flatten().inspect_ok(count).boxed();
+    let mut all = streams.try_flatten().with_context(record.context.clone()).boxed();
     // An error before the first byte still leaves the way to a DataNode. A later one ends the connection.
-    let first = rest.try_next().await?;
+    let first = all.try_next().await.inspect_err(|error| record.fail(error))?;
+    record.note_first_bytes();
+    if length == 0 {
+        record.complete();
+    }
+    let body = stream::iter(first.map(Ok)).chain(all).inspect(move |next| match next {
+        Ok(data) => {
+            if record.count_sent(data.len() as u64) == length {
+                record.complete();
+            }
+        }
+        Err(error) => record.fail(error),
+    });
     let reply = Response::builder()
         .header(header::CONTENT_TYPE, "application/octet-stream")
         .header(header::CONTENT_LENGTH, length);
-    Ok(reply.body(Body::from_stream(stream::iter(first.map(Ok)).chain(rest)))?)
+    Ok(reply.body(Body::from_stream(body))?)
 }
 
 /// Yields exactly the bytes of a range of a block.

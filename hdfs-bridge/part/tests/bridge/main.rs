@@ -184,6 +184,30 @@ async fn without_room_in_the_budget_stalled_readers_get_their_bytes_after_an_evi
 }
 
 #[tokio::test]
+async fn each_read_is_counted_by_its_ending() {
+    let bridge = Bridge::located().await;
+    let counts = || {
+        let mut metrics = node_part::metrics::Metrics::default();
+        bridge.part.metrics(&mut metrics);
+        let text = metrics.render();
+        let lines =
+            text.lines().filter_map(|line| line.strip_prefix("smartswitch_hdfs_reads_total{result=\""));
+        lines.map(|line| line.replace("\"} ", "=")).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(counts(), "complete=0 client_error=0 server_error=0 cut=0 gave_up=0 left=0");
+    bridge.read(0..LEN + 1).await.unwrap_err();
+    bridge.cluster.set_modes([Mode::IsGone; 2]);
+    bridge.read(0..100).await.unwrap_err();
+    bridge.cluster.set_modes([Mode::IsCorrupt(LEN - 1); 2]);
+    bridge.read(0..100).await.unwrap();
+    let mut reads = Reads::connect(bridge.data).await;
+    reads.ask(&bridge.cluster.block, token(b"right"), 0..LEN, true).await;
+    reads.0.read_to_end(&mut Vec::new()).await.unwrap();
+    bridge.idle().await;
+    assert_eq!(counts(), "complete=1 client_error=1 server_error=1 cut=1 gave_up=0 left=0");
+}
+
+#[tokio::test]
 async fn the_nearest_replica_is_read_first() {
     let bridge = Bridge::start_within("east/r2", Budget::new(u64::MAX), |_| {}).await;
     Calls::connect(bridge.calls).await.locate().await;

@@ -133,7 +133,8 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;
-    let mut answer = web.answer_with_facts(request, body).with_context(context).await;
+    let mut answer = web.answer_with_facts(request, body).with_context(context.clone()).await;
+    answer.response = trace::until_last_byte(answer.response, context);
     if header.spelling.is_none() {
         answer.response.headers_mut().remove(fields::SPELLING);
     }

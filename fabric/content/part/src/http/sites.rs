@@ -1,6 +1,6 @@
 //! The HTTP origins of this node and of other nodes, and which of them a request is for.
 
-pub(super) mod metrics;
+pub(crate) mod metrics;
 pub(super) mod permits;
 mod registries;
 
@@ -32,6 +32,7 @@ use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::folder::descriptions::Descriptions;
 use crate::peer::wire::MARK;
+use crate::responses::{ResponseTable, Responses};
 use metrics::OriginMetrics;
 use permits::Permits;
 use registries::Patterns;
@@ -60,6 +61,7 @@ pub(crate) struct Site {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) metrics: Arc<OriginMetrics>,
+    responses: Arc<Responses>,
     pub(super) health: Health,
     pub(super) budget: Arc<OriginBudget>,
     pub(super) refreshes: Arc<Refreshes>,
@@ -111,6 +113,16 @@ impl Target {
         self.site.server.is_some()
     }
 
+    /// Returns the counters of the origin's responses.
+    pub(crate) fn responses(&self) -> Arc<Responses> {
+        Arc::clone(&self.site.state.responses)
+    }
+
+    /// Returns the counters of the cache's outcomes for the origin.
+    pub(crate) fn metrics(&self) -> Arc<OriginMetrics> {
+        Arc::clone(&self.site.state.metrics)
+    }
+
     /// Whether [`Sites::by_tarball`] has found this target for a URL.
     pub(crate) fn is_bare_tarball(&self, uri: &Uri) -> bool {
         self.front.strip_prefix('/') == Some(npm::PUBLIC_REGISTRY) && self.path == uri.path()
@@ -129,6 +141,8 @@ pub(crate) struct Sites {
     unlisted_requests: AtomicU64,
     unlisted: Recent,
     states: Mutex<BTreeMap<String, Arc<State>>>,
+    /// It has the folders too.
+    pub(crate) responses: ResponseTable,
     dialer: Box<dyn Dialer>,
     clock: WallClock,
     budget: Budget,
@@ -151,6 +165,7 @@ impl Sites {
             unlisted_requests: AtomicU64::new(0),
             unlisted: Recent::default(),
             states: Mutex::default(),
+            responses: ResponseTable::default(),
             dialer,
             clock,
             budget,
@@ -226,7 +241,8 @@ impl Sites {
     }
 
     fn state(&self, name: &str) -> Arc<State> {
-        Arc::clone(self.states.lock().entry(name.to_owned()).or_default())
+        let new = || Arc::new(State { responses: self.responses.entry(name), ..State::default() });
+        Arc::clone(self.states.lock().entry(name.to_owned()).or_insert_with(new))
     }
 
     /// Whether the node has or has served more than one HTTP origin.
@@ -259,6 +275,7 @@ impl Sites {
         for (name, state) in &*self.states.lock() {
             state.metrics.collect(name, metrics);
         }
+        self.responses.collect(metrics);
     }
 
     /// Names the origins whose registries refuse the password in the `url`.
@@ -274,13 +291,14 @@ impl Sites {
         self.own().values().filter(is_refused).map(fault).collect()
     }
 
-    /// Names the recent problems of requests: stale responses, rate limits, and missing origins or routes.
+    /// Names the recent problems of requests: failures, stale responses, rate limits, and missing origins or routes.
     pub(crate) fn notes(&self) -> Vec<String> {
         let states = Vec::from_iter(self.states.lock().values().cloned());
         self.own()
             .values()
             .filter_map(|site| site.server.as_ref()?.wrong_region.last())
             .chain(states.iter().flat_map(|state| [state.stale.last(), state.rate_limit.last()]).flatten())
+            .chain(self.responses.notes())
             .chain(self.unlisted.last())
             .chain(self.dialer.silent_host())
             .collect()

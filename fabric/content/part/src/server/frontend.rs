@@ -3,8 +3,8 @@
 //! `http://NODE:9340/models/llama/weights.bin` is the file `llama/weights.bin` of the origin `models`.
 
 mod listing;
-mod log;
 mod reader;
+mod record;
 mod reply;
 pub(crate) mod zero_copy;
 
@@ -21,6 +21,7 @@ use node_budget::Counter;
 use node_part::http::{Peer, Repeated};
 use node_part::sampling::Sampling;
 use opentelemetry::trace::FutureExt as _;
+use percent_encoding::percent_decode_str;
 
 pub(crate) use listing::Listed;
 
@@ -29,7 +30,9 @@ use crate::folder::origin::name;
 use crate::http::sites::Target;
 use crate::http::{self, Web};
 use crate::peer::wire::{Failure, Kind};
+use crate::responses::Responses;
 use crate::trace;
+use record::Record;
 
 /// The client of the requests that a node makes for a command.
 pub(crate) const THIS_NODE: Peer =
@@ -57,25 +60,26 @@ pub(crate) struct Frontend {
 impl Frontend {
     /// Answers a request. `origin` is the origin that has the address for itself.
     pub(crate) async fn answer(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
-        let line = self
-            .logs_requests
-            .load(Ordering::Relaxed)
-            .then(|| log::Line::begin(origin, peer.address, &request));
-        let context = trace::request(self.sampling, request.uri().path());
+        let context = trace::request(self.sampling, peer, &request);
+        let is_logged = self.logs_requests.load(Ordering::Relaxed);
+        let mut record = Record::begin(origin, peer, &request, is_logged, &context);
         let misses_continue =
             request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
-        let mut reply = self.route(origin, peer, request).with_context(context).await;
+        let mut reply = self.route(origin, peer, request, &mut record).with_context(context).await;
         if misses_continue {
             // hyper sends no `100 Continue` for an empty body. `aws` then misreads the next reply on the connection.
             reply.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
         }
-        match line {
-            Some(line) => line.follow(reply),
-            None => reply,
-        }
+        record.follow(reply)
     }
 
-    async fn route(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
+    async fn route(
+        &self,
+        origin: Option<&str>,
+        peer: Peer,
+        request: Request,
+        record: &mut Record,
+    ) -> Response {
         let (mut request, body) = request.into_parts();
         self.web.purges.opened().await;
         while self.web.may_serve_purged() {
@@ -93,15 +97,34 @@ impl Frontend {
                 Box::pin(self.web.sites.by_note(&request.uri, |name| self.files.is_folder(name))).await
             }
             Ok(target) => target,
-            Err(failure) => return refuse(&failure),
+            Err(failure) => {
+                record.set_responses(self.web.sites.responses.entry(""));
+                return refuse(&failure);
+            }
         };
         let Some(target) = target else {
+            record.set_responses(self.folder_responses(&request.uri));
             return match self.web.sites.refuse_unlisted(&request.uri) {
                 Some(text) if !self.files.is_folder("v2") => refuse(&Failure::gone(text)),
                 _ => answer_file(self, &request).await,
             };
         };
+        record.set_target(&target);
         Box::pin(self.relay(target, peer, request, body)).await
+    }
+
+    /// Returns the counters of the folder that a URL is for, or those of the requests without an origin.
+    fn folder_responses(&self, uri: &Uri) -> Arc<Responses> {
+        let table = &self.web.sites.responses;
+        let first = uri.path().split('/').find(|part| !part.is_empty()).unwrap_or_default();
+        let origin = percent_decode_str(first).decode_utf8_lossy();
+        table.find(&origin).unwrap_or_else(|| {
+            let exists = name(uri.path()).is_ok_and(|name| {
+                self.files.is_own(name.as_name())
+                    || self.files.nodes_with_origin(name.as_name()).is_some_and(|nodes| !nodes.is_empty())
+            });
+            table.entry(if exists { &origin } else { "" })
+        })
     }
 
     /// Answers a request for an HTTP origin.

@@ -17,6 +17,7 @@ use crate::http::clock::WallClock;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::response::retry_after;
 use crate::http::message::spelling::Spelling;
+use crate::trace;
 
 /// How long an upload or a transfer may stand still.
 pub(crate) const STALL: Duration = fabric_content::read::STALL;
@@ -73,11 +74,15 @@ pub(crate) struct Client {
 impl Client {
     /// Sends a request as it is, and notes if the response asks for a pause.
     pub(crate) async fn send(&self, outgoing: &Outgoing, body: Body) -> Result<Response, UpstreamError> {
-        let response = self.transport.send(outgoing, body).await?;
-        if matches!(response.status().as_u16(), 429 | 503) {
+        let context = trace::origin_request(&outgoing.method, &outgoing.uri);
+        let note_failure = |error: &UpstreamError| trace::note_error(&context, error.reason().name(), "");
+        let response = self.transport.send(outgoing, body).await.inspect_err(note_failure)?;
+        let status = response.status();
+        trace::note_status(&context, status, status.is_client_error() || status.is_server_error());
+        if matches!(status.as_u16(), 429 | 503) {
             self.note_overload(outgoing.uri.host().unwrap_or_default(), &response);
         }
-        Ok(response)
+        Ok(trace::until_last_byte(response, context))
     }
 
     fn note_overload(&self, host: &str, response: &Response) {

@@ -282,6 +282,18 @@ fn a_download_outlasts_twenty_seconds_of_errors() {
 }
 
 #[test]
+fn a_download_fails_as_soon_as_its_retries_are_used_up() {
+    with_trees(async |fleet, _| {
+        fleet.server.set_script(|_| Behavior::ResetAfter(5 * CHUNK_LEN));
+        let download = fleet.begin(0, 0..LENGTH).await;
+        fleet.server.set_script(|_| Behavior::ResetAfter(0));
+        let began = Instant::now();
+        assert!(axum::body::to_bytes(download.response.into_body(), usize::MAX).await.is_err());
+        assert!(began.elapsed() < 35 * SECOND, "{:?}", began.elapsed());
+    });
+}
+
+#[test]
 fn cached_ranges_do_not_cut_a_download_whose_token_expires() {
     for longest in [CHUNK_LEN / 2, 12 * CHUNK_LEN] {
         with_trees(async |fleet, mut random| {

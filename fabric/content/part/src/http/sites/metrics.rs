@@ -6,44 +6,25 @@ use std::time::Duration;
 use fabric_content::FetchedFrom;
 use fabric_web::Outcome;
 use node_budget::{Counter, Striped};
-use node_part::metrics::Metrics;
+use node_part::metrics::{Buckets, Metrics};
 use node_part::report::Traffic;
 use parking_lot::Mutex;
 
-/// The upper bounds of the latency histogram, in seconds.
-const BUCKETS: [f64; 9] = [0.001, 0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0, 60.0];
 const SOURCES: [&str; 4] = ["memory", "disk", "nodes", "origin"];
 
 #[derive(Default)]
 pub(crate) struct OriginMetrics {
-    requests: Striped<Mutex<BTreeMap<Outcome, Latencies>>>,
+    requests: Striped<Mutex<BTreeMap<Outcome, Buckets>>>,
     /// In the order of [`SOURCES`].
     bytes: [Counter; SOURCES.len()],
     /// Bytes that other nodes relayed, and that were not cached here.
     relayed_bytes: Counter,
 }
 
-#[derive(Default)]
-struct Latencies {
-    counts: [u64; BUCKETS.len() + 1],
-    seconds: f64,
-}
-
-impl Latencies {
-    fn merge(&mut self, other: &Self) {
-        self.counts.iter_mut().zip(other.counts).for_each(|(sum, count)| *sum += count);
-        self.seconds += other.seconds;
-    }
-}
-
 impl OriginMetrics {
     /// Counts a request whose response headers are ready after `latency`.
     pub(crate) fn count_request(&self, outcome: Outcome, latency: Duration) {
-        let seconds = latency.as_secs_f64();
-        let mut requests = self.requests.local().lock();
-        let latencies = requests.entry(outcome).or_default();
-        latencies.counts[BUCKETS.partition_point(|bound| *bound < seconds)] += 1;
-        latencies.seconds += seconds;
+        self.requests.local().lock().entry(outcome).or_default().observe(latency);
     }
 
     /// Counts bytes of a body that a client gets.
@@ -63,8 +44,8 @@ impl OriginMetrics {
     }
 
     /// Returns the requests of all threads.
-    fn merged_requests(&self) -> BTreeMap<Outcome, Latencies> {
-        let mut merged = BTreeMap::<Outcome, Latencies>::new();
+    fn merged_requests(&self) -> BTreeMap<Outcome, Buckets> {
+        let mut merged = BTreeMap::<Outcome, Buckets>::new();
         for stripe in self.requests.all() {
             for (outcome, latencies) in &*stripe.lock() {
                 merged.entry(*outcome).or_default().merge(latencies);
@@ -78,7 +59,7 @@ impl OriginMetrics {
         traffic.served_bytes += self.bytes.iter().map(Counter::get).sum::<u64>();
         traffic.peer_bytes += self.relayed_bytes.get();
         for (outcome, latencies) in self.merged_requests() {
-            let count: u64 = latencies.counts.iter().sum();
+            let count = latencies.count();
             traffic.requests += count;
             if let Outcome::Bypass(reason) = outcome {
                 *traffic.bypasses.entry(reason.name().to_owned()).or_default() += count;
@@ -92,30 +73,18 @@ impl OriginMetrics {
             let labels = [("origin", origin), ("from", source)];
             metrics.counter("smartswitch_content_served_bytes_total", help, &labels, bytes.get());
         }
-        let mut by_outcome = BTreeMap::<&str, Latencies>::new();
+        let mut by_outcome = BTreeMap::<&str, Buckets>::new();
         for (outcome, latencies) in self.merged_requests() {
             let reason = outcome.reason().map_or("", |reason| reason.name());
             let labels = [("origin", origin), ("outcome", outcome.name()), ("reason", reason)];
             let help = "Requests for an HTTP origin, by what the cache did and why.";
-            metrics.counter(
-                "smartswitch_content_requests_total",
-                help,
-                &labels,
-                latencies.counts.iter().sum(),
-            );
+            metrics.counter("smartswitch_content_requests_total", help, &labels, latencies.count());
             by_outcome.entry(outcome.name()).or_default().merge(&latencies);
         }
-        for (outcome, Latencies { counts, seconds }) in by_outcome {
+        for (outcome, latencies) in by_outcome {
             let help = "Latency of requests for an HTTP origin, up to the headers of the response.";
             let labels = [("origin", origin), ("outcome", outcome)];
-            metrics.histogram(
-                "smartswitch_content_request_seconds",
-                help,
-                &labels,
-                &BUCKETS,
-                &counts,
-                seconds,
-            );
+            latencies.collect(metrics, "smartswitch_content_request_seconds", help, &labels);
         }
     }
 }

@@ -274,6 +274,9 @@ impl<'a> Tunneled<'a> {
             last_purge,
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
-        tunnel.exchange(node, self, header, body).await
+        let note_failure = |error: &UpstreamError| trace::note_error(&context, error.reason().name(), "");
+        let PeerResponse { response, facts } =
+            tunnel.exchange(node, self, header, body).await.inspect_err(note_failure)?;
+        Ok(PeerResponse { response: trace::until_last_byte(response, context), facts })
     }
 }

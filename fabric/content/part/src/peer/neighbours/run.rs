@@ -13,6 +13,7 @@ use futures_util::TryFutureExt as _;
 use futures_util::future::BoxFuture;
 use naming::NodeId;
 use node_budget::Budget;
+use opentelemetry::Context;
 
 use super::Neighbours;
 use crate::peer::chunks;
@@ -25,8 +26,8 @@ const BACKOFF: Duration = Duration::from_secs(10);
 pub(super) enum PeerRun {
     /// The request is not sent yet.
     New { neighbours: Arc<Neighbours>, node: NodeId, read: PeerRead, budget: Budget },
-    /// `header` is that of the next frame, once it has come.
-    Stream { reply: Box<TcpReply>, header: Option<FrameHeader> },
+    /// `header` is that of the next frame, once it has come. The context keeps the request's span open.
+    Stream { reply: Box<TcpReply>, header: Option<FrameHeader>, _context: Context },
     /// The peer runs release 0.3.0, or TCP does not reach it.
     Chunks(Box<dyn Frames>),
 }
@@ -39,7 +40,7 @@ impl PeerRun {
             let context = trace::question(node);
             let request = encode_read(read, trace::place(&context));
             if let Some(reply) = endpoint.try_over_tcp(node, &RUNS, &request).await.ok()? {
-                return Some(Self::Stream { reply: Box::new(reply), header: None });
+                return Some(Self::Stream { reply: Box::new(reply), header: None, _context: context });
             }
             refused_at().insert(node, Instant::now());
         }
@@ -50,7 +51,7 @@ impl PeerRun {
         if let Self::New { neighbours, node, read, budget } = self {
             *self = Self::open(neighbours, *node, read, budget).await.ok_or(Fault::Failed)?;
         }
-        if let Self::Stream { reply, header } = self {
+        if let Self::Stream { reply, header, .. } = self {
             let bytes = reply.next(|len| vec![0; len]).await.or(Err(Fault::Failed))?;
             *header = FrameHeader::decode(&bytes.ok_or(Fault::Lacking)?);
         }
@@ -58,7 +59,7 @@ impl PeerRun {
     }
 
     async fn receive(&mut self) -> Result<Frame, Fault> {
-        let Self::Stream { reply, header } = self else { return Err(Fault::Failed) };
+        let Self::Stream { reply, header, .. } = self else { return Err(Fault::Failed) };
         let FrameHeader { start, len, digest } = header.take().ok_or(Fault::Failed)?;
         let mut buffer = Buffer::with_len(len);
         let mut rest = buffer.as_mut();

@@ -9,8 +9,6 @@ use fabric_content::read::{Intent, Reader};
 use fabric_content::{FetchedFrom, OriginError};
 use futures_util::{StreamExt as _, stream};
 use naming::NameRef;
-use opentelemetry::Context;
-use opentelemetry::trace::FutureExt as _;
 
 use crate::folder::files::{Files, Found};
 use crate::folder::origin;
@@ -50,9 +48,7 @@ async fn streamed(
     let first = reader.next().await.map_err(OriginError::from);
     let (from, first) = first.inspect_err(|error| _ = files.forget_changed(reader.object(), error))?;
     let first = deliver(files, from, first, with_sources);
-    // The trace of the request goes on until its last byte is sent.
-    let (sending, context) = (Sending { files: Arc::clone(files), reader, with_sources }, Context::current());
-    let rest = stream::try_unfold(sending, move |sending| sending.next().with_context(context.clone()));
+    let rest = stream::try_unfold(Sending { files: Arc::clone(files), reader, with_sources }, Sending::next);
     Ok((from, Body::from_stream(stream::iter([Ok(first)]).chain(rest))))
 }
 

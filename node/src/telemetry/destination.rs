@@ -1,0 +1,153 @@
+//! Decides where traces go, and how many: from `[telemetry]`, or else from OpenTelemetry's usual environment variables.
+
+use node_part::sampling::Sampling;
+use node_part::secret_url::SecretUrl;
+
+use crate::config;
+
+/// The path of traces below the URL of a collector.
+const TRACES_PATH: &str = "/v1/traces";
+/// The default of `sample`: enough to see what a busy node does, too few to slow it.
+const SAMPLE: f64 = 0.001;
+
+/// The collector, and the share of requests that it gets.
+#[derive(Debug, PartialEq)]
+pub(super) struct Destination {
+    /// The URL of traces. It may have a password.
+    pub(super) url: String,
+    pub(super) sampling: Sampling,
+}
+
+impl Destination {
+    /// Returns `None` if tracing is off. `variable` looks up an environment variable that is not empty.
+    ///
+    /// # Errors
+    /// If a variable asks for something that the node cannot do. The text has the form `problem; remedy`.
+    pub(super) fn of(
+        config: &config::Telemetry,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Option<Self>, String> {
+        let has = |name, value: &str| variable(name).is_some_and(|given| given.eq_ignore_ascii_case(value));
+        if has("OTEL_SDK_DISABLED", "true") || has("OTEL_TRACES_EXPORTER", "none") {
+            return Ok(None);
+        }
+        let url = match &config.otlp {
+            Some(collector) => Some(traces_url(collector)),
+            None => url_in_environment(&variable)?,
+        };
+        let Some(url) = url else { return Ok(None) };
+        let share = config.sample.map_or_else(|| share_in_environment(&variable), Ok)?;
+        Ok(Some(Self { url, sampling: Sampling::of_share(share) }))
+    }
+}
+
+/// Returns the URL of traces at a collector. Users often give that URL itself.
+fn traces_url(collector: &SecretUrl) -> String {
+    let base = collector.expose().as_str().trim_end_matches('/');
+    format!("{}{TRACES_PATH}", base.strip_suffix(TRACES_PATH).unwrap_or(base))
+}
+
+fn url_in_environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Option<String>, String> {
+    let parse = |name: &str| {
+        let Some(text) = variable(name) else { return Ok(None) };
+        match text.parse::<SecretUrl>() {
+            Ok(url) if url.expose().scheme() == "http" => Ok(Some(url)),
+            _ => Err(format!(
+                "{name} is no `http://` URL; give that of a collector nearby, such as http://HOST:4318"
+            )),
+        }
+    };
+    let url = match parse("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")? {
+        Some(url) => url.expose().to_string(),
+        None => match parse("OTEL_EXPORTER_OTLP_ENDPOINT")? {
+            Some(collector) => traces_url(&collector),
+            None => return Ok(None),
+        },
+    };
+    let protocol =
+        variable("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL").or_else(|| variable("OTEL_EXPORTER_OTLP_PROTOCOL"));
+    if protocol.is_some_and(|protocol| protocol == "grpc") {
+        return Err(
+            "the node sends no OTLP over gRPC; set `otlp` in [telemetry] to the collector's HTTP port"
+                .to_owned(),
+        );
+    }
+    Ok(Some(url))
+}
+
+fn share_in_environment(variable: &impl Fn(&str) -> Option<String>) -> Result<f64, String> {
+    let Some(sampler) = variable("OTEL_TRACES_SAMPLER") else { return Ok(SAMPLE) };
+    let share = match sampler.to_ascii_lowercase().as_str() {
+        "always_on" | "parentbased_always_on" => Some(1.0),
+        "always_off" => Some(0.0),
+        // Any share above 0 follows the clients that trace.
+        "parentbased_always_off" => Some(f64::MIN_POSITIVE),
+        "traceidratio" | "parentbased_traceidratio" => {
+            variable("OTEL_TRACES_SAMPLER_ARG").map_or(Some(1.0), |text| text.parse().ok())
+        }
+        _ => None,
+    };
+    share.filter(|share| (0.0..=1.0).contains(share)).ok_or_else(|| {
+        "OTEL_TRACES_SAMPLER is no sampler with a share from 0 to 1; set `sample` in [telemetry]".to_owned()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the URL and the period of sampling. `variables` is like `A=1 B=2`, without the prefix `OTEL_`.
+    fn destination(otlp: Option<&str>, variables: &str) -> Result<Option<(String, u32)>, String> {
+        let config = config::Telemetry { otlp: otlp.map(|url| url.parse().unwrap()), ..Default::default() };
+        let variable = |name: &str| {
+            let prefix = format!("{}=", name.strip_prefix("OTEL_")?);
+            variables.split(' ').find_map(|pair| pair.strip_prefix(&prefix)).map(str::to_owned)
+        };
+        Ok(Destination::of(&config, variable)?.map(|found| (found.url, found.sampling.period())))
+    }
+
+    #[test]
+    fn the_configuration_comes_before_the_environment() {
+        for (otlp, variables, expected) in [
+            (None, "", None),
+            (
+                Some("http://a:4318"),
+                "EXPORTER_OTLP_ENDPOINT=http://b",
+                Some(("http://a:4318/v1/traces", 1000)),
+            ),
+            (Some("http://a/v1/traces/"), "TRACES_SAMPLER=always_on", Some(("http://a/v1/traces", 1))),
+            (Some("http://a"), "SDK_DISABLED=TRUE", None),
+            (Some("http://a"), "TRACES_EXPORTER=none", None),
+            (None, "EXPORTER_OTLP_ENDPOINT=http://b/otlp/", Some(("http://b/otlp/v1/traces", 1000))),
+            (
+                None,
+                "EXPORTER_OTLP_ENDPOINT=http://b EXPORTER_OTLP_TRACES_ENDPOINT=http://c/in",
+                Some(("http://c/in", 1000)),
+            ),
+            (
+                Some("http://a"),
+                "TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG=0.1",
+                Some(("http://a/v1/traces", 10)),
+            ),
+        ] {
+            let expected = expected.map(|(url, period)| (url.to_owned(), period));
+            assert_eq!(destination(otlp, variables), Ok(expected), "{otlp:?} {variables}");
+        }
+    }
+
+    #[test]
+    fn a_variable_that_the_node_cannot_follow_is_named() {
+        for (variables, word) in [
+            ("EXPORTER_OTLP_ENDPOINT=https://user:secret@b", "OTEL_EXPORTER_OTLP_ENDPOINT"),
+            ("EXPORTER_OTLP_ENDPOINT=http://b:4317 EXPORTER_OTLP_PROTOCOL=grpc", "gRPC"),
+            ("EXPORTER_OTLP_ENDPOINT=http://b TRACES_SAMPLER=xray", "OTEL_TRACES_SAMPLER"),
+            (
+                "EXPORTER_OTLP_ENDPOINT=http://b TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG=NaN",
+                "OTEL_TRACES_SAMPLER",
+            ),
+        ] {
+            let problem = destination(None, variables).unwrap_err();
+            assert!(problem.contains(word) && !problem.contains("secret"), "{problem}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Each request is counted by what its client has got.
+
+use std::io::Write as _;
+use std::net::TcpStream;
+
+use crate::client::{begin, get, send};
+use crate::nodes::{Nodes, listener};
+use crate::origin::{Flag, Origin, Reply};
+use crate::support::wait;
+use crate::{MIB, random};
+
+const RESULTS: [&str; 6] = ["complete", "client_error", "server_error", "cut", "gave_up", "left"];
+
+/// Waits until node 0 has these counts of [`RESULTS`] for an origin. Each series must exist.
+fn wait_results(nodes: &Nodes, origin: &str, expected: [u64; 6]) {
+    let count = |text: &str, result| {
+        let series =
+            format!("smartswitch_content_responses_total{{origin=\"{origin}\",result=\"{result}\"}} ");
+        text.lines().find_map(|line| line.strip_prefix(&series)).unwrap().parse::<u64>().unwrap()
+    };
+    wait(&format!("{expected:?} for {origin:?}"), || {
+        let (_, text) = nodes[0].http("/metrics");
+        (RESULTS.map(|result| count(&text, result)) == expected).then_some(())
+    });
+}
+
+#[test]
+fn each_ending_of_a_request_is_counted() {
+    let release = Flag::new();
+    let origin = Origin::start(move |request| match request.target.rsplit('/').next().unwrap() {
+        "missing" => Reply::new(404, ""),
+        "broken" => Reply::new(500, "sorry"),
+        "cut" => Reply::new(200, "half").with("cache-control", "no-store").cut(2),
+        "large" => request.file("1", &random(1, 32 * MIB)),
+        "hangs" => {
+            wait("the end of the test", || release.is_set().then_some(()));
+            Reply::new(200, "")
+        }
+        _ => request.file("1", b"file"),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    wait_results(&nodes, "web", [0; 6]);
+    for (method, path) in
+        [("GET", "a"), ("HEAD", "a"), ("GET", "missing"), ("GET", "broken"), ("PUT", "broken")]
+    {
+        send(method, &nodes.url(0, &format!("web/{path}")), &[], b"");
+    }
+    _ = begin("GET", &nodes.url(0, "web/cut"), &[], b"").map(|mut cut| cut.body_mut().read_to_vec());
+    wait_results(&nodes, "web", [2, 1, 2, 1, 0, 0]);
+
+    let mut impatient =
+        TcpStream::connect(listener(&nodes[0], "files").trim_start_matches("http://")).unwrap();
+    impatient.write_all(b"GET /web/hangs HTTP/1.1\r\nhost: node\r\n\r\n").unwrap();
+    wait("the request", || {
+        origin.requests().iter().any(|request| request.target.ends_with("hangs")).then_some(())
+    });
+    drop(impatient);
+    wait_results(&nodes, "web", [2, 1, 2, 1, 1, 0]);
+    release.set();
+
+    get(&nodes.url(0, "web/large"), &[]);
+    drop(begin("GET", &nodes.url(0, "web/large"), &[], b""));
+    wait_results(&nodes, "web", [3, 1, 2, 1, 1, 1]);
+}
+
+#[test]
+fn folders_are_counted_and_unknown_names_make_no_series() {
+    let nodes = Nodes::start("");
+    nodes.shell.write("folder-0/file", [7; 10_000]);
+    wait_results(&nodes, "folder-0", [0; 6]);
+    get(&nodes.url(0, "folder-0/file"), &[("range", "bytes=0-99")]).assert(206, &[7; 100]);
+    assert_eq!(get(&nodes.url(0, "unknown/file"), &[]).status, 404);
+    wait_results(&nodes, "folder-0", [1, 0, 0, 0, 0, 0]);
+    let (_, text) = nodes[0].http("/metrics");
+    assert!(text.contains("smartswitch_content_response_bytes_total{origin=\"folder-0\"} 100\n"), "{text}");
+    assert!(!text.contains("origin=\"unknown\""));
+}
+
+#[test]
+fn an_origin_that_keeps_failing_is_named_in_the_status_and_once_in_the_log() {
+    let origin = Origin::start(|_| Reply::new(500, ""));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let note = "requests for origin web keep failing: the last one got 500";
+    for number in 0..10 {
+        assert_eq!(get(&nodes.url(0, &format!("web/{number}")), &[]).status, 500);
+    }
+    wait_results(&nodes, "web", [0, 0, 10, 0, 0, 0]);
+    assert!(nodes[0].http("/api/status").1.contains(note));
+    assert_eq!(nodes.log(0).matches(note).count(), 1);
+}
