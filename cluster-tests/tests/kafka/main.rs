@@ -115,8 +115,7 @@ fn views_show_matching_records_to_unmodified_clients() {
     enter_namespace();
     let scratch = Scratch::new("kafka").unwrap();
     let folder = scratch.path();
-    let _broker =
-        Broker::start(folder, Settings { namespace: None, address: "127.0.0.1", more: "" }).unwrap();
+    let broker = Broker::start(folder, Settings { namespace: None, address: "127.0.0.1", more: "" }).unwrap();
     write(BROKER, [200, 500, 404, 503], &["-z", "lz4"]);
     let configuration = format!("[kafka]\nbrokers = [\"{BROKER}\"]\n{VIEW}");
     let _node = start_node(folder, "node", &configuration);
@@ -199,6 +198,8 @@ fn views_show_matching_records_to_unmodified_clients() {
     let delete = ["--bootstrap-server", BROKER, "--offset-json-file", offsets.to_str().unwrap()];
     run(&mut java(None, "org.apache.kafka.tools.DeleteRecordsCommand", &delete).unwrap(), "").unwrap();
     wait::until_true("the end of deleted records", PATIENCE, || from_zero() == 2).unwrap();
+
+    operating::responses_are_counted(folder, broker);
 }
 
 /// Makes a certificate for 127.0.0.1. Returns the authority, the certificate and the key.

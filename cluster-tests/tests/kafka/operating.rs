@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cluster_tests::kafka::Broker;
 use cluster_tests::wait;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -101,6 +102,46 @@ pub(crate) fn rights_hold_after_a_reload_of_the_password(folder: &Path) {
     let error =
         |user| log_in(user, "127.0.0.5").ask(9, &write).responses[0].partition_responses[0].error_code;
     assert_eq!(["ann", "bob"].map(error), [TOPIC_AUTHORIZATION_FAILED, 0]);
+}
+
+/// Checks the results and waits in the metrics of a new node. Ends the broker.
+pub(crate) fn responses_are_counted(folder: &Path, broker: Broker) {
+    append("counted", 0, "record");
+    let _node = start_node(folder, "counting", &other_node(BROKER, ""));
+    let metric = |name: &str| -> f64 {
+        let mut response = ureq::get(format!("http://{OTHER_ADMIN}/metrics")).call().unwrap();
+        let text = response.body_mut().read_to_string().unwrap();
+        let prefix = format!("smartswitch_kafka_{name} ");
+        text.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap().parse().unwrap()
+    };
+    let results = || {
+        ["complete", "failed", "left"]
+            .map(|result| metric(&format!("responses_total{{result=\"{result}\"}}")) as u64)
+    };
+    assert_eq!(results(), [0, 0, 0]);
+
+    // A refusal is a complete response.
+    let mut client = Wire::to(OTHER);
+    client.ask(12, &MetadataRequest::default().with_topics(None));
+    assert_eq!(client.fetch(&read_at("counted", &[0]))[0].error_code, 0);
+    assert_ne!(client.fetch(&read_at("unknown", &[0]))[0].error_code, 0);
+    assert_eq!(results(), [3, 0, 0]);
+
+    // A long poll at the end of the partition waits on purpose.
+    let waited = metric("wait_seconds_sum");
+    client.fetch(&read_at("counted", &[1]).with_max_wait_ms(4000));
+    assert_eq!(metric("wait_seconds_count") as u64, 4);
+    assert!(metric("wait_seconds_sum") - waited < 3.5);
+
+    client.abandon(12, &read_at("counted", &[1]).with_max_wait_ms(600_000));
+    wait::until_true("the client that left", PATIENCE, || results() == [4, 0, 1]).unwrap();
+
+    drop(broker);
+    let has_failed = || {
+        drop(Wire::to(OTHER));
+        results()[1] > 0
+    };
+    wait::until_true("a client without a broker", PATIENCE, has_failed).unwrap();
 }
 
 /// Waits until the metrics show whether the broker answers.

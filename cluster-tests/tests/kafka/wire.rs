@@ -49,6 +49,12 @@ impl Wire {
         R::Response::decode(&mut answer, layout).unwrap()
     }
 
+    /// Sends a request, and closes the connection without waiting for the response.
+    pub(crate) fn abandon<R: Request>(mut self, version: i16, request: &R) {
+        let message = encode(version, version, request);
+        self.0.write_all(&[&(message.len() as u32).to_be_bytes()[..], &message].concat()).unwrap();
+    }
+
     /// Sends a request, and reads only the length of the response. Returns 0 if the server closes the connection.
     pub(crate) fn begin<R: Request>(&mut self, version: i16, layout: i16, request: &R) -> u32 {
         let (message, mut len) = (encode(version, layout, request), [0; 4]);

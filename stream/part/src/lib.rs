@@ -23,7 +23,7 @@
 //! | `view`, `topics`, `registry` | views, the topics behind them, and the schemas of values |
 //! | `trial` | tries a predicate |
 //! | [`filters`], `records` | filters of datagrams, and topics that get what matches |
-//! | `counts`, `status` | counters, status, metrics |
+//! | `counts`, `responses`, `status` | counters, status, metrics |
 //! | [`cli`] | `smartswitch stream` |
 
 mod access;
@@ -50,6 +50,7 @@ mod reads;
 mod records;
 mod registry;
 mod relay;
+mod responses;
 mod rewrite;
 mod rights;
 mod status;
@@ -179,6 +180,7 @@ impl KafkaPart {
             peers,
             packs_commits: config.zero_lag_at_brokers,
             unknown: versions::Unknown::default(),
+            responses: Arc::default(),
         });
         let limits = Connections {
             all: config.max_connections,

@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use crate::KafkaPart;
 use crate::address::Address;
 use crate::relay::Route;
+use crate::responses::Outcome;
 
 /// The ports of a node.
 pub(crate) struct Ports {
@@ -128,7 +129,7 @@ impl KafkaPart {
         let cluster = &self.relay.cluster;
         // The rules are known once a broker has accepted the node's login. Brokers that take no logins would take clients for the node, by
         // its certificate.
-        self.relay.rules.current()?;
+        self.relay.rules.current().inspect_err(|_| self.relay.responses.count(Outcome::Failed))?;
         let brokers = match broker {
             Some(id) => cluster.broker(id).into_iter().collect(),
             None => cluster.any(),
@@ -144,6 +145,8 @@ impl KafkaPart {
                 Err(error) => failure = format!("broker {address}: {error}").into(),
             }
         }
+        // The client's first request is never read, but it has failed.
+        self.relay.responses.count(Outcome::Failed);
         Err(failure)
     }
 }

@@ -8,7 +8,7 @@ mod login;
 mod reading;
 
 use std::collections::HashMap;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,6 +36,7 @@ use crate::connection::{Connection, MAX_ANSWER, Reader, Writer, pass, question, 
 use crate::peers::{Library, Peers};
 use crate::produce::{Produced, Refusal, Target, produce};
 use crate::reads::{Gaps, Reads};
+use crate::responses::{InFlight, Outcome, Responses};
 use crate::rewrite::{Request, answer};
 use crate::rights::Rules;
 use crate::versions::Unknown;
@@ -66,6 +67,7 @@ pub(crate) struct Relay {
     /// Whether commits go through [`commits::pack`].
     pub(crate) packs_commits: bool,
     pub(crate) unknown: Unknown,
+    pub(crate) responses: Arc<Responses>,
 }
 
 /// The three parties of a connection.
@@ -104,6 +106,7 @@ struct Requests {
     /// Address of the broker.
     address: String,
     waiting: mpsc::Sender<Reply>,
+    in_flight: Arc<InFlight>,
     identity: Client,
     login: Login,
     library: Library,
@@ -122,7 +125,9 @@ impl Relay {
         draining: Draining,
     ) -> Result<(), BoxError> {
         let (waiting, replies) = mpsc::channel(MAX_WAITING);
-        let replies = pass_replies(Arc::clone(&self), broker.reader, client.writer, route.node, replies);
+        let in_flight = Arc::new(InFlight::new(Arc::clone(&self.responses)));
+        let replies =
+            pass_replies(Arc::clone(&self), broker.reader, client.writer, route.node, replies, &in_flight);
         let requests = Requests {
             relay: self,
             client: client.reader,
@@ -133,6 +138,7 @@ impl Relay {
             library: Library::Other,
             gaps: Gaps::Plain,
             waiting,
+            in_flight: Arc::clone(&in_flight),
             rights: HashMap::new(),
             rights_until: Instant::now(),
         };
@@ -175,15 +181,17 @@ async fn pass_replies(
     mut client: Writer,
     node: Address,
     mut replies: mpsc::Receiver<Reply>,
+    in_flight: &InFlight,
 ) -> Result<(), BoxError> {
     loop {
         let reply = tokio::select! {
             reply = replies.recv() => reply,
-            true = is_closed(&mut broker) => return Err("the broker has closed the connection".into()),
+            Err(error) = wait_for_broker(&mut broker, in_flight) => return Err(error),
         };
         match reply {
             None => return Ok(()),
             Some(Reply::Own(reply, taken)) => {
+                in_flight.complete_oldest();
                 let written = async {
                     client.write_all(&reply).await?;
                     client.flush().await
@@ -193,16 +201,21 @@ async fn pass_replies(
                 continue;
             }
             Some(Reply::Passed) => {
+                wait_for_broker(&mut broker, in_flight).await?;
+                in_flight.complete_oldest();
                 let len = broker.read_u32().await?;
                 client.write_u32(len).await?;
                 pass(&mut broker, &mut client, len as usize).await?;
             }
             Some(Reply::Changed(request)) => {
+                wait_for_broker(&mut broker, in_flight).await?;
+                in_flight.complete_oldest();
                 let len = broker.read_u32().await? as usize;
                 let reply = read(&mut broker, len, MAX_ANSWER).await?;
                 client.write_all(&request.rewritten(&relay, reply, &node)?).await?;
             }
             Some(Reply::ForNode(node)) => {
+                wait_for_broker(&mut broker, in_flight).await?;
                 let len = broker.read_u32().await? as usize;
                 _ = node.send(read(&mut broker, len, MAX_ANSWER).await?);
                 continue;
@@ -210,6 +223,17 @@ async fn pass_replies(
         }
         client.flush().await?;
     }
+}
+
+/// Waits until the broker has sent something. If the connection ends instead, counts the requests in flight and returns an error.
+async fn wait_for_broker(broker: &mut Reader, in_flight: &InFlight) -> Result<(), BoxError> {
+    let outcome = match broker.fill_buf().await.map_err(|error| error.kind()) {
+        Ok([_, ..]) => return Ok(()),
+        Ok([]) | Err(ErrorKind::ConnectionReset | ErrorKind::UnexpectedEof) => Outcome::Closed,
+        Err(_) => Outcome::Failed,
+    };
+    in_flight.end_all(outcome);
+    Err("the connection to the broker has ended".into())
 }
 
 /// Returns true once the other side has closed the connection, and false if it has sent something.
@@ -234,6 +258,7 @@ impl Requests {
             let parsed = Head { key, version, correlation: i32::from_be_bytes(correlation) };
             let mut produced = Produced::default();
             self.relay.unknown.check(key, version)?;
+            self.in_flight.push(known);
             match known {
                 Some(key @ ApiKey::ApiVersions) if version > key.valid_versions().max => {
                     pass(&mut self.client, &mut tokio::io::sink(), rest).await?;
@@ -268,6 +293,7 @@ impl Requests {
                     produced = self.produce(rest, version).await?;
                     if !produced.has_reply {
                         self.broker.flush().await?;
+                        self.in_flight.complete_newest();
                         continue;
                     }
                 }

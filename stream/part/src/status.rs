@@ -150,6 +150,7 @@ impl KafkaPart {
             let help = "1 if consumers get no records because of an error.";
             metrics.gauge("smartswitch_kafka_topic_stopped", help, &labels, topic.failure.is_some().into());
         }
+        self.relay.responses.collect(metrics);
         self.admission.metrics(metrics, "smartswitch_kafka", &[]);
     }
 }

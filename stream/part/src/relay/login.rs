@@ -53,6 +53,7 @@ impl Requests {
             let len = self.client.read_u32().await?;
             let token = read(&mut self.client, len as usize, MAX_REQUEST).await?;
             self.note_token(&token);
+            self.in_flight.push(None);
             self.broker.write_u32(len).await?;
             self.broker.write_all(&token).await?;
             self.end(Reply::Passed).await?;

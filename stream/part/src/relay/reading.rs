@@ -53,6 +53,9 @@ impl Requests {
         mut request: FetchRequest,
     ) -> Result<(), BoxError> {
         let Head { version, correlation, .. } = head;
+        if request.min_bytes > 0 {
+            self.in_flight.allow_wait(Duration::from_millis(request.max_wait_ms.max(0) as u64));
+        }
         let (reads, mut permit) = (Arc::clone(&self.relay.reads), None);
         let (response, permit) = loop {
             let response =
@@ -90,10 +93,14 @@ impl Requests {
             MetadataRequestTopic::default().with_topic_id(topic.topic_id).with_name(name)
         });
         let rights = self.rights(topics.collect()).await?;
-        tokio::select! {
-            response = self.relay.reads.answer(request, rights, self.gaps) => Ok(response),
-            true = is_closed(&mut self.client) => Err("the client has closed the connection".into()),
+        let response = tokio::select! {
+            response = self.relay.reads.answer(request, rights, self.gaps) => response,
+            true = is_closed(&mut self.client) => return Err("the client has closed the connection".into()),
+        };
+        if has_failure(&response) {
+            self.in_flight.fail_newest();
         }
+        Ok(response)
     }
 
     pub(super) fn has_views<'n>(&self, mut names: impl Iterator<Item = &'n TopicName>) -> bool {
@@ -170,7 +177,8 @@ impl Requests {
             *name(&mut topic) = topic_name(&view.source);
             let mut one = request.clone();
             topics(&mut one).push(topic);
-            let mut response = self.relay.cluster.ask(&self.address, version, &one, Duration::ZERO).await?;
+            let response = self.relay.cluster.ask(&self.address, version, &one, Duration::ZERO).await;
+            let mut response = response.inspect_err(|_| self.in_flight.fail_newest())?;
             for mut answer in answers(&mut response).drain(..) {
                 *answered(&mut answer) = asked.clone();
                 found.push(answer);
@@ -181,6 +189,12 @@ impl Requests {
         answers(&mut response).extend(found);
         Ok(response)
     }
+}
+
+/// Returns whether the node could not read a partition: it reached no leader, or a view has stopped. Other codes refuse the request.
+fn has_failure(response: &FetchResponse) -> bool {
+    let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+    partitions.any(|data| matches!(data.error_code, codes::NOT_LEADER | codes::UNKNOWN))
 }
 
 /// Whether a read names a partition twice. Each takes a place in the questions to brokers.
