@@ -218,11 +218,15 @@ groups:
           action: "`smartswitch stream status` says why, and what to do."
 
       - alert: SmartSwitchClientsRejected
-        expr: increase(smartswitch_proxy_rejected_connections_total[5m]) > 0
+        expr: >-
+          label_replace(increase(smartswitch_proxy_rejected_connections_total[5m]) > 0, "protocol", "memcached", "", "")
+          or label_replace(increase(smartswitch_http_rejected_connections_total[5m]) > 0, "protocol", "HTTP", "", "")
+          or label_replace(increase(smartswitch_hdfs_rejected_connections_total[5m]) > 0, "protocol", "HDFS", "", "")
+          or label_replace(increase(smartswitch_kafka_rejected_connections_total[5m]) > 0, "protocol", "Kafka", "", "")
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.instance }} rejects clients of pool {{ $labels.pool }}: there are too many connections."
-          action: "Raise `max_connections` of the pool, or find the client that opens so many."
+          summary: "Node {{ $labels.instance }} rejects {{ $labels.protocol }} clients{{ with or $labels.pool $labels.route $labels.server }} of `{{ . }}`{{ end }}: there are too many connections."
+          action: "Raise `max_connections` in the section of that service, or find the client that opens so many."
 
       - alert: SmartSwitchDamagedCopies
         expr: increase(smartswitch_content_damaged_copies_total[1h]) > 0
@@ -230,3 +234,99 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} got damaged chunks from another node, and fetched them again."
           action: "The node's log names the other one. Check the disk and the memory of that host."
+
+  # Failed and slow requests. Each alert needs more than three such requests, so a single one on an idle node raises nothing.
+  # For HTTP and HDFS, the range is longer than `for`, so a burst fires: it may have failed a job.
+  # For memcached and Kafka, the range is shorter than `for`, so the restart of a server or the move of a leader does not fire.
+  - name: smartswitch-requests
+    rules:
+      - alert: SmartSwitchHttpRequestsFail
+        expr: >-
+          (sum without (result) (increase(smartswitch_content_responses_total{result=~"server_error|cut"}[5m])) > 3)
+          / sum without (result) (increase(smartswitch_content_responses_total[5m])) > 0.05
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests for origin `{{ $labels.origin }}` at node {{ $labels.instance }} get a 5xx status or a cut body."
+          action: "Run `smartswitch status` on the host, and request a file from the origin there with `curl -v`. See docs/troubleshooting.md#alerts-on-requests."
+
+      - alert: SmartSwitchHttpRequestsSlow
+        # Clients with a timeout below 2.5 s show only as `left_early`.
+        expr: >-
+          (increase(smartswitch_content_wait_seconds_count[5m])
+            - ignoring (le) increase(smartswitch_content_wait_seconds_bucket{le="2.5"}[5m]) > 3)
+          / increase(smartswitch_content_wait_seconds_count[5m]) > 0.1
+          or
+          (sum without (result) (increase(smartswitch_content_responses_total{result="left_early"}[5m])) > 3)
+          / sum without (result) (increase(smartswitch_content_responses_total[5m])) > 0.5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests for origin `{{ $labels.origin }}` at node {{ $labels.instance }} wait over 2.5 s for their headers, or are given up."
+          action: "Time a request to the origin from the host with `curl`. If that is fast, check the cache disks and the peers. See docs/troubleshooting.md#alerts-on-requests."
+
+      - alert: SmartSwitchPoolRequestsFail
+        # One dead server of a large pool fails only a small share of the requests.
+        expr: >-
+          (sum without (verb, outcome) (increase(smartswitch_proxy_requests_total{outcome=~"unavailable|server_error"}[2m])) > 3)
+          / sum without (verb, outcome) (increase(smartswitch_proxy_requests_total[2m])) > 0.01
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests for pool {{ $labels.pool }} at node {{ $labels.instance }} fail."
+          action: "`smartswitch top` on the host shows each server. Look for one that is unreachable from there, or out of memory. See docs/troubleshooting.md#alerts-on-requests."
+
+      - alert: SmartSwitchPoolServerSlow
+        expr: >-
+          rate(smartswitch_proxy_server_answer_seconds_sum[2m]) / rate(smartswitch_proxy_server_answer_seconds_count[2m]) > 0.1
+          and increase(smartswitch_proxy_server_answer_seconds_count[2m]) > 3
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "Server {{ $labels.server }} of pool {{ $labels.pool }} takes {{ $value | humanizeDuration }} on average to answer node {{ $labels.instance }}."
+          action: "Check the server's host for swapping and CPU load, and the network to it. See docs/troubleshooting.md#alerts-on-requests."
+
+      - alert: SmartSwitchHdfsReadsFail
+        expr: >-
+          (sum without (result) (increase(smartswitch_hdfs_reads_total{result=~"server_error|cut"}[5m])) > 3)
+          / sum without (result) (increase(smartswitch_hdfs_reads_total[5m])) > 0.05
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the HDFS reads at node {{ $labels.instance }} fail."
+          action: "Check the DataNodes with `hdfs dfsadmin -report`, and that the host reaches them. See docs/troubleshooting.md#alerts-on-requests."
+
+      - alert: SmartSwitchHdfsReadsSlow
+        expr: >-
+          (increase(smartswitch_hdfs_wait_seconds_count[5m])
+            - ignoring (le) increase(smartswitch_hdfs_wait_seconds_bucket{le="2.5"}[5m]) > 3)
+          / increase(smartswitch_hdfs_wait_seconds_count[5m]) > 0.1
+          or
+          (sum without (result) (increase(smartswitch_hdfs_reads_total{result="left_early"}[5m])) > 3)
+          / sum without (result) (increase(smartswitch_hdfs_reads_total[5m])) > 0.5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the HDFS reads at node {{ $labels.instance }} wait over 2.5 s for their first bytes, or are given up."
+          action: "Look for a DataNode that hangs or is overloaded. Then check the cache disks and the peers. See docs/troubleshooting.md#alerts-on-requests."
+
+      - alert: SmartSwitchKafkaRequestsFail
+        expr: >-
+          (sum without (result) (increase(smartswitch_kafka_responses_total{result="failed"}[2m])) > 3)
+          / sum without (result) (increase(smartswitch_kafka_responses_total[2m])) > 0.05
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the Kafka requests at node {{ $labels.instance }} fail."
+          action: "`smartswitch stream status` names unreachable brokers and stopped views. Also look for partitions without a leader. See docs/troubleshooting.md#alerts-on-requests."
+
+      - alert: SmartSwitchKafkaRequestsSlow
+        expr: >-
+          (increase(smartswitch_kafka_wait_seconds_count[2m])
+            - ignoring (le) increase(smartswitch_kafka_wait_seconds_bucket{le="2.5"}[2m]) > 3)
+          / increase(smartswitch_kafka_wait_seconds_count[2m]) > 0.1
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the Kafka requests at node {{ $labels.instance }} wait over 2.5 s longer than their clients intend."
+          action: "Check the brokers' load, their quotas, and replicas that lag. See docs/troubleshooting.md#alerts-on-requests."

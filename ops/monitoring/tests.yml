@@ -133,3 +133,168 @@ tests:
           - {labels: '{alertname="SmartSwitchKafkaViewStopped"}', value: 1}
           - {labels: '{alertname="SmartSwitchClientsRejected"}', value: 1}
           - {labels: '{alertname="SmartSwitchDamagedCopies"}', value: 1}
+
+  - name: An ordinary day, single failures on an idle node, and a node of 0.6.0 raise no alert on requests
+    interval: 30s
+    input_series:
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="complete"}', values: "0+100x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="client_error"}', values: "0+200x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="left_late"}', values: "0+100x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="left_early"}', values: "0+5x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="server_error"}', values: "0+1x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="cut"}', values: "0+1x40"}
+      - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="web"}', values: "0+407x40"}
+      - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="web",le="2.5"}', values: "0+400x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="complete"}', values: "0+10x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="client_error"}', values: "0+10x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="left_late"}', values: "0+200x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="left_early"}', values: "0+5x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="server_error"}', values: "0+1x40"}
+      - {series: 'smartswitch_hdfs_wait_seconds_count{instance="a"}', values: "0+226x40"}
+      - {series: 'smartswitch_hdfs_wait_seconds_bucket{instance="a",le="2.5"}', values: "0+220x40"}
+      - {series: 'smartswitch_kafka_responses_total{instance="a",result="complete"}', values: "0+100x40"}
+      - {series: 'smartswitch_kafka_responses_total{instance="a",result="closed"}', values: "0+30x40"}
+      - {series: 'smartswitch_kafka_responses_total{instance="a",result="left"}', values: "0+30x40"}
+      - {series: 'smartswitch_kafka_responses_total{instance="a",result="failed"}', values: "0+1x40"}
+      - {series: 'smartswitch_kafka_wait_seconds_count{instance="a"}', values: "0+160x40"}
+      - {series: 'smartswitch_kafka_wait_seconds_bucket{instance="a",le="2.5"}', values: "0+155x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="web",verb="get",outcome="done"}', values: "0+100x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="web",verb="get",outcome="unmet"}', values: "0+900x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="web",verb="get",outcome="client_error"}', values: "0+50x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="web",verb="get",outcome="refused"}', values: "0+50x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="web",verb="get",outcome="unavailable"}', values: "0+1x40"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_sum{instance="a",pool="web",server="s"}', values: "0+1x40"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_count{instance="a",pool="web",server="s"}', values: "0+1000x40"}
+      - {series: 'smartswitch_content_responses_total{instance="idle",origin="web",result="server_error"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_content_responses_total{instance="idle",origin="web",result="left_early"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_content_wait_seconds_count{instance="idle",origin="web"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_content_wait_seconds_bucket{instance="idle",origin="web",le="2.5"}', values: "0x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="idle",result="server_error"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_hdfs_wait_seconds_count{instance="idle"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_hdfs_wait_seconds_bucket{instance="idle",le="2.5"}', values: "0x40"}
+      - {series: 'smartswitch_kafka_responses_total{instance="idle",result="failed"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_kafka_wait_seconds_count{instance="idle"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_kafka_wait_seconds_bucket{instance="idle",le="2.5"}', values: "0x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="idle",pool="web",verb="get",outcome="unavailable"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_sum{instance="idle",pool="web",server="s"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_count{instance="idle",pool="web",server="s"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_content_requests_total{instance="old",origin="web",outcome="stale",reason="unreachable"}', values: "0+100x40"}
+      - {series: 'smartswitch_hdfs_served_bytes_total{instance="old"}', values: "0+100x40"}
+      - {series: 'smartswitch_http_rejected_connections_total{instance="old",server="content"}', values: "7x40"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS[20m]))
+        eval_time: 20m
+        exp_samples: []
+
+  - name: The restart of a memcached and the move of a Kafka leader do not fire
+    interval: 30s
+    input_series:
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="web",verb="get",outcome="done"}', values: "0+100x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="web",verb="get",outcome="unavailable"}', values: "0x10 100x29"}
+      - {series: 'smartswitch_kafka_responses_total{instance="a",result="complete"}', values: "0+100x40"}
+      - {series: 'smartswitch_kafka_responses_total{instance="a",result="failed"}', values: "0x10 100x29"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[20m]))
+        eval_time: 20m
+        exp_samples: []
+
+  - name: Failed and slow requests raise an alert for their node, and for their origin or pool
+    interval: 30s
+    input_series:
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="healthy",result="complete"}', values: "0+10000x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="healthy",result="server_error"}', values: "0x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="answers-500",result="complete"}', values: "0x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="answers-500",result="server_error"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_responses_total{instance="b",origin="answers-500",result="complete"}', values: "0+10000x40"}
+      - {series: 'smartswitch_content_responses_total{instance="b",origin="answers-500",result="server_error"}', values: "0x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="cuts",result="complete"}', values: "0x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="cuts",result="cut"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="hangs",result="left_early"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="hangs"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="hangs",le="2.5"}', values: "0x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="short-timeout",result="left_early"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="short-timeout"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="short-timeout",le="2.5"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="slow",result="complete"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="slow"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="slow",le="2.5"}', values: "0+100x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="full",verb="get",outcome="done"}', values: "0+10x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="full",verb="get",outcome="server_error"}', values: "0+600x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="cut-off",verb="get",outcome="done"}', values: "0+980x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="cut-off",verb="get",outcome="unavailable"}', values: "0+390x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="b",pool="cut-off",verb="get",outcome="done"}', values: "0+100000x40"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_sum{instance="a",pool="single",server="s"}', values: "0+30x40"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_count{instance="a",pool="single",server="s"}', values: "0+100x40"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_sum{instance="a",pool="pair",server="slow"}', values: "0+30x40"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_count{instance="a",pool="pair",server="slow"}', values: "0+100x40"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_sum{instance="a",pool="pair",server="fast"}', values: "0+1x40"}
+      - {series: 'smartswitch_proxy_server_answer_seconds_count{instance="a",pool="pair",server="fast"}', values: "0+10000x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="complete"}', values: "0+100x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="cut"}', values: "0+20x40"}
+      - {series: 'smartswitch_hdfs_wait_seconds_count{instance="a"}', values: "0+120x40"}
+      - {series: 'smartswitch_hdfs_wait_seconds_bucket{instance="a",le="2.5"}', values: "0+60x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="b",result="left_early"}', values: "0+20x40"}
+      - {series: 'smartswitch_kafka_responses_total{instance="a",result="complete"}', values: "0+100x40"}
+      - {series: 'smartswitch_kafka_responses_total{instance="a",result="failed"}', values: "0+20x40"}
+      - {series: 'smartswitch_kafka_wait_seconds_count{instance="b"}', values: "0+100x40"}
+      - {series: 'smartswitch_kafka_wait_seconds_bucket{instance="b",le="2.5"}', values: "0+50x40"}
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="SmartSwitchHttpRequestsFail",instance="a",origin="answers-500"}', value: 1}
+          - {labels: '{alertname="SmartSwitchHttpRequestsFail",instance="a",origin="cuts"}', value: 1}
+          - {labels: '{alertname="SmartSwitchHttpRequestsSlow",instance="a",origin="hangs"}', value: 1}
+          - {labels: '{alertname="SmartSwitchHttpRequestsSlow",instance="a",origin="short-timeout"}', value: 1}
+          - {labels: '{alertname="SmartSwitchHttpRequestsSlow",instance="a",origin="slow"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPoolRequestsFail",instance="a",pool="full"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPoolRequestsFail",instance="a",pool="cut-off"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPoolServerSlow",instance="a",pool="single",server="s"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPoolServerSlow",instance="a",pool="pair",server="slow"}', value: 1}
+          - {labels: '{alertname="SmartSwitchHdfsReadsFail",instance="a"}', value: 1}
+          - {labels: '{alertname="SmartSwitchHdfsReadsSlow",instance="a"}', value: 1}
+          - {labels: '{alertname="SmartSwitchHdfsReadsSlow",instance="b"}', value: 1}
+          - {labels: '{alertname="SmartSwitchKafkaRequestsFail",instance="a"}', value: 1}
+          - {labels: '{alertname="SmartSwitchKafkaRequestsSlow",instance="b"}', value: 1}
+
+  - name: Five failed HDFS reads of five fire, and the alert ends by itself
+    interval: 15s
+    input_series:
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="complete"}', values: "0x60"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="server_error"}', values: "0x20 5x39"}
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="SmartSwitchHdfsReadsFail",instance="a"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+
+  - name: Each service that rejects clients is named
+    interval: 30s
+    input_series:
+      - {series: 'smartswitch_proxy_rejected_connections_total{instance="a",pool="web"}', values: "0+1x40"}
+      - {series: 'smartswitch_http_rejected_connections_total{instance="a",server="content"}', values: "0+1x40"}
+      - {series: 'smartswitch_hdfs_rejected_connections_total{instance="a"}', values: "0+1x40"}
+      - {series: 'smartswitch_kafka_rejected_connections_total{instance="a"}', values: "0+1x40"}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: SmartSwitchClientsRejected
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, protocol: memcached, pool: web}
+            exp_annotations:
+              summary: "Node a rejects memcached clients of `web`: there are too many connections."
+              action: &raise "Raise `max_connections` in the section of that service, or find the client that opens so many."
+          - exp_labels: {severity: warning, instance: a, protocol: HTTP, server: content}
+            exp_annotations:
+              summary: "Node a rejects HTTP clients of `content`: there are too many connections."
+              action: *raise
+          - exp_labels: {severity: warning, instance: a, protocol: HDFS}
+            exp_annotations:
+              summary: "Node a rejects HDFS clients: there are too many connections."
+              action: *raise
+          - exp_labels: {severity: warning, instance: a, protocol: Kafka}
+            exp_annotations:
+              summary: "Node a rejects Kafka clients: there are too many connections."
+              action: *raise

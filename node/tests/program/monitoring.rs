@@ -23,6 +23,8 @@ fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
         "[admin]\nlisten = \"127.0.0.1:0\"\n[embedded]\nlisten = \"127.0.0.1:0\"\ndisk = {disk:?}\ncapacity = \"128MiB\"\n\
          [content]\nlisten = \"127.0.0.1:0\"\ndisk = {disk:?}\ncapacity = \"1GiB\"\n[directory]\n\
          {fabric}[join]\nserver = \"127.0.0.1:1\"\n\
+         [[origin]]\nname = \"depot\"\nurl = \"http://127.0.0.1:1/\"\n\
+         [hdfs]\ncluster = \"test\"\nnamenodes = [\"127.0.0.1:1\"]\nlisten = \"127.0.0.1:0\"\ndata = \"127.0.0.1:0\"\n\
          [kafka]\nlisten = \"127.0.0.1:0\"\nbrokers = [\"127.0.0.1:1\"]\n\
          [[kafka.view]]\ntopic = \"errors\"\nsource = \"clicks\"\nwhere = \"true\"\n\
          [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\n[[pool.server]]\nname = \"127.0.0.1:1\"\n"
