@@ -251,13 +251,13 @@ groups:
           action: "Run `smartswitch status` on the host, and request a file from the origin there with `curl -v`. See docs/troubleshooting.md#alerts-on-requests."
 
       - alert: SmartSwitchHttpRequestsSlow
-        # Clients with a timeout below 2.5 s show only as `left_early`.
+        # Clients with a timeout below 2.5 s show only as `gave_up`.
         expr: >-
           (increase(smartswitch_content_wait_seconds_count[5m])
             - ignoring (le) increase(smartswitch_content_wait_seconds_bucket{le="2.5"}[5m]) > 3)
           / increase(smartswitch_content_wait_seconds_count[5m]) > 0.1
           or
-          (sum without (result) (increase(smartswitch_content_responses_total{result="left_early"}[5m])) > 3)
+          (sum without (result) (increase(smartswitch_content_responses_total{result="gave_up"}[5m])) > 3)
           / sum without (result) (increase(smartswitch_content_responses_total[5m])) > 0.5
         for: 2m
         labels: {severity: warning}
@@ -302,7 +302,7 @@ groups:
             - ignoring (le) increase(smartswitch_hdfs_wait_seconds_bucket{le="2.5"}[5m]) > 3)
           / increase(smartswitch_hdfs_wait_seconds_count[5m]) > 0.1
           or
-          (sum without (result) (increase(smartswitch_hdfs_reads_total{result="left_early"}[5m])) > 3)
+          (sum without (result) (increase(smartswitch_hdfs_reads_total{result="gave_up"}[5m])) > 3)
           / sum without (result) (increase(smartswitch_hdfs_reads_total[5m])) > 0.5
         for: 2m
         labels: {severity: warning}

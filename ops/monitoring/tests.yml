@@ -139,16 +139,16 @@ tests:
     input_series:
       - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="complete"}', values: "0+100x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="client_error"}', values: "0+200x40"}
-      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="left_late"}', values: "0+100x40"}
-      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="left_early"}', values: "0+5x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="left"}', values: "0+100x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="gave_up"}', values: "0+5x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="server_error"}', values: "0+1x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="cut"}', values: "0+1x40"}
       - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="web"}', values: "0+407x40"}
       - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="web",le="2.5"}', values: "0+400x40"}
       - {series: 'smartswitch_hdfs_reads_total{instance="a",result="complete"}', values: "0+10x40"}
       - {series: 'smartswitch_hdfs_reads_total{instance="a",result="client_error"}', values: "0+10x40"}
-      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="left_late"}', values: "0+200x40"}
-      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="left_early"}', values: "0+5x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="left"}', values: "0+200x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="a",result="gave_up"}', values: "0+5x40"}
       - {series: 'smartswitch_hdfs_reads_total{instance="a",result="server_error"}', values: "0+1x40"}
       - {series: 'smartswitch_hdfs_wait_seconds_count{instance="a"}', values: "0+226x40"}
       - {series: 'smartswitch_hdfs_wait_seconds_bucket{instance="a",le="2.5"}', values: "0+220x40"}
@@ -166,7 +166,7 @@ tests:
       - {series: 'smartswitch_proxy_server_answer_seconds_sum{instance="a",pool="web",server="s"}', values: "0+1x40"}
       - {series: 'smartswitch_proxy_server_answer_seconds_count{instance="a",pool="web",server="s"}', values: "0+1000x40"}
       - {series: 'smartswitch_content_responses_total{instance="idle",origin="web",result="server_error"}', values: "0x10 1x29"}
-      - {series: 'smartswitch_content_responses_total{instance="idle",origin="web",result="left_early"}', values: "0x10 1x29"}
+      - {series: 'smartswitch_content_responses_total{instance="idle",origin="web",result="gave_up"}', values: "0x10 1x29"}
       - {series: 'smartswitch_content_wait_seconds_count{instance="idle",origin="web"}', values: "0x10 1x29"}
       - {series: 'smartswitch_content_wait_seconds_bucket{instance="idle",origin="web",le="2.5"}', values: "0x40"}
       - {series: 'smartswitch_hdfs_reads_total{instance="idle",result="server_error"}', values: "0x10 1x29"}
@@ -209,10 +209,10 @@ tests:
       - {series: 'smartswitch_content_responses_total{instance="b",origin="answers-500",result="server_error"}', values: "0x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="cuts",result="complete"}', values: "0x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="cuts",result="cut"}', values: "0+150x40"}
-      - {series: 'smartswitch_content_responses_total{instance="a",origin="hangs",result="left_early"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="hangs",result="gave_up"}', values: "0+150x40"}
       - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="hangs"}', values: "0+150x40"}
       - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="hangs",le="2.5"}', values: "0x40"}
-      - {series: 'smartswitch_content_responses_total{instance="a",origin="short-timeout",result="left_early"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="short-timeout",result="gave_up"}', values: "0+150x40"}
       - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="short-timeout"}', values: "0+150x40"}
       - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="short-timeout",le="2.5"}', values: "0+150x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="slow",result="complete"}', values: "0+150x40"}
@@ -233,7 +233,7 @@ tests:
       - {series: 'smartswitch_hdfs_reads_total{instance="a",result="cut"}', values: "0+20x40"}
       - {series: 'smartswitch_hdfs_wait_seconds_count{instance="a"}', values: "0+120x40"}
       - {series: 'smartswitch_hdfs_wait_seconds_bucket{instance="a",le="2.5"}', values: "0+60x40"}
-      - {series: 'smartswitch_hdfs_reads_total{instance="b",result="left_early"}', values: "0+20x40"}
+      - {series: 'smartswitch_hdfs_reads_total{instance="b",result="gave_up"}', values: "0+20x40"}
       - {series: 'smartswitch_kafka_responses_total{instance="a",result="complete"}', values: "0+100x40"}
       - {series: 'smartswitch_kafka_responses_total{instance="a",result="failed"}', values: "0+20x40"}
       - {series: 'smartswitch_kafka_wait_seconds_count{instance="b"}', values: "0+100x40"}

@@ -12,7 +12,7 @@ use crate::lab::ops;
 pub(crate) const KAFKA_METRIC: &str = "smartswitch_kafka_broker_alive";
 /// Metrics with these words have no data, because the deployed nodes do not use those features.
 /// The tests `monitoring` and `uplinks` check that they exist.
-const ABSENT: [&str; 5] = ["_disk_", "_hdfs_", "_kafka_", "_port_", "_join_"];
+const ABSENT: [&str; 6] = ["_disk_", "_hdfs_", "_kafka_", "_port_", "_join_", "_content_served_"];
 
 /// Checks each query of the dashboard, and each metric that an alert names. It must be valid, and find data unless it is [`ABSENT`].
 pub(crate) fn check_queries() {

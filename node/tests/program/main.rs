@@ -9,6 +9,7 @@ mod support;
 mod admin;
 mod certificates;
 mod cli;
+mod dashboard;
 mod demo;
 mod directory;
 mod discovery;
