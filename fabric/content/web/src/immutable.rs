@@ -45,8 +45,11 @@ pub fn is_declared(request: &Request) -> bool {
 
 /// Returns a pattern of `immutable_paths` in the spelling of cache keys.
 pub fn plain_pattern(pattern: &str) -> String {
-    let (start, path) = pattern.split_at(pattern.find('/').unwrap_or(pattern.len()));
-    format!("{start}{}", name::plain(path))
+    let (sign, pattern) = pattern.strip_prefix('!').map_or(("", pattern), |rest| ("!", rest));
+    // A pattern may begin with `*`, but only whole paths have a plain spelling.
+    let path = format!("/{pattern}");
+    let plain = name::plain(&path);
+    format!("{sign}{}", plain.strip_prefix('/').unwrap_or(&plain))
 }
 
 /// Removes the `Cache-Control` of a response to which `ignore_no_store` applies. The content then counts as one without a stated lifetime.
@@ -103,7 +106,7 @@ mod tests {
 
     #[test]
     fn the_operator_declares_files_and_no_lists() {
-        let patterns = ["/sets/*", "!*/labels.csv", "/my set/year=*"].map(plain_pattern);
+        let patterns = ["/sets/*", "!*/labels.csv", "/my set/year=*", "!*größe.csv"].map(plain_pattern);
         for (path, query, expected) in [
             ("/sets/train/1.jpg", None, true),
             ("/sets/train/1.jpg", Some("x-id=GetObject&versionId=7"), true),
@@ -112,6 +115,7 @@ mod tests {
             ("/sets/", Some("list-type=2"), false),
             ("/sets/train/", None, false),
             ("/sets/train/labels.csv", None, false),
+            ("/sets/train/gr%C3%B6%C3%9Fe.csv", None, false),
             ("/sets-2/1.jpg", None, false),
         ] {
             let mut request = request("s3", path, &[]);

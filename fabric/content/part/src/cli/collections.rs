@@ -137,14 +137,15 @@ impl OriginClient {
     /// Gets a page, with retries while the origin is unavailable. `hint` says how to give credentials. Some servers answer 404 without
     /// them.
     fn get(&self, target: &str, credentials: &dyn Credentials, hint: &str) -> Result<Response, BoxError> {
-        let mut response = self.send(Method::GET, target, credentials)?;
+        let mut response = self.send(Method::GET, target, credentials);
         for pause in retries::pauses() {
-            if !decision::is_unavailable(response.status) {
+            if response.as_ref().is_ok_and(|response| !decision::is_unavailable(response.status)) {
                 break;
             }
             std::thread::sleep(pause);
-            response = self.send(Method::GET, target, credentials)?;
+            response = self.send(Method::GET, target, credentials);
         }
+        let response = response?;
         let reason = match response.status {
             StatusCode::OK => return Ok(response),
             status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND)

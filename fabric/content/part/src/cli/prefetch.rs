@@ -45,8 +45,12 @@ pub(super) fn prefetch(options: &GetOptions, location: &Location, nodes: &str) -
         failed_files: Mutex::default(),
         progress: Mutex::new(Progress::new()?),
     };
-    job.run(pages).map_err(|error| error.to_string())?;
+    let result = job.run(pages);
     let progress = job.progress.into_inner();
+    if let Err(error) = result {
+        progress.print_failures();
+        return Err(error.to_string().into());
+    }
     let files = match progress.files() {
         0 => return Err(format!("{} has no files", location.path).into()),
         1 => String::new(),
@@ -70,12 +74,12 @@ struct Job {
 }
 
 impl Job {
-    /// Lists the files on this thread, and orders them on others.
+    /// Lists the files on this thread, and orders them on others. If the listing fails, the files before that are still fetched.
     fn run(&self, pages: impl Iterator<Item = Result<Page, BoxError>>) -> Result<(), BoxError> {
         let lists = thread::scope(|scope| {
             let work = || self.work().inspect_err(|_| self.queue.abort());
             let workers: Vec<_> = (0..SLOTS).map(|_| scope.spawn(work)).collect();
-            let lists = self.list(pages).inspect_err(|_| self.queue.abort());
+            let lists = self.list(pages);
             self.queue.close();
             for worker in workers {
                 worker.join().map_err(|_| "a thread has failed")??;

@@ -160,7 +160,8 @@ impl Progress {
         let node = self.nodes.entry(report.node.clone()).or_default();
         node.done = node.done.saturating_add(report.done);
         let counted = &mut self.unfinished.entry(file.path.clone()).or_default().errors;
-        let is_short = self.files > 1 && file.length.is_some_and(|length| length < CHUNK_LEN);
+        let length = file.length.or((report.length > 0).then_some(report.length));
+        let is_short = self.files > 1 && length.is_some_and(|length| length < CHUNK_LEN);
         let error = match report.error {
             Some(error) if is_short && error.starts_with(UNCACHEABLE) => {
                 if counted.insert(UNCACHEABLE.to_owned()) {
@@ -202,7 +203,7 @@ impl Progress {
         if self.skipped.count < self.files.max(1) {
             self.successes(outcome).iter().for_each(|line| say(format_args!("{line}")));
         }
-        self.failures().iter().map(Escaped).for_each(say_error);
+        self.print_failures();
         let failed: Vec<&str> =
             self.nodes.iter().filter(|(_, node)| node.has_failed).map(|(id, _)| id.as_str()).collect();
         match failed.len() {
@@ -216,6 +217,12 @@ impl Progress {
                     .into())
             }
         }
+    }
+
+    /// Prints the errors of the nodes, and the files that have failed.
+    pub(super) fn print_failures(&self) {
+        self.bar.finish_and_clear();
+        self.failures().iter().map(Escaped).for_each(say_error);
     }
 
     fn successes(&self, outcome: impl Fn(u64, bool) -> String) -> Vec<String> {

@@ -11,6 +11,7 @@ mod repair;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use axum::http::HeaderMap;
 use fabric_content::tracked::Tracked;
@@ -49,6 +50,9 @@ const FIRST_LISTING: usize = 4;
 /// The records of one key, the newest last. Each has the name of its chunk.
 type Variants = Arc<[(Name, Arc<Record>)]>;
 
+/// An older listing may show a body that has been evicted since.
+const LISTING_LIFETIME: Duration = Duration::from_secs(1);
+
 /// An entry in the table of decoded records.
 type Known = Arc<Tracked<Decoded>>;
 
@@ -63,6 +67,7 @@ struct Decoded {
     is_new: bool,
     /// Whether the listing of the key has shown the whole body of its only record. The first request that relies on it resets it.
     has_listed_body: AtomicBool,
+    decoded_at: Instant,
     /// The [changes](fabric_store::DriveState::changes) of the drives at the lookup, if that may have missed a drive. The next change
     /// makes it due again.
     partial_in: Option<u64>,
@@ -76,6 +81,7 @@ impl Decoded {
             refreshed: AtomicU64::new(u64::MAX),
             is_new: false,
             has_listed_body: AtomicBool::new(false),
+            decoded_at: Instant::now(),
             partial_in,
         }
     }
@@ -159,8 +165,9 @@ impl Records {
     /// caused that load, and saves it two lookups on disk.
     pub(super) fn take_listed_body(&self, key: &Name, record: &Record) -> bool {
         self.known.peek(key).is_some_and(|known| {
-            let Decoded { variants, has_listed_body, .. } = &known.value;
+            let Decoded { variants, has_listed_body, decoded_at, .. } = &known.value;
             has_listed_body.load(Ordering::Relaxed)
+                && decoded_at.elapsed() < LISTING_LIFETIME
                 && variants.iter().all(|(_, listed)| listed.object == record.object)
                 && has_listed_body.swap(false, Ordering::Relaxed)
         })

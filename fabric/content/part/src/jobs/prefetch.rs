@@ -48,11 +48,11 @@ impl ContentPart {
         }
         let (mut redirects, uri, reply) = self.open(order.path.parse()?, &headers, report).await?;
         let length = reply.headers().typed_get().map(|ContentLength(length)| length);
+        report.length = length.unwrap_or_default();
         if !is_copy(&reply) && length != Some(0) {
             let text = "it is a folder, or it is uncacheable; `curl -v` shows why in Cache-Status";
             return Err(format!("{UNCACHEABLE}: {text}").into());
         }
-        report.length = length.unwrap_or_default();
         let is_own_folder = order.path.split('/').nth(1).is_some_and(|origin| self.files.is_folder(origin));
         if is_own_folder {
             (report.done, report.is_pinned) = (report.length, order.pin_s > 0);
