@@ -224,6 +224,10 @@ impl HdfsPart {
         if self.config.policy.pool.is_some() {
             return None;
         }
+        // A job with more blocks than the table of versions holds would fetch them again in each run.
+        if self.versions.may_have_evicted() && self.may_have_stored(block).await {
+            return None;
+        }
         let length = block.length();
         if length <= SMALL {
             return Some(0..length);
@@ -245,6 +249,11 @@ impl HdfsPart {
         if !block.is_near() && self.content.routes().is_some_and(|routes| routes.has_peers()) {
             return true;
         }
+        self.may_have_stored(block).await
+    }
+
+    /// Whether this node's disk may have some version of a block.
+    async fn may_have_stored(&self, block: &RemoteBlock) -> bool {
         let Some(name) = self.unversioned_name(&block.known.served().block) else { return false };
         self.content.store().list(name.as_name(), 1).await.is_none_or(|stored| !stored.is_empty())
     }
