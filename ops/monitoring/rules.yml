@@ -258,7 +258,7 @@ groups:
           / increase(smartswitch_content_wait_seconds_count[5m]) > 0.1
           or
           (sum without (result) (increase(smartswitch_content_responses_total{result="gave_up"}[5m])) > 3)
-          / sum without (result) (increase(smartswitch_content_responses_total[5m])) > 0.5
+          / sum without (result) (increase(smartswitch_content_responses_total[5m])) > 0.1
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -266,14 +266,14 @@ groups:
           action: "Time a request to the origin from the host with `curl`. If that is fast, check the cache disks and the peers. See docs/troubleshooting.md#alerts-on-requests."
 
       - alert: SmartSwitchPoolRequestsFail
-        # One dead server of a large pool fails only a small share of the requests.
+        # One dead server of a large pool fails only a small share of the requests. Each verb counts alone, or reads would hide failed writes.
         expr: >-
-          (sum without (verb, outcome) (increase(smartswitch_proxy_requests_total{outcome=~"unavailable|server_error"}[2m])) > 3)
-          / sum without (verb, outcome) (increase(smartswitch_proxy_requests_total[2m])) > 0.01
+          (sum without (outcome) (increase(smartswitch_proxy_requests_total{outcome=~"unavailable|server_error"}[2m])) > 3)
+          / sum without (outcome) (increase(smartswitch_proxy_requests_total[2m])) > 0.01
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests for pool {{ $labels.pool }} at node {{ $labels.instance }} fail."
+          summary: "{{ $value | humanizePercentage }} of the `{{ $labels.verb }}` requests for pool {{ $labels.pool }} at node {{ $labels.instance }} fail."
           action: "`smartswitch top` on the host shows each server. Look for one that is unreachable from there, or out of memory. See docs/troubleshooting.md#alerts-on-requests."
 
       - alert: SmartSwitchPoolServerSlow
@@ -303,7 +303,7 @@ groups:
           / increase(smartswitch_hdfs_wait_seconds_count[5m]) > 0.1
           or
           (sum without (result) (increase(smartswitch_hdfs_reads_total{result="gave_up"}[5m])) > 3)
-          / sum without (result) (increase(smartswitch_hdfs_reads_total[5m])) > 0.5
+          / sum without (result) (increase(smartswitch_hdfs_reads_total[5m])) > 0.1
         for: 2m
         labels: {severity: warning}
         annotations:

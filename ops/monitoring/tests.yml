@@ -213,13 +213,14 @@ tests:
       - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="hangs"}', values: "0+150x40"}
       - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="hangs",le="2.5"}', values: "0x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="short-timeout",result="gave_up"}', values: "0+150x40"}
+      - {series: 'smartswitch_content_responses_total{instance="a",origin="short-timeout",result="complete"}', values: "0+600x40"}
       - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="short-timeout"}', values: "0+150x40"}
       - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="short-timeout",le="2.5"}', values: "0+150x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="slow",result="complete"}', values: "0+150x40"}
       - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="slow"}', values: "0+150x40"}
       - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="slow",le="2.5"}', values: "0+100x40"}
-      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="full",verb="get",outcome="done"}', values: "0+10x40"}
-      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="full",verb="get",outcome="server_error"}', values: "0+600x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="full",verb="get",outcome="done"}', values: "0+600000x40"}
+      - {series: 'smartswitch_proxy_requests_total{instance="a",pool="full",verb="set",outcome="server_error"}', values: "0+600x40"}
       - {series: 'smartswitch_proxy_requests_total{instance="a",pool="cut-off",verb="get",outcome="done"}', values: "0+980x40"}
       - {series: 'smartswitch_proxy_requests_total{instance="a",pool="cut-off",verb="get",outcome="unavailable"}', values: "0+390x40"}
       - {series: 'smartswitch_proxy_requests_total{instance="b",pool="cut-off",verb="get",outcome="done"}', values: "0+100000x40"}
@@ -247,8 +248,8 @@ tests:
           - {labels: '{alertname="SmartSwitchHttpRequestsSlow",instance="a",origin="hangs"}', value: 1}
           - {labels: '{alertname="SmartSwitchHttpRequestsSlow",instance="a",origin="short-timeout"}', value: 1}
           - {labels: '{alertname="SmartSwitchHttpRequestsSlow",instance="a",origin="slow"}', value: 1}
-          - {labels: '{alertname="SmartSwitchPoolRequestsFail",instance="a",pool="full"}', value: 1}
-          - {labels: '{alertname="SmartSwitchPoolRequestsFail",instance="a",pool="cut-off"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPoolRequestsFail",instance="a",pool="full",verb="set"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPoolRequestsFail",instance="a",pool="cut-off",verb="get"}', value: 1}
           - {labels: '{alertname="SmartSwitchPoolServerSlow",instance="a",pool="single",server="s"}', value: 1}
           - {labels: '{alertname="SmartSwitchPoolServerSlow",instance="a",pool="pair",server="slow"}', value: 1}
           - {labels: '{alertname="SmartSwitchHdfsReadsFail",instance="a"}', value: 1}

@@ -175,7 +175,17 @@ async fn read(
     let block = part.remote_block(known.clone(), request.header, credentials, true);
     let length = block.length();
     let mut reading = Reading::new(part, block, range.clone());
-    let mut loaded = match reading.load(range.start).await {
+    let first = tokio::select! {
+        biased;
+        first = reading.load(range.start) => Some(first),
+        () = departure::closed(client) => None,
+    };
+    let Some(first) = first else {
+        drop(record);
+        reading.leave().await;
+        return Ok(());
+    };
+    let mut loaded = match first {
         Ok(loaded) => loaded,
         Err(error @ OriginError::Refused(_)) => {
             record.refuse();

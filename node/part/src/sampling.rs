@@ -38,7 +38,8 @@ impl Sampling {
         thread_local! {
             static LEFT: Cell<u32> = const { Cell::new(0) };
         }
-        if self.period == 0 {
+        // The longest period picks nothing, not even a thread's first request. Only clients then begin traces.
+        if self.period == 0 || self.period == u32::MAX {
             return false;
         }
         LEFT.with(|left| {
@@ -55,7 +56,7 @@ mod tests {
 
     #[test]
     fn one_of_so_many_is_picked() {
-        for (share, expected) in [(1.0, 1000), (0.01, 10), (0.0, 0)] {
+        for (share, expected) in [(1.0, 1000), (0.01, 10), (0.0, 0), (f64::MIN_POSITIVE, 0)] {
             let sampling = Sampling::of_share(share);
             assert_eq!((0..1000).filter(|_| sampling.picks()).count(), expected, "{share}");
         }

@@ -31,7 +31,7 @@ fn each_ending_of_a_request_is_counted() {
         "missing" => Reply::new(404, ""),
         "broken" => Reply::new(500, "sorry"),
         "cut" => Reply::new(200, "half").with("cache-control", "no-store").cut(2),
-        "large" => request.file("1", &random(1, 32 * MIB)),
+        "large" => request.file("1", random(1, 32 * MIB)),
         "hangs" => {
             wait("the end of the test", || release.is_set().then_some(()));
             Reply::new(200, "")
@@ -78,13 +78,27 @@ fn folders_are_counted_and_unknown_names_make_no_series() {
 
 #[test]
 fn an_origin_that_keeps_failing_is_named_in_the_status_and_once_in_the_log() {
-    let origin = Origin::start(|_| Reply::new(500, ""));
+    let origin =
+        Origin::start(|request| Reply::new(if request.target.ends_with("head") { 200 } else { 500 }, ""));
     let nodes = Nodes::start(&origin.section("web", ""));
     let note = "requests for origin web keep failing: the last one got 500";
     for number in 0..10 {
         assert_eq!(get(&nodes.url(0, &format!("web/{number}")), &[]).status, 500);
+        send("HEAD", &nodes.url(0, "web/head"), &[], b"");
     }
-    wait_results(&nodes, "web", [0, 0, 10, 0, 0, 0]);
+    wait_results(&nodes, "web", [10, 0, 10, 0, 0, 0]);
     assert!(nodes[0].http("/api/status").1.contains(note));
     assert_eq!(nodes.log(0).matches(note).count(), 1);
+}
+
+#[test]
+fn a_broken_upload_is_no_failure_of_its_origin() {
+    let origin = Origin::start(|_| Reply::new(200, ""));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let mut client = TcpStream::connect(listener(&nodes[0], "files").trim_start_matches("http://")).unwrap();
+    client
+        .write_all(b"PUT /web/a HTTP/1.1\r\nhost: node\r\ntransfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n")
+        .unwrap();
+    client.write_all(b"no chunk\r\n").unwrap();
+    wait_results(&nodes, "web", [0, 0, 0, 0, 0, 1]);
 }

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::Instant;
 
 use axum::body::Body;
 use axum::http::header;
@@ -63,23 +65,42 @@ pub(super) async fn read(part: &Arc<HdfsPart>, open: &Open, blocks: Cacheable) -
     });
     let mut all = streams.try_flatten().with_context(record.context.clone()).boxed();
     // An error before the first byte still leaves the way to a DataNode. A later one ends the connection.
-    let first = all.try_next().await.inspect_err(|error| record.fail(error))?;
+    let first = all.try_next().await.inspect_err(|error| match error {
+        OriginError::Refused(_) => record.refuse(),
+        _ => record.fail(error),
+    })?;
     record.note_first_bytes();
-    if length == 0 {
-        record.complete();
-    }
-    let body = stream::iter(first.map(Ok)).chain(all).inspect(move |next| match next {
-        Ok(data) => {
-            if record.count_sent(data.len() as u64) == length {
-                record.complete();
-            }
-        }
-        Err(error) => record.fail(error),
-    });
+    let body = recorded(stream::iter(first.map(Ok)).chain(all), length, record);
     let reply = Response::builder()
         .header(header::CONTENT_TYPE, "application/octet-stream")
         .header(header::CONTENT_LENGTH, length);
     Ok(reply.body(Body::from_stream(body))?)
+}
+
+/// Returns a body of `length` bytes that tells `record` how far it has come.
+fn recorded(
+    mut body: impl Stream<Item = Result<Bytes, OriginError>> + Unpin,
+    length: u64,
+    mut record: Record,
+) -> impl Stream<Item = Result<Bytes, OriginError>> {
+    if length == 0 {
+        record.complete();
+    }
+    stream::poll_fn(move |task| {
+        let polled = body.poll_next_unpin(task);
+        record.waiting_since = polled.is_pending().then(|| record.waiting_since.unwrap_or_else(Instant::now));
+        match &polled {
+            Poll::Ready(Some(Ok(data))) => {
+                let sent = record.count_sent(data.len() as u64);
+                if sent == length {
+                    record.complete();
+                }
+            }
+            Poll::Ready(Some(Err(error))) => record.fail(error),
+            Poll::Ready(None) | Poll::Pending => {}
+        }
+        polled
+    })
 }
 
 /// Yields exactly the bytes of a range of a block.

@@ -65,6 +65,7 @@ impl Frontend {
         let mut record = Record::begin(origin, peer, &request, is_logged, &context);
         let misses_continue =
             request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
+        let request = record.watch_upload(request);
         let mut reply = self.route(origin, peer, request, &mut record).with_context(context).await;
         if misses_continue {
             // hyper sends no `100 Continue` for an empty body. `aws` then misreads the next reply on the connection.
@@ -81,6 +82,8 @@ impl Frontend {
         record: &mut Record,
     ) -> Response {
         let (mut request, body) = request.into_parts();
+        // A client may give up before its origin is known.
+        record.set_responses(self.web.sites.responses.entry(""));
         self.web.purges.opened().await;
         while self.web.may_serve_purged() {
             Box::pin(tokio::time::sleep(PURGE_POLL)).await;
@@ -97,10 +100,7 @@ impl Frontend {
                 Box::pin(self.web.sites.by_note(&request.uri, |name| self.files.is_folder(name))).await
             }
             Ok(target) => target,
-            Err(failure) => {
-                record.set_responses(self.web.sites.responses.entry(""));
-                return refuse(&failure);
-            }
+            Err(failure) => return refuse(&failure),
         };
         let Some(target) = target else {
             record.set_responses(self.folder_responses(&request.uri));

@@ -18,11 +18,9 @@ const PIECE: usize = 128 << 10;
 
 pub(crate) enum Feed {
     /// `rest` has come, and is not read yet.
-    Body {
-        body: BodyDataStream,
-        rest: Bytes,
-    },
-    Peer(Box<TcpReply>),
+    Body { body: BodyDataStream, rest: Bytes },
+    /// The emptied body keeps the span of the request open.
+    Peer { reply: Box<TcpReply>, _body: Body },
 }
 
 /// The extension of a response whose body comes over TCP. The body or a [`Feed`] takes the reply, whichever is read first.
@@ -51,7 +49,7 @@ async fn next_piece(mut reply: TcpReply) -> Result<Option<(Bytes, TcpReply)>, St
 impl Feed {
     pub(crate) fn of(response: Response) -> Self {
         match response.extensions().get().and_then(|Unread(unread)| take(&*unread.upgrade()?)) {
-            Some(reply) => Self::Peer(Box::new(reply)),
+            Some(reply) => Self::Peer { reply: Box::new(reply), _body: response.into_body() },
             None => Self::Body { body: response.into_body().into_data_stream(), rest: Bytes::new() },
         }
     }
@@ -66,7 +64,7 @@ impl ByteStream for Feed {
                     rest.copy_to_slice(&mut buffer[..len]);
                     Some(len)
                 }
-                Self::Peer(reply) => reply.read(&mut buffer).await.ok().filter(|len| *len > 0),
+                Self::Peer { reply, .. } => reply.read(&mut buffer).await.ok().filter(|len| *len > 0),
             }
         })
     }

@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,7 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_web::{Outcome, Reason};
+use http_body_util::BodyExt as _;
 use hyper::body::{Frame, SizeHint};
 use node_part::ending::{Ending, GIVE_UP_WAIT};
 use node_part::http::Peer;
@@ -34,8 +36,8 @@ pub(super) struct Record {
     began: Instant,
     /// Whether a client waits for the response, and not the node itself.
     has_client: bool,
-    /// Whether the request has a body. The headers of its response then wait for the client.
-    is_upload: bool,
+    /// Present if the request has a body, and `true` once the client has broken that off. The response of an upload waits for its client.
+    upload: Option<Arc<AtomicBool>>,
     is_head: bool,
     /// Present once the origin is known.
     responses: Option<Arc<Responses>>,
@@ -95,7 +97,7 @@ impl Record {
         Self {
             began: Instant::now(),
             has_client: peer.ends.is_some(),
-            is_upload: !request.body().is_end_stream(),
+            upload: None,
             is_head: request.method() == Method::HEAD,
             responses: None,
             metrics: None,
@@ -105,6 +107,15 @@ impl Record {
             body: BodyState::Flowing,
             details,
         }
+    }
+
+    /// Returns the request with a body that tells this record if it breaks off.
+    pub(super) fn watch_upload(&mut self, request: Request) -> Request {
+        if request.body().is_end_stream() {
+            return request;
+        }
+        let is_broken = Arc::clone(self.upload.insert(Arc::default()));
+        request.map(|body| Body::new(body.inspect_err(move |_| is_broken.store(true, Ordering::Relaxed))))
     }
 
     /// Notes the HTTP origin of the request.
@@ -150,12 +161,15 @@ impl Record {
     }
 
     fn count_wait(&self, wait: Duration) {
-        if let Some(responses) = self.counters().filter(|_| !self.is_upload) {
+        if let Some(responses) = self.counters().filter(|_| self.upload.is_none()) {
             responses.waits.observe(wait);
         }
     }
 
     fn ending(&self) -> Ending {
+        if self.upload.as_ref().is_some_and(|is_broken| is_broken.load(Ordering::Relaxed)) {
+            return Ending::Left;
+        }
         let Some(status) = self.status else { return Ending::GaveUp };
         match self.body {
             _ if status.is_server_error() => Ending::ServerError,
@@ -177,16 +191,20 @@ impl Record {
                 format!("the last one got {}{}", self.status.unwrap_or_default(), reason.unwrap_or_default())
             }),
             Ending::Cut => responses.note_failure(|| "the body of the last one broke off".to_owned()),
-            Ending::GaveUp if duration >= GIVE_UP_WAIT && !self.is_upload => {
+            Ending::GaveUp if duration >= GIVE_UP_WAIT && self.upload.is_none() => {
                 responses.note_failure(|| {
                     format!("the client of the last one gave up after {} s", duration.as_secs())
                 });
             }
-            Ending::Complete if !matches!(self.outcome, Some(Outcome::Hit | Outcome::Stale(_))) => {
-                responses.note_success()
-            }
+            Ending::Complete if self.has_body_of_origin() => responses.note_success(),
             _ => {}
         }
+    }
+
+    /// Whether the response proves that the origin delivers bodies.
+    fn has_body_of_origin(&self) -> bool {
+        self.bytes > 0
+            && !matches!(self.outcome, Some(Outcome::Hit | Outcome::Revalidated | Outcome::Stale(_)))
     }
 
     fn log(&self, Details { client, method, path, from, .. }: &Details, ending: Ending, duration: Duration) {
