@@ -120,7 +120,7 @@ fn a_read_is_one_trace_over_both_nodes() {
     assert!(parents("answer node").iter().all(|parent| asked.contains(parent)), "{trace:#?}");
 }
 
-/// Starts an origin that refuses paths with `broken`, and sends the second byte of other files only after a message.
+/// Starts an origin that refuses paths with `broken`, and sends the last byte of other files only after a message.
 fn slow_origin() -> (u16, Sender<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -133,7 +133,9 @@ fn slow_origin() -> (u16, Sender<()>) {
                 .take_while(|line| !line.is_empty())
                 .collect();
             let status = if head[0].contains("broken") { 500 } else { 200 };
-            write!(stream, "HTTP/1.1 {status} X\r\ncontent-length: 2\r\nconnection: close\r\n\r\na").unwrap();
+            let start = "a".repeat(if head[0].contains("large") { 1 << 20 } else { 1 });
+            let fields = format!("content-length: {}\r\netag: \"1\"\r\nconnection: close", start.len() + 1);
+            write!(stream, "HTTP/1.1 {status} X\r\n{fields}\r\n\r\n{start}").unwrap();
             if status == 200 {
                 released.recv().unwrap();
             }
@@ -172,7 +174,7 @@ fn a_clients_trace_has_its_whole_download_and_the_request_to_the_origin() {
     let environment =
         format!("export OTEL_EXPORTER_OTLP_ENDPOINT=http://127.0.0.1:{port} OTEL_SERVICE_NAME=rack-cache");
     let mut node = start_cache(&environment, "", origin);
-    let mut download = traced_request(&node, "/depot/file?token=secret", 1);
+    let mut download = traced_request(&node, "/depot/large?token=secret", 1);
     let released_at = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;
     release.send(()).unwrap();
     download.read_to_end(&mut Vec::new()).unwrap();
@@ -205,6 +207,21 @@ fn a_clients_trace_has_its_whole_download_and_the_request_to_the_origin() {
             assert!(span.end_time_unix_nano > released_at, "{span:?}");
         }
     }
+}
+
+#[test]
+fn a_request_to_a_peer_lasts_as_long_as_its_download() {
+    let (port, batches) = collector();
+    let (origin, release) = slow_origin();
+    let section = format!("[[origin]]\nname = 'depot'\nurl = 'http://127.0.0.1:{origin}/'\n");
+    let pair = Pair::start_with_origins("asked", &telemetry(port), &section);
+    let mut download = traced_request(&pair.second, "/depot/large", 1);
+    let released_at = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;
+    release.send(()).unwrap();
+    download.read_to_end(&mut Vec::new()).unwrap();
+    let mut spans = std::iter::repeat_with(|| next_spans(&batches)).flatten();
+    let asked = spans.find(|span| span.trace_id == [1; 16] && span.name == "ask node").unwrap();
+    assert!(asked.end_time_unix_nano > released_at, "{asked:?}");
 }
 
 #[test]

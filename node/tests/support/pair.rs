@@ -18,11 +18,16 @@ pub struct Pair {
 impl Pair {
     /// `text` goes into both configurations. `$ID` in it is the node's id.
     pub fn start(name: &str, text: &str) -> Self {
+        Self::start_with_origins(name, text, "")
+    }
+
+    /// `origins` goes only into the configuration of the first node.
+    pub fn start_with_origins(name: &str, text: &str, origins: &str) -> Self {
         let place = fresh_directory();
         let folder = place.join("shared");
         std::fs::create_dir_all(&folder).unwrap();
         let configurations = configurations(&place);
-        let origin = format!("[[origin]]\nname = \"shared\"\npath = {folder:?}\n");
+        let origin = format!("[[origin]]\nname = \"shared\"\npath = {folder:?}\n{origins}");
         let start = |index: usize, more: &str| {
             let id = (index + 1).to_string();
             let text = configurations[index].clone() + &text.replace("$ID", &id) + "\n" + more;
