@@ -15,6 +15,7 @@
 //! | `cache` | the state that all requests share, with the cache lock and the downloads that have begun |
 //! | `upstream` | sends a request to the origin, or to a peer over TCP or QUIC |
 //! | `request` | a client's request |
+//! | `caller` | the sender of a request: a client, this node, or a peer |
 //! | `retry_policy` | whether the requests for one client are retried and hedged |
 //! | `sites` | the origins, with their recent permissions and their counters |
 //! | `origin` | the client of an origin |
@@ -26,6 +27,7 @@
 
 mod body;
 mod cache;
+mod caller;
 pub(crate) mod clock;
 mod commands;
 pub(crate) mod file_version;
@@ -66,6 +68,8 @@ use crate::folder::descriptions::Descriptions;
 use crate::peer::purge_barrier::PurgeBarrier;
 use crate::tables::Fill;
 use cache::Cache;
+pub(crate) use caller::Caller;
+use caller::Role;
 pub(crate) use commands::CachedEntry;
 use get::serve::{self, Served};
 use message::fetched::{PeerFacts, PeerResponse};
@@ -75,7 +79,6 @@ pub(crate) use outside::Outside;
 pub(crate) use records::RECORD_BYTES;
 use records::Records;
 pub(crate) use request::ClientRequest;
-use request::Role;
 use sites::Sites;
 use upstream::Forwarder;
 pub(crate) use upstream::tunnel::WEB;
@@ -172,7 +175,7 @@ impl Web {
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }
-        let passes_peer = request.is_from_peer || request.site.server.is_none();
+        let passes_peer = request.caller.is_peer() || request.site.server.is_none();
         let _upload = (passes_peer && !request.http.method.is_safe()).then(|| Arc::clone(&self.fragile));
         let rewrite = page::Rewrite::prepare(&mut request);
         request.placement = self.placement(&request);
@@ -186,7 +189,7 @@ impl Web {
 
     /// Answers a request with the origin's bytes, and reports its [`Outcome`].
     async fn respond(&self, request: &Arc<ClientRequest>, body: Body) -> PeerResponse {
-        if request.role == Role::Relay {
+        if request.caller.role() == Role::Relay {
             let relayed = Box::pin(self.cache.upstream.relay(request, body)).await;
             let response = relayed.map_or_else(|error| error.into_response(), |fetched| fetched.response);
             return request.for_peer(response, PeerFacts::default());
@@ -215,7 +218,7 @@ impl Web {
         {
             response.extensions_mut().insert(OnDemand(SEEK_BYTES));
         }
-        if !request.is_from_peer {
+        if !request.caller.is_peer() {
             if response.headers().contains_key(header::SET_COOKIE)
                 && self.sites.are_several()
                 && !request.has_host_of_origin()

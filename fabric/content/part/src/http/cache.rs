@@ -12,8 +12,9 @@ use fabric_web::decision::{Coverage, Selection};
 use fabric_web::{Record, Sha256};
 use node_budget::{Priority, Reservation};
 
+use super::caller::{ByName, Role};
 use super::records::Records;
-use super::request::{ByName, ClientRequest, Role};
+use super::request::ClientRequest;
 use super::sites::Sites;
 use super::upstream::Forwarder;
 use crate::tables::{NameTable, name_table};
@@ -147,7 +148,9 @@ impl Cache {
         match located.coverage {
             Coverage::Complete => located,
             // A reader of this node may be requesting the same slice now. The read engine lets them share it.
-            _ if matches!(request.by_name, ByName::Version(_)) && self.content.downloads().has(object) => {
+            _ if matches!(request.caller.by_name(), ByName::Version(_))
+                && self.content.downloads().has(object) =>
+            {
                 Coverage::Start.into()
             }
             // Only the owner knows whether the request needs the origin.
@@ -178,7 +181,7 @@ impl Cache {
                 return Located { coverage: Coverage::Complete, is_arriving, verified: None };
             }
             if let Some(coming) = self.content.downloads().brings(object, range.start, position)
-                && request.role != Role::Holder
+                && request.caller.role() != Role::Holder
             {
                 position = coming.min(end);
                 is_arriving = true;
@@ -191,7 +194,7 @@ impl Cache {
         }
         let coverage = if position > range.start {
             Coverage::Start
-        } else if request.role != Role::Holder
+        } else if request.caller.role() != Role::Holder
             && self.content.objects().gap_end(object, range.clone()).await < range.end
         {
             Coverage::Later

@@ -37,8 +37,9 @@ use fabric_web::{Outcome, Reason, Sha256, decision};
 use tokio::time::timeout;
 
 use super::cache::Cache;
+use super::caller::ByName;
 use super::message::error::UpstreamError;
-use super::request::{ByName, ClientRequest};
+use super::request::ClientRequest;
 use super::retry_policy::remedy_of_status;
 use authorize::Authorization;
 use miss::{Miss, State};
@@ -149,7 +150,7 @@ impl Get<'_> {
 
     /// Whether a peer gets a private body by name that the origin may not have for its client.
     fn may_be_of_other_user(self, allowed: &Allowed) -> bool {
-        self.request.by_name == ByName::Any
+        self.request.caller.by_name() == ByName::Any
             && allowed.facts.record.as_ref().is_some_and(|record| !record.is_public)
     }
 }

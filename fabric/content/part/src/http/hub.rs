@@ -42,7 +42,7 @@ pub(super) async fn answer(
     {
         let checking = tokio::spawn(timeout(STALL, run_check(Arc::clone(cache), Arc::new(check))));
         // A model is ready for an outage when its prefetch ends. Other clients do not wait for that.
-        if request.is_own {
+        if request.caller.is_this_node() {
             _ = checking.await;
         }
     }

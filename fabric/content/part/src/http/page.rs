@@ -13,7 +13,7 @@ use node_part::BoxError;
 
 use super::message::fetched::PeerResponse;
 use super::message::response::holding;
-use super::request::{ByName, ClientRequest};
+use super::request::ClientRequest;
 
 /// The memory of a gzip encoder with its buffers. If the budget lacks it, a page is sent uncompressed.
 const ENCODER_BYTES: u64 = 512 << 10;
@@ -38,9 +38,7 @@ impl Rewrite {
         let encoding = if asks_for_gzip { GZIP.clone() } else { HeaderValue::from_static("identity") };
         request.http.headers.insert(header::ACCEPT_ENCODING, encoding);
         request.http.headers.remove(header::RANGE);
-        request.stripe = None;
-        request.owner = None;
-        request.by_name = ByName::Never;
+        request.caller.ask_for_whole_body();
         Some(Self { client_accepts_gzip })
     }
 

@@ -18,10 +18,11 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Web;
+use super::caller::{ByName, Caller, PeerRequest, Role};
 use super::message::fetched::PeerResponse;
 use super::message::spelling::Spelling;
 use super::origin::connections::before_reading;
-use super::request::{ByName, ClientRequest, Role};
+use super::request::ClientRequest;
 use super::sites::Target;
 use super::upstream::pipe::{self, Pipe, Side, Window, send_over_tcp};
 use super::upstream::tunnel::{RequestHeader, ResponseHeader};
@@ -112,24 +113,26 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
-    let stripe = header.wanted_stripe();
-    let target = Target { site, front: header.front, path: header.path, query: header.query };
-    let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
-    let mut request =
-        ClientRequest::new(header.method.parse().ok()?, target, fields::decode(header.fields)?, peer)?;
-    (request.role, request.is_from_peer, request.is_own) = (role, true, false);
-    request.hops = header.hops.into_iter().filter_map(NodeId::new).collect();
-    request.stripe = stripe;
-    request.wants_original = header.wants_original;
-    request.by_name = match header.by_name.as_deref() {
+    let by_name = match header.by_name.as_deref() {
         None => ByName::Never,
         Some([]) => ByName::Any,
         Some(version) => ByName::Version(Digest::from_bytes(version.try_into().ok()?)),
     };
+    let caller = Caller::Peer(PeerRequest {
+        role,
+        hops: header.hops.iter().copied().filter_map(NodeId::new).collect(),
+        stripe: header.wanted_stripe(),
+        by_name,
+        can_fetch_alone: header.can_fetch_alone,
+        owner: NodeId::new(header.owner),
+    });
+    let target = Target { site, front: header.front, path: header.path, query: header.query };
+    let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
+    let method = header.method.parse().ok()?;
+    let mut request = ClientRequest::new(method, target, fields::decode(header.fields)?, peer, caller)?;
+    request.wants_original = header.wants_original;
     // Versions up to 0.4.0 lack the flag. They ask for a specific version only after the origin has answered.
-    request.retry_policy.is_answered_elsewhere =
-        header.may_hedge || matches!(request.by_name, ByName::Version(_));
-    (request.can_fetch_alone, request.owner) = (header.can_fetch_alone, NodeId::new(header.owner));
+    request.retry_policy.is_answered_elsewhere = header.may_hedge || matches!(by_name, ByName::Version(_));
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;

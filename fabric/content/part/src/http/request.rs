@@ -19,10 +19,11 @@ use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
 use fabric_web::{Access, Freshness, Part, Record, cookies, fields, hub, name, outcome, range};
 use http_body_util::BodyExt as _;
-use naming::{Digest, Name, NodeId};
+use naming::Name;
 use node_part::http::Peer;
 use tokio::time::Instant;
 
+use super::caller::Caller;
 use super::message::fetched::{Fetched, PeerFacts, PeerResponse};
 use super::message::response::respond;
 use super::message::spelling::Spelling;
@@ -30,38 +31,6 @@ use super::origin::exchange::Sender;
 use super::retry_policy::{self, RetryPolicy};
 use super::sites::{Site, Target};
 use crate::reply::{SOURCES, frame};
-
-/// The sources that a node may use for a request. The numbers are part of the protocol between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
-#[repr(i32)]
-pub(super) enum Role {
-    /// Any source.
-    Client = 0,
-    /// Any source, for a child in the distribution tree. The origin is asked for its permission each time.
-    Parent = 1,
-    /// Only bytes that this node has stored already, with the origin's permission.
-    Holder = 2,
-    /// Only the origin.
-    Relay = 3,
-}
-
-/// The versions that a peer may send [by name](fabric_web::decision::may_serve_by_name).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ByName {
-    /// None. The peer revalidates, as all nodes up to version 0.3.0 do.
-    Never,
-    /// The one that the peer has.
-    Any,
-    /// Only this [version](fabric_web::Body::version).
-    Version(Digest),
-}
-
-impl ByName {
-    /// Whether another version than that of `record` is wanted.
-    pub(super) fn excludes(self, record: &Record) -> bool {
-        matches!(self, Self::Version(wanted) if wanted != record.body.version())
-    }
-}
 
 /// A request without its body.
 pub(crate) struct ClientRequest {
@@ -75,34 +44,27 @@ pub(crate) struct ClientRequest {
     pub(super) began: Instant,
     /// The cache key that records of format 0 had, if that was another one.
     pub(super) former_key: Option<Name>,
-    pub(super) role: Role,
-    pub(super) is_from_peer: bool,
-    /// Whether the node makes the request itself, as for a prefetch.
-    pub(super) is_own: bool,
+    pub(super) caller: Caller,
     /// Whether the client wants frames that tell where the bytes come from.
     with_sources: bool,
     /// Whether a page is wanted as the origin sent it: by a peer that rewrites it itself, or by `smartswitch get`.
     pub(super) wants_original: bool,
-    /// The only stripe that the peer wants.
-    pub(super) stripe: Option<Stripe>,
-    /// The versions that the peer takes by name.
-    pub(super) by_name: ByName,
-    /// Whether the peer can go to the origin itself, if the response turns out to be of no use to others.
-    pub(super) can_fetch_alone: bool,
-    /// The nodes that have passed the request on.
-    pub(super) hops: Vec<NodeId>,
     /// The sources of the body, once a miss has needed them.
     pub(super) sources: OnceLock<Sources>,
     pub(super) retry_policy: RetryPolicy,
-    /// The owner that a peer has named. The response then ends with its first slice.
-    pub(super) owner: Option<NodeId>,
     /// Present if the origin is pooled.
     pub(super) placement: Option<Placement>,
 }
 
 impl ClientRequest {
     /// Returns `None` if `Host` is no name of a host. It is written into links, and must stay a part of them.
-    pub(crate) fn new(method: Method, target: Target, mut headers: HeaderMap, peer: Peer) -> Option<Self> {
+    pub(crate) fn new(
+        method: Method,
+        target: Target,
+        mut headers: HeaderMap,
+        peer: Peer,
+        caller: Caller,
+    ) -> Option<Self> {
         let Target { site, front, path, query } = target;
         fields::leave_connection(&mut headers);
         cookies::filter(&site.identity, &mut headers);
@@ -131,18 +93,11 @@ impl ClientRequest {
             client: peer.address,
             began: Instant::now(),
             former_key,
-            role: Role::Client,
-            is_from_peer: false,
-            is_own: peer.ends.is_none(),
+            caller,
             with_sources,
             wants_original: with_sources,
-            stripe: None,
-            by_name: ByName::Never,
-            can_fetch_alone: false,
-            hops: Vec::new(),
             sources: OnceLock::new(),
             retry_policy: RetryPolicy::default(),
-            owner: None,
             placement: None,
         })
     }
@@ -164,12 +119,9 @@ impl ClientRequest {
             spelling: self.spelling.clone(),
             site: Arc::clone(&self.site),
             former_key,
-            by_name: ByName::Never,
-            can_fetch_alone: false,
-            hops: self.hops.clone(),
+            caller: self.caller.for_derived_request(),
             sources: OnceLock::new(),
             retry_policy: RetryPolicy::default(),
-            owner: None,
             placement: None,
             ..*self
         }
@@ -190,9 +142,9 @@ impl ClientRequest {
         self.derive(self.http.clone(), self.former_key.clone()).into_background()
     }
 
-    /// Makes this a request that no client waits for. Like a peer's request, it does not count as a client's traffic.
+    /// Makes this a request that no client waits for.
     pub(super) fn into_background(self) -> Self {
-        Self { role: Role::Parent, is_from_peer: true, stripe: None, ..self }
+        Self { caller: self.caller.for_background(), ..self }
     }
 
     /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
@@ -264,9 +216,9 @@ impl ClientRequest {
         let is_fixed = self.http.fixes_range();
         let range = range::requested(&self.http.headers);
         Requester {
-            hops: self.hops.clone(),
+            hops: self.caller.hops().to_vec(),
             uses_spans: !is_fixed || range.is_some(),
-            first_byte: (!self.is_from_peer).then(|| self.first_byte()),
+            first_byte: (!self.caller.is_peer()).then(|| self.first_byte()),
             fixed_range: is_fixed.then(|| range.unwrap_or(0..u64::MAX)),
         }
     }
@@ -323,7 +275,7 @@ impl ClientRequest {
     pub(super) fn stripe_of(&self, selection: &Selection) -> Option<Stripe> {
         let Selection { record, range, .. } = selection;
         let has_both = range.end > (range.start / CHUNK_LEN + 1).saturating_mul(CHUNK_LEN);
-        if has_both && record.body.validator != Validator::Weak { self.stripe } else { None }
+        if has_both && record.body.validator != Validator::Weak { self.caller.stripe() } else { None }
     }
 
     /// Returns the label of the request's route. A path that any client has read with credentials stays hidden, as it does in `ls`.
@@ -341,7 +293,7 @@ impl ClientRequest {
     }
 
     fn count(&self, from: FetchedFrom, bytes: &Bytes) {
-        if !self.is_from_peer {
+        if !self.caller.is_peer() {
             self.site.state.metrics.count_bytes(from, bytes.len());
         }
     }

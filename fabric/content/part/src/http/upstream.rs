@@ -21,13 +21,14 @@ use naming::{Name, NodeId};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use super::caller::{ByName, Role};
 use super::members::Members;
 use super::message::error::UpstreamError;
 use super::message::fetched::{Fetched, PeerResponse};
 use super::message::response::retry_after;
 use super::origin::exchange::Server;
 use super::records::Records;
-use super::request::{ByName, ClientRequest, Role};
+use super::request::ClientRequest;
 use super::sites::Sites;
 use crate::peer::purge_barrier::PurgeBarrier;
 use tunnel::{Tunnel, Tunneled};
@@ -53,7 +54,7 @@ impl Forwarder {
         request: &ClientRequest,
         by_name: ByName,
     ) -> Result<Fetched, UpstreamError> {
-        let need = match (range::requested(&request.http.headers), request.stripe) {
+        let need = match (range::requested(&request.http.headers), request.caller.stripe()) {
             (range, Some(stripe)) => Need::Stripe(range.unwrap_or(0..u64::MAX), stripe),
             (Some(range), None) => Need::Range(range),
             (None, None) => Need::Whole,
@@ -219,14 +220,14 @@ impl Forwarder {
     pub(super) fn placement(&self, request: &ClientRequest) -> Option<Placement> {
         let routes = self.content.routes()?;
         let http = &request.http;
-        if http.method != Method::GET || request.stripe.is_some() || request.site.server.is_none() {
+        if http.method != Method::GET || request.caller.stripe().is_some() || request.site.server.is_none() {
             return None;
         }
-        let placement = match request.owner {
+        let placement = match request.caller.owner() {
             Some(owner) => routes.placement_at(&http.key, owner),
             None => routes.placement(&http.key)?,
         };
-        if request.owner.is_none() && !self.may_share(request) {
+        if request.caller.owner().is_none() && !self.may_share(request) {
             return None;
         }
         Some(if http.fixes_range() { placement.anchored(request.first_byte()) } else { placement })
@@ -255,7 +256,7 @@ impl Forwarder {
         let gateways = site.server.is_none().then(|| self.sites.gateways(site));
         let demand = Demand {
             names: self.names(request),
-            may_stripe: fields::range(&http.headers).is_none() || request.stripe.is_some(),
+            may_stripe: fields::range(&http.headers).is_none() || request.caller.stripe().is_some(),
             origin_node: gateways.and_then(|gateways| gateways.first().copied()),
             origin_rack: site.rack.clone(),
         };
@@ -379,5 +380,5 @@ async fn exchange(
 }
 
 fn may_use_peers(request: &ClientRequest) -> bool {
-    request.role <= Role::Parent
+    request.caller.role() <= Role::Parent
 }

@@ -28,7 +28,7 @@ pub(crate) use listing::Listed;
 use crate::folder::files::{Files, folder_of};
 use crate::folder::origin::name;
 use crate::http::sites::Target;
-use crate::http::{self, Web};
+use crate::http::{self, Caller, Web};
 use crate::peer::wire::{Failure, Kind};
 use crate::responses::Responses;
 use crate::trace;
@@ -135,7 +135,9 @@ impl Frontend {
         if target.is_bare_tarball(&request.uri) {
             fabric_web::npm::drop_foreign_login(&mut request.headers);
         }
-        let Some(mut relayed) = http::ClientRequest::new(request.method, target, request.headers, peer)
+        let caller = if peer.ends.is_some() { Caller::Client } else { Caller::Node };
+        let Some(mut relayed) =
+            http::ClientRequest::new(request.method, target, request.headers, peer, caller)
         else {
             return (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response();
         };
@@ -188,13 +190,14 @@ impl Frontend {
     /// Like [`Self::web_request`], for another node's origin that only this node's disk knows, as just after a start.
     pub(crate) async fn noted_web_request(&self, path: &str) -> Option<http::ClientRequest> {
         let target = self.web.sites.by_note(&path.parse().ok()?, |name| self.files.is_folder(name)).await?;
-        http::ClientRequest::new(Method::GET, target, HeaderMap::new(), THIS_NODE)
+        http::ClientRequest::new(Method::GET, target, HeaderMap::new(), THIS_NODE, Caller::Node)
     }
 
     /// Answers a `HEAD` without credentials for `/ORIGIN/PATH`. Returns `None` if that is no HTTP origin.
     pub(crate) async fn web_head(&self, path: &str) -> Option<Response> {
         let target = self.target(None, &path.parse().ok()?).ok()??;
-        let request = http::ClientRequest::new(Method::HEAD, target, HeaderMap::new(), THIS_NODE)?;
+        let request =
+            http::ClientRequest::new(Method::HEAD, target, HeaderMap::new(), THIS_NODE, Caller::Node)?;
         Some(self.web.answer(request, Body::empty()).await)
     }
 
@@ -206,7 +209,7 @@ impl Frontend {
     /// The same with headers.
     pub(crate) fn web_request_with(&self, path: &str, headers: HeaderMap) -> Option<http::ClientRequest> {
         let target = self.target(None, &path.parse().ok()?).ok()??;
-        http::ClientRequest::new(Method::GET, target, headers, THIS_NODE)
+        http::ClientRequest::new(Method::GET, target, headers, THIS_NODE, Caller::Node)
     }
 }
 

@@ -15,8 +15,9 @@ use node_budget::Reservation;
 use super::digest::BodyVerifier;
 use super::source::RangeFetcher;
 use crate::http::cache::{Cache, Located};
+use crate::http::caller::Role;
 use crate::http::message::fetched::Fetched;
-use crate::http::request::{ClientRequest, Role};
+use crate::http::request::ClientRequest;
 
 pub(crate) struct BodyReader {
     source: Arc<RangeFetcher>,
@@ -40,7 +41,7 @@ impl BodyReader {
         });
         let resolved = Resolved {
             object: selection.record.object.clone(),
-            range: if request.owner.is_some() {
+            range: if request.caller.owner().is_some() {
                 request.first_slice(selection)
             } else {
                 selection.range.clone()
@@ -49,7 +50,7 @@ impl BodyReader {
             intent: match selection.is_range {
                 false => Intent::Whole,
                 // Only the download of a whole object requests stripes.
-                true if selection.may_be_seek() && request.stripe.is_none() => Intent::Seek,
+                true if selection.may_be_seek() && request.caller.stripe().is_none() => Intent::Seek,
                 true => Intent::Range,
             },
             upstream: may_fetch.then(|| Arc::clone(&source) as _),
@@ -75,7 +76,7 @@ impl BodyReader {
             return Ok((FetchedFrom::Memory, request.deliver(FetchedFrom::Memory, bytes).into()));
         }
         // The gaps of a body without a strong validator cannot be filled.
-        let may_fetch = request.role != Role::Holder && record.body.validator != Validator::Weak;
+        let may_fetch = request.caller.role() != Role::Holder && record.body.validator != Validator::Weak;
         let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
         reader.secure(located.may_have_gaps()).await?;
         let (from, first) = Box::pin(reader.engine.next()).await?;
@@ -118,7 +119,7 @@ impl BodyReader {
             }
             let request = &reader.source.request;
             let (from, bytes) = reader.engine.next().await.inspect_err(|error| {
-                if request.role != Role::Holder {
+                if request.caller.role() != Role::Holder {
                     tracing::warn!(origin = request.site.name, path = request.http.path, %error, "a reader gets only a part of a file");
                 }
             })?;

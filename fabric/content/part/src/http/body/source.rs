@@ -15,10 +15,11 @@ use futures_util::future::BoxFuture;
 use headers::HeaderMapExt as _;
 
 use crate::http::cache::Cache;
+use crate::http::caller::{ByName, Role};
 use crate::http::message::feed::Feed;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::retry_after;
-use crate::http::request::{ByName, ClientRequest, Role};
+use crate::http::request::ClientRequest;
 use crate::http::upstream::tunnel::Tunneled;
 
 /// The bytes that a client reads, with the request by which the missing ones are fetched.

@@ -13,8 +13,8 @@ use fabric_web::{Outcome, Part, Reason, Record, fields};
 
 use super::serve::{Allowed, Answer, Found, Get};
 use crate::http::body::reader::BodyReader;
+use crate::http::caller::ByName;
 use crate::http::message::fetched::{Fetched, PeerFacts};
-use crate::http::request::ByName;
 
 /// A peer's body that is arriving, and is withheld from the client.
 pub(super) struct Withheld {
@@ -45,7 +45,7 @@ impl Get<'_> {
         let mut record = Record::clone(facts.record.as_ref()?).adopted_by(http)?;
         record.freshness = facts.freshness.map(|left| left.received(request.arrival()));
         // A peer may continue the download of a former version. Only its grant then has the record.
-        let is_current = known.is_none() || asked == ByName::Any || asked != request.by_name;
+        let is_current = known.is_none() || asked == ByName::Any || asked != request.caller.by_name();
         let record = match known {
             // This node may have seen a refusal that the peer has not.
             Some(known) if known.body == record.body => known,
@@ -79,7 +79,7 @@ impl Get<'_> {
         }
         let Allowed { selection, mut headers, outcome, facts } = allowed;
         // A further node would take the peer's `hit` for a response that the origin has not confirmed.
-        if !self.request.is_from_peer || outcome != Outcome::Revalidated {
+        if !self.request.caller.is_peer() || outcome != Outcome::Revalidated {
             for member in cache_status {
                 headers.append(CACHE_STATUS, member);
             }

@@ -10,10 +10,11 @@ use fabric_web::{Access, Outcome, Part, Reason, Record, permit};
 use super::public;
 use super::serve::{Allowed, Found, Get};
 use crate::http::cache::{Cache, Located, lookahead};
+use crate::http::caller::{ByName, Role};
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::discard;
-use crate::http::request::{ByName, ClientRequest, Role};
+use crate::http::request::ClientRequest;
 
 /// Maximum wait for the revalidation of another range of the same client.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,8 +44,8 @@ impl Get<'_> {
             Box::pin(cache.records.adopt(former, &request.http.key)).await;
             known = cache.records.lookup(&request.http).await;
         }
-        if let ByName::Version(version) = request.by_name
-            && known.as_ref().is_none_or(|known| request.by_name.excludes(known))
+        if let ByName::Version(version) = request.caller.by_name()
+            && known.as_ref().is_none_or(|known| request.caller.by_name().excludes(known))
         {
             // The download began before the file was replaced.
             known =
@@ -65,7 +66,7 @@ impl Get<'_> {
             }
         };
         let selection = decision::select(&request.http, &record)?;
-        if request.by_name.excludes(&record) {
+        if request.caller.by_name().excludes(&record) {
             return None;
         }
         let located = cache.locate(request, &selection, lookahead(&selection)).await;
@@ -80,7 +81,7 @@ impl Get<'_> {
         let Self { cache, request, stamp } = self;
         let ClientRequest { http, site, client, .. } = &**request;
         let record = &selection.record;
-        let permit = if request.role == Role::Client {
+        let permit = if request.caller.role() == Role::Client {
             site.permits.permit(http, *client, record, stamp)
         } else {
             None
@@ -121,7 +122,7 @@ impl Get<'_> {
             Plan::Hit | Plan::HitAndRefresh => decision::probe(&request.http, &cached.selection),
             Plan::Revalidate(probe) => probe,
         };
-        if request.role == Role::Client
+        if request.caller.role() == Role::Client
             && cached.coverage == Coverage::Complete
             && request.site.permits.would_share(&request.http, &cached.selection)
         {
@@ -209,19 +210,20 @@ impl Get<'_> {
     async fn serves_by_name(self, found: &Found) -> bool {
         let Self { cache, request, .. } = self;
         let record = &found.cached.selection.record;
-        if request.by_name == ByName::Never || found.is_borrowed {
+        if request.caller.by_name() == ByName::Never || found.is_borrowed {
             return false;
         }
         // This node would fetch the gaps of a version that nobody has confirmed.
-        if request.by_name == ByName::Any
-            && request.role != Role::Holder
+        if request.caller.by_name() == ByName::Any
+            && request.caller.role() != Role::Holder
             && found.cached.coverage != Coverage::Complete
         {
             return false;
         }
         let was_granted = cache.grants.find(&request.http, record.body.version()).is_some();
         decision::may_serve_by_name(&request.http, record, was_granted)
-            && (request.by_name != ByName::Any || !cache.records.is_superseded(&request.http, record).await)
+            && (request.caller.by_name() != ByName::Any
+                || !cache.records.is_superseded(&request.http, record).await)
     }
 
     /// Returns the permission for a record while the origin is unavailable.

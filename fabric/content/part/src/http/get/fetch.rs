@@ -10,17 +10,17 @@ use fabric_web::{Outcome, Reason, registry};
 
 use super::authorize::observe;
 use super::serve::{Answer, Get, Served};
+use crate::http::caller::ByName;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::respond;
-use crate::http::request::ByName;
 
 pub(super) type FetchResult = Result<Fetched, UpstreamError>;
 
 impl Get<'_> {
     /// Goes straight to the origin, or tells the asking peer to do so.
     pub(super) async fn fetch_alone(self, miss: Reason) -> Answer {
-        if self.request.can_fetch_alone {
+        if self.request.caller.can_fetch_alone() {
             let mut served =
                 Served::new(Outcome::Bypass(Reason::Status), StatusCode::NO_CONTENT.into_response());
             served.facts.fetch_alone = true;

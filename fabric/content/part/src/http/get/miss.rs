@@ -20,9 +20,9 @@ use super::earlier;
 use super::fetch::FetchResult;
 use super::serve::{Answer, Found, Get, not_cached};
 use crate::http::cache::gate::{self, Gate, Turn};
+use crate::http::caller::{ByName, Role};
 use crate::http::message::fetched::Fetched;
 use crate::http::message::response::holding;
-use crate::http::request::{ByName, Role};
 
 /// Maximum number of times that a miss waits for another reader or takes a body by name. Either may bring an outdated version.
 const MAX_SHARED_ROUNDS: usize = 2;
@@ -105,7 +105,7 @@ impl Get<'_> {
     /// Decides whether a miss waits for an equal request, or sends its own. The first `round` is 1.
     fn begin_round(self, miss: Miss, round: usize) -> State {
         let Self { cache, request, .. } = self;
-        if request.role == Role::Holder {
+        if request.caller.role() == Role::Holder {
             return State::Answered(Ok(not_cached()));
         }
         // Another reader's response was of no use, and the next one would probably be no better.
@@ -149,7 +149,7 @@ impl Get<'_> {
         let is_empty = found.cached.selection.range.is_empty();
         match decision::plan(&request.http, &found.cached) {
             Plan::Miss => self.fetching(&miss, turn.first()),
-            Plan::Revalidate(_) if is_released && is_empty && request.can_fetch_alone => {
+            Plan::Revalidate(_) if is_released && is_empty && request.caller.can_fetch_alone() => {
                 State::Alone(miss.reason())
             }
             _ => State::Cached(found),
@@ -163,7 +163,7 @@ impl Get<'_> {
             |within| cache.gates.enter(&request.http.key, fields::range(&request.http.headers), within);
         let turn = enter(gate::CLIENT_TIMEOUT).await;
         if matches!(turn, Turn::TimedOut)
-            && request.is_from_peer
+            && request.caller.is_peer()
             && cache.upstream.sources(request).leads_to_peer(request.first_byte())
         {
             return enter(gate::PEER_TIMEOUT).await;
@@ -175,8 +175,8 @@ impl Get<'_> {
     fn fetching(self, miss: &Miss, gate: Option<Gate>) -> State {
         let by_name = match miss {
             _ if !self.takes_by_name() => ByName::Never,
-            Miss::NotCached if self.request.by_name == ByName::Never => ByName::Any,
-            Miss::NotCached => self.request.by_name,
+            Miss::NotCached if self.request.caller.by_name() == ByName::Never => ByName::Any,
+            Miss::NotCached => self.request.caller.by_name(),
             Miss::Replaced { new, .. } => ByName::Version(new.version()),
             Miss::Unconfirmed { .. } => ByName::Never,
         };
@@ -233,7 +233,7 @@ impl Get<'_> {
             Authorization::Forward(fetched, reason) => State::Answered(self.admit(fetched, reason).await),
             // A peer may not have seen the withdrawal, and would still serve the body.
             Authorization::Withdrawn
-                if self.request.site.server.is_some() && self.request.role != Role::Holder =>
+                if self.request.site.server.is_some() && self.request.caller.role() != Role::Holder =>
             {
                 State::Alone(Reason::Changed)
             }

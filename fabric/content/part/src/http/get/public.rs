@@ -97,7 +97,7 @@ async fn apply(
         return None;
     }
     // An image is ready for an outage when its prefetch ends.
-    let wait = if request.is_own || check.is_public.initialized() {
+    let wait = if request.caller.is_this_node() || check.is_public.initialized() {
         STALL
     } else {
         WAIT.saturating_sub(check.began.elapsed())

@@ -16,10 +16,11 @@ use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
 use super::{public, running_time};
 use crate::http::body::reader::BodyReader;
 use crate::http::cache::{Cache, Located};
+use crate::http::caller::Role;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::{Fetched, PeerFacts};
 use crate::http::message::response::{buffer, discard, respond};
-use crate::http::request::{ClientRequest, Role};
+use crate::http::request::ClientRequest;
 use crate::http::retry_policy::remedy_of_status;
 use crate::http::sites::permits::{Permit, Stamp};
 use crate::reply::from_copy;
@@ -129,7 +130,7 @@ impl Get<'_> {
     pub(crate) fn remember(self, selection: &Selection, fresh: &HeaderMap) {
         let request = self.request;
         // A peer's hit must not begin a new period.
-        if request.role == Role::Client && !outcome::is_unconfirmed(fresh) {
+        if request.caller.role() == Role::Client && !outcome::is_unconfirmed(fresh) {
             request.site.permits.remember(&request.http, request.client, selection, fresh, self.stamp);
         }
     }
@@ -158,12 +159,12 @@ impl Get<'_> {
             return Ok(Served::new(outcome, respond(StatusCode::NOT_MODIFIED, headers, Body::empty())));
         }
         let mut served = self.serve(&selection, &found.located, headers, outcome).await?;
-        if request.is_from_peer && served.outcome == outcome {
+        if request.caller.is_peer() && served.outcome == outcome {
             if request.http.method == Method::GET {
                 cache.grants.insert(&request.http, &selection.record);
             }
             served.facts = PeerFacts { stripe: served.facts.stripe, ..facts };
-            if request.role == Role::Holder && found.cached.coverage == Coverage::Start {
+            if request.caller.role() == Role::Holder && found.cached.coverage == Coverage::Start {
                 let object = found.located.verified.as_ref().unwrap_or(&selection.record.object);
                 let end = cache.content.objects().cached_until(object, selection.range.clone()).await;
                 served.facts.cached_end = (end < selection.range.end).then_some(end);
@@ -188,7 +189,7 @@ impl Get<'_> {
         if selection.range.is_empty() {
             return Ok(Served::new(outcome, request.respond(selection.status(), headers, Body::empty())));
         }
-        if request.is_from_peer && selection.record.body.validator == Validator::Weak {
+        if request.caller.is_peer() && selection.record.body.validator == Validator::Weak {
             // With a length, the peer might take an index for an object whose ranges can be fetched.
             headers.remove(header::CONTENT_LENGTH);
         }
@@ -204,7 +205,7 @@ impl Get<'_> {
     pub(crate) async fn serve_unreadable(self, error: ReadError) -> Answer {
         let request = self.request;
         match error {
-            _ if request.role == Role::Holder => Ok(not_cached()),
+            _ if request.caller.role() == Role::Holder => Ok(not_cached()),
             ReadError::WrongDigest => Ok(Served::new(
                 Outcome::Bypass(Reason::Inconsistent),
                 (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response(),
@@ -255,7 +256,7 @@ impl Get<'_> {
         let Self { cache, request, .. } = self;
         let status = relayed.response.status();
         // The last node with the origin on the way to the client does this.
-        let is_last = request.site.server.is_some() && !request.can_fetch_alone;
+        let is_last = request.site.server.is_some() && !request.caller.can_fetch_alone();
         if !is_last
             || !status.is_success()
             || buffer(&mut relayed.response, MAX_RELAYED, RELAY_TIMEOUT).await.is_some()

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::file::{File, Reply};
 use super::fleet::{Fleet, LARGE_FILE, LENGTH, ORIGIN};
 use super::web_server::REQUEST_ID;
-use crate::http::ClientRequest;
+use crate::http::{Caller, ClientRequest};
 
 /// A download that takes longer counts as stalled.
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
@@ -62,7 +62,7 @@ impl Fleet {
         let target = web.sites.alone(ORIGIN, &path.parse().unwrap()).unwrap();
         let address = SocketAddr::from(([192, 0, 2, 1], 80));
         let peer = Peer { address: address.ip(), is_encrypted: false, ends: Some((address, address)) };
-        let request = ClientRequest::new(method, target, headers, peer).unwrap();
+        let request = ClientRequest::new(method, target, headers, peer, Caller::Client).unwrap();
         let response = timeout(DOWNLOAD_TIMEOUT, Box::pin(web.answer(request, Body::empty()))).await;
         Download { response: response.expect("the response never begins"), file, direct }
     }

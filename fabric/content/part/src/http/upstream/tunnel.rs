@@ -18,10 +18,11 @@ use naming::{Name, NodeId};
 use node_part::BoxError;
 use prost::Message;
 
+use crate::http::caller::{ByName, Role};
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::{PeerFacts, PeerResponse};
 use crate::http::message::response::respond;
-use crate::http::request::{ByName, ClientRequest, Role};
+use crate::http::request::ClientRequest;
 use crate::trace;
 
 /// Requests for HTTP origins. The number is part of the protocol between nodes.
@@ -43,7 +44,7 @@ pub(crate) trait Tunnel: Send + Sync {
     fn awaits_upgrade(&self, node: NodeId) -> BoxFuture<'_, bool>;
 }
 
-/// The header of a request. [`ClientRequest`] describes the fields.
+/// The header of a request. [`ClientRequest`] and [`PeerRequest`](crate::http::caller::PeerRequest) describe the fields.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct RequestHeader {
     #[prost(string, tag = "1")]
@@ -260,7 +261,7 @@ impl<'a> Tunneled<'a> {
             trace: trace::place(&context),
             expects_continue: headers.contains_key(header::EXPECT),
             stripe: stripe.map(|stripe| stripe.index() as u32),
-            hops: request.hops.iter().copied().map(NodeId::get).collect(),
+            hops: request.caller.hops().iter().copied().map(NodeId::get).collect(),
             is_narrow: false,
             by_name: match by_name {
                 ByName::Never => None,
