@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 
 from ..rig.isolation import isolate
-from . import commands, directory, folders, hdfs, pools, records, refusal, web
-from .fleet import FAILURES, NEW, OLDEST_PEER, V0_4, Fleet, Member, Release
+from . import commands, directory, folders, hdfs, pools, refusal, web
+from .fleet import FAILURES, NEW, OLDEST_PEER, Fleet, Member, Release
 from .upgrade import upgrade_under_load
 
 Check = Callable[[Fleet, Member, Member], None]
@@ -88,8 +88,6 @@ def test_rolling_upgrade(fleet: Fleet, binary: Path, only: list[str]) -> list[bo
         results.append(passes(f"{name}, old to new", partial(run_check, check, fleet, old, new)))
         results.append(passes(f"{name}, new to old", partial(run_check, check, fleet, new, old)))
     results.append(passes(f"upgrade of {far}", partial(upgrade_under_load, fleet, far, binary)))
-    if fleet.release.version < V0_4:
-        results.append(passes("a released node beside records", partial(records.released_node_beside_records, fleet, old, new)))
     results.append(passes(f"upgrade of {old}", partial(upgrade_under_load, fleet, old, binary)))
     return results
 

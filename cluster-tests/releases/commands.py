@@ -3,7 +3,7 @@
 import json
 from random import randbytes
 
-from .fleet import DEADLINE_S, LENGTH, V0_4, Fleet, Member, wait
+from .fleet import DEADLINE_S, LENGTH, Fleet, Member, wait
 from .server import File
 from .web import assert_sent_once
 
@@ -27,23 +27,16 @@ def fleet_status(_: Fleet, source: Member, reader: Member) -> None:
 
 
 def forget(fleet: Fleet, source: Member, reader: Member) -> None:
-    """While a node before 0.4.0 votes, the purge must work without a record."""
-    purge(fleet, reader, f"plain/purged-{source.number}")
-    if fleet.release.version >= V0_4:
-        return
-    assert all(node.metric("directory_version{") == 1 for node in fleet.nodes), "the directory has a format that the release cannot read"
-
-
-def purge(fleet: Fleet, caller: Member, name: str) -> None:
     """Caches a file at all nodes, and purges it. Only the origin can have it afterwards."""
+    name = f"plain/purged-{source.number}"
     file = fleet.server.files[f"/{name}"] = File(randbytes(LENGTH))
     for node in fleet.nodes:
         node.expect(f"/{name}", file.body)
     leaf = name.split("/")[-1]
     wait(f"all nodes to list {name}", lambda: all(leaf in node.command("ls", "plain") for node in fleet.nodes))
-    caller.command("forget", name)
+    reader.command("forget", name)
     for node in fleet.nodes:
         assert leaf not in node.command("ls", "plain"), f"{node} still lists {name}"
     file.transferred.clear()
-    caller.expect(f"/{name}", file.body)
+    reader.expect(f"/{name}", file.body)
     assert file.transferred.total() >= LENGTH, f"{name} came from a cache after its purge"

@@ -18,10 +18,9 @@ from .server import URL, Server
 Version = tuple[int, ...]
 V0_2 = (0, 2, 0)
 V0_4 = (0, 4, 0)
-V0_5 = (0, 5, 0)
 NEW = (999,)
 # The new binary refuses the releases before this one.
-OLDEST_PEER = (0, 3, 0)
+OLDEST_PEER = (0, 5, 0)
 DEADLINE_S = 60
 # The length of a file of several chunks, the last of them short.
 LENGTH = 3 * MIB + 17
@@ -114,7 +113,7 @@ class Member(Node):
 
 class Fleet:
     def __init__(self, release: Release, folder: Path) -> None:
-        self.release, self.folder = release, folder
+        self.folder = folder
         self.nodes, self.origins = start_nodes(release.binary, folder, partial(Member, release.version))
         self.origins.is_filling = False
         self.server = Server()

@@ -9,7 +9,7 @@ from random import randbytes
 
 from ..rig.machines import run
 from ..rig.origins import HOST
-from .fleet import LENGTH, V0_5, Fleet, Member, chunks_from, wait
+from .fleet import LENGTH, Fleet, Member, chunks_from, wait
 
 JARS = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "smartswitch/hadoop/jars"
 NAMENODE, DATANODE = "hdfs.server.namenode.NameNode", "hdfs.server.datanode.DataNode"
@@ -67,9 +67,5 @@ def cached_block(fleet: Fleet, source: Member, reader: Member) -> None:
     block = max(file.name.split("_")[1] for file in home.rglob("blk_*"))
     read(source)
     fleet.wait_published(source, "/hdfs/", block, "seg=0")
-    # Releases up to 0.4.0 name a block without its digest, so they share no blocks with later ones.
-    if fleet.release.version < V0_5:
-        read(reader)
-        return
     with chunks_from(source, reader):
         read(reader)

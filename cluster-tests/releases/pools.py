@@ -57,7 +57,7 @@ def invalidation(_: Fleet, source: Member, reader: Member) -> None:
 
 
 def shared_value(_: Fleet, source: Member, reader: Member) -> None:
-    """Nodes share a value if they choose the same home. Release 0.3.0 chooses the other zone's node for a third of the keys."""
+    """Nodes share a value if they choose the same home."""
     keys = {f"shared-{source.number}-{index}" for index in range(4 * KEYS)}
     shared: set[str] = set()
 

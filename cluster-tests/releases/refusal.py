@@ -4,11 +4,13 @@ import subprocess
 from pathlib import Path
 from random import randbytes
 
-from .fleet import DEADLINE_S, Fleet, Member, wait
+from .fleet import DEADLINE_S, V0_4, Fleet, Member, wait
 from .server import File
 
-REASON = "runs a release before 0.3.0"
-REMEDY = "install release 0.4.0"
+REASON = "runs a release before 0.5.0"
+REMEDY = "install release 0.6.0"
+# The exit status of `smartswitch upgrade` for a node whose release lacks the command.
+NEEDS_RESTART = 3
 
 
 def status(node: Member) -> subprocess.CompletedProcess[str]:
@@ -34,6 +36,9 @@ def cache_file(fleet: Fleet, holder: Member) -> str:
 def old_peers_are_refused(fleet: Fleet, binary: Path) -> None:
     old, new, far = fleet.nodes
     paths = [cache_file(fleet, old), cache_file(fleet, new)]
+    if new.version < V0_4:
+        refusal = subprocess.run(new.command_line("upgrade", binary=binary), capture_output=True, check=False)
+        assert refusal.returncode == NEEDS_RESTART, f"the playbook would not fall back to a restart: {refusal}"
     new.stop()
     new.start_upgraded(binary)
     wait("the refusals in the log", lambda: logged_refusals(new, old) and logged_refusals(new, far))

@@ -1,6 +1,5 @@
 """A rolling upgrade under the load of the soak's clients, which check every byte. No request to a running node may fail."""
 
-import subprocess
 import threading
 from contextlib import ExitStack
 from pathlib import Path
@@ -8,14 +7,12 @@ from random import randbytes
 
 from ..rig.clients import Client, FolderFiles, Key, Keys, LargeFiles, SmallFiles, WebFiles
 from ..rig.report import Report
-from .fleet import FAILURES, V0_4, Fleet, Member, wait
+from .fleet import FAILURES, Fleet, Member, wait
 from .server import File
 from .web import assert_sent_once
 
 # Requests that each client must complete before a node stops, while it is down, and when it is back.
 REQUESTS = 3
-# The exit status of `smartswitch upgrade` for a node whose release lacks the command.
-NEEDS_RESTART = 3
 
 
 class Load(threading.Thread):
@@ -59,9 +56,6 @@ def upgrade(fleet: Fleet, node: Member, binary: Path, loads: list[Load]) -> None
     node.expect(f"/plain/{name}", file.body)
     # Node 2 always has a replica of the directory.
     wait(f"{node} to publish {name}", lambda: fleet.nodes[1].lists(node, name, "seg=0"))
-    if node.version < V0_4:
-        refusal = subprocess.run(node.command_line("upgrade", binary=binary), capture_output=True, check=False)
-        assert refusal.returncode == NEEDS_RESTART, f"the playbook would not fall back to a restart: {refusal}"
     # Only node 3 has the folder.
     drained = [load for load in loads if load.client.node is node or (node.number == 3 and isinstance(load.client, FolderFiles))]
     with ExitStack() as stack:

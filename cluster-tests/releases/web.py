@@ -94,7 +94,7 @@ def cached_index(fleet: Fleet, source: Member, reader: Member) -> None:
 
 
 def cached_page(fleet: Fleet, source: Member, reader: Member) -> None:
-    """Earlier releases store and send a page with its links rewritten. No node may pass such links on to another one's clients."""
+    """The links of a page must lead to the client's own node, also if the page comes from a peer."""
     name = f"app-{source.number}"
     fleet.server.files[f"/packages/simple/{name}/"] = File(f'<a href="{URL}/packages/a.whl">'.encode(), {"Content-Type": "text/html"})
     for node in (source, reader, fleet.nodes[2], reader):

@@ -94,15 +94,13 @@ async fn admit(shared: &Arc<Shared>, incoming: Incoming, handshake: OwnedSemapho
         one(&shared.counters.connections_full);
         return Farewell::Full.say(&quic);
     };
+    if let Err(error) = release::check(shared, node, &quic) {
+        return failed(&error);
+    }
     match timeout(HANDSHAKE, connection::tell(&quic, Control::Welcome)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return failed(&error),
         Err(_) => return failed(&"it takes no word of welcome"),
-    }
-    match timeout(HANDSHAKE, release::check(shared, node, &quic)).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => return failed(&error),
-        Err(_) => return failed(&"the check of its release took too long"),
     }
     shared.establish(&peer, Introduced { quic, origin: Origin::Accepted, chain, expires, slot });
 }

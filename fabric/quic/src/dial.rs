@@ -14,7 +14,7 @@ use crate::identity::Identity;
 use crate::link::Origin;
 use crate::node_name;
 use crate::peer::Peer;
-use crate::release::{self, ReleaseError};
+use crate::release::{self, TooOld};
 use crate::shared::{Introduced, Shared};
 use crate::transport;
 
@@ -34,7 +34,7 @@ pub(crate) enum DialError {
     #[error("the peer speaks another protocol")]
     Protocol,
     #[error(transparent)]
-    Release(#[from] ReleaseError),
+    TooOld(#[from] TooOld),
 }
 
 /// TLS alerts come as numbers; those about certificates want words.
@@ -118,7 +118,7 @@ pub(crate) async fn introduce(
         shared.revoked.closed_by(node, error);
     }
     welcome?;
-    release::check(shared, node, &quic).await?;
+    release::check(shared, node, &quic)?;
     Ok(Introduced { quic, origin: Origin::Dialed, chain, expires, slot })
 }
 

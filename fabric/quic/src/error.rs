@@ -89,7 +89,7 @@ impl Farewell {
             Farewell::Expired => (5, "the certificate has ended or is not believed any more"),
             Farewell::Revoked => (6, "this node was revoked"),
             Farewell::Upgrade => (7, "a new process takes the node over"),
-            Farewell::TooOld => (8, "this node is too old for its peer; install release 0.4.0 first"),
+            Farewell::TooOld => (8, "this node is too old for its peer; install release 0.6.0 first"),
         }
     }
 }

@@ -9,7 +9,6 @@ use tokio::time::timeout;
 
 use crate::Endpoint;
 use crate::dial::{DialError, introduce};
-use crate::release::ReleaseError;
 
 /// The result of a [probe](Endpoint::probe).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +52,7 @@ impl Endpoint {
                         reach = Reach::TcpOnly(address);
                     }
                 }
-                Ok(Ok(Err(DialError::Release(ReleaseError::TooOld)))) => return Reach::TooOld,
+                Ok(Ok(Err(DialError::TooOld(_)))) => return Reach::TooOld,
                 Ok(Ok(Err(error))) => reach = Reach::Refused(address, error.to_string()),
             }
         }

@@ -1,10 +1,6 @@
 //! Refuses peers whose release is too old. A node works beside the two releases before its own.
 //!
-//! | the peer's release | its ALPN | serves channel 30 | result |
-//! |---|---|---|---|
-//! | after 0.4.0 | [`ALPN`] | not tested | accepted |
-//! | 0.3.0, 0.4.0 | [`LEGACY_ALPN`] | yes | accepted after one more round trip |
-//! | 0.1.0, 0.2.0 | [`LEGACY_ALPN`] | no | refused |
+//! The ALPN of the handshake decides. Releases since 0.5.0 prefer [`ALPN`], and older ones know only [`LEGACY_ALPN`].
 //!
 //! The check ends before the endpoint uses a connection or reads one of its streams. It also covers TCP, because each TCP connection
 //! belongs to an established QUIC connection.
@@ -19,38 +15,28 @@ use naming::NodeId;
 use parking_lot::Mutex;
 use quinn::crypto::rustls::HandshakeData;
 
-use crate::error::{Farewell, Refusal, StreamError};
+use crate::error::Farewell;
 use crate::shared::Shared;
 
 /// The reason for refusing a peer, with the remedy. It follows the peer's name in messages.
 pub const TOO_OLD: &str =
-    "runs a release before 0.3.0, which this node refuses as a peer; install release 0.4.0 there first";
+    "runs a release before 0.5.0, which this node refuses as a peer; install release 0.6.0 there first";
 
-/// The protocol name of all versions after release 0.4.0.
+/// The protocol name of release 0.5.0 and later.
 pub(crate) const ALPN: &[u8] = b"smartswitch/2";
-/// The protocol name of the releases up to 0.4.0. The streams and frames are the same as with [`ALPN`].
+/// The protocol name of the releases up to 0.4.0. A node still completes a handshake with it, to learn which peer is too old and to
+/// tell it why. The old process of such a release also [relays](crate::handover) its last transfers with it after an upgrade.
 pub(crate) const LEGACY_ALPN: &[u8] = b"smartswitch/1";
-
-/// The channel `node-reports`. Every node since release 0.3.0 serves it, whatever its configuration.
-const REPORTS_CHANNEL: u8 = 30;
-/// The channel `directory-raft`. Every node of every release serves it.
-const RAFT_CHANNEL: u8 = 1;
 
 /// A refused peer is dialed again after this time, to notice its upgrade.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A peer is no longer reported after this time without a further refusal. It has probably been stopped.
 const REFUSAL_TTL: Duration = Duration::from_secs(60);
 
-/// The reason why a connection has not passed the [`check`].
+/// The error of a connection that has not passed the [`check`].
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ReleaseError {
-    #[error("it {TOO_OLD}")]
-    TooOld,
-    #[error("the peer is shutting down")]
-    ShuttingDown,
-    #[error(transparent)]
-    Stream(#[from] StreamError),
-}
+#[error("it {TOO_OLD}")]
+pub(crate) struct TooOld;
 
 /// The peers that were refused as too old, each with the time of its last refusal.
 #[derive(Default)]
@@ -80,28 +66,19 @@ impl OutdatedPeers {
     }
 }
 
-/// Checks the release of a peer, and closes the connection if it is too old. Must follow the welcome, because the dialer serves no
-/// stream before that.
-pub(crate) async fn check(
-    shared: &Shared,
-    node: NodeId,
-    quic: &quinn::Connection,
-) -> Result<(), ReleaseError> {
-    if negotiated_protocol(quic).as_deref() == Some(ALPN) || serves(quic, REPORTS_CHANNEL).await? {
+/// Checks the release of a peer, and closes the connection if it is too old.
+pub(crate) fn check(shared: &Shared, node: NodeId, quic: &quinn::Connection) -> Result<(), TooOld> {
+    if negotiated_protocol(quic).as_deref() == Some(ALPN) {
         if shared.outdated.remove(node) {
             tracing::info!("node {node} has been upgraded, and is a peer again");
         }
         return Ok(());
     }
-    // A node of any release refuses all channels just before it closes its connections.
-    if !serves(quic, RAFT_CHANNEL).await? {
-        return Err(ReleaseError::ShuttingDown);
-    }
     if shared.outdated.insert(node, Instant::now()) {
         tracing::error!(address = %quic.remote_address(), "node {node} {TOO_OLD}");
     }
     Farewell::TooOld.say(quic);
-    Err(ReleaseError::TooOld)
+    Err(TooOld)
 }
 
 /// Dials the refused peers that are due. So the list stays current even if no request needs these peers.
@@ -115,24 +92,6 @@ pub(crate) fn recheck(shared: &Arc<Shared>, now: Instant) {
 
 fn negotiated_protocol(quic: &quinn::Connection) -> Option<Vec<u8>> {
     quic.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
-}
-
-/// Returns whether the peer serves a channel.
-///
-/// The stream has no request, so the peer's endpoint refuses it at once, even if the rest of that node is busy or still starting.
-/// The code of the refusal tells an unknown channel from a missing request.
-async fn serves(quic: &quinn::Connection, channel: u8) -> Result<bool, StreamError> {
-    let (mut send, mut recv) = quic.open_bi().await.map_err(|error| StreamError::lost(&error))?;
-    send.write_all(&[channel]).await.map_err(StreamError::of_write)?;
-    // The peer may have refused the stream already.
-    _ = send.finish();
-    match recv.read_chunk(1, true).await.map_err(StreamError::of_read) {
-        Err(StreamError::Refused(Refusal::Channel)) => Ok(false),
-        Err(StreamError::Refused(Refusal::Malformed | Refusal::Busy)) => Ok(true),
-        // No other outcome proves that the peer has looked the channel up.
-        Err(error) => Err(error),
-        Ok(_) => Err(StreamError::CutOff),
-    }
 }
 
 #[cfg(test)]

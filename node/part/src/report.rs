@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The most bytes of an encoded report. A report within the limits below always fits.
 pub const MAX_BYTES: usize = MAX_BASE_BYTES + MAX_SETTINGS_BYTES;
-/// Maximum size of a report without settings. Release 0.3.0 accepts no larger one.
+/// Maximum size of a report without settings.
 const MAX_BASE_BYTES: usize = 64 << 10;
 /// The most bytes of a text, and of the name of a service or a reason.
 const MAX_TEXT_BYTES: usize = 200;

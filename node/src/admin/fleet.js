@@ -27,7 +27,7 @@ const choices = { search: "", toggled: /** @type {Set<string>} */ (new Set()) };
 /** @type {(member: Member) => boolean} */
 const isUnwell = member => member.health !== "healthy" && member.health !== "older";
 /** @type {(member: Member) => string} */
-const versionOf = member => member.version ?? (member.health === "older" ? "before 0.3.0" : "");
+const versionOf = member => member.version ?? (member.health === "older" ? "before 0.5.0" : "");
 /** @type {(member: Member) => Node} */
 const healthOf = member => node("span", { class: `health ${member.health}` }, node("i", {}), member.health);
 /** Returns a text that is cut if it is long. @type {(text: string, kind?: string) => Node} */

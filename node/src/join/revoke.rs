@@ -7,9 +7,8 @@ use node_part::kind::Outcome;
 use node_part::terminal::say_error;
 
 use super::tokens::Listing;
-use crate::upgrade::ask::UNKNOWN_ROUTE;
 
-/// Succeeds once the revocation is saved, as scripts for release 0.3.0 expect. With `strict`, it must also be in force.
+/// Succeeds once the revocation is saved. With `strict`, it must also be in force.
 pub(super) fn revoke(admin: &Admin, id_or_name: &str, force: bool, strict: bool) -> Outcome {
     // Only the issuer has a ledger. It also knows nodes that have never run, or were removed.
     let ledger: Option<Listing> = admin.get("/api/join/tokens", &[]).ok();
@@ -25,16 +24,11 @@ pub(super) fn revoke(admin: &Admin, id_or_name: &str, force: bool, strict: bool)
     let enforced = match admin.post("/api/directory/revoke-node", &query) {
         Ok(enforcement) => report(node, &enforcement),
         Err(error) => {
-            let mut cause = error.to_string();
-            if ledger.is_some() && cause.starts_with(UNKNOWN_ROUTE) {
-                "the issuer runs a release before 0.4.0; repeat the command after its upgrade"
-                    .clone_into(&mut cause);
-            }
-            let failure: Outcome = Err(format!("cannot lock node {node} out: {cause}").into());
+            let failure: Outcome = Err(format!("cannot lock node {node} out: {error}").into());
             if !has_joined {
                 return failure;
             }
-            // The renewals have ended, which is all that release 0.3.0 did.
+            // The issuer has saved the revocation, and renews no further certificate.
             failure
         }
     };

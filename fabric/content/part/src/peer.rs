@@ -5,7 +5,7 @@
 //! | `republish` | publishes the disk again if the directory has lost this node's copies |
 //! | `neighbours` | this node's requests to its peers and to the directory |
 //! | `runs` | streams ranges of files and blocks to peers |
-//! | `chunks` | single chunks, for peers of release 0.3.0 and for those that TCP does not reach |
+//! | `chunks` | single chunks, for peers that TCP does not reach |
 //! | `purge_barrier` | holds requests back until the node has executed the purges that it missed |
 //! | `wire` | the messages between nodes |
 

@@ -39,8 +39,7 @@ struct Wire {
     lease_us: u64,
     #[prost(uint32, repeated, tag = "6")]
     buckets: Vec<u32>,
-    /// `adopts` or `is_provisional`, by kind. It is always set in `Ask` and `Return`, because releases 0.3.0 and 0.4.0 would
-    /// otherwise take the sender for a node of 0.2.0, which has no readers.
+    /// `adopts` or `is_provisional`, by kind.
     #[prost(bool, tag = "7")]
     flag: bool,
     #[prost(uint64, tag = "8")]
@@ -135,12 +134,10 @@ impl Wire {
             Message::Welcome { number, is_provisional, lease, buckets } => {
                 Self { flag: is_provisional, buckets, ..timed(Kind::Welcome, number, lease) }
             }
-            Message::Ask { number, lease, buckets } => {
-                Self { flag: true, buckets, ..timed(Kind::Ask, number, lease) }
-            }
+            Message::Ask { number, lease, buckets } => Self { buckets, ..timed(Kind::Ask, number, lease) },
             Message::Grant { number, buckets } => Self { buckets, ..of(Kind::Grant, number) },
             Message::Recall { number, buckets } => Self { buckets, ..of(Kind::Recall, number) },
-            Message::Return { number } => Self { flag: true, ..of(Kind::Return, number) },
+            Message::Return { number } => of(Kind::Return, number),
             Message::Revoke { number, buckets } => Self { buckets, ..of(Kind::Revoke, number) },
             Message::Revoked { number } => of(Kind::Revoked, number),
             Message::Request { number, name } => of(Kind::Request, number).with_name(&name),
@@ -264,13 +261,6 @@ mod tests {
             let decoded = frames.into_iter().flat_map(|frame| decode(frame.into()).unwrap().1);
             assert!(decoded.eq(messages(value_bytes)), "values of {value_bytes} bytes");
         }
-    }
-
-    #[test]
-    fn ask_and_return_have_the_flag_that_released_peers_read() {
-        let ask = Message::Ask { number: 1, lease: MAX_TIME, buckets: vec![1] };
-        assert!(Wire::new(ask).flag);
-        assert!(Wire::new(Message::Return { number: 1 }).flag);
     }
 
     #[test]

@@ -205,20 +205,10 @@ impl Server {
 
     fn request(&self, from: NodeId, message: Bytes) {
         let (counters, bytes) = (&self.shared.counters, message.len());
-        let Ok(request) = Request::decode(message.clone()) else {
+        let Ok(request) = Request::decode(message) else {
             return count(&counters.messages_malformed);
         };
         let id = request.id;
-        if request.body.as_ref().is_some_and(|body| !self.shared.fence.permits(&message, body)) {
-            let text = format!(
-                "the directory was restored, and node {from} must be upgraded before it can change the members"
-            );
-            return self.shared.respond(
-                from,
-                id,
-                response::Body::Failure(Failure::new(FailureKind::Refused, text)),
-            );
-        }
         if self.shared.queue.push(Event::Request { from, request, received: Instant::now() }, bytes) {
             return;
         }

@@ -82,9 +82,7 @@ pub(crate) fn act(world: &mut World, plan: &Plan) -> Result<(), String> {
         StepRequest::TransferLeader(to) => {
             control::transfer_leader(&mut live.replica, wire::TransferLeader { to: to.get() }).is_ok()
         }
-        StepRequest::ChangeMembers(change) => {
-            control::change_members(&mut live.replica, plan.balancer, change).is_ok()
-        }
+        StepRequest::ChangeMembers(change) => control::change_members(&mut live.replica, change).is_ok(),
         StepRequest::Retire { through, .. } => host.retire(shard, *through, &mut world.ctx),
     };
     host.drive(shard, &mut world.ctx)?;

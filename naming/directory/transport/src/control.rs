@@ -54,24 +54,16 @@ pub fn describe(shard: ShardId, replica: &Replica) -> Option<wire::Shard> {
     })
 }
 
-/// Proposes the change of members that node `from` has requested.
+/// Proposes a requested change of members.
 ///
 /// # Errors
 /// If the request is invalid or outdated, or if the group refuses the change.
-pub fn change_members(
-    replica: &mut Replica,
-    from: NodeId,
-    change: &wire::ChangeMembers,
-) -> Result<(), Failure> {
+pub fn change_members(replica: &mut Replica, change: &wire::ChangeMembers) -> Result<(), Failure> {
     let Some(changes) = changes_of(change) else {
         return Err(Failure::new(FailureKind::Refused, "invalid change of members"));
     };
     if !votes_exactly(replica, &change.voters) {
         return Err(Failure::new(FailureKind::Refused, "the voters have changed"));
-    }
-    if replica.state().version() > 1 && adds_unchecked(change) {
-        let text = format!("node {from} cannot tell which nodes can read this shard: upgrade it");
-        return Err(Failure::new(FailureKind::Refused, text));
     }
     replica.change_members(&changes).map(drop).map_err(change_failure)
 }
@@ -91,11 +83,6 @@ pub fn transfer_leader(replica: &mut Replica, transfer: wire::TransferLeader) ->
 fn votes_exactly(replica: &Replica, voters: &[u64]) -> bool {
     let members = replica.group().members();
     voters.is_empty() || members.voters.iter().map(|voter| voter.get()).eq(voters.iter().copied())
-}
-
-/// Whether a change adds a member whose release the sender has not checked.
-fn adds_unchecked(change: &wire::ChangeMembers) -> bool {
-    !change.checks_versions && change.changes.iter().any(|change| change.kind() == Kind::AddLearner)
 }
 
 fn changes_of(change: &wire::ChangeMembers) -> Option<Vec<MemberChange>> {

@@ -14,7 +14,6 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::wire::request::Body;
 use crate::{Broken, Channel, Opening, Transport};
 
 mod affiliation;
@@ -71,22 +70,6 @@ impl Fence {
     /// Like [`Self::admits`], but for the first chunk of a snapshot's stream.
     pub fn admits_stream(&self, from: NodeId, opening: &[u8]) -> bool {
         self.admits_stamp(from, Channel::Raft, Stamp::read(opening))
-    }
-
-    /// Returns whether to serve the `body` of an admitted request. A restored directory serves clients of earlier releases, but does not
-    /// let them act as members: they may be voters of the old directory.
-    pub fn permits(&self, message: &[u8], body: &Body) -> bool {
-        let acts_as_member = matches!(
-            body,
-            Body::ChangeMembers(_)
-                | Body::TransferLeader(_)
-                | Body::Retire(_)
-                | Body::ForwardedCommand(_)
-                | Body::ForwardedReply(_)
-        );
-        !(acts_as_member
-            && Stamp::read(message) == Some(Stamp::Missing)
-            && self.followed().is_some_and(DirectoryId::is_restored))
     }
 
     fn admits_stamp(&self, from: NodeId, channel: Channel, stamp: Option<Stamp>) -> bool {

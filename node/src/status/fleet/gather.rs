@@ -26,7 +26,7 @@ use crate::reload::Reloader;
 
 /// Requests a node's [`Report`]. The number is part of the protocol between nodes.
 const REPORTS: Calls = Calls::new(30, "node-reports").max_bytes(1 << 10, report::MAX_BYTES).concurrent(64);
-/// The request for a report with settings. Release 0.3.0 sends an empty request, and would refuse so large a reply.
+/// The request for a report. Releases 0.5.0 and 0.6.0 leave their settings out if it is empty.
 const WITH_SETTINGS: &[u8] = b"settings";
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -151,10 +151,7 @@ fn decode_answer(reply: Result<Bytes, NoReply>) -> Answer {
 /// Answers the calls of other nodes, one at a time.
 pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, reloader: Arc<Reloader>) {
     while let Some(call) = calls.recv().await {
-        let mut report = reloader.registry.report();
-        if call.request().is_empty() {
-            report.settings.clear();
-        }
+        let report = reloader.registry.report();
         // The other node may have gone.
         _ = call.reply(report.encode().into());
     }

@@ -14,7 +14,7 @@ use crate::sharing::rollout;
 const MAX_ROWS: usize = 30;
 /// The most versions and reasons in a line.
 const MAX_COUNTS: usize = 8;
-const OLDER: &str = "before 0.3.0";
+const OLDER: &str = "before 0.5.0";
 
 /// Returns the lines of the whole view.
 pub(crate) fn summary(fleet: &Fleet) -> Vec<String> {

@@ -96,7 +96,7 @@ fn a_terminal_shows_1000_nodes_on_a_few_screens() {
         &text,
         &[
             "healthy (981), older (11), down (6)",
-            "before 0.3.0 (11)",
+            "before 0.5.0 (11)",
             "992 nodes are not listed",
             "8 of 1000",
         ],

@@ -46,7 +46,7 @@ pub(super) enum Role {
 /// The versions that a peer may send [by name](fabric_web::decision::may_serve_by_name).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ByName {
-    /// None. The peer revalidates, as all nodes up to version 0.3.0 do.
+    /// None. The peer revalidates.
     Never,
     /// The one that the peer has.
     Any,

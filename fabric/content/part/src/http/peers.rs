@@ -131,15 +131,12 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     let method = header.method.parse().ok()?;
     let mut request = ClientRequest::new(method, target, fields::decode(header.fields)?, peer, caller)?;
     request.wants_original = header.wants_original;
-    // Versions up to 0.4.0 lack the flag. They ask for a specific version only after the origin has answered.
+    // A request for a specific version is never a client's first one: it continues a response, or follows a revalidation.
     request.retry_policy.is_answered_elsewhere = header.may_hedge || matches!(by_name, ByName::Version(_));
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
     request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;
     let mut answer = web.answer_with_facts(request, body).with_context(context.clone()).await;
     answer.response = trace::until_last_byte(answer.response, context);
-    if header.spelling.is_none() {
-        answer.response.headers_mut().remove(fields::SPELLING);
-    }
     Some(answer)
 }

@@ -318,12 +318,12 @@ impl Forwarder {
             && self.records.may_be_outdated_at_peers(&tunneled.request.http.key)
             && outcome::is_unconfirmed(response.headers())
             && facts.record.is_none();
-        // A page must not be rewritten twice. A peer of version 0.3.0 may also have rewritten a file. Neither has a length then.
+        // A page must not be rewritten twice. A page that a peer rewrites while it sends has no length.
         let http = &tunneled.request.http;
         let may_be_rewritten = facts.may_be_rewritten
             && response.status() == StatusCode::OK
             && !response.headers().contains_key(header::CONTENT_LENGTH)
-            && (http.has_links() || !facts.has_rules && http.resembles_page());
+            && http.has_links();
         // Versions up to 0.5.0 answer a `HEAD` from any record.
         let lacks_headers = outcome::is_unconfirmed(response.headers())
             && head::lacks_headers(http, response.status(), response.headers());

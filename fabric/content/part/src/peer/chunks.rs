@@ -51,7 +51,7 @@ enum OnMiss {
     Refuse = 0,
     /// It fetches the chunk, if it is reading the object.
     Fetch = 1,
-    /// Like `Fetch`. Version 0.3.0 also fetches the next chunks of that stripe.
+    /// Like `Fetch`, for a reader of one stripe.
     FetchStripe = 2,
 }
 

@@ -9,7 +9,7 @@
 //! | [`ORIGINS`] | [`Question`] about an origin of the node | [`Thing`] or a chunk; or [`Failure`] |
 //! | [`STATIONS`] | [`Serves`] | the MAC address at which the node answers Interests of the same clients; else nothing |
 //!
-//! Do not reuse the channel numbers 16 and 21. Releases up to 0.4.0 serve them for peers of 0.1.0 and 0.2.0.
+//! Do not reuse the channel numbers 16 and 21. Releases up to 0.4.0 have used them.
 
 use bytes::{Buf as _, Bytes};
 use fabric_content::{OriginError, chunk};

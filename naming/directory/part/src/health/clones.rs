@@ -110,7 +110,7 @@ fn witnesses(directory: &Directory) -> BTreeSet<NodeId> {
     live.min_by_key(|node| !members.contains(node)).into_iter().collect()
 }
 
-/// Returns a fault if the witness knows a clone. A witness of an earlier release refuses the call.
+/// Returns a fault if the witness knows a clone.
 async fn ask(directory: &Directory, witness: NodeId, number: u64) -> Option<Fault> {
     let (endpoint, node) = (directory.endpoint()?, directory.node);
     let address = endpoint.source_address(witness);

@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(explain_outdated_peers(&[]), None);
         let nodes: Vec<NodeId> = (1..=100).filter_map(NodeId::new).collect();
         let fault = explain_outdated_peers(&nodes).unwrap();
-        for words in ["node 0000000000000001", "install release 0.4.0", "100 nodes"] {
+        for words in ["node 0000000000000001", "install release 0.6.0", "100 nodes"] {
             assert!(fault.contains(words), "{fault}");
         }
     }
@@ -214,7 +214,7 @@ mod tests {
             (&[], "st", Cause::UdpBlocked, "open UDP port 7000"),
             (&[1, 2, 9], "tt", Cause::UdpBlocked, "10.0.0.1:7000"),
             (&[], "r", Cause::Refused, "expired"),
-            (&[1, 2, 9], "oo", Cause::Refused, "install release 0.4.0"),
+            (&[1, 2, 9], "oo", Cause::Refused, "install release 0.6.0"),
             (
                 &[1, 2, 3],
                 "csst",

@@ -45,7 +45,7 @@ pub(super) async fn serve(
 fn decode_list(reply: Result<Bytes, NoReply>) -> Result<BTreeSet<NodeId>, NoList> {
     let ids: Vec<u64> = match reply {
         Ok(bytes) => serde_json::from_slice(&bytes).map_err(|_| NoList::Silent)?,
-        Err(NoReply::Unsupported | NoReply::TooOld) => return Err(NoList::OlderRelease),
+        Err(NoReply::TooOld) => return Err(NoList::OlderRelease),
         Err(_) => return Err(NoList::Silent),
     };
     Ok(ids.into_iter().filter_map(NodeId::new).take(MAX_NODES).collect())

@@ -160,7 +160,7 @@ impl Driver {
                 return self.entered(request, read.map_err(|error| Failure::new(FailureKind::Busy, error)));
             }
             request::Body::Watch(watch) => return self.watch(from, id, shard, &watch),
-            request::Body::ChangeMembers(change) => control::change_members(replica, from, &change),
+            request::Body::ChangeMembers(change) => control::change_members(replica, &change),
             request::Body::TransferLeader(transfer) => control::transfer_leader(replica, transfer),
             request::Body::Describe(_)
             | request::Body::Unwatch(_)

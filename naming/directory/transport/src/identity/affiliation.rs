@@ -6,8 +6,6 @@
 //!    its commands for [`SILENCE`], and a majority of the members must serve the other one. Silence alone may be a partition.
 //! 4. A node that has not reached its directory since its start knows no members. It follows an unrelated directory if only
 //!    that one has answered for [`SILENCE`].
-//!
-//! Releases before 0.4.0 send no stamp. They count as part of any directory that was never restored.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,8 +58,6 @@ pub(super) struct Affiliation {
     membership: Membership,
     /// The node that named the followed directory first.
     pub(super) introducer: Option<NodeId>,
-    /// Whether a node of a release before 0.4.0 has answered.
-    has_legacy_peer: bool,
     has_opened_store: bool,
     /// Whether the server still has state or messages of the directory that the node has left.
     is_server_stale: bool,
@@ -77,7 +73,7 @@ pub(super) struct Affiliation {
 
 impl Affiliation {
     pub(super) fn followed(&self) -> Option<DirectoryId> {
-        self.membership.followed.or(self.has_legacy_peer.then_some(DirectoryId::LEGACY))
+        self.membership.followed
     }
 
     pub(super) fn stamp(&self) -> Stamp {
@@ -95,7 +91,6 @@ impl Affiliation {
     /// Takes the stamp of a message. Returns whether to handle the message.
     pub(super) fn receive(&mut self, from: NodeId, channel: Channel, stamp: Stamp, now: Instant) -> bool {
         self.rivals.retain(|node, (_, heard)| *node != from && now - *heard < RIVAL_TTL);
-        self.has_legacy_peer |= stamp == Stamp::Missing && channel == Channel::Response;
         if let Some(next) = self.choose(from, channel, stamp, now) {
             self.follow(next);
             self.introducer = Some(from);

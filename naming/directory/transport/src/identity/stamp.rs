@@ -20,7 +20,7 @@ const RAFT_HEADER_LEN: usize = 12;
 /// The directory of a message's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stamp {
-    /// The sender runs a release before 0.4.0.
+    /// The message has no stamp. It counts like [`Self::Undecided`].
     Missing,
     /// The sender knows no directory's identity yet.
     Undecided,

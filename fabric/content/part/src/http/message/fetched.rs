@@ -27,9 +27,9 @@ pub(crate) struct PeerFacts {
     pub(crate) record: Option<Arc<Record>>,
     /// Whether the response only tells the peer to go to the origin itself.
     pub(crate) fetch_alone: bool,
-    /// Whether the sender has the origin, and so rewrites the same pages as its peer.
+    /// Whether the sender has the origin, and so rewrites the same pages as its peer. Only releases 0.5.0 and 0.6.0 read this.
     pub(crate) has_rules: bool,
-    /// Whether the links of a page may lead to a node already. Versions up to 0.4.0 send and store only such pages.
+    /// Whether the links of a page may lead to a node already. Releases up to 0.4.0 have stored only such pages.
     pub(crate) may_be_rewritten: bool,
     /// Whether the origin has answered the request at the sender, other than with an outage.
     pub(crate) is_answered: bool,

@@ -87,8 +87,9 @@ pub(crate) struct RequestHeader {
     /// Whether the pipe has the narrow [window](super::pipe::Window).
     #[prost(bool, tag = "17")]
     pub(crate) is_narrow: bool,
-    // Version 0.3.0 has used tag 18.
-    /// The [list](super::spelling) of the header names with capital letters. It is absent if the asker cannot restore those of the response.
+    // Do not reuse tag 18.
+    /// The [list](super::spelling) of the header names with capital letters. It is always present, because releases 0.5.0 and
+    /// 0.6.0 otherwise send no list with their response.
     #[prost(bytes = "vec", optional, tag = "19")]
     pub(crate) spelling: Option<Vec<u8>>,
     /// The version that may come by name. It is empty for any version, and absent for none.
@@ -116,15 +117,13 @@ pub(crate) struct ResponseHeader {
     status: u32,
     #[prost(message, repeated, tag = "2")]
     fields: Vec<Field>,
-    /// The format of the sender's records, which tells by which rules it shares bodies.
+    /// The format of the sender's records, which tells by which rules it shares bodies. Releases 0.5.0 and 0.6.0 refuse 0.
     #[prost(uint32, tag = "3")]
     format: u32,
     /// Whether the body has only the wanted stripe of the bytes that the headers describe.
     #[prost(bool, tag = "4")]
     is_striped: bool,
-    /// Always `true`. Versions 0.3.0 and 0.4.0 use [`RequestHeader::is_narrow`] only if it is.
-    #[prost(bool, tag = "5")]
-    can_narrow: bool,
+    // Do not reuse tag 5.
     /// The lifetime that is left, if the response comes from the sender's cache.
     #[prost(message, optional, tag = "6")]
     freshness: Option<Freshness>,
@@ -158,7 +157,6 @@ impl ResponseHeader {
             format: FORMAT,
             is_striped: facts.stripe.is_some(),
             freshness: facts.freshness,
-            can_narrow: true,
             has_rules: facts.has_rules,
             is_original: !facts.may_be_rewritten,
             cached_end: facts.cached_end,
@@ -171,9 +169,6 @@ impl ResponseHeader {
 
     /// Returns the response to `request`, without a body.
     pub(crate) fn into_response(self, request: &RequestHeader) -> Result<PeerResponse, BoxError> {
-        if self.format == 0 {
-            return Err("it runs a version before 0.3.0, which may serve one user's body to another".into());
-        }
         if self.record.is_some() && request.by_name.is_none() {
             return Err("it sent a body by name, although it was to revalidate".into());
         }

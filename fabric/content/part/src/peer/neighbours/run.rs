@@ -28,7 +28,7 @@ pub(super) enum PeerRun {
     New { neighbours: Arc<Neighbours>, node: NodeId, read: PeerRead, budget: Budget },
     /// `header` is that of the next frame, once it has come. The context keeps the request's span open.
     Stream { reply: Box<TcpReply>, header: Option<FrameHeader>, _context: Context },
-    /// The peer runs release 0.3.0, or TCP does not reach it.
+    /// TCP does not reach the peer.
     Chunks(Box<dyn Frames>),
 }
 

@@ -54,7 +54,7 @@ fn a_restarted_node_prefers_its_own_directory_and_a_voter_never_leaves_it() {
 }
 
 #[test]
-fn earlier_releases_are_only_clients_of_a_restored_directory() {
+fn senders_without_a_stamp_are_only_clients_of_a_restored_directory() {
     let accepted = |own| {
         Channel::ALL
             .map(|channel| started(own, Some(own)).receive(node(2), channel, Stamp::Missing, Instant::now()))
