@@ -89,6 +89,24 @@ fn where_counts_the_chunks_of_each_node() {
 }
 
 #[test]
+fn where_sums_the_files_of_a_folder() {
+    let nodes = Nodes::start("");
+    nodes.shell.write("folder-0/set/a b/large", random(1, 3 * MIB));
+    nodes.shell.write("folder-0/set/small", random(2, MIB));
+    nodes.shell.run("mkdir folder-0/none");
+    nodes.shell.assert_fails(&nodes.command(0, "where folder-0/none"), "has no files");
+    nodes.shell.run(&nodes.command(0, "get 'folder-0/set/a b' --nodes 2"));
+    let find = nodes.command(0, "where folder-0/set");
+    let shown = wait("the copy", || {
+        Some(nodes.shell.run(&find)).filter(|shown| shown.ends_with("on disk    node 2 (r2): 75 %"))
+    });
+    assert!(shown.starts_with("folder-0/set  4.00 MiB in 2 files"), "{shown}");
+    let json: serde_json::Value = serde_json::from_str(&nodes.shell.run(&format!("{find} --json"))).unwrap();
+    assert_eq!(json["length"], 4 * MIB);
+    assert_eq!(json["cached_bytes"]["0000000000000002"], 3 * MIB);
+}
+
+#[test]
 fn forget_removes_a_folder_of_an_http_origin_and_nothing_beside_it() {
     let origin = Origin::start(|request| request.file("1", b"file"));
     let nodes = Nodes::start(&origin.section("web", ""));

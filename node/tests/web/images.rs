@@ -176,6 +176,26 @@ fn a_public_image_is_prefetched_through_a_node_without_the_origin() {
 }
 
 #[test]
+fn where_sums_an_image_by_the_name_that_get_takes() {
+    let registry = Registry::start();
+    let (nodes, shell) = (&registry.nodes, &registry.shell);
+    let find = nodes.command(0, &format!("where images/{PRIVATE}:1"));
+    shell.assert_fails(&find, "docker login");
+    shell.run(&format!(
+        "skopeo login --tls-verify=false --authfile .docker/config.json -u alice -p secret {}",
+        registry.origin.address
+    ));
+    // The blobs are private, and no node has them yet.
+    assert_has(&shell.run(&find), &["7.63 MiB in 3 files", "cannot look up"]);
+    shell.run(&nodes.command(0, &format!("get images/{PRIVATE}:1 --nodes all")));
+    let lines = ["on disk    node 1 (r1): 100 %", "on disk    node 2 (r2): 100 %"];
+    let shown = wait("both copies", || {
+        Some(shell.run(&find)).filter(|shown| lines.iter().all(|line| shown.contains(line)))
+    });
+    assert!(shown.starts_with(&format!("images/{PRIVATE}:1  7.63 MiB in 3 files")), "{shown}");
+}
+
+#[test]
 fn root_containerd_pulls_a_private_image_once() {
     let registry = Registry::start();
     let pull = |node| {

@@ -10,6 +10,7 @@ mod prefetch;
 mod progress;
 mod queue;
 mod retries;
+mod totals;
 mod whereabouts;
 
 use std::collections::BTreeMap;
@@ -45,20 +46,15 @@ const PROGRESS: &str = "{bar:30} {bytes}/{total_bytes}  {bytes_per_sec}  {eta}  
 
 const GET_EXAMPLES: &str = "\
 Examples:
-  smartswitch get models/llama/weights.bin            writes weights.bin here
-  smartswitch get models/llama/weights.bin -o /tmp/w
-  smartswitch get models/list.txt -o -                writes to standard output
-  smartswitch get models/llama/weights.bin --nodes all   brings it to all nodes, and writes no file
+  smartswitch get models/llama/weights.bin             writes weights.bin here
+  smartswitch get models/list.txt -o -                 writes to standard output
+  smartswitch get models/llama --nodes all --pin 24h   prefetches a folder
+  smartswitch get docker/library/debian:12 --nodes all       an image
+  smartswitch get hub/owner/model@main --nodes zone:fra      a model
+  smartswitch get s3/bucket/prefix/ --nodes 1,2a             objects of S3
+  smartswitch get web/sets --files-from list --nodes all     listed files
 
-With --nodes, PATH may also be a whole thing. Its credentials are those of its usual client:
-  smartswitch get models/llama --nodes all --pin 24h        a folder
-  smartswitch get docker/library/debian:12 --nodes all      an image (docker login)
-  smartswitch get hub/owner/model@main --nodes zone:fra     a model (HF_TOKEN)
-  smartswitch get s3/bucket/prefix/ --nodes 1,2a            objects (AWS_ACCESS_KEY_ID, ...)
-  smartswitch get web/sets --files-from list --nodes all    the files that a list names
-
-At the end it tells how much came from where: this node's memory or disk, other nodes, or the origin.
-curl and wget read the same files from the address in [content].";
+Manual: docs/content.md#read-files, docs/content.md#prefetch";
 
 /// Options of `get`.
 #[derive(Debug, Args)]
@@ -89,12 +85,43 @@ pub struct GetOptions {
     node: NodeOptions,
 }
 
-/// Options of `ls` and `where`.
+/// Options of `ls`.
 #[derive(Debug, Args)]
-pub struct PathOptions {
-    /// The origin and the path, such as models/llama, or its URL at a node or at the origin. Without it, `ls` lists the origins.
-    #[arg(value_name = "PATH", default_value = "")]
+#[command(after_help = "Manual: docs/content.md#read-files")]
+pub struct ListOptions {
+    /// The origin and the path, such as models/llama, or its URL at a node or at the origin. Without it, the origins are listed.
+    #[arg(value_name = "PATH", default_value = "", hide_default_value = true)]
     pub path: String,
+    #[command(flatten)]
+    node: NodeOptions,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+const WHERE_EXAMPLES: &str = "\
+Examples:
+  smartswitch where models/llama/weights.bin   a file
+  smartswitch where models/llama               all files of a folder
+  smartswitch where docker/library/debian:12   an image
+  smartswitch where hdfs:///data/today         the blocks of HDFS files
+  smartswitch where /mc/POOL/KEY               the memcached server of a key
+
+Manual: docs/content.md#find-cached-files";
+
+/// Options of `where`.
+#[derive(Debug, Args)]
+#[command(after_help = WHERE_EXAMPLES)]
+pub struct WhereOptions {
+    /// A file, a folder, an image, a model or a prefix of S3, named as for `get`. Also hdfs:///PATH and /mc/POOL/KEY.
+    #[arg(value_name = "PATH")]
+    pub path: String,
+    /// The platforms of an image, such as linux/arm64, or `all`. Default: Linux on this machine's CPU.
+    #[arg(long = "platform", value_name = "PLATFORM", value_delimiter = ',')]
+    pub platforms: Vec<String>,
+    /// A header for listing an image, a model or a prefix, such as 'Authorization: Bearer TOKEN'. May be given several times.
+    #[arg(short = 'H', long = "header", value_name = "FIELD", value_parser = field)]
+    pub headers: Vec<(HeaderName, String)>,
     #[command(flatten)]
     node: NodeOptions,
     /// Print JSON.
@@ -106,13 +133,6 @@ pub struct PathOptions {
 struct NodeOptions {
     #[command(flatten)]
     admin: AdminOption,
-}
-
-impl GetOptions {
-    /// Returns the headers that the operator has given.
-    fn given_headers(&self) -> Headers {
-        self.headers.iter().map(|(name, value)| (name.to_string(), value.clone())).collect()
-    }
 }
 
 impl NodeOptions {
@@ -174,6 +194,11 @@ fn field(text: &str) -> Result<(HeaderName, String), node_part::BoxError> {
     Ok((name.parse()?, value.trim().to_owned()))
 }
 
+/// Converts the headers that the operator has given with `--header`.
+fn given_headers(headers: &[(HeaderName, String)]) -> Headers {
+    headers.iter().map(|(name, value)| (name.to_string(), value.clone())).collect()
+}
+
 /// Reads a file, and tells where its bytes come from.
 ///
 /// # Errors
@@ -184,7 +209,7 @@ pub fn get(options: &GetOptions) -> Result<(), Box<dyn Error>> {
         return prefetch::prefetch(options, &location, nodes);
     }
     let path = &location.path;
-    let mut headers = options.given_headers();
+    let mut headers = given_headers(&options.headers);
     headers.push((SOURCES.to_string(), "1".to_owned()));
     let response = options.node.client()?.get(&location.target(), &headers)?;
     let length = response.headers().get(SOURCES).and_then(|length| length.to_str().ok()?.parse().ok());

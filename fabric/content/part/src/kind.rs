@@ -97,14 +97,14 @@ impl Kind for Content {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Get a file from the nearest copy, or prefetch files, images and models to many nodes.
+    /// Get a file, or prefetch files, images and models to many nodes.
     Get(cli::GetOptions),
-    /// Remove the copies of a file, a folder or an origin from the nodes.
+    /// Purge a file, a folder or an origin from the caches of the nodes.
     Forget(cli::ForgetOptions),
-    /// List the files of a folder, or the cached files of an HTTP origin.
-    Ls(cli::PathOptions),
-    /// Show which nodes have a file or hdfs:///PATH, or which memcached server has /mc/POOL/KEY.
-    Where(cli::PathOptions),
+    /// List a folder, or the cached files of an HTTP origin.
+    Ls(cli::ListOptions),
+    /// Show which nodes have a file or image, or which server has a key.
+    Where(cli::WhereOptions),
 }
 
 impl Execute for Command {

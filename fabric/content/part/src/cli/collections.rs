@@ -11,6 +11,7 @@ mod model;
 
 use std::io::Read as _;
 use std::iter;
+use std::path::Path;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -21,7 +22,7 @@ use percent_encoding::utf8_percent_encode;
 
 use super::client::{Client, Headers};
 use super::retries;
-use super::{GetOptions, Location, encode, refusal};
+use super::{Location, NodeOptions, encode, refusal};
 use crate::UNRESERVED;
 use crate::jobs::describe::Description;
 
@@ -32,7 +33,18 @@ const MAX_PAGE: u64 = 256 << 20;
 /// How long a page may take.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A file that nodes are to fetch.
+/// The options of a command that decide how a collection is listed.
+pub(super) struct ExpandOptions<'a> {
+    pub(super) node: &'a NodeOptions,
+    /// The headers that the operator has given.
+    pub(super) headers: Headers,
+    /// The wanted platforms of an image. Empty for this machine's platform.
+    pub(super) platforms: &'a [String],
+    /// A file with paths, which is read in place of the origin's list.
+    pub(super) files_from: Option<&'a Path>,
+}
+
+/// A file of a collection.
 pub(super) struct File {
     /// `/ORIGIN/PATH`, encoded as in a URL.
     pub(super) path: String,
@@ -107,10 +119,10 @@ struct Response {
 }
 
 impl OriginClient {
-    fn new(options: &GetOptions, name: &str) -> Result<Self, BoxError> {
+    fn new(options: &ExpandOptions<'_>, name: &str) -> Result<Self, BoxError> {
         let node = options.node.url_for_credentials().map_err(|error| error.to_string())?;
         let client = Client::for_lists(node, TIMEOUT)?;
-        Ok(Self { client, front: encode(name), headers: options.given_headers() })
+        Ok(Self { client, front: encode(name), headers: options.headers.clone() })
     }
 
     /// Returns the `Authorization` that the operator has given.
@@ -159,14 +171,31 @@ impl OriginClient {
     }
 }
 
+/// Returns whether a location names a folder, an image, a model or a prefix of a bucket. It sends no request, so it takes a prefix without
+/// its final slash for one object.
+pub(super) fn is_collection(location: &Location, description: Option<&Description>) -> bool {
+    let (name, path) = split(&location.path);
+    match description {
+        // The root is the list of origins.
+        Some(Description::Folder) => !name.is_empty(),
+        Some(Description::Http(server)) if location.query.is_none() => match server.kind.as_str() {
+            "registry" => image::is_image(path),
+            "huggingface" => model::is_model(path),
+            "s3" => server.url.parse::<Place>().is_ok_and(|place| bucket::is_prefix(&place, path)),
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
 /// Returns the files that the path of a command stands for.
 pub(super) fn expand(
-    options: &GetOptions,
+    options: &ExpandOptions<'_>,
     location: &Location,
     description: Option<Description>,
 ) -> Result<Collection, BoxError> {
     let (name, path) = split(&location.path);
-    if let Some(list) = &options.files_from {
+    if let Some(list) = options.files_from {
         return listed::expand(options, list, name, path, description);
     }
     let origin = || OriginClient::new(options, name);
@@ -176,7 +205,7 @@ pub(super) fn expand(
         Some(Description::Http(_)) if location.query.is_some() => None,
         Some(Description::Http(server)) => match server.kind.as_str() {
             "registry" if image::is_image(path) => {
-                Some(image::expand(origin()?, server.url.parse::<Place>()?, path, &options.platforms)?)
+                Some(image::expand(origin()?, server.url.parse::<Place>()?, path, options.platforms)?)
             }
             "huggingface" if model::is_model(path) => Some(model::expand(origin()?, path)?),
             "s3" => Some(bucket::expand(origin()?, &server.url.parse()?, path)?),
@@ -185,7 +214,7 @@ pub(super) fn expand(
         Some(Description::File) | None => None,
     };
     let files = vec![File { path: location.target(), length: None }];
-    Ok(collection.unwrap_or_else(|| Collection::new(files, options.given_headers())))
+    Ok(collection.unwrap_or_else(|| Collection::new(files, options.headers.clone())))
 }
 
 /// Returns the paths that `forget` purges for the path of a command.

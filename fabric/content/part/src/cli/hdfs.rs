@@ -8,7 +8,7 @@ use indicatif::HumanBytes;
 use node_part::terminal::say;
 use serde::{Deserialize, Serialize};
 
-use super::PathOptions;
+use super::WhereOptions;
 use super::whereabouts::node_names;
 
 /// The reply of `/api/hdfs/where`.
@@ -51,7 +51,7 @@ pub(super) fn path_of_url(argument: &str) -> Option<&str> {
 }
 
 /// Shows which DataNodes and which nodes have the blocks of `path`.
-pub(super) fn copies_of_blocks(options: &PathOptions, path: &str) -> Result<(), Box<dyn Error>> {
+pub(super) fn copies_of_blocks(options: &WhereOptions, path: &str) -> Result<(), Box<dyn Error>> {
     let admin = options.node.admin.client();
     let query = [("path", path.to_owned()), ("user", default_user())];
     // There is no deadline, because the node may have to ask a DataNode about each block.

@@ -15,6 +15,7 @@ const MAX_PIN_S: u64 = 365 * 24 * 3600;
 
 /// Options of `forget`.
 #[derive(Debug, Args)]
+#[command(after_help = "Manual: docs/content.md#purge")]
 pub struct ForgetOptions {
     /// A file such as models/llama/weights.bin, a folder, a model, the repository of an image, or a whole origin.
     /// A URL at a node or at the origin works too.

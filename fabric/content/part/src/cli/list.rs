@@ -8,7 +8,7 @@ use httpdate::fmt_http_date;
 use indicatif::HumanBytes;
 use node_part::terminal::{say, say_error};
 
-use super::{Location, PathOptions, encode};
+use super::{ListOptions, Location, encode};
 use crate::http::CachedEntry;
 use crate::jobs::describe::Description;
 use crate::server::frontend::Listed;
@@ -17,7 +17,7 @@ use crate::server::frontend::Listed;
 ///
 /// # Errors
 /// If the node does not list it.
-pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
+pub fn list(options: &ListOptions) -> Result<(), Box<dyn Error>> {
     let path = Location::find(&options.node.admin.client(), &options.path)?.path;
     if let Some(Description::Http(_)) = options.node.describe(&path)? {
         return list_cached(options, &path);
@@ -39,7 +39,7 @@ pub fn list(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-fn list_cached(options: &PathOptions, path: &str) -> Result<(), Box<dyn Error>> {
+fn list_cached(options: &ListOptions, path: &str) -> Result<(), Box<dyn Error>> {
     let admin = options.node.admin.client();
     let query = [("path", encode(path))];
     let entries: Vec<CachedEntry> = admin.post("/api/content/cached", &query).or_else(|refusal| {

@@ -10,12 +10,12 @@ use node_part::BoxError;
 use node_part::admin::Admin;
 use parking_lot::Mutex;
 
-use super::collections::{self, Collection, Credentials, File, Page};
+use super::collections::{self, Collection, Credentials, ExpandOptions, File, Page};
 use super::jobs::resolve_nodes;
 use super::progress::Progress;
 use super::queue::{Queue, SLOTS};
 use super::retries::{self, FailedFiles};
-use super::{GetOptions, Location};
+use super::{GetOptions, Location, given_headers};
 use crate::jobs::{Report, UNCACHEABLE};
 
 /// Credentials that are this old may have expired. A registry's token may last for only a minute.
@@ -34,8 +34,14 @@ pub(super) fn prefetch(options: &GetOptions, location: &Location, nodes: &str) -
                 .into(),
         );
     }
+    let expand_options = ExpandOptions {
+        node: &options.node,
+        headers: given_headers(&options.headers),
+        platforms: &options.platforms,
+        files_from: options.files_from.as_deref(),
+    };
     let Collection { pages, credentials } =
-        collections::expand(options, location, description).map_err(|error| error.to_string())?;
+        collections::expand(&expand_options, location, description).map_err(|error| error.to_string())?;
     let job = Job {
         admin,
         nodes,

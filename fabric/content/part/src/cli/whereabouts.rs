@@ -1,4 +1,4 @@
-//! `smartswitch where`: the nodes that have a file, or the memcached server that has a key.
+//! `smartswitch where`: the nodes that have a file or a collection, or the memcached server that has a key.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::location::{Location, parse_url};
-use super::{NAMED, PathOptions, hdfs};
+use super::{NAMED, WhereOptions, collections, hdfs, totals};
 use crate::status::Whereabouts;
 
 /// The part of `/api/fleet` that names the nodes.
@@ -27,11 +27,11 @@ struct Member {
     rack: String,
 }
 
-/// Shows where the copies of a file are, or which server has a key of memcached.
+/// Shows where the copies of a file or a collection are, or which server has a key of memcached.
 ///
 /// # Errors
 /// If there is no such file.
-pub fn whereabouts(options: &PathOptions) -> Result<(), Box<dyn Error>> {
+pub fn whereabouts(options: &WhereOptions) -> Result<(), Box<dyn Error>> {
     if let Some(path) = hdfs::path_of_url(&options.path) {
         return hdfs::copies_of_blocks(options, path);
     }
@@ -47,9 +47,9 @@ fn has_hdfs(admin: &Admin) -> bool {
     admin.get::<Value>("/api/status", &[]).is_ok_and(|status| status["hdfs"].is_object())
 }
 
-fn file_or_key(options: &PathOptions) -> Result<(), Box<dyn Error>> {
+fn file_or_key(options: &WhereOptions) -> Result<(), Box<dyn Error>> {
     let location = Location::find(&options.node.admin.client(), &options.path)?;
-    let as_path = || copies_of_file(options, &location);
+    let as_path = || copies(options, &location);
     let path = location.path.trim_start_matches('/');
     let Some((root @ ("mc" | "files"), rest)) = path.split_once('/') else { return as_path() };
     if parse_url(&options.path).is_some() {
@@ -58,7 +58,7 @@ fn file_or_key(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     // An origin may be called `files` or `mc`, as the roots of names are. Names begin with a slash, so that decides which is tried first.
     let as_name = || match root {
         "mc" => server_of_key(options, format!("/{}", utf8_percent_encode(path, NAMED))),
-        _ => copies_of_file(options, &Location { path: rest.to_owned(), query: None }),
+        _ => copies(options, &Location { path: rest.to_owned(), query: None }),
     };
     if options.path.starts_with('/') {
         as_name().or_else(|error| as_path().map_err(|_| error))
@@ -72,10 +72,23 @@ fn file_or_key(options: &PathOptions) -> Result<(), Box<dyn Error>> {
     }
 }
 
-fn copies_of_file(options: &PathOptions, location: &Location) -> Result<(), Box<dyn Error>> {
+fn copies(options: &WhereOptions, location: &Location) -> Result<(), Box<dyn Error>> {
+    let description = options.node.describe(&location.path)?;
+    if collections::is_collection(location, description.as_ref()) {
+        totals::copies_of_collection(options, location, description)
+    } else {
+        copies_of_file(options, location)
+    }
+}
+
+/// Returns the name of the file at `ORIGIN/PATH`.
+pub(super) fn file_name(path: &str) -> String {
+    format!("/files/{}", utf8_percent_encode(path.trim_start_matches('/'), NAMED))
+}
+
+fn copies_of_file(options: &WhereOptions, location: &Location) -> Result<(), Box<dyn Error>> {
     let admin = options.node.admin.client();
-    let name = format!("/files/{}", utf8_percent_encode(location.path.trim_start_matches('/'), NAMED));
-    let mut parameters = vec![("name", name)];
+    let mut parameters = vec![("name", file_name(&location.path))];
     parameters.extend(location.query.clone().map(|query| ("query", query)));
     let found: Whereabouts = admin.get("/api/content/where", &parameters)?;
     if options.json {
@@ -104,7 +117,7 @@ pub(super) fn node_names(admin: &Admin) -> BTreeMap<String, String> {
 }
 
 /// Shows which memcached server has a key. Its part of the node answers.
-fn server_of_key(options: &PathOptions, name: String) -> Result<(), Box<dyn Error>> {
+fn server_of_key(options: &WhereOptions, name: String) -> Result<(), Box<dyn Error>> {
     let server: Value = options.node.admin.client().get("/api/memcached/where", &[("name", name)])?;
     if options.json {
         say(format_args!("{server}"));

@@ -75,11 +75,19 @@ fn signer() -> Option<Signer> {
     })
 }
 
+/// Returns whether an origin's `url` names the bucket, in its path or in its host.
+fn names_bucket(place: &Place) -> bool {
+    !place.path().is_empty() || [".s3.", ".s3-"].iter().any(|s3| place.host().contains(s3))
+}
+
+/// Returns whether a path is a whole bucket, or a prefix with its final slash.
+pub(super) fn is_prefix(place: &Place, path: &str) -> bool {
+    path.is_empty() || path.ends_with('/') || (!names_bucket(place) && !path.contains('/'))
+}
+
 pub(super) fn expand(origin: OriginClient, place: &Place, path: &str) -> Result<Collection, BoxError> {
     let path = percent_decode_str(path).decode_utf8()?;
-    // The origin's `url` may name the bucket, in its path or in its host.
-    let is_one_bucket =
-        !place.path().is_empty() || [".s3.", ".s3-"].iter().any(|s3| place.host().contains(s3));
+    let is_one_bucket = names_bucket(place);
     let (bucket, key) =
         if is_one_bucket { ("", &*path) } else { path.split_once('/').unwrap_or((&path, "")) };
     let account = Account::new(place, &origin.front, &origin.headers);

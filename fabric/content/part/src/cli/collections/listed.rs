@@ -9,7 +9,7 @@ use node_part::BoxError;
 use percent_encoding::percent_decode_str;
 
 use super::bucket::Account;
-use super::{Collection, File, GetOptions, Page, encode, encode_name, model};
+use super::{Collection, ExpandOptions, File, Page, encode, encode_name, model};
 use crate::jobs::describe::Description;
 
 /// Maximum length of a line. No URL with a longer path reaches an origin.
@@ -19,7 +19,7 @@ const PAGE_LINES: usize = 1000;
 
 /// Returns the files of `list`, whose paths are relative to `path` of the origin `name`.
 pub(super) fn expand(
-    options: &GetOptions,
+    options: &ExpandOptions<'_>,
     list: &Path,
     name: &str,
     path: &str,
@@ -36,7 +36,7 @@ pub(super) fn expand(
     let base = format!("{front}/{}", encode_name(&percent_decode_str(path).decode_utf8()?));
     let mut lines = Lines { input, label, base: base.trim_end_matches('/').to_owned(), number: 0 };
     let pages = iter::from_fn(move || lines.next_page().transpose());
-    let given = options.given_headers();
+    let given = options.headers.clone();
     Ok(match description {
         Some(Description::Http(server)) if server.kind == "s3" => {
             Collection::paged(pages, Account::new(&server.url.parse()?, &front, &given))
