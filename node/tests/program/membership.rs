@@ -97,6 +97,16 @@ fn a_replaced_node_fails_no_jobs() {
 }
 
 #[test]
+fn members_says_that_the_second_node_of_two_has_no_vote() {
+    let site = Site::new();
+    let (first, _second) = (site.start(1), site.start(2));
+    let members = wait("the second node", || {
+        Some(first.run("directory members", 0)).filter(|members| members.contains("cache-2"))
+    });
+    assert_has(&members, &["0000000000000001  leads 1 shard  ", "0000000000000002  has no vote  "]);
+}
+
+#[test]
 fn commands_take_the_names_of_nodes_and_refuse_unknown_nodes() {
     let site = Site::new();
     let (first, _second, _third) = (site.start(1), site.start(2), site.start(3));

@@ -86,7 +86,7 @@ pub(super) fn members(members: &[MemberOfShards]) {
         let part = part.iter().filter(|(_, shards)| !shards.is_empty());
         let part: Vec<String> =
             part.map(|(verb, shards)| format!("{verb} {}", count(shards.len(), "shard"))).collect();
-        let part = if part.is_empty() { "no member".to_owned() } else { part.join(", ") };
+        let part = if part.is_empty() { "has no vote".to_owned() } else { part.join(", ") };
         let place = member
             .node
             .as_ref()
