@@ -12,6 +12,10 @@ use node_sharing::{Merged, State};
 use crate::{config, memory, parts, service, sharing};
 
 const EXAMPLES: &str = "\
+Examples:
+  smartswitch check node.toml
+  smartswitch check --text-only node.toml
+
 A configuration that serves memcached over kernel sockets:
 
   [embedded]
@@ -45,8 +49,9 @@ One that switches packets between memcached servers and their clients:
   mac = \"02:00:00:00:01:01\"
   port = \"servers\"
 
-`smartswitch help config` lists every key. Ends with 1 if there are errors, with 0 if there are
-warnings at most.";
+Exits with 1 for errors, but not for warnings. `smartswitch help config` lists every key.
+
+Manual: docs/operations.md#check-a-configuration";
 
 /// The note of `--text-only` for a file cache with the default size.
 const UNKNOWN_CACHE_NOTE: &str = "the default of `memory` in [content] is a tenth of the machine's memory, which --text-only does not read; \

@@ -35,36 +35,40 @@ use crate::upgrade::ask::{UpgradeOptions, upgrade};
 
 const EXAMPLES: &str = "\
 Examples:
-  smartswitch demo                         three nodes on this machine share one download
-  smartswitch demo switch                  as root: two racks whose switches answer by name
-  smartswitch run --mirror docker.io       a pull-through cache, no configuration
-  smartswitch                              memcached on 127.0.0.1:11211, no root, no configuration
+  smartswitch demo                     three nodes share one download
+  smartswitch demo switch              as root: two switches answer by name
+  smartswitch run --mirror docker.io   a pull-through cache
+  smartswitch                          memcached on 127.0.0.1:11211
   smartswitch --listen 127.0.0.1:0 --memory 1GiB
-  smartswitch check node.toml              every problem of a configuration, with its line and a remedy
-  smartswitch --config node.toml           a node as the file describes it
-  smartswitch init                         the first node of a fleet; prints the `join` command for the others
-  smartswitch status                       what each part serves, and what it waits for
-  smartswitch top                          live rates in the terminal
-  smartswitch directory status             the name directory: its shards, their leaders and members
-  curl http://127.0.0.1:9311/metrics       for Prometheus; / is a page for people
+  smartswitch check node.toml          the problems of a configuration
+  smartswitch --config node.toml       a node as the file describes it
+  smartswitch init                     the first node of a fleet
+  smartswitch status                   what each part serves, or waits for
+  smartswitch top                      live rates in the terminal
+  curl http://127.0.0.1:9311/metrics   for Prometheus; / is a page for people
 
-Without a command, `smartswitch` does the same as `smartswitch run`. `smartswitch help run` explains a command and its
-options, `smartswitch help config` every key of a configuration.";
+Without a command, `smartswitch` does the same as `smartswitch run`.
+
+Manual: docs/README.md in the source tree";
 
 /// The page about all keys of a configuration.
 pub(crate) const CONFIGURATION: &str = include_str!("../../docs/configuration.md");
 
 const RUN_EXAMPLES: &str = "\
 Examples:
-  smartswitch run
-  smartswitch run --listen 0.0.0.0:11211 --memory 4GiB   serves loopback clients only, until `clients` in
-                                                         [embedded] of a configuration names others
-  smartswitch run --mirror docker.io --mirror pypi.org   a pull-through cache for both
-  smartswitch run --mirror registry=https://registry.example:5000 --listen 0.0.0.0:9340 --clients 10.0.1.0/24
+  smartswitch run                      memcached on 127.0.0.1:11211
+  smartswitch run --memory 4GiB
   smartswitch run --config node.toml
+  smartswitch run --mirror docker.io --mirror pypi.org
+  smartswitch run --mirror docker.io --listen 0.0.0.0:9340 --clients 10.0.1.0/24
+  smartswitch run --mirror registry=https://registry.example:5000
 
-Once everything is served, exactly one line that begins with `ready:` goes to standard output. The log goes to standard
-error. SIGTERM and SIGINT let requests in flight finish, and then end the node.";
+At any --listen address, memcached serves only loopback clients, unless `clients` in [embedded] names others.
+
+The node prints one line that begins with `ready:` to standard output, and its log to standard error. \
+SIGTERM and SIGINT stop it gracefully.
+
+Manual: docs/operations.md#start-and-stop, docs/web.md";
 
 /// Serves data by name from the nearest copy, as a rack's cache or DPDK switch.
 #[derive(Debug, Parser)]
@@ -86,30 +90,31 @@ enum Command {
     /// Run a node until it is told to stop (the default).
     #[command(after_help = RUN_EXAMPLES)]
     Run(RunOptions),
-    /// Start three nodes on this machine, and show that they share one download. `demo switch` shows the switch.
+    /// Show three nodes that share a download, or two switches.
     Demo(DemoOptions),
     /// Check a configuration and start nothing.
     Check(CheckOptions),
-    /// List every key of a configuration, with its default and meaning. `config apply` shares sections with all nodes.
+    /// List all configuration keys, or share sections with all nodes.
     #[command(override_help = CONFIGURATION)]
     Config {
         #[command(subcommand)]
         command: Option<ConfigCommand>,
     },
-    /// Show what each part of a running node serves, and what it waits for.
+    /// Show what each part of a running node serves, or waits for.
     Status(StatusOptions),
     /// Show the live rates of a running node.
+    #[command(after_help = "Manual: docs/operations.md#monitoring-and-health-checks")]
     Top(TopOptions),
     /// Have a running node read its configuration again.
     Reload(ReloadOptions),
-    /// Have a running node switch to its installed binary, without cutting downloads.
+    /// Switch a running node to its installed binary, without downtime.
     Upgrade(UpgradeOptions),
     /// Turn twemproxy's configuration into one of a node.
     Import(ImportOptions),
     /// Write man pages and shell completions, for packages.
     #[command(hide = true)]
     Generate(GenerateOptions),
-    /// Make a small certificate authority, and certificates by which nodes know one another.
+    /// Make a CA, and certificates for nodes.
     Pki(PkiOptions),
 }
 

@@ -30,12 +30,16 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const MIB: f64 = 1_048_576.0;
 
 const ABOUT: &str = "\
-It needs no root and no internet, and takes free ports of the loopback interface. Its last line begins with `ready:`.
-Ctrl-C stops the nodes and removes their files.";
+It needs no root and no internet, and takes free ports of the loopback interface. Its last line begins with `ready:`. \
+Ctrl-C stops the nodes and removes their files.
+
+Manual: docs/fleet.md";
 
 const ABOUT_SWITCH: &str = "\
-It needs root, iproute2 and a binary with DPDK, but no internet, no NIC and no huge pages. The machine's own network stays
-as it is. Its last line begins with `ready:`. Ctrl-C stops the nodes, and removes their files and the namespaces.";
+It needs root, iproute2 and a binary with DPDK, but no internet, no NIC and no huge pages. The machine's own network stays \
+as it is. Its last line begins with `ready:`. Ctrl-C stops the nodes, and removes their files and the namespaces.
+
+Manual: docs/packet-path.md";
 
 /// Options of `demo`.
 #[derive(Debug, Args)]

@@ -20,7 +20,8 @@ const EXAMPLES: &str = "\
 Examples:
   smartswitch import nutcracker.yml --output node.toml
   smartswitch import /etc/nutcracker/nutcracker.yml | less
-  smartswitch check node.toml";
+
+Manual: docs/pools.md";
 
 /// Options of `import`.
 #[derive(Debug, Args)]
@@ -29,7 +30,7 @@ pub struct ImportOptions {
     /// The configuration of twemproxy (nutcracker), in YAML.
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
-    /// Write the node's configuration here, not to standard output. What is there already is kept, and refused.
+    /// Write the node's configuration here, not to standard output. The file must not exist.
     #[arg(long, short, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub output: Option<PathBuf>,
     /// Print JSON: {"toml": "...", "notes": ["..."]}.

@@ -216,7 +216,7 @@ mod tests {
         for listen in ["127.0.0.1:0", "[::]:9340"] {
             assert_eq!(check_text(&mirrors(&urls, listen).file().unwrap()), []);
         }
-        let help = crate::cli::command_line().render_help().to_string();
+        let help = crate::cli::command_line().term_width(0).render_help().to_string();
         let list = help.split_once("name one:").unwrap().1.split_once("(the default)").unwrap().0;
         assert!(Preset::ALL.iter().all(|preset| list.contains(preset.word())), "{list}");
     }

@@ -13,14 +13,13 @@ use serde_json::{Value, json};
 
 const EXAMPLES: &str = "\
 Examples:
-  smartswitch pki init /etc/smartswitch/pki
-  smartswitch pki node /etc/smartswitch/pki --id 1
-  smartswitch pki node /etc/smartswitch/pki --id 2 --address tor-2.example --address 10.0.2.254
-  smartswitch pki node /etc/smartswitch/pki --id 1 --renew
-  smartswitch pki show /etc/smartswitch/pki/0000000000000001.crt
+  smartswitch pki init pki
+  smartswitch pki node pki --id 1
+  smartswitch pki node pki --id 2 --address tor-2.example --address 10.0.2.254
+  smartswitch pki node pki --id 1 --renew
+  smartswitch pki show pki/0000000000000001.crt
 
-A node gets three of the files: ca.crt, its own .crt and its own .key. ca.key makes certificates for whoever has it: keep
-it off the nodes. Nothing that exists is overwritten, but a node's certificate by --renew, which keeps its key.";
+Manual: docs/joining.md#connect-nodes-with-your-own-pki";
 
 /// Options of `pki`.
 #[derive(Debug, Args)]

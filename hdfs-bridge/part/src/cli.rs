@@ -16,6 +16,7 @@ use crate::status::{HdfsStatus, NameNodeStatus};
 
 /// Options of `hdfs`.
 #[derive(Debug, Args)]
+#[command(after_help = "Manual: docs/hdfs.md")]
 #[command(mut_arg("url", |admin| admin.global(true)))]
 pub struct HdfsOptions {
     #[command(subcommand)]

@@ -62,7 +62,7 @@ impl Kind for Hdfs {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Show what the HDFS cache serves.
+    /// Show what the HDFS cache serves, or prefetch files.
     Hdfs(cli::HdfsOptions),
 }
 

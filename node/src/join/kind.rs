@@ -109,9 +109,9 @@ impl Kind for Joining {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Make this machine the first node of a fleet, and print the command with which others join it.
+    /// Make this machine the first node of a fleet.
     Init(setup::InitOptions),
-    /// Make this machine a node of a fleet: get a certificate, an id, the peers and the origins. Also repairs a node.
+    /// Make this machine a further node of a fleet, or repair a node.
     Join(setup::JoinOptions),
     /// Create, list and revoke the tokens for `join`, or revoke a node.
     Token(tokens::TokenOptions),

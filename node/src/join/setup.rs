@@ -40,13 +40,11 @@ const MAX_INPUT_BYTES: u64 = 4096;
 
 const EXAMPLES: &str = "\
 Examples:
-  smartswitch init --rack fra/rack1             on the first machine; prints the next commands
-  smartswitch join TOKEN --rack fra/rack2       on each further machine
-  smartswitch join - < token.txt                keeps the token out of the shell's history and of `ps`
+  smartswitch init --rack fra/rack1         on the first machine; prints a token
+  smartswitch join TOKEN --rack fra/rack2   on each further machine
+  smartswitch join - < token.txt            hides the token from `ps`
 
-Nodes need port 6364 of each other (UDP and TCP), and port 6365 of the first node (TCP). Certificates renew themselves.
-On a node that has joined before, `join` gets a new certificate and the present peers, and undoes `leave`. The node keeps its id.
-`smartswitch token` creates, lists and revokes tokens.";
+Manual: docs/joining.md";
 
 /// Options of `init`.
 #[derive(Debug, Args)]

@@ -33,12 +33,14 @@ const LAST_SECOND: u64 = 253_402_300_799;
 
 const EXAMPLES: &str = "\
 Examples:
-  smartswitch token create --ttl 1h       prints a `smartswitch join` command
-  smartswitch token list                  the tokens, and the nodes that have joined
-  smartswitch token revoke 5f2c9a1e       nobody else can join with this token
-  smartswitch token revoke --node ID      all nodes lock this node out, for good
+  smartswitch token create --ttl 1h    prints a `smartswitch join` command
+  smartswitch token list               the tokens, and the nodes that joined
+  smartswitch token revoke 5f2c9a1e    nobody else can join with this token
+  smartswitch token revoke --node ID   all nodes lock this node out, for good
 
-Run these on the first node, while it runs; `revoke --node` works on any node. Any number of nodes can join with one token.";
+Only `revoke --node` works on any node. The others need the first node.
+
+Manual: docs/joining.md#security, docs/certificates.md#revoke-a-node";
 
 /// Options of `token`.
 #[derive(Debug, Args)]

@@ -12,13 +12,13 @@ use super::{Report, socket};
 
 const EXAMPLES: &str = "\
 Examples:
-  smartswitch reload --dry-run   what would change: `+` added, `-` gone, `~` changed
+  smartswitch reload --dry-run   shows each change, and when it takes effect
   smartswitch reload
-  kill -HUP PID                  the same, with the differences in the node's log
+  kill -HUP PID                  reloads too, and logs the changes
 
-What changes in a [[pool]] that is served over TCP takes effect at once; clients stay connected, and no request is lost.
-So does a [fabric] that was not there before; certificates and passwords are read again. Other changes wait for a restart.
-A file with errors changes nothing: the command ends with 1 and says what is wrong.";
+The marks are `+` for added, `-` for removed, and `~` for changed. If the file has errors, nothing changes, and the command exits with 1.
+
+Manual: docs/operations.md#reload";
 
 /// Options of `reload`.
 #[derive(Debug, Args)]

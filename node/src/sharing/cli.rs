@@ -17,17 +17,16 @@ const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const APPLY_HELP: &str = "\
-Add `fleet = true` to an [[origin]], [[pool]] or [[route]] in the configuration of any node, and run this command there.
-A change with errors is refused. A section that you delete is removed from the fleet if this node has changed it last.
+Exits with 1 if the change is refused, or if a running node fails to apply it.
 
-Ends with 1 if the change is refused, or if a running node fails to apply it. Nodes that are down catch up when they are back.";
+Manual: docs/shared-configuration.md";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Share this node's sections that have `fleet = true` with all nodes, and report the result of each node.
     #[command(after_help = APPLY_HELP)]
     Apply(ApplyOptions),
-    /// Check those sections, and show what `apply` would change.
+    /// Check the sections that have `fleet = true`, and show what `apply` would change.
     Diff(ApplyOptions),
     /// Print the shared sections.
     Show {

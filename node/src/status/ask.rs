@@ -11,11 +11,15 @@ use serde::{Deserialize, Serialize};
 use super::fleet::{Fleet, Member, text};
 use super::{NodeStatus, PartStatus};
 
+const DETAILS: &str = "\
+Exits with 1 if a part waits for something, or has a fault such as a failed disk. With --all, it also does so if a node is down or \
+silent, or disagrees with others about a pool.
+
+Manual: docs/operations.md#when-a-part-has-trouble";
+
 /// Options of `status`.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Ends with 1 if a part waits for something, or has a fault such as a failed disk. With --all, also if a node is down or silent, or disagrees with others about a pool."
-)]
+#[command(after_help = DETAILS)]
 pub struct StatusOptions {
     #[command(flatten)]
     admin: AdminOption,

@@ -15,22 +15,20 @@ const EXAMPLES: &str = "\
 Example:
   install smartswitch /usr/local/bin/ && smartswitch upgrade
 
-The node starts the path from which it was started itself, with the same arguments. The new process reads the configuration,
-so this also applies the changes that a reload cannot. The old process finishes its downloads, for up to `upgrade_drain_s`.
-
 Exit codes:
   0   The new process serves, and is as healthy as the old one was.
-  1   The upgrade has failed, for example on a full disk. The old binary serves with its old configuration, unless the message
-      says otherwise.
-  3   Nothing has changed, because this node can only be restarted. The message says why.";
+  1   The upgrade has failed. The message says which process serves.
+  3   Nothing has changed, because this node can only be restarted.
+
+Manual: docs/upgrading.md#upgrade-without-downtime";
 
 /// The exit code for [`UpgradeError::NeedsRestart`].
 const NEEDS_RESTART: u8 = 3;
 /// The warning before the restart of a node whose release cannot hand over.
 const OUTDATED_PEERS_WARNING: &str =
-    "this version refuses peers before 0.3.0; if the fleet has any, install release 0.4.0 on all nodes first";
+    "this version refuses peers before 0.5.0; if the fleet has any, install release 0.6.0 on all nodes first";
 /// The beginning of the answer of earlier releases to an unknown route.
-pub(crate) const UNKNOWN_ROUTE: &str = "this node has no part in";
+const UNKNOWN_ROUTE: &str = "this node has no part in";
 
 /// Options of `upgrade`.
 #[derive(Debug, Args)]

@@ -42,6 +42,18 @@ fn help_teaches_by_example() {
 }
 
 #[test]
+fn the_help_of_reload_leaves_restarts_to_the_dry_run() {
+    let help = run(&["help", "reload"], 0).stdout;
+    assert_has(&help, &["smartswitch reload --dry-run", "docs/operations.md#reload"]);
+    assert!(!help.contains("restart"), "{help}");
+}
+
+#[test]
+fn where_needs_a_path() {
+    assert_has(&run(&["where"], 2).stderr, &["<PATH>"]);
+}
+
+#[test]
 fn a_node_tells_its_release_and_commit() {
     let (release, printed) = (env!("CARGO_PKG_VERSION"), run(&["--version"], 0).stdout);
     let version = printed.trim_end().strip_prefix("smartswitch ").unwrap();

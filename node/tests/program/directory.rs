@@ -154,7 +154,7 @@ fn what_cannot_be_asked_is_said() {
     assert_eq!(node.post_as_page("/api/directory/remove-node?node=1"), 403);
 
     let help = smartswitch(&["directory", "--help"], 0);
-    assert_has(&help, &["add-node 2", "From one node to three", "pki node DIR --id 1", "backup"]);
+    assert_has(&help, &["add-node 2", "backup", "docs/joining.md#the-directory"]);
     assert!(help.find("\n  recover ").unwrap() < help.find("\n  resolve ").unwrap(), "{help}");
 }
 

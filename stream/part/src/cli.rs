@@ -13,6 +13,7 @@ use crate::trial::Trial;
 
 /// Options of `stream`.
 #[derive(Debug, Args)]
+#[command(after_help = "Manual: docs/kafka.md")]
 #[command(mut_arg("url", |admin| admin.global(true)))]
 pub struct StreamOptions {
     #[command(subcommand)]

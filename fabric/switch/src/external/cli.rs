@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Options of `functions`.
 #[derive(Debug, clap::Args)]
+#[command(after_help = "Manual: docs/functions.md")]
 pub struct FunctionsOptions {
     #[command(flatten)]
     admin: AdminOption,

@@ -49,7 +49,7 @@ impl Kind for Functions {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Show where each function of the packet path runs, and what it handles.
+    /// Show where each network function runs, and what it handles.
     Functions(cli::FunctionsOptions),
 }
 

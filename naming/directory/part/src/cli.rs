@@ -25,35 +25,23 @@ const RARELY_NEEDED: usize = 100;
 
 const EXAMPLES: &str = "\
 Examples:
-  smartswitch directory status                 the shards, who leads them, how far each member is
-  smartswitch directory members                the nodes, also dead ones
-  smartswitch directory add-node 2             node 2 becomes a member, once it has caught up
+  smartswitch directory status       the shards, their leaders and members
+  smartswitch directory members      the nodes, also dead ones
+  smartswitch directory add-node 2   gives node 2 a vote in each shard
   smartswitch directory add-node 4 --replace 3
   smartswitch directory backup /backup/monday
 
-From one node to three with a PKI of your own (`smartswitch init` and `join` need none of these steps):
-  1. smartswitch pki init DIR; smartswitch pki node DIR --id 1, and 2, and 3
-  2. on each node:  [fabric] with listen, ca, certificate, key; a [[fabric.peer]] for each other node; [directory]
-  3. on node 1:         smartswitch reload; on nodes 2 and 3:  smartswitch run --config node.toml
-  4. nothing: the directory gives each shard three members once there are three nodes. With `rebalance = false`, on any
-     node:  smartswitch directory add-node 2; smartswitch directory add-node 3
-
-A member whose disk is lost exits with an error when it is started with an empty one. Its place is for another id:
-  on the node: `smartswitch join` without its old configuration, or a new `id` and certificate; then at a member:
-  smartswitch directory add-node 4 --replace 3
-
-A majority of a shard's members has to run: of three one may be gone, of five two. All commands but `restore` and `recover`
-ask a running node, which has to have a [directory] but need not be a member.";
+Manual: docs/joining.md#the-directory, docs/recovery.md";
 
 const RESTORE_EXAMPLES: &str = "\
-After the loss of a quorum, stop one node, run one of these commands on it, and start it again:
-  smartswitch directory recover                  if the node was a voter
-  smartswitch directory restore /backup/monday   if it has no folder `directory`
+Examples:
+  smartswitch directory recover                  on a voter that has survived
+  smartswitch directory restore /backup/monday   if all voters are lost
   smartswitch directory recover --empty          without a voter and a backup
 
-The node becomes the only voter of a new generation of the directory. All nodes that reach it follow it, even if the old
-generation still works. Old voters keep their replicas in `directory.before-NUMBER` in their data folders, and may vote again.
-Never empty a data folder: `pki` may hold the only copy of the CA's key.";
+These commands replace the directory of the whole fleet, even a healthy one. Read the manual first.
+
+Manual: docs/recovery.md";
 
 /// Options of `directory`.
 #[derive(Debug, Args)]
@@ -74,7 +62,7 @@ pub struct DirectoryOptions {
 /// What to do with the directory.
 #[derive(Debug, Subcommand)]
 pub enum DirectoryCommand {
-    /// Show the shards, who leads them, and how far their members are. Ends with 1 if a shard has no leader.
+    /// Show the shards, who leads them, and how far their members are. Exits with 1 if a shard has no leader.
     Status,
     /// Show the nodes, also dead ones: where they are, and which shards they lead, vote in or catch up with.
     Members,
@@ -99,8 +87,8 @@ pub enum DirectoryCommand {
         #[arg(long, value_name = "ID")]
         replace: Option<String>,
     },
-    /// Remove a member from all shards. A node that is stopped also leaves the node list, with its copies and origins. Stop it
-    /// before, or let it have `accept_shards = false`, since it gets shards again otherwise. For a running node, use `smartswitch leave`.
+    /// Remove a stopped node from all shards and from the node list. For a running node, use `smartswitch leave`.
+    #[command(after_help = "Manual: docs/joining.md#removing-nodes")]
     RemoveNode {
         /// The node's id or name. It may be dead.
         #[arg(value_name = "ID")]
@@ -119,10 +107,8 @@ pub enum DirectoryCommand {
         #[arg(value_name = "PREFIX")]
         at: Name,
     },
-    /// Write all that the directory knows to a file, while it serves. Any node may be asked: what it does not have itself it gets
-    /// from the members that have it. Of each shard the file has everything that was acknowledged before the command began, as of
-    /// one moment, and of different shards as of different moments. A member that goes meanwhile ends the backup with an error:
-    /// then take another one.
+    /// Write the whole directory to a file, while it serves.
+    #[command(after_help = "Manual: docs/recovery.md#restore-a-backup")]
     Backup {
         /// Where to; nothing is overwritten. It is written as FILE.part, and has its name once it is whole.
         #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]

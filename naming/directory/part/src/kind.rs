@@ -99,7 +99,7 @@ impl Kind for Names {
 enum Command {
     /// Ask the name directory, and add or remove its members.
     Directory(cli::DirectoryOptions),
-    /// Take a running node out of its fleet for good: hand over its votes, remove it, and stop it.
+    /// Take a running node out of its fleet for good, and stop it.
     Leave(cli::leave::LeaveOptions),
 }
 

@@ -8,11 +8,9 @@ use node_part::admin::{AdminOption, say};
 use crate::leave::Left;
 
 const DETAILS: &str = "\
-Other nodes take over the node's votes in the directory. If there are none, its shards shrink. The node then waits up to
-10 s for its lease to end, removes its names, and stops. It does not start again until you run `smartswitch join`, or
-delete the file `left` in its data folder. The command refuses if the directory has no quorum, or would lose it.
+For a dead node, use `smartswitch directory remove-node`.
 
-For a node that is dead already, run `smartswitch directory remove-node ID` on another one.";
+Manual: docs/joining.md#removing-nodes";
 
 /// Options of `leave`.
 #[derive(Debug, Args)]
