@@ -29,7 +29,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(3600);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The option `--admin`, for `#[command(flatten)]`. A command changes its help or makes it global with `mut_arg("url", ..)`.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct AdminOption {
     /// The node's admin server.
     // The id is not `admin`: clap hands global values up to `smartswitch`, whose `--admin` is an address.

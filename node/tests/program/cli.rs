@@ -49,11 +49,6 @@ fn the_help_of_reload_leaves_restarts_to_the_dry_run() {
 }
 
 #[test]
-fn where_needs_a_path() {
-    assert_has(&run(&["where"], 2).stderr, &["<PATH>"]);
-}
-
-#[test]
 fn a_node_tells_its_release_and_commit() {
     let (release, printed) = (env!("CARGO_PKG_VERSION"), run(&["--version"], 0).stdout);
     let version = printed.trim_end().strip_prefix("smartswitch ").unwrap();

@@ -89,6 +89,13 @@ fn where_counts_the_chunks_of_each_node() {
 }
 
 #[test]
+fn where_without_a_path_lists_the_origins() {
+    let nodes = Nodes::start("");
+    let shown = nodes.shell.run(&nodes.command(0, "where"));
+    assert!(shown.contains("folder-0"), "{shown}");
+}
+
+#[test]
 fn where_sums_the_files_of_a_folder() {
     let nodes = Nodes::start("");
     nodes.shell.write("folder-0/set/a b/large", random(1, 3 * MIB));

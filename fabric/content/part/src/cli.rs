@@ -114,7 +114,8 @@ Manual: docs/content.md#find-cached-files";
 #[command(after_help = WHERE_EXAMPLES)]
 pub struct WhereOptions {
     /// A file, a folder, an image, a model or a prefix of S3, named as for `get`. Also hdfs:///PATH and /mc/POOL/KEY.
-    #[arg(value_name = "PATH")]
+    /// Without it, the origins are listed.
+    #[arg(value_name = "PATH", default_value = "", hide_default_value = true)]
     pub path: String,
     /// The platforms of an image, such as linux/arm64, or `all`. Default: Linux on this machine's CPU.
     #[arg(long = "platform", value_name = "PLATFORM", value_delimiter = ',')]
@@ -129,7 +130,7 @@ pub struct WhereOptions {
     pub json: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 struct NodeOptions {
     #[command(flatten)]
     admin: AdminOption,

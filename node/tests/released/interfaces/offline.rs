@@ -36,9 +36,6 @@ fn released_commands_and_settings_exist() {
     fs::remove_dir_all(folder).unwrap();
     let mut expected = listed();
     expected.retain(|line| KINDS.iter().any(|kind| line.starts_with(kind)));
-    // Releases up to 0.6.0 showed this path as optional, but failed without it.
-    expected.remove("argument smartswitch where [PATH]");
-    expected.insert("argument smartswitch where <PATH>".to_owned());
     assert_found(&expected, &found);
 }
 

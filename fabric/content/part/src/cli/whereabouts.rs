@@ -10,8 +10,9 @@ use percent_encoding::utf8_percent_encode;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::list::list;
 use super::location::{Location, parse_url};
-use super::{NAMED, WhereOptions, collections, hdfs, totals};
+use super::{ListOptions, NAMED, WhereOptions, collections, hdfs, totals};
 use crate::status::Whereabouts;
 
 /// The part of `/api/fleet` that names the nodes.
@@ -32,6 +33,9 @@ struct Member {
 /// # Errors
 /// If there is no such file.
 pub fn whereabouts(options: &WhereOptions) -> Result<(), Box<dyn Error>> {
+    if options.path.is_empty() {
+        return list(&ListOptions { path: String::new(), node: options.node.clone(), json: options.json });
+    }
     if let Some(path) = hdfs::path_of_url(&options.path) {
         return hdfs::copies_of_blocks(options, path);
     }
