@@ -1,8 +1,10 @@
 //! The trait of a node's store. Simulations implement it with a disk that is slow or fails.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures_util::future::BoxFuture;
+use naming::component::ComponentType;
 use naming::{Name, NameRef};
 
 use crate::{Chunk, Excerpt, Keep, Stored, Tier};
@@ -63,6 +65,29 @@ pub trait Store: Send + Sync {
             Some(all.into_iter().filter(|stored| stored.name > *after).take(limit).collect())
         })
     }
+    /// Returns the names in memory and on disk that begin with `prefix`. `None` if the disk does not answer.
+    fn names_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<BTreeSet<Name>>>;
+    /// Returns the prefixes `PARENT/VALUE` that have chunks, where `VALUE` is a generic component from `low` on and before `high`, in the
+    /// order of a dictionary. Values that are shorter than `low` are left out. `None` if the disk does not answer.
+    fn children<'a>(
+        &'a self,
+        parent: NameRef<'a>,
+        low: &'a [u8],
+        high: Option<&'a [u8]>,
+    ) -> BoxFuture<'a, Option<Vec<Name>>> {
+        let child = move |name: &Name| {
+            let component = name.as_name().components().nth(parent.len())?;
+            let value = component.value();
+            let is_inside = value.len() >= low.len() && value >= low && high.is_none_or(|high| value < high);
+            (component.kind() == ComponentType::GENERIC && is_inside)
+                .then(|| name.as_name().prefix(parent.len() + 1).to_name())
+        };
+        Box::pin(async move {
+            let mut children = Vec::from_iter(self.names_below(parent).await?.iter().filter_map(child));
+            children.dedup();
+            Some(children)
+        })
+    }
     /// Stores a chunk if there is room. Does not wait for the disk.
     fn put(&self, name: Name, chunk: Chunk, keep: Keep);
     /// Returns about how many bytes can be put behind a chunk before that chunk may be evicted.
@@ -85,6 +110,16 @@ pub trait Store: Send + Sync {
     fn remove(&self, name: NameRef<'_>);
     /// Removes all chunks whose names begin with `prefix`. Returns their number, or `None` if the disk does not answer.
     fn remove_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<u64>>;
+    /// Like [`Self::remove_below`], for many prefixes at once.
+    fn remove_all_below<'a>(&'a self, prefixes: &'a BTreeSet<Name>) -> BoxFuture<'a, Option<u64>> {
+        Box::pin(async move {
+            let mut counts = Vec::new();
+            for prefix in prefixes {
+                counts.push(self.remove_below(prefix.as_name()).await);
+            }
+            counts.into_iter().sum()
+        })
+    }
     /// Returns a number that grows as the disk turns over. The user of a decoded chunk [restores](Self::restore) it once in each epoch.
     fn epoch(&self) -> u64 {
         0

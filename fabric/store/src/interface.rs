@@ -1,5 +1,6 @@
 //! [`Store`] as `fabric-content` sees it.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use fabric_chunk::DriveState;
@@ -67,6 +68,19 @@ impl fabric_chunk::Store for Store {
         Box::pin(self.list_after(prefix, after, limit))
     }
 
+    fn names_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<BTreeSet<Name>>> {
+        Box::pin(self.names_below(prefix))
+    }
+
+    fn children<'a>(
+        &'a self,
+        parent: NameRef<'a>,
+        low: &'a [u8],
+        high: Option<&'a [u8]>,
+    ) -> BoxFuture<'a, Option<Vec<Name>>> {
+        Box::pin(self.children(parent, low, high))
+    }
+
     fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
         self.put(name, chunk, keep);
     }
@@ -77,6 +91,10 @@ impl fabric_chunk::Store for Store {
 
     fn remove_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<u64>> {
         Box::pin(self.remove_below(prefix))
+    }
+
+    fn remove_all_below<'a>(&'a self, prefixes: &'a BTreeSet<Name>) -> BoxFuture<'a, Option<u64>> {
+        Box::pin(self.remove_all_below(prefixes))
     }
 
     fn epoch(&self) -> u64 {

@@ -43,7 +43,7 @@ mod records;
 mod request;
 mod retry_policy;
 #[cfg(test)]
-mod simulation;
+pub(crate) mod simulation;
 pub(crate) mod sites;
 mod upstream;
 

@@ -83,7 +83,7 @@ use config::{DiskPolicy, Place};
 use folder::files::{Files, OwnOrigins, open_origins};
 use http::{Outside, Web};
 use interests::Interests;
-use jobs::{LogWriter, RecentPurges, Replay};
+use jobs::Jobs;
 use peer::neighbours::Neighbours;
 use pools::Pools;
 use server::frontend::Frontend;
@@ -129,9 +129,7 @@ pub struct ContentPart {
     web: Arc<Web>,
     neighbours: Arc<Neighbours>,
     pools: Pools,
-    log_writer: LogWriter,
-    recent_purges: RecentPurges,
-    replay: Replay,
+    jobs: Jobs,
     frontend: Arc<Frontend>,
     listeners: Mutex<Listeners>,
     /// The time that downloads have when the node stops.
@@ -171,14 +169,17 @@ impl ContentPart {
         content.accept_tickets("files", Arc::downgrade(&files) as _);
         let outside = Outside::of_node(store.clone(), &neighbours, content.budget())?;
         let web = Web::new(content.clone(), outside, &config);
-        let frontend = Frontend {
+        let frontend = Arc::new(Frontend {
             files: Arc::clone(&files),
             web: Arc::clone(&web),
             sampling,
             logs_requests: AtomicBool::default(),
             folder_requests: Counter::default(),
             port: config.listen.port(),
-        };
+        });
+        let outside =
+            jobs::Outside::of_node(store.clone(), Arc::clone(&frontend), directory.clone(), identity.data());
+        let jobs = Jobs::new(identity.id, Arc::clone(&web), outside, wiring.barrier.clone());
         let limits = Limits {
             connections: config.max_connections,
             connections_per_client: MAX_PER_CLIENT.min(config.max_connections.div_ceil(2)),
@@ -195,10 +196,8 @@ impl ContentPart {
             web,
             intercepted: Mutex::new(Intercepted::new(interceptor, Arc::clone(&neighbours))),
             neighbours,
-            frontend: Arc::new(frontend),
-            log_writer: LogWriter::default(),
-            recent_purges: RecentPurges::default(),
-            replay: Replay::new(identity.data(), wiring.barrier.clone()),
+            frontend,
+            jobs,
             listeners: Mutex::default(),
             drain: identity.drain,
             origin_digests: Mutex::default(),
@@ -295,7 +294,7 @@ impl ContentPart {
             // The new process runs these background tasks from now on.
             tasks.shutdown().await;
             // No replay will release the requests that still wait for one.
-            self.neighbours.purges.open();
+            self.web.purges.open();
         }
         for connections in answering {
             connections.join_all().await;
@@ -372,7 +371,7 @@ impl Part for ContentPart {
         status::disk::faults(&self.store.status())
             .chain(self.files.own().values().filter_map(|own| own.fault.borrow().clone()))
             .chain(self.web.sites.faults())
-            .chain(self.replay.faults())
+            .chain(self.jobs.faults())
             .chain(self.interests_fault.get().cloned())
             .collect()
     }

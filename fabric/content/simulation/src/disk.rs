@@ -138,6 +138,13 @@ impl Disk {
         *self.state.lock().unwrap() = State::default();
     }
 
+    /// Returns the names below `prefix` in memory and on the drives that are in use.
+    fn stored_below(&self, prefix: NameRef<'_>) -> BTreeSet<Name> {
+        let state = self.state.lock().unwrap();
+        let names = state.disk.chunks.keys().chain(state.memory.chunks.keys());
+        names.filter(|name| name.as_name().starts_with(prefix)).cloned().collect()
+    }
+
     async fn find(&self, name: NameRef<'_>) -> Option<(Chunk, Tier)> {
         if let Some(chunk) = self.in_memory(name) {
             return Some((chunk, Tier::Memory));
@@ -201,6 +208,10 @@ impl Store for Disk {
         ))
     }
 
+    fn names_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<BTreeSet<Name>>> {
+        Box::pin(std::future::ready(self.has_healthy_drive().then(|| self.stored_below(prefix))))
+    }
+
     fn put(&self, name: Name, chunk: Chunk, keep: Keep) {
         let mut state = self.state.lock().unwrap();
         state.memory.put(name.clone(), chunk.clone(), (self.capacity / 4).max(3));
@@ -246,9 +257,7 @@ impl Store for Disk {
     }
 
     fn remove_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<u64>> {
-        let mut names = BTreeSet::from_iter(self.names());
-        names.extend(self.state.lock().unwrap().memory.chunks.keys().cloned());
-        names.retain(|name| name.as_name().starts_with(prefix));
+        let names = self.stored_below(prefix);
         names.iter().for_each(|name| self.remove(name.as_name()));
         Box::pin(std::future::ready((!self.has_bypassed_drive()).then_some(names.len() as u64)))
     }

@@ -1,7 +1,7 @@
 //! A simulated data centre, in which each node runs the product's read engine. It needs a tokio runtime with one thread and a paused clock.
 //!
-//! It has no tests itself. Those of the engine are in `fabric/content/tests/simulation`, and those of the HTTP cache in
-//! `fabric/content/part/src/http/simulation`.
+//! It has no tests itself. Those of the engine are in `fabric/content/tests/simulation`. Those of the HTTP cache and of purges are in
+//! `fabric/content/part/src`, in `http/simulation` and `jobs/simulation.rs`.
 //!
 //! | module | contents |
 //! |---|---|

@@ -295,6 +295,11 @@ impl Files {
         self.neighbours.is_waiting() && self.started.elapsed() >= JOINING
     }
 
+    /// Whether this node has just started, and still expects the directory's list of origins.
+    pub(crate) fn awaits_origins(&self) -> bool {
+        self.neighbours.is_waiting() && self.started.elapsed() < JOINING
+    }
+
     /// Whether this node has just started, and is about to learn of other nodes and their origins.
     pub(crate) fn is_joining(&self) -> bool {
         self.started.elapsed() < JOINING && !self.neighbours.knows_fleet()
@@ -321,7 +326,6 @@ impl Files {
         let path = name.strip_prefix(name.prefix(2)).unwrap_or_default();
         if let Some(own) = self.own_origin(name) {
             // A peer asks for an HTTP origin as a folder until the directory has told it the origin's kind.
-            // Up to release 0.4.0, `where` also does so for a file that is missing or uncacheable.
             let Some(folder) = &own.folder else {
                 return Err(Failure::unavailable("this origin is an HTTP server, not a folder"));
             };

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::http::{Method, StatusCode};
-use fabric_content::Object;
 use fabric_content::extents::Extent;
-use fabric_store::Store;
+use fabric_content::{Object, Store};
 use fabric_web::body::Validator;
 use fabric_web::hub::{Kind, Resource};
 use fabric_web::{Part, Record, name, record};
@@ -80,7 +79,7 @@ impl Web {
     /// Lists the cached file at a path, and the entries of the folder there. `None` if the disk does not answer.
     pub(crate) async fn list(
         &self,
-        store: &Store,
+        store: &dyn Store,
         request: &ClientRequest,
         with_private: bool,
     ) -> Option<Vec<CachedEntry>> {
@@ -130,7 +129,7 @@ impl Web {
 
     /// Removes a path with all its queries and variants, a folder with all below it, or the whole origin. Returns the number of chunks, or `None` if
     /// the disk does not answer.
-    pub(crate) async fn forget(&self, store: &Store, request: &ClientRequest) -> Option<u64> {
+    pub(crate) async fn forget(&self, store: &dyn Store, request: &ClientRequest) -> Option<u64> {
         let cache = &self.cache;
         let keys = keys_below(store, request).await?;
         let mut prefixes: BTreeSet<Name> = keys.clone();
@@ -166,7 +165,7 @@ impl Web {
 }
 
 /// Returns the cache keys of a path. If the path ends with a slash, or nothing is cached for it, it also counts as a folder.
-async fn keys_below(store: &Store, request: &ClientRequest) -> Option<BTreeSet<Name>> {
+async fn keys_below(store: &dyn Store, request: &ClientRequest) -> Option<BTreeSet<Name>> {
     let path = &request.http.path;
     let own = || [&request.http.key].into_iter().chain(&request.former_key).map(Name::as_name);
     let key = |name: &Name| name.as_name().prefix(KEY).to_name();
@@ -190,7 +189,7 @@ async fn keys_below(store: &Store, request: &ClientRequest) -> Option<BTreeSet<N
 }
 
 /// Returns the names of all chunks whose paths begin with `folder` and a slash. An empty `folder` is the whole origin.
-async fn names_in_folder(store: &Store, origin: NameRef<'_>, folder: &str) -> Option<BTreeSet<Name>> {
+async fn names_in_folder(store: &dyn Store, origin: NameRef<'_>, folder: &str) -> Option<BTreeSet<Name>> {
     if folder.is_empty() {
         return store.names_below(origin).await;
     }
@@ -204,7 +203,7 @@ async fn names_in_folder(store: &Store, origin: NameRef<'_>, folder: &str) -> Op
 }
 
 /// Returns the prefixes of the paths that are digests: they are long enough, and do not begin with a slash.
-async fn digest_paths(store: &Store, origin: NameRef<'_>) -> Option<Vec<Name>> {
+async fn digest_paths(store: &dyn Store, origin: NameRef<'_>) -> Option<Vec<Name>> {
     let mut low = [0; Digest::LEN];
     let mut paths = store.children(origin, &low, Some(b"/")).await?;
     low[0] = b'0';

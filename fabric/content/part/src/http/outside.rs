@@ -35,7 +35,7 @@ impl Outside {
             members: Arc::clone(neighbours) as _,
             tunnel: Box::new(FabricStreams::new(Arc::clone(neighbours), budget)),
             dialer: Box::new(Connector::new()?),
-            purges: Arc::clone(&neighbours.purges),
+            purges: Arc::default(),
             clock: WallClock::SYSTEM,
         })
     }

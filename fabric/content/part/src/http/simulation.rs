@@ -14,10 +14,10 @@
 //! | `peers` | the network between the nodes |
 //! | `web_server`, `file` | the origin with its faults, and its responses |
 
-mod client;
+pub(crate) mod client;
 mod downloads;
-mod file;
-mod fleet;
+pub(crate) mod file;
+pub(crate) mod fleet;
 mod further_requests;
 mod origins;
 mod peers;
@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use super::clock::WallClock;
 use fleet::Fleet;
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// The Unix time at which each run begins.
 const START_TIME: Duration = Duration::from_secs(1_800_000_000);
 /// The time of day, which follows the simulated clock.
@@ -64,7 +64,7 @@ fn simulate<T>(seed: u64, keys: &str, story: impl AsyncFn(&Fleet, Rng) -> T) -> 
 }
 
 /// Like [`simulate`], for each seed.
-fn with_keys(keys: &str, story: impl AsyncFn(&Fleet, Rng)) {
+pub(crate) fn with_keys(keys: &str, story: impl AsyncFn(&Fleet, Rng)) {
     for seed in seeds(sized(2, 8)) {
         simulate(seed, keys, &story);
     }
@@ -74,7 +74,7 @@ fn with_trees(story: impl AsyncFn(&Fleet, Rng)) {
     with_keys("", story);
 }
 
-fn with_trees_and_owners(story: impl AsyncFn(&Fleet, Rng)) {
+pub(crate) fn with_trees_and_owners(story: impl AsyncFn(&Fleet, Rng)) {
     with_trees(&story);
     with_keys(POOLED, &story);
 }

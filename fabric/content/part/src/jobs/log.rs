@@ -4,16 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
 use fabric_content::job_log::{JobLog, LogFull, MissedPin, Purge};
-use naming::NodeId;
-use naming_directory::catalog::records::SINCE_VERSION;
+use naming::{NodeId, Rack};
 use naming_directory_part::{Record, RecordError};
 use node_budget::unix_time;
 use node_part::BoxError;
 use prost::Message as _;
 use tokio::sync::Mutex;
 
-use super::Order;
-use crate::ContentPart;
+use super::{Jobs, Order};
 
 /// The key of the log's record.
 const KEY: &str = "jobs";
@@ -23,7 +21,7 @@ const CONFLICT_TIMEOUT: Duration = Duration::from_secs(15);
 const PIN_BACKOFF: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(crate) struct LogWriter {
+pub(super) struct LogWriter {
     /// Keeps this node's writes from conflicting with each other.
     turn: Mutex<()>,
     /// The time and the text of the last failure to log a pin.
@@ -44,18 +42,19 @@ pub(super) fn now_s() -> u64 {
     unix_time(SystemTime::now()).as_secs()
 }
 
-impl ContentPart {
-    /// Logs a purge for `nodes`, or for all nodes if there are none. A node without a fleet logs nothing.
-    pub(super) async fn log_purge(&self, order: &Order, nodes: Vec<u64>) -> Result<(), String> {
-        if self.neighbours.endpoint().is_err() && self.racks().len() == 1 {
-            return Ok(());
-        }
-        let purge = Purge { id: order.purge_id, path: order.path.clone(), nodes };
+impl Jobs {
+    /// Logs a purge. Each of its nodes executes it when the log arrives there.
+    pub(super) async fn log_purge(&self, purge: Purge) -> Result<(), String> {
         self.update_log(|log| log.append(purge.clone())).await.map_err(|error| error.to_string())
     }
 
-    /// Logs a pin for the nodes that have missed it.
-    pub(super) async fn log_pin(&self, order: &Order, nodes: Vec<u64>) -> Result<(), String> {
+    /// Logs a pin for the `nodes` that have missed it. Drops the pins of nodes that are not `known` any more.
+    pub(super) async fn log_pin(
+        &self,
+        order: &Order,
+        nodes: Vec<u64>,
+        known: &BTreeMap<NodeId, Rack>,
+    ) -> Result<(), String> {
         let mut names = order.headers.lines().filter_map(|line| Some(line.split_once(':')?.0));
         if order.path.contains('?') || names.any(|name| !name.eq_ignore_ascii_case("accept")) {
             return Err("the request may have credentials, which are never stored".to_owned());
@@ -64,7 +63,7 @@ impl ContentPart {
         if let Some((_, text)) = failure.as_ref().filter(|(at, _)| at.elapsed() < PIN_BACKOFF) {
             return Err(text.clone());
         }
-        let (now_s, known) = (now_s(), self.racks());
+        let now_s = now_s();
         let (path, headers) = (order.path.clone(), order.headers.clone());
         let pin = MissedPin {
             id: fastrand::u64(..),
@@ -83,19 +82,13 @@ impl ContentPart {
         outcome
     }
 
-    /// Returns whether an absent node last ran a release that replays the log.
-    pub(super) async fn replays_log(&self, node: NodeId) -> bool {
-        let Some(directory) = &self.directory else { return false };
-        directory.client().registered_version(node).await.is_ok_and(|version| version >= SINCE_VERSION)
-    }
-
     /// Changes the log with a compare-and-set.
     pub(super) async fn update_log(
         &self,
         change: impl Fn(&mut JobLog) -> Result<(), LogFull>,
     ) -> Result<(), BoxError> {
-        let directory = self.directory.as_ref().ok_or("this node has no directory")?;
-        let (records, began) = (directory.records(), tokio::time::Instant::now());
+        let records = self.outside.log.as_deref().ok_or("this node has no directory")?;
+        let began = tokio::time::Instant::now();
         let turn = tokio::time::timeout(CONFLICT_TIMEOUT, self.log_writer.turn.lock()).await;
         let _turn = turn.map_err(|_| "earlier purges still wait for the directory")?;
         loop {
@@ -109,7 +102,7 @@ impl ContentPart {
                 Err(RecordError::Conflict) if began.elapsed() < CONFLICT_TIMEOUT => {}
                 outcome => return Ok(outcome.map(drop)?),
             }
-            tokio::time::sleep(directory.client().backoff(began)).await;
+            tokio::time::sleep(records.backoff(began)).await;
         }
     }
 }

@@ -14,11 +14,12 @@ use node_part::BoxError;
 use tokio::sync::mpsc;
 
 use super::pin::bytes_in;
-use super::{Order, Report, THIS_NODE};
+use super::{Order, Report};
 use crate::ContentPart;
 use crate::http::clock::WallClock;
 use crate::http::message::response::retry_after;
 use crate::reply::is_copy;
+use crate::server::frontend::THIS_NODE;
 
 /// Begins the error for a file that the cache does not store, in all releases.
 pub(crate) const UNCACHEABLE: &str = "it cannot be kept";

@@ -40,7 +40,6 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::timeout;
 
-use super::purge_barrier::PurgeBarrier;
 use super::wire::{DISCARDS, SPANS, STATIONS, Serves, TREES};
 use crate::trace;
 use addresses::Addresses;
@@ -80,8 +79,6 @@ pub(crate) struct Holder {
 
 /// A node without a directory is alone: it knows no copies and publishes none.
 pub(crate) struct Neighbours {
-    /// How far this node has followed the fleet's purges.
-    pub(crate) purges: Arc<PurgeBarrier>,
     directory: Option<Arc<DirectoryPart>>,
     addresses: Option<Addresses>,
     rack: Rack,
@@ -100,7 +97,6 @@ impl Neighbours {
             addresses: directory.as_ref().map(|directory| Addresses::new(directory.nodes())),
             directory,
             rack,
-            purges: Arc::default(),
             outage: Outage::default(),
             origins: OnceLock::new(),
             stations: Mutex::default(),

@@ -1,5 +1,6 @@
 //! The calls to the store that the check of a range costs.
 
+use std::collections::BTreeSet;
 use std::future::{pending, ready};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -49,6 +50,10 @@ impl Store for CountingDisk {
         self.answer(Some(
             self.listed.iter().map(|name| Stored { name: name.clone(), digest: None, length: 0 }).collect(),
         ))
+    }
+
+    fn names_below<'a>(&'a self, _: NameRef<'a>) -> BoxFuture<'a, Option<BTreeSet<Name>>> {
+        self.answer(None)
     }
 
     fn put(&self, _: Name, _: Chunk, _: Keep) {}

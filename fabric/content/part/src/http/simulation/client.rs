@@ -23,7 +23,7 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 const COMPARED_HEADERS: [&str; 3] = ["content-range", "etag", "x-repo-commit"];
 
 /// A response whose status line has been sent. Any error from here on is a cut.
-pub(super) struct Download {
+pub(crate) struct Download {
     pub(super) response: Response,
     file: File,
     direct: Reply,
@@ -59,6 +59,7 @@ impl Fleet {
         let direct = file.reply(&method, &headers);
 
         let web = self.cache(node);
+        timeout(DOWNLOAD_TIMEOUT, web.purges.opened()).await.expect("the purge barrier never opens");
         let target = web.sites.alone(ORIGIN, &path.parse().unwrap()).unwrap();
         let address = SocketAddr::from(([192, 0, 2, 1], 80));
         let peer = Peer { address: address.ip(), is_encrypted: false, ends: Some((address, address)) };
@@ -74,19 +75,19 @@ impl Fleet {
     }
 
     /// Requests a whole file, and waits for the status line.
-    pub(super) async fn get(&self, node: usize, path: &str) -> Download {
+    pub(crate) async fn get(&self, node: usize, path: &str) -> Download {
         self.request(node, Method::GET, path, None).await
     }
 
     /// Downloads a whole file, and returns how long that took.
-    pub(super) async fn fetch(&self, node: usize, path: &str) -> Duration {
+    pub(crate) async fn fetch(&self, node: usize, path: &str) -> Duration {
         let began = Instant::now();
         self.get(node, path).await.finish().await;
         began.elapsed()
     }
 
     /// Requests a range of [`LARGE_FILE`], and waits for the status line.
-    pub(super) async fn begin(&self, node: usize, range: Range<u64>) -> Download {
+    pub(crate) async fn begin(&self, node: usize, range: Range<u64>) -> Download {
         let header = (range != (0..LENGTH)).then(|| format!("bytes={}-{}", range.start, range.end - 1));
         self.request(node, Method::GET, LARGE_FILE, header).await
     }
@@ -97,7 +98,7 @@ impl Fleet {
     }
 
     /// Downloads a range of [`LARGE_FILE`], and returns how long that took.
-    pub(super) async fn download(&self, node: usize, range: Range<u64>) -> Duration {
+    pub(crate) async fn download(&self, node: usize, range: Range<u64>) -> Duration {
         let began = Instant::now();
         self.begin(node, range).await.finish().await;
         began.elapsed()
@@ -105,12 +106,12 @@ impl Fleet {
 }
 
 impl Download {
-    pub(super) fn outcome(&self) -> Outcome {
+    pub(crate) fn outcome(&self) -> Outcome {
         *self.response.extensions().get().unwrap()
     }
 
     /// Reads the body and checks the response. Returns how long that took.
-    pub(super) async fn finish(self) -> Duration {
+    pub(crate) async fn finish(self) -> Duration {
         let Self { response, file, direct } = self;
         let headers = response.headers();
         assert_eq!(response.status(), direct.status, "{headers:?}");

@@ -19,7 +19,7 @@ static PATTERN: LazyLock<Bytes> =
     LazyLock::new(|| test_kit::random::Random::new(1).bytes(PERIOD).repeat(2).into());
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct File {
+pub(crate) struct File {
     pub(super) length: u64,
     pub(super) version: u64,
     /// Whether a request needs a valid token.
@@ -52,6 +52,11 @@ pub(super) struct Reply {
 impl File {
     pub(super) fn public(length: u64) -> Self {
         Self { length, ..Self::default() }
+    }
+
+    /// Returns a public file with a lifetime of an hour.
+    pub(crate) fn with_lifetime(length: u64) -> Self {
+        Self { cache_control: Some("public, max-age=3600"), ..Self::public(length) }
     }
 
     pub(super) fn private(length: u64) -> Self {

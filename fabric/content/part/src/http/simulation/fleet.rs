@@ -19,17 +19,17 @@ use crate::config::{Config, Place};
 use crate::http::{Outside, Web};
 
 /// The name of the origin.
-pub(super) const ORIGIN: &str = "web";
+pub(crate) const ORIGIN: &str = "web";
 /// The path of a private file that the server has from the start.
-pub(super) const LARGE_FILE: &str = "/large";
+pub(crate) const LARGE_FILE: &str = "/large";
 /// The length of [`LARGE_FILE`]. A pool cuts it into four slices.
-pub(super) const LENGTH: u64 = 56 * CHUNK_LEN + 5;
+pub(crate) const LENGTH: u64 = 56 * CHUNK_LEN + 5;
 /// The number of chunks and records that each disk holds.
 const DISK_ENTRIES: usize = 512;
 
-pub(super) struct Fleet {
-    pub(super) world: World,
-    pub(super) server: Arc<WebServer>,
+pub(crate) struct Fleet {
+    pub(crate) world: World,
+    pub(crate) server: Arc<WebServer>,
     config: Config,
     is_pooled: bool,
     processes: RefCell<Vec<Process>>,
@@ -67,6 +67,7 @@ impl Fleet {
             client_requests: Cell::new(0),
         };
         fleet.processes.replace((0..count).map(|node| fleet.start(node)).collect());
+        (0..count).for_each(|node| fleet.cache(node).purges.open());
         fleet
     }
 
@@ -89,7 +90,6 @@ impl Fleet {
         };
         let web = Web::new(node.content.clone(), outside, config);
         web.sites.set([(name, &**origin)].into_iter());
-        web.purges.open();
         if self.is_pooled {
             let prefix = fabric_web::name::prefix_of(&origin.identity(name)).unwrap();
             let owners = (0..world.nodes().len()).map(|owner| (id(owner), 1)).collect();
@@ -102,13 +102,19 @@ impl Fleet {
 
     /// Gives a node a new HTTP cache, which has only the chunks on its disk.
     pub(super) fn restart(&self, node: usize) {
+        self.restart_closed(node);
+        self.cache(node).purges.open();
+    }
+
+    /// Like [`Self::restart`], but requests wait until somebody opens the node's purge barrier.
+    pub(crate) fn restart_closed(&self, node: usize) {
         let Node { disk, content, .. } = &self.world.nodes()[node];
         disk.evict_memory();
         content.objects().forget_lists();
         self.processes.borrow_mut()[node] = self.start(node);
     }
 
-    pub(super) fn cache(&self, node: usize) -> Arc<Web> {
+    pub(crate) fn cache(&self, node: usize) -> Arc<Web> {
         Arc::clone(&self.processes.borrow()[node].web)
     }
 
@@ -118,7 +124,7 @@ impl Fleet {
     }
 
     /// Returns the number of chunks of bodies on a node's disk.
-    pub(super) fn chunks_on_disk(&self, node: usize) -> u64 {
+    pub(crate) fn chunks_on_disk(&self, node: usize) -> u64 {
         let names = self.world.nodes()[node].disk.names();
         names.iter().filter(|name| name.to_string().contains("/seg=")).count() as u64
     }

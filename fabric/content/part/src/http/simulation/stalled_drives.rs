@@ -18,7 +18,7 @@ const LIFETIMES: &str = "honor_max_age = true";
 async fn cache_files(fleet: &Fleet, count: usize) -> Vec<String> {
     let paths = Vec::from_iter((0..count).map(|number| format!("/{number}")));
     for path in &paths {
-        fleet.server.put(path, File { cache_control: Some("public, max-age=3600"), ..File::public(5000) });
+        fleet.server.put(path, File::with_lifetime(5000));
         fleet.fetch(0, path).await;
     }
     fleet.restart(0);

@@ -74,7 +74,7 @@ pub(super) struct Arrival<'a> {
 type Script = Box<dyn FnMut(Arrival<'_>) -> Behavior + Send>;
 
 #[derive(Default)]
-pub(super) struct WebServer(Mutex<State>);
+pub(crate) struct WebServer(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -90,7 +90,7 @@ struct State {
 }
 
 impl WebServer {
-    pub(super) fn put(&self, path: &str, file: File) {
+    pub(crate) fn put(&self, path: &str, file: File) {
         self.0.lock().files.insert(path.to_owned(), file);
     }
 
@@ -99,7 +99,7 @@ impl WebServer {
     }
 
     /// Replaces a file with its next version.
-    pub(super) fn change(&self, path: &str) {
+    pub(crate) fn change(&self, path: &str) {
         self.0.lock().files.get_mut(path).unwrap().version += 1;
     }
 
@@ -130,7 +130,7 @@ impl WebServer {
         self.0.lock().requests
     }
 
-    pub(super) fn sent_bytes(&self) -> u64 {
+    pub(crate) fn sent_bytes(&self) -> u64 {
         self.0.lock().sent_bytes
     }
 

@@ -1,0 +1,244 @@
+//! Takes an order from a command, gives it to its nodes, and passes on their reports as lines of JSON.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
+use fabric_content::job_log::Purge;
+use fabric_quic::{IncomingStream, Refusal, StreamError};
+use futures_util::{StreamExt as _, stream};
+use naming::NodeId;
+use naming_directory::catalog::records::SINCE_VERSION;
+use node_part::BoxError;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::nodes::Selection;
+use super::{ORDERS, Order, Report, purge};
+use crate::ContentPart;
+use crate::folder::origin;
+
+/// `POST /api/content/get`. It pins nothing, because it needs no right to change the node.
+pub(crate) async fn get(
+    part: State<Arc<ContentPart>>,
+    Query(order): Query<Order>,
+    headers: String,
+) -> Response {
+    pin(part, Query(Order { pin_s: 0, ..order }), headers).await
+}
+
+/// `POST /api/content/pin`
+pub(crate) async fn pin(
+    State(part): State<Arc<ContentPart>>,
+    Query(order): Query<Order>,
+    headers: String,
+) -> Response {
+    spread(&part, &Order { headers: format!("{}\n{headers}", order.headers), ..order }).await
+}
+
+/// `POST /api/content/forget`
+pub(crate) async fn forget(State(part): State<Arc<ContentPart>>, Query(order): Query<Order>) -> Response {
+    // A purge covers all queries. A query may also contain a signature, which must not reach the log.
+    let path = order.path.split('?').next().unwrap_or_default().to_owned();
+    if let Err(error) = purge::name_of(&path) {
+        return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response();
+    }
+    spread(&part, &Order { path, forgets: true, purge_id: fastrand::u64(1..), ..order }).await
+}
+
+async fn spread(part: &Arc<ContentPart>, order: &Order) -> Response {
+    if let Err(text) = part.await_list_of_nodes(&order.nodes).await {
+        return (StatusCode::SERVICE_UNAVAILABLE, format!("{text}\n")).into_response();
+    }
+    let mut selection = match Selection::of(&order.nodes, &part.racks()) {
+        Ok(selection) => selection,
+        Err(text) => return (StatusCode::BAD_REQUEST, format!("{text}\n")).into_response(),
+    };
+    let origin = order.path.split('/').nth(1).unwrap_or_default();
+    selection.nodes.extend(part.pools.owners_for(origin, &selection.nodes));
+    let is_for_all = order.nodes == "all";
+    // The other nodes need no list of ids.
+    let order = Order { nodes: String::new(), ..order.clone() };
+    let mut logged = None;
+    if order.forgets {
+        if let Some(mistake) = part.likely_mistake(&order.path)
+            && !part.try_purge(&selection, &order).await
+        {
+            return (StatusCode::NOT_FOUND, format!("{mistake}\n")).into_response();
+        }
+        let ids =
+            if is_for_all { Vec::new() } else { selection.nodes.iter().map(|node| node.get()).collect() };
+        logged = Some(part.log_purge(&order, ids).await);
+    }
+    let warning =
+        logged.clone().and_then(Result::err).map(|why| format!("absent nodes will miss this purge: {why}"));
+    let (reports, mut all) = mpsc::channel(selection.nodes.len());
+    tokio::spawn(Arc::clone(part).deliver(selection, order, logged, reports));
+    let line = move |report| {
+        serde_json::to_string(&Report { warning: warning.clone(), ..report }).map(|line| line + "\n")
+    };
+    Body::from_stream(stream::poll_fn(move |context| all.poll_recv(context)).map(line)).into_response()
+}
+
+/// Executes the orders of other nodes.
+pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, part: Arc<ContentPart>) {
+    while let Some(IncomingStream { opening, mut sender, .. }) = streams.recv().await {
+        let Ok(order) = Order::decode(opening) else { continue };
+        let (reports, mut all) = mpsc::channel(1);
+        tokio::spawn(Arc::clone(&part).execute(order, reports));
+        tokio::spawn(async move {
+            while let Some(report) = all.recv().await {
+                sender.send(report.encode_to_vec().into()).await?;
+            }
+            sender.finish()
+        });
+    }
+}
+
+impl ContentPart {
+    /// Returns an error message if a path has an unknown origin, or looks like a pattern. Such a purge must find a cached file to succeed:
+    /// an origin may have been removed, and a name may contain `*`.
+    fn likely_mistake(&self, path: &str) -> Option<String> {
+        let name = origin::name(path).ok()?;
+        let name = name.as_name();
+        let origin = name.components().nth(1)?.value();
+        if self.frontend.web_request(path).is_none() && !self.files.origins().contains(origin) {
+            let origin = String::from_utf8_lossy(origin);
+            if self.neighbours.is_waiting() {
+                return Some(format!(
+                    "this node has no origin `{origin}`, and has not reached the directory"
+                ));
+            }
+            return Some(format!("no node has an origin `{origin}`; `smartswitch ls` lists the origins"));
+        }
+        if name.components().any(|part| part.value().contains(&b'*')) {
+            return Some(
+                "no cached file has this path, and `*` is no wildcard: give a file or a folder".to_owned(),
+            );
+        }
+        None
+    }
+
+    /// Logs a purge for `nodes`, or for all nodes if there are none. A node without a fleet logs nothing.
+    async fn log_purge(&self, order: &Order, nodes: Vec<u64>) -> Result<(), String> {
+        if self.neighbours.endpoint().is_err() && self.racks().len() == 1 {
+            return Ok(());
+        }
+        self.jobs.log_purge(Purge { id: order.purge_id, path: order.path.clone(), nodes }).await
+    }
+
+    /// Gives a purge to the nodes that answer, without logging it. Returns whether it has removed anything. If the order is then sent
+    /// again, each node repeats its report.
+    async fn try_purge(self: &Arc<Self>, selection: &Selection, order: &Order) -> bool {
+        let (reports, mut all) = mpsc::channel(selection.nodes.len());
+        tokio::spawn(Arc::clone(self).deliver(selection.clone(), order.clone(), None, reports));
+        while let Some(report) = all.recv().await {
+            if report.done > 0 {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Gives an order to its nodes, and reports those that miss it. `logged` is the result of logging a purge.
+    async fn deliver(
+        self: Arc<Self>,
+        selection: Selection,
+        order: Order,
+        mut logged: Option<Result<(), String>>,
+        reports: mpsc::Sender<Report>,
+    ) {
+        let mut tasks = JoinSet::new();
+        for node in selection.nodes {
+            let (part, order, reports) = (Arc::clone(&self), order.clone(), reports.clone());
+            tasks.spawn(async move {
+                if node == part.node {
+                    return (node, Ok(part.execute(order, reports).await));
+                }
+                (node, part.pass_on(node, &order, &reports).await)
+            });
+        }
+        let (mut absent, mut successes) = (Vec::new(), Vec::new());
+        for (node, outcome) in tasks.join_all().await {
+            match outcome {
+                Ok(has_succeeded) => successes.push(has_succeeded),
+                Err(error) if error.downcast_ref() != Some(&StreamError::Refused(Refusal::Channel)) => {
+                    absent.push((node, error))
+                }
+                // The node has no `[content]`.
+                Err(error) if selection.is_by_id => {
+                    _ = reports.send(Report::failure(node, error.to_string())).await
+                }
+                Err(_) => {}
+            }
+        }
+        // A pin that has failed at all other nodes would fail at the absent ones too.
+        let is_possible = successes.is_empty() || successes.contains(&true);
+        if !order.forgets && order.pin_s > 0 && is_possible && !reports.is_closed() {
+            let known = self.racks();
+            let nodes = Vec::from_iter(
+                absent.iter().filter(|(node, _)| known.contains_key(node)).map(|(node, _)| node.get()),
+            );
+            if !nodes.is_empty() {
+                logged = Some(self.jobs.log_pin(&order, nodes, &known).await);
+            }
+        }
+        for (node, error) in absent {
+            let text = match &logged {
+                None => error.to_string(),
+                Some(Ok(())) if self.replays_log(node).await => {
+                    format!("{error}; it will catch up when it returns")
+                }
+                Some(Ok(())) => format!("{error}; it will miss this until it runs version 0.4.0 or later"),
+                Some(Err(why)) => {
+                    format!("{error}; it will miss this, so repeat the command when it is back: {why}")
+                }
+            };
+            _ = reports.send(Report::failure(node, text)).await;
+        }
+    }
+
+    /// Returns whether an absent node last ran a release that replays the log.
+    async fn replays_log(&self, node: NodeId) -> bool {
+        let Some(directory) = &self.directory else { return false };
+        directory.client().registered_version(node).await.is_ok_and(|version| version >= SINCE_VERSION)
+    }
+
+    /// Sends an order to another node, and passes on its reports. Returns whether the order has succeeded there.
+    async fn pass_on(
+        &self,
+        node: NodeId,
+        order: &Order,
+        reports: &mpsc::Sender<Report>,
+    ) -> Result<bool, BoxError> {
+        if self.neighbours.living([node]).is_empty() {
+            return Err("it is down, or unknown to the directory".into());
+        }
+        let (_sender, mut receiver) = self.neighbours.open(node, &ORDERS, order).await?;
+        let mut has_succeeded = None;
+        while let Some(report) = receiver.next().await? {
+            let report = Report::decode(report)?;
+            has_succeeded = report.is_last.then_some(report.error.is_none());
+            reports.send(report).await?;
+        }
+        Ok(has_succeeded.ok_or("it has stopped before it was done")?)
+    }
+
+    /// Executes an order at this node. Returns whether it has succeeded.
+    async fn execute(self: Arc<Self>, order: Order, reports: mpsc::Sender<Report>) -> bool {
+        let mut report = Report { node: self.node.to_string(), ..Report::default() };
+        let outcome = match order.forgets {
+            true => self.jobs.purge(order.purge_id, &order.path).await.map(|chunks| report.done = chunks),
+            false => self.prefetch(&order, &mut report, &reports).await,
+        };
+        let has_succeeded = outcome.is_ok();
+        // The command may have been interrupted.
+        _ = reports
+            .send(Report { is_last: true, error: outcome.err().map(|error| error.to_string()), ..report })
+            .await;
+        has_succeeded
+    }
+}
