@@ -17,8 +17,6 @@ const PACKAGES: &[(&str, &str)] = &[
     ("nutcracker", "nutcracker"),
     ("nft", "nftables"),
     ("nginx", "nginx-light"),
-    ("fio", "fio"),
-    ("iperf3", "iperf3"),
     ("tc", "iproute2"),
     ("curl", "curl"),
     ("wget", "wget"),

@@ -1,7 +1,6 @@
 //! The cost of a byte on each path through a lone node, beside nginx: for the cache's processes, and for the whole machine.
 
 use std::error::Error;
-use std::fs::File;
 use std::io;
 use std::path::Path;
 
@@ -9,19 +8,16 @@ use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::cpu_time;
 use cluster_tests::bench::rounds::Rounds;
 use cluster_tests::bench::spread::Spread;
-use fastrand::Rng;
 
-use crate::ground::{
-    Cache, FIRST, Ground, LEAST_MEMORY_BYTES, Revalidation, fresh_paths, in_turn, random_file,
-};
+use crate::ground::{Cache, FIRST, Ground, LEAST_MEMORY_BYTES, fresh_paths, in_turn, random_file};
+use crate::idle;
 use crate::lone::{LoneNode, Settings};
 use crate::reader::{self, Measured};
-use crate::small::{FILE_BYTES, HOT_FILES, HOT_READERS, repeat_hot};
-use crate::{idle, ranges};
+use crate::small::{HOT_FILES, repeat_hot};
 
 const LARGE_BYTES: u64 = 384 << 20;
 const PACKAGE_BYTES: u64 = 900 << 10;
-/// Connections that read packages or ranges.
+/// Connections that read cached files.
 const READERS: usize = 8;
 
 const SHEET: Sheet<9> = Sheet {
@@ -46,17 +42,17 @@ type Row = [Option<Spread>; 9];
 /// Measures each workload with caches of its own.
 pub(crate) fn measure(files: &Path, rounds: usize) -> Result<Comparison, Box<dyn Error>> {
     random_file(&files.join("large"), LARGE_BYTES)?;
+    random_file(&files.join("package"), PACKAGE_BYTES)?;
     Ok(SHEET.fill([
         ("first read into a disk cache", first_read(files, rounds)?),
         ("large file from disk", from_disk(files, rounds)?),
-        ("hit of 900 KiB", hits(files, rounds, PACKAGE_BYTES, READERS)?),
-        ("hit of 4 KB", hits(files, rounds, FILE_BYTES, HOT_READERS)?),
-        ("cached ranges, revalidated", cached_ranges(files, rounds)?),
+        ("large file from memory", hits(files, rounds, "large", 1)?),
+        ("hit of 900 KiB", hits(files, rounds, "package", HOT_FILES)?),
     ]))
 }
 
 fn first_read(files: &Path, rounds: usize) -> Result<Row, Box<dyn Error>> {
-    let pair = Pair::start(files, LARGE_BYTES, Ground::nginx_without_slices)?;
+    let pair = Pair::start(files, LARGE_BYTES)?;
     pair.compare(rounds, |cache, round| {
         // nginx gets the pages of its last round, as the node does.
         pair.ground.empty_page_cache()?;
@@ -70,7 +66,7 @@ fn first_read(files: &Path, rounds: usize) -> Result<Row, Box<dyn Error>> {
 }
 
 fn from_disk(files: &Path, rounds: usize) -> Result<Row, Box<dyn Error>> {
-    let pair = Pair::start(files, LEAST_MEMORY_BYTES, Ground::nginx_without_slices)?;
+    let pair = Pair::start(files, LEAST_MEMORY_BYTES)?;
     // Chunks that came faster than the disk writes, and have left the memory, are kept at a later read.
     pair.ground.fleet.wait("the file on disk", |_| {
         let fetched = || pair.node.status().ok()?["origin_bytes"].as_u64();
@@ -84,31 +80,13 @@ fn from_disk(files: &Path, rounds: usize) -> Result<Row, Box<dyn Error>> {
     })
 }
 
-fn hits(files: &Path, rounds: usize, file_bytes: u64, readers: usize) -> Result<Row, Box<dyn Error>> {
-    random_file(&files.join("hot"), file_bytes)?;
-    let pair = Pair::start(files, LARGE_BYTES, Ground::nginx_without_slices)?;
-    let paths = fresh_paths("hot", HOT_FILES, "hot");
+/// Measures so many files of the same content, which both caches have in memory.
+fn hits(files: &Path, rounds: usize, file: &str, count: usize) -> Result<Row, Box<dyn Error>> {
+    let pair = Pair::start(files, 2 * LARGE_BYTES)?;
+    let paths = fresh_paths("hot", count, file);
     pair.compare(rounds, |cache, _| {
         reader::read(cache.address, &paths)?;
-        Sample::take(cache, || repeat_hot(cache, &paths, readers))
-    })
-}
-
-fn cached_ranges(files: &Path, rounds: usize) -> Result<Row, Box<dyn Error>> {
-    let pair = Pair::start(files, LARGE_BYTES, |ground| {
-        ground.nginx_with(Revalidation::EachTime, "tcp_nopush off;")
-    })?;
-    let file = File::open(files.join("large"))?;
-    let cached = ranges::scattered(&mut Rng::with_seed(0), LARGE_BYTES);
-    pair.compare(rounds, |cache, round| {
-        let wanted = match round {
-            0 => cached.clone(),
-            _ => ranges::inside(&mut Rng::with_seed(round as u64), &cached),
-        };
-        let read = |reader| {
-            reader::read_ranges(cache.address, "/large", wanted.iter().skip(reader).step_by(READERS), &file)
-        };
-        Sample::take(cache, || reader::measure([cache], READERS, read))
+        Sample::take(cache, || repeat_hot(cache, &paths, READERS))
     })
 }
 
@@ -127,11 +105,7 @@ struct Pair {
 }
 
 impl Pair {
-    fn start(
-        files: &Path,
-        memory_bytes: u64,
-        start_nginx: impl Fn(&mut Ground) -> Result<Cache, Box<dyn Error>>,
-    ) -> Result<Self, Box<dyn Error>> {
+    fn start(files: &Path, memory_bytes: u64) -> Result<Self, Box<dyn Error>> {
         let mut ground = Ground::new(files)?;
         let settings = Settings {
             node: FIRST,
@@ -141,7 +115,7 @@ impl Pair {
             environment: &[],
         };
         let node = LoneNode::start(&ground, &settings)?;
-        let nginx = start_nginx(&mut ground)?;
+        let nginx = ground.nginx_without_slices()?;
         Ok(Self { node, nginx, ground })
     }
 

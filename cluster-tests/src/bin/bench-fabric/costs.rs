@@ -1,5 +1,5 @@
-//! The CPU time of a gigabyte with a full cache: through two nodes beside two nginx with mutual TLS, from memory beside nginx, and from the
-//! origin beside Varnish. No cache writes to a disk, and the MTU is 1500.
+//! The CPU time of a gigabyte with a full cache: through two nodes beside two nginx with mutual TLS, and from the origin beside
+//! Varnish. No cache writes to a disk, and the MTU is 1500.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -30,10 +30,8 @@ const UNUSED: u64 = 6;
 const FULL_MIB: u64 = 96;
 const FILE_MIB: u64 = 256;
 const TRANSFERS: usize = 4;
-const HOT_READS: usize = 4;
 const VARNISH: &str = "Varnish";
 const TWO_NODES: &str = "through two caches, both ends";
-const HOT: &str = "hot read";
 const FIRST_READ: &str = "first read";
 
 /// The results of all rounds.
@@ -75,15 +73,14 @@ pub(crate) fn measure(files: &Path, rounds: usize) -> Result<Costs, Box<dyn Erro
             let url = new_url("large")?;
             reader::read(near.address, [&url])?;
             let fetched = ground.origin_bytes(HOLDER);
-            costs.add(TWO_NODES, program, &[near, far], far, &[&url])?;
+            costs.add(TWO_NODES, program, &[near, far], far, &url)?;
             if ground.origin_bytes(HOLDER) > fetched {
                 return Err("the file did not come from the first node's memory".into());
             }
-            costs.add(HOT, program, &[near], near, &[&url; HOT_READS])?;
         }
         proxies.purge()?;
         for &(program, cache) in in_turn(&[(NODE, &alone), (VARNISH, &varnish)], round) {
-            costs.add(FIRST_READ, program, &[cache], cache, &[&new_url("large")?])?;
+            costs.add(FIRST_READ, program, &[cache], cache, &new_url("large")?)?;
         }
         let urls: Vec<String> = (0..TRANSFERS).map(|_| new_url("part")).collect::<Result<_, _>>()?;
         reader::read(holder.address, &urls)?;
@@ -104,17 +101,16 @@ pub(crate) fn measure(files: &Path, rounds: usize) -> Result<Costs, Box<dyn Erro
 }
 
 impl Costs {
-    /// Reads `urls` from one cache, and counts the CPU time of all that take part.
+    /// Reads `url` from one cache, and counts the CPU time of all that take part.
     fn add(
         &mut self,
         case: &'static str,
         program: &'static str,
         all: &[&Cache],
         from: &Cache,
-        urls: &[&String],
+        url: &String,
     ) -> std::io::Result<()> {
-        let read =
-            reader::measure(all.iter().copied(), 1, |_| reader::read(from.address, urls.iter().copied()))?;
+        let read = reader::measure(all.iter().copied(), 1, |_| reader::read(from.address, [url]))?;
         let (rounds, gigabytes) =
             (self.rows.entry(case).or_default().entry(program).or_default(), read.bytes as f64 / 1e9);
         rounds.gb_per_s.push(gigabytes / read.seconds);

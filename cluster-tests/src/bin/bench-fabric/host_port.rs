@@ -13,8 +13,8 @@ use cluster_tests::routed::{NETWORK, RoutedRacks, Switching};
 use cluster_tests::wait;
 
 use crate::ground::random_file;
+use crate::reader;
 use crate::report::{Report, Sample};
-use crate::{Case, reader};
 
 const FILE_MIB: u64 = 64;
 /// The name of each switch in the report, its kind, and its `kernel_path`.
@@ -47,21 +47,18 @@ pub(crate) fn measure(files: &Path, mib: u64, rounds: usize, report: &mut Report
         let processes = [vec![racks.process(1).id(), process::id()], softirq_threads()?].concat();
         let of_processes = || Ok(processes.iter().copied().filter_map(cpu_time::of).sum());
         for _ in 0..rounds {
-            report.add(Case::HostPort, "a switch sends", program, sample(of_processes, || read(&paths))?);
-            report.add(
-                Case::HostPort,
+            report.add_host_port("a switch sends", program, sample(of_processes, || read(&paths))?);
+            report.add_host_port(
                 "a switch sends, whole machine",
                 program,
                 sample(cpu_time::of_machine, || read(&paths))?,
             );
-            report.add(
-                Case::HostPort,
+            report.add_host_port(
                 "a switch receives",
                 program,
                 sample(of_processes, || stream(client, switch, mib))?,
             );
-            report.add(
-                Case::HostPort,
+            report.add_host_port(
                 "a switch forwards",
                 program,
                 sample(of_processes, || stream(other, client, mib))?,

@@ -1,7 +1,6 @@
 //! `bench-fabric`: large files, ranges, small files and an image through nodes, beside nginx as a caching proxy in front of the same
-//! server; their CPU time, beside nginx with TLS and Varnish; files from another node and from disk, beside `iperf3` and nginx;
-//! the growth of costs with the cache; Interests answered by one core, beside testpmd; a crowd of racks, beside libtorrent;
-//! and the bytes between racks for several ways to choose and to keep copies.
+//! server; files from another node, beside nginx with TLS; the growth of costs with the cache; Interests answered by one core, beside
+//! testpmd; a crowd of racks, beside libtorrent; and the bytes between racks for several ways to choose and to keep copies.
 //!
 //! All of it runs on this machine.
 
@@ -15,14 +14,12 @@ mod host_port;
 mod idle;
 mod image;
 mod interests;
-mod large;
 mod lone;
 mod ranges;
 mod reader;
 mod report;
 mod segments;
 mod small;
-mod small_costs;
 mod spine;
 #[cfg(test)]
 mod tests;
@@ -48,11 +45,11 @@ const OPEN_FILES: u64 = 16_384;
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Parser)]
-#[command(about = "Measures how a node serves files, beside nginx, libtorrent, iperf3 and fio")]
+#[command(about = "Measures how a node serves files, beside nginx, Varnish and libtorrent")]
 struct Arguments {
     #[command(flatten)]
     output: Output,
-    /// Size of the large file and of the image in MiB.
+    /// Size in MiB of the image, and of the files of `ranges` and `host-port`.
     #[arg(long, default_value_t = 1024)]
     mib: u64,
     /// Number of objects in the larger caches of `growth`. The smaller ones have a tenth.
@@ -84,24 +81,19 @@ enum Case {
     Segments,
     /// Many racks read the same new file at once.
     Crowd,
-    /// CPU time with a full cache: through two nodes, hot, and first.
+    /// CPU time without a disk: through two nodes, and from the origin.
     Costs,
-    /// CPU time of a lone node and of the whole machine: a first read, a read from disk, hits and ranges.
+    /// Large files through a lone node: a first read, a read from disk, and hits.
+    #[value(alias = "large")]
     Bytes,
-    /// A large file: first, hot, from the neighbour and from disk.
-    Large,
     /// Unaligned ranges of a large file, then other ranges inside them.
     Ranges,
-    /// Hot files of 4 KB.
+    /// Files of 4 KB: first reads, hits, and files in a folder.
+    #[value(aliases = ["folder", "small-costs"])]
     Small,
-    /// Hot files of 4 KB in a folder.
-    Folder,
-    /// Files of 4 KB with 20 ms to the origin.
-    Far,
     /// Epochs over a data set of small files, with 20 ms to the origin.
+    #[value(alias = "far")]
     Epochs,
-    /// CPU time of a first read and of a hit of 4 KB, on a lone node and in a fleet of three.
-    SmallCosts,
     /// A hit, a first read, a pin, a purge and a start, by the number of objects and by capacity.
     Growth,
     /// CPU time of a hit of 4 KB with 1, 2 and 64 threads.
@@ -169,13 +161,9 @@ fn main() -> Result<(), Box<dyn Error>> {
             Case::Crowd => report.crowd = Some(crowd::measure(&racks, uplink_mbit)?),
             Case::Costs => report.costs = Some(costs::measure(files.path(), rounds)?),
             Case::Bytes => report.bytes = Some(byte_costs::measure(files.path(), rounds)?),
-            Case::Large => large::measure(files.path(), mib, rounds, &mut report)?,
             Case::Ranges => ranges::measure(files.path(), mib, rounds, &mut report)?,
-            Case::Small => small::hot(files.path(), rounds, &mut report)?,
-            Case::Folder => small::folder(files.path(), rounds, &mut report)?,
-            Case::Far => small::far(files.path(), rounds, &mut report)?,
+            Case::Small => small::measure(files.path(), objects, rounds, &mut report)?,
             Case::Epochs => report.epochs = Some(epochs::measure(files.path(), epochs::FILES, rounds)?),
-            Case::SmallCosts => small_costs::measure(files.path(), objects, rounds, &mut report)?,
             Case::Growth => report.growth = Some(growth::measure(files.path(), objects, rounds)?),
             Case::Threads => report.threads = Some(threads::measure(files.path(), rounds)?),
             Case::Image => image::measure(files.path(), mib, rounds, &mut report)?,

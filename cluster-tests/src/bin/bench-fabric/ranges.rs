@@ -55,7 +55,7 @@ pub(crate) fn measure(
 }
 
 /// Returns ranges that do not overlap and cover about half of a file, in random order.
-pub(crate) fn scattered(random: &mut Rng, file_bytes: u64) -> Vec<Range<u64>> {
+fn scattered(random: &mut Rng, file_bytes: u64) -> Vec<Range<u64>> {
     let (mut ranges, mut start) = (Vec::new(), 0);
     while start < file_bytes {
         let least = 1 << random.u32(SIZES_BYTES.start.ilog2()..SIZES_BYTES.end.ilog2());
@@ -68,7 +68,7 @@ pub(crate) fn scattered(random: &mut Rng, file_bytes: u64) -> Vec<Range<u64>> {
 }
 
 /// Returns other ranges inside `earlier`, in random order.
-pub(crate) fn inside(random: &mut Rng, earlier: &[Range<u64>]) -> Vec<Range<u64>> {
+fn inside(random: &mut Rng, earlier: &[Range<u64>]) -> Vec<Range<u64>> {
     let part = |outer: &Range<u64>| {
         let length = outer.end - outer.start;
         let size = random.u64(SIZES_BYTES.start.min(length)..=length);

@@ -9,7 +9,6 @@ use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
-use crate::Case;
 use crate::costs::Costs;
 use crate::crowd::Crowds;
 use crate::growth::Growth;
@@ -62,27 +61,18 @@ pub(crate) struct Report {
     pub(crate) growth: Option<Growth>,
     /// Hits by the number of threads.
     pub(crate) threads: Option<Scaling>,
-    /// The large file.
+    /// TCP from, to and through a switch.
     rows: Vec<Row>,
     /// Ranges of the large file, by pass and program.
     ranges: BTreeMap<&'static str, BTreeMap<&'static str, Passes>>,
     /// Files of 4 KB, by case and program.
     small_files: BTreeMap<String, BTreeMap<&'static str, Requests>>,
-    /// The section that measured each key of `small_files`.
-    #[serde(skip)]
-    small_sections: BTreeMap<String, Case>,
     /// Pulls of the image, by the origin's place and by program.
     image: BTreeMap<&'static str, BTreeMap<&'static str, Pulls>>,
 }
 
 #[derive(Debug, Default, Serialize)]
 struct Ratios {
-    /// 64 readers at once.
-    hot: Option<Spread>,
-    hot_one_reader: Option<Spread>,
-    cold: Option<Spread>,
-    cold_full_cache: Option<Spread>,
-    from_disk: Option<Spread>,
     /// By pass.
     ranges: BTreeMap<&'static str, Spread>,
     /// By case.
@@ -133,8 +123,6 @@ pub(crate) struct SpineBytes {
 /// All rounds of one program in one case.
 #[derive(Debug, Serialize)]
 struct Row {
-    #[serde(skip)]
-    section: Case,
     case: &'static str,
     program: &'static str,
     gb_per_s: Vec<f64>,
@@ -164,16 +152,15 @@ impl Report {
             rows,
             ranges,
             small_files,
-            small_sections: BTreeMap::new(),
             image,
         }
     }
 
-    /// Adds a round with the large file.
-    pub(crate) fn add(&mut self, section: Case, case: &'static str, program: &'static str, sample: Sample) {
+    /// Adds a round with a switch.
+    pub(crate) fn add_host_port(&mut self, case: &'static str, program: &'static str, sample: Sample) {
         let known = self.rows.iter().position(|row| (row.case, row.program) == (case, program));
         let at = known.unwrap_or_else(|| {
-            self.rows.push(Row { section, case, program, gb_per_s: Vec::new(), cpu_s_per_gb: Vec::new() });
+            self.rows.push(Row { case, program, gb_per_s: Vec::new(), cpu_s_per_gb: Vec::new() });
             self.rows.len() - 1
         });
         self.rows[at].gb_per_s.push(sample.gb_per_s);
@@ -197,8 +184,7 @@ impl Report {
     }
 
     /// Adds a round with small files.
-    pub(crate) fn add_small(&mut self, section: Case, case: &str, program: &'static str, measured: Measured) {
-        self.small_sections.insert(case.to_owned(), section);
+    pub(crate) fn add_small(&mut self, case: &str, program: &'static str, measured: Measured) {
         let rounds = self.small_files.entry(case.to_owned()).or_default().entry(program).or_default();
         let requests = (measured.bytes / FILE_BYTES) as f64;
         rounds.requests_per_s.push(requests / measured.seconds);
@@ -221,10 +207,6 @@ impl Report {
 
     /// Compares with nginx, once everything is measured.
     pub(crate) fn compare(&mut self) {
-        let ratio = |case| Spread::of_ratios(self.speeds(case, NODE), self.speeds(case, NGINX));
-        let (hot, hot_one_reader, cold) = (ratio("hot"), ratio("hot, one reader"), ratio("cold"));
-        let cold_full_cache = ratio("cold, full cache");
-        let from_disk = ratio("from disk");
         let ranges = self.ranges.iter().filter_map(|(pass, by)| {
             Some((*pass, Spread::of_ratios(&by[NODE].gb_per_s, &by[NGINX].gb_per_s)?))
         });
@@ -234,16 +216,8 @@ impl Report {
         let image = self.image.iter().filter_map(|(origin, by)| {
             Some((*origin, Spread::of_ratios(&by[NGINX].seconds, &by[NODE].seconds)?))
         });
-        self.ratio_to_nginx = Ratios {
-            hot,
-            hot_one_reader,
-            cold,
-            cold_full_cache,
-            from_disk,
-            ranges: ranges.collect(),
-            small_files: small_files.collect(),
-            image: image.collect(),
-        };
+        self.ratio_to_nginx =
+            Ratios { ranges: ranges.collect(), small_files: small_files.collect(), image: image.collect() };
         for (case, programs) in &self.small_files {
             let nodes = programs.iter().filter(|(program, _)| **program != NGINX);
             let ratios = nodes.filter_map(|(program, rounds)| {
@@ -254,11 +228,6 @@ impl Report {
             });
             self.small_files_cpu_ratio.insert(case.clone(), ratios.collect());
         }
-    }
-
-    fn speeds(&self, case: &str, program: &str) -> &[f64] {
-        let row = self.rows.iter().find(|row| (row.case, row.program) == (case, program));
-        row.map_or(&[], |row| &row.gb_per_s)
     }
 
     /// The four ways, and the share of all bytes that passed between racks.
@@ -276,24 +245,14 @@ impl Report {
         ways.map(|(way, bytes)| (way, 100.0 * bytes as f64 / READ_BYTES as f64)).into()
     }
 
-    fn speed_table(&self, section: Case) -> Table {
-        let heads = ["case", "program", "GB/s", "CPU seconds per GB", "relative to nginx"];
-        let mut speeds = Table::new("A file", &heads);
-        for row in self.rows.iter().filter(|row| row.section == section) {
-            let ratio = match (row.program, row.case) {
-                (NODE, "hot") => &self.ratio_to_nginx.hot,
-                (NODE, "cold") => &self.ratio_to_nginx.cold,
-                (NODE, "hot, one reader") => &self.ratio_to_nginx.hot_one_reader,
-                (NODE, "cold, full cache") => &self.ratio_to_nginx.cold_full_cache,
-                (NODE, "from disk") => &self.ratio_to_nginx.from_disk,
-                _ => &None,
-            };
-            let ratio = show_ratio(ratio.as_ref());
+    fn host_port_table(&self) -> Table {
+        let mut table = Table::new("A file", &["case", "program", "GB/s", "CPU seconds per GB"]);
+        for row in &self.rows {
             let speed = show(&row.gb_per_s, 2);
             let cpu = show(&row.cpu_s_per_gb, 2);
-            speeds.row([row.case.to_owned(), row.program.to_owned(), speed, cpu, ratio]);
+            table.row([row.case.to_owned(), row.program.to_owned(), speed, cpu]);
         }
-        speeds
+        table
     }
 
     fn spine_table(&self) -> Table {
@@ -346,7 +305,7 @@ impl Report {
         table
     }
 
-    fn small_table(&self, section: Case) -> Table {
+    fn small_table(&self) -> Table {
         let heads = [
             "case",
             "program",
@@ -357,9 +316,6 @@ impl Report {
         ];
         let mut table = Table::new("Files of 4 KB", &heads);
         for (case, programs) in &self.small_files {
-            if self.small_sections[case] != section {
-                continue;
-            }
             for (&program, Requests { requests_per_s, cpu_us_per_request }) in programs {
                 let speed = Spread::of_ratios(requests_per_s, &programs[NGINX].requests_per_s);
                 table.row([
@@ -433,13 +389,9 @@ impl report::Report for Report {
             Section::new("fabric-costs", self.costs.iter().flat_map(Costs::tables)),
             Section::new("fabric-epochs", self.epochs.as_ref().map(Comparison::table)),
             Section::new("fabric-bytes", self.bytes.as_ref().map(Comparison::table)),
-            Section::new("fabric-large", [self.speed_table(Case::Large)]),
-            Section::new("fabric-host-port", [self.speed_table(Case::HostPort)]),
+            Section::new("fabric-host-port", [self.host_port_table()]),
             Section::new("fabric-ranges", [self.ranges_table()]),
-            Section::new("fabric-small", [self.small_table(Case::Small)]),
-            Section::new("fabric-folder", [self.small_table(Case::Folder)]),
-            Section::new("fabric-far", [self.small_table(Case::Far)]),
-            Section::new("fabric-small-costs", [self.small_table(Case::SmallCosts)]),
+            Section::new("fabric-small", [self.small_table()]),
             Section::new("fabric-image", [self.image_table()]),
             Section::new("fabric-interests", [self.interests_table()]),
             Section::new("fabric-spine", [self.spine_table()]),

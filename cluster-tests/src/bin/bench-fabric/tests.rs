@@ -4,8 +4,8 @@ use cluster_tests::bench::report::Report as _;
 use cluster_tests::scratch::Scratch;
 use serde_json::json;
 
-use crate::report::{LONE_NODE, NGINX, Report};
-use crate::{epochs, growth, small, small_costs, threads};
+use crate::report::{LONE_NODE, NGINX, NODE, Report};
+use crate::{epochs, growth, small, threads};
 
 const OBJECTS: usize = 100;
 
@@ -13,16 +13,14 @@ const OBJECTS: usize = 100;
 fn long_small_files_are_compared_with_nginx() {
     let files = Scratch::new("bench-fabric-files").unwrap();
     let mut report = Report::begin(1);
-    small::hot(files.path(), 1, &mut report).unwrap();
-    small::far(files.path(), 1, &mut report).unwrap();
-    small_costs::measure(files.path(), OBJECTS, 1, &mut report).unwrap();
+    small::measure(files.path(), OBJECTS, 1, &mut report).unwrap();
     report.compare();
     let saved = json!(report);
-    for case in
-        ["hot, asks each time", "20 ms, first, remembers", "full cache, first read", "full cache, hit"]
+    for (case, node) in
+        [("first read", LONE_NODE), ("hit", LONE_NODE), ("hit, revalidated", NODE), ("in a folder", NODE)]
     {
         assert!(saved["small_files"][case][NGINX]["cpu_us_per_request"][0].is_number(), "{case}");
-        assert!(saved["small_files_cpu_ratio"][case][LONE_NODE]["median"].is_number(), "{case}");
+        assert!(saved["small_files_cpu_ratio"][case][node]["median"].is_number(), "{case}");
     }
     assert!(report.to_markdown().contains("sum of three nodes"));
 }
