@@ -25,8 +25,8 @@ Manual: docs/upgrading.md#upgrade-without-downtime";
 /// The exit code for [`UpgradeError::NeedsRestart`].
 const NEEDS_RESTART: u8 = 3;
 /// The warning before the restart of a node whose release cannot hand over.
-const OUTDATED_PEERS_WARNING: &str =
-    "this version refuses peers before 0.5.0; if the fleet has any, install release 0.6.0 on all nodes first";
+const OUTDATED_PEERS_WARNING: &str = "this version refuses peers before 0.5.0; if the fleet has any, \
+    upgrade it in steps (docs/upgrading.md#fleets-with-040-or-older)";
 /// The beginning of the answer of earlier releases to an unknown route.
 const UNKNOWN_ROUTE: &str = "this node has no part in";
 

@@ -192,7 +192,7 @@ impl ContentPart {
                 Some(Ok(())) if self.replays_log(node).await => {
                     format!("{error}; it will catch up when it returns")
                 }
-                Some(Ok(())) => format!("{error}; it will miss this until it runs version 0.4.0 or later"),
+                Some(Ok(())) => format!("{error}; it will miss this until it is upgraded"),
                 Some(Err(why)) => {
                     format!("{error}; it will miss this, so repeat the command when it is back: {why}")
                 }
