@@ -136,6 +136,11 @@ mod tests {
     }
 
     #[test]
+    fn the_manual_shows_the_default_share() {
+        assert!(crate::cli::CONFIGURATION.contains(&format!("\nsample = {SAMPLE} ")));
+    }
+
+    #[test]
     fn a_variable_that_the_node_cannot_follow_is_named() {
         for (variables, word) in [
             ("EXPORTER_OTLP_ENDPOINT=https://user:secret@b", "OTEL_EXPORTER_OTLP_ENDPOINT"),

@@ -86,7 +86,9 @@ fn the_document_has_the_keys_that_the_program_reads() {
 
 #[test]
 fn the_document_shows_the_defaults() {
-    let all: String = lines().map(|line| format!("{line}\n")).collect();
+    // The default of `sample` applies after the environment, so `telemetry::destination` has its test.
+    let all: String =
+        lines().filter(|line| key(line) != Some("sample")).map(|line| format!("{line}\n")).collect();
     let is_needed = |line: &&str| section(line).is_some() || line.contains("# Required");
     let needed: String = lines().filter(is_needed).map(|line| format!("{line}\n")).collect();
     for (documented, real) in config(&all).lines().zip(config(&needed).lines()) {
