@@ -32,7 +32,8 @@ RELEASE := $(CARGO_TARGET_DIR)/release
 PROGRAMS = $(BUILD_RELEASE) -p cluster-tests --features cluster-tests/bench --bin smartswitch --bin $@
 # With SMARTSWITCH_BIN, a benchmark builds only that program, its driver, in this profile. In `fast` it chooses the features of `BUILD`.
 DRIVER = fast
-DRIVER_PACKAGES = $(if $(filter fast,$(DRIVER)),--workspace --test example,-p cluster-tests)
+OPTIMIZED_DRIVER := $(addprefix --config profile.fast.package.cluster-tests.,opt-level=2 debug-assertions=false)
+DRIVER_PACKAGES = $(if $(filter fast,$(DRIVER)),--workspace --test example $(OPTIMIZED_DRIVER),-p cluster-tests)
 BUILD_DRIVER = ops/cargo build --profile $(DRIVER) $(DRIVER_PACKAGES) --features cluster-tests/bench --bin $@
 BUILD_BENCH = $(if $(SMARTSWITCH_BIN),$(BUILD_DRIVER),$(PROGRAMS))
 BENCH_FOLDER = $(if $(SMARTSWITCH_BIN),$(CARGO_TARGET_DIR)/$(DRIVER),$(RELEASE))
@@ -42,8 +43,20 @@ DIFFERENTIAL := env PYTHONPATH=$(CACHE)/differential/python python3 -B -m cluste
 
 .PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-hdfs bench-racks bench-stream fuzz
 
-help: ## List the targets.
-	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
+# `##@` begins a group, and `##` describes a target. The awk program wraps the descriptions at 80 columns.
+help:
+	@awk -F ':.*## ' '/^##@ / { print separator substr($$0, 5) ":"; separator = "\n" } \
+	  /^[a-z0-9-]+:.*## / { line = sprintf("  %-17s", $$1); count = split($$2, words, " "); \
+	    for (i = 1; i <= count; i++) { \
+	      if (length(line " " words[i]) > 80) { print line; line = sprintf("%19s", "") } \
+	      line = line " " words[i] } \
+	    print line }' $(MAKEFILE_LIST)
+	@printf '%s\n' '' \
+	  'SMARTSWITCH_BIN=FILE makes a target with (*) use that binary, and build no node.' \
+	  'A benchmark saves its results with ARGS=--save. All but bench-racks also take' \
+	  'JSON=FILE. cluster-tests/results/methods.md has their other options.'
+
+##@ Build and run
 
 build: setup-run ## Build the node for `run`, `demo` and the tests. It includes DPDK if that can be installed.
 	@ops/rocksdb --unoptimized >/dev/null
@@ -67,11 +80,13 @@ demo-switch: setup-switch build ## Build as for `run`, and show two racks whose 
 top: build ## Show live rates of the node on this machine.
 	$(FAST) top
 
+##@ Install and package
+
 install: setup-build ## Build the program for production and install it to PREFIX (/usr/local).
 	$(BUILD_RELEASE)
 	install -D -t $(DESTDIR)$(PREFIX)/bin $(CARGO_TARGET_DIR)/release/smartswitch
 
-package: setup-build ## Build smartswitch.deb, the program as a service, for this machine's release of Debian. SMARTSWITCH_BIN=FILE takes that binary.
+package: setup-build ## Build smartswitch.deb, the program as a service, for this machine's release of Debian. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	ops/package/build $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) smartswitch.deb
 
@@ -79,7 +94,7 @@ package-no-dpdk: setup-sockets ## Build smartswitch-no-dpdk.deb, which has no pa
 	$(BUILD_RELEASE) --no-default-features
 	ops/package/build $(RELEASE)/smartswitch smartswitch-no-dpdk.deb
 
-image: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Build smartswitch-image.tar, an OCI image for the Helm chart, and its tag in smartswitch-image.tag. Needs no Docker. SMARTSWITCH_BIN=FILE takes that binary.
+image: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Build smartswitch-image.tar, an OCI image for the Helm chart, and its tag in smartswitch-image.tag. Needs no Docker. (*)
 	@ops/setup image
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE) --no-default-features)
 	ops/container/build $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) smartswitch-image.tar
@@ -87,6 +102,8 @@ image: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Build smartswitch-image.tar, a
 hdfs-jar: ## Build smartswitch-hdfs.jar, with which HDFS clients return to their node after a failure. Needs no Rust.
 	@ops/setup jar
 	ops/hdfs-jar smartswitch-hdfs.jar
+
+##@ Test
 
 quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
 	@ops/setup quick
@@ -121,30 +138,33 @@ test-all: check setup-test-all ## `check`, and all tests at full size, with the 
 	@ops/step 'Run the eBPF programs on Linux 6.1' ops/linux-6.1
 	@ops/step 'Fuzz the parsers' ops/fuzz 2
 
-test-pci: setup-test-pci ## Run the package on PCI NICs in a virtual machine. ONLY=bond for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
+test-pci: setup-test-pci ## Run the package on PCI NICs in a virtual machine. ONLY=bond for one check. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD))
 	python3 -B -m cluster-tests.pci $(or $(SMARTSWITCH_BIN),$(FAST)) $(ONLY:%=--only %)
 
-test-debian-13: setup-test-debian-13 ## Build and test in a root of Debian 13, and deploy both packages. SMARTSWITCH_BIN=FILE takes that binary as the one without DPDK. Needs root.
+test-debian-13: setup-test-debian-13 ## Build and test in a root of Debian 13, and deploy both packages. A given binary is the one without DPDK. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	ops/debian-13/test $(or $(SMARTSWITCH_BIN),$(FAST))
 
-test-releases: setup-test ## Run this code beside the last two releases, and see it refuse 0.2.0. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root.
+test-releases: setup-test ## Run this code beside the last two releases, and see it refuse 0.4.0. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	released=$$(ops/releases $(RELEASES)) && \
 	  python3 -B -m cluster-tests.releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(FAST)) $$released
 
-test-kube: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Run the chart and its image in a cluster with three kubelets. ONLY=upgrade for one check; SMARTSWITCH_BIN=FILE takes that binary. Needs root.
+test-kube: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Run the chart and its image in a cluster with three kubelets. ONLY=upgrade for one check. Needs root. (*)
 	@ops/setup test-kube
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	python3 -B -m cluster-tests.chart $(or $(SMARTSWITCH_BIN),$(FAST))
 	ops/container/build $(or $(SMARTSWITCH_BIN),$(FAST)) $(CACHE)/image/{test,base}.tar
 	PATH="$(CACHE)/kube/bin:$(CACHE)/containerd/usr/bin:$$PATH" python3 -B -m cluster-tests.kube $(CACHE)/image/test.tar $(ONLY:%=--only %)
 
-soak: $(if $(SMARTSWITCH_BIN),,setup-test) setup-soak ## Nodes under load and faults for MINUTES=30, then a differential test of REQUESTS=50000. SMARTSWITCH_BIN=FILE takes that binary, and builds none. Needs root.
+soak: $(if $(SMARTSWITCH_BIN),,setup-test) setup-soak ## Nodes under load and faults for MINUTES=30, then a differential test of REQUESTS=50000. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	python3 -B -m cluster-tests.soak --minutes $(MINUTES) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
 	$(DIFFERENTIAL) --requests $(or $(REQUESTS),50000) $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch)
+
+fuzz: setup-test ## Fuzz every parser for SECONDS_EACH=60, or the one that TARGET names.
+	@ops/fuzz $(or $(SECONDS_EACH),60) $(TARGET)
 
 check: setup-check ## Format, the linters of all languages, the Helm chart, licenses and bans.
 	@ops/step 'Check the format' cargo fmt --check
@@ -153,13 +173,16 @@ check: setup-check ## Format, the linters of all languages, the Helm chart, lice
 	$(CORES_ARE_LIGHT)
 	@ops/step 'Check licenses and bans' cargo deny --all-features --log-level error check bans licenses
 	@ops/step 'Check the Helm chart' python3 -B -m cluster-tests.chart
+	@ops/step "Check the README's chart" python3 -B -m ops.performance --check
 	@ops/step 'Check the alerts' promtool test rules ops/monitoring/tests.yml
+
+##@ Racks to play in
 
 rack: setup-rack build ## Build one rack with real memcached servers in network namespaces, to play in. Needs root.
 	$(BUILD) --bin rack
 	$(dir $(FAST))rack
 
-lab: setup-racks ## Deploy three racks of switches with Ansible, with Hadoop and memcached, to play in. SMARTSWITCH_BIN=FILE takes that binary. Needs root.
+lab: setup-racks ## Deploy three racks of switches with Ansible, with Hadoop and memcached, to play in. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD))
 	ops/lab/hosts 4 /usr/bin/python3 -B -m cluster-tests.racks.lab $(or $(SMARTSWITCH_BIN),$(FAST))
 
@@ -167,23 +190,25 @@ fabric: setup-test ## Build three racks that share their files, with slow links 
 	$(PROGRAMS)
 	$(RELEASE)/fabric
 
-bench-memswitch: setup-bench ## Capacity and latency beside testpmd, twemproxy and no middle box. ONLY=defaults for one section, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+##@ Benchmarks
+
+bench-memswitch: setup-bench ## Capacity and latency beside testpmd, twemproxy and no middle box. ONLY=defaults for one section. (*)
 	$(BUILD_BENCH)
 	$(BENCH) $(ONLY:%=--only %)
 
 # These drivers generate the load, so an unoptimized one would be the bottleneck.
 bench-memcached bench-directory: DRIVER = release
 
-bench-memcached: setup-bench ## Cost and latency of a middle box for clients over TCP, beside twemproxy. PART=zipf for one part, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+bench-memcached: setup-bench ## Cost and latency of a middle box for clients over TCP, beside twemproxy. PART=zipf for one part. (*)
 	$(BUILD_BENCH)
 	$(BENCH) $(if $(PART),--part $(PART))
 
-bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then beside etcd. NAMES=N for a larger one, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+bench-directory: setup-bench ## The name directory: 10,000 simulated runs, then beside etcd. NAMES=N for a larger one. (*)
 	$(BUILD_BENCH) --features cluster-tests/etcd -p directory-simulation --bin simulate-directory
 	SEEDS=10000 $(BENCH_FOLDER)/simulate-directory
 	$(BENCH) $(if $(NAMES),--names $(NAMES))
 
-bench-fabric: setup-bench ## Files beside nginx, the growth of costs, a crowd beside libtorrent, and pooled disks. ONLY=growth for one case, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+bench-fabric: setup-bench ## Files beside nginx, the growth of costs, a crowd beside libtorrent, and pooled disks. ONLY=growth for one case. (*)
 	$(if $(SMARTSWITCH_BIN),,$(PROGRAMS))
 ifneq ($(ONLY),capacity)
 	$(if $(SMARTSWITCH_BIN),$(BUILD_DRIVER))
@@ -193,21 +218,23 @@ ifneq ($(filter capacity,$(or $(ONLY),capacity)),)
 	python3 -B -m cluster-tests.capacity $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(if $(JSON),--json $(basename $(JSON))-capacity.json) $(filter --save,$(ARGS))
 endif
 
-bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
+bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	python3 -B -m cluster-tests.jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
 
-bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, jobs in three racks, and Parquet queries. ONLY_JOB=1 or ONLY_TABLES=1 for a part, JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, jobs in three racks, and Parquet queries. ONLY_JOB=1 or ONLY_TABLES=1 for a part. (*)
 	$(BUILD_BENCH)
 	$(BENCH) $(if $(ONLY_JOB),--only-job) $(if $(ONLY_TABLES),--only-tables)
 
-bench-racks: setup-racks ## The latency of memcached in the racks of `lab`, with and without a Hadoop job, beside a Linux bridge. ARGS=--save; SMARTSWITCH_BIN=FILE builds nothing. Needs root.
+bench-racks: setup-racks ## The latency of memcached in the racks of `lab`, with and without a Hadoop job, beside a Linux bridge. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	ops/lab/hosts 3 /usr/bin/python3 -B -m cluster-tests.racks.latency $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ARGS)
 
-bench-stream: setup-bench ## Kafka through nodes beside direct access, and the bytes between racks. JSON=FILE, ARGS=--save; SMARTSWITCH_BIN=FILE measures that binary.
+bench-stream: setup-bench ## Kafka through nodes beside direct access, and the bytes between racks. (*)
 	$(BUILD_BENCH)
 	$(BENCH)
+
+##@ Other
 
 .PHONY: metrics
 metrics: setup-test ## Write docs/metrics.md anew, from what the binary exports. Needs root.
@@ -216,9 +243,6 @@ metrics: setup-test ## Write docs/metrics.md anew, from what the binary exports.
 env: ## Print the settings for cargo in your own shell, with the optimized RocksDB: eval "$(make env)"
 	@rocksdb=$$(ops/rocksdb) && \
 	  echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="'"$$rocksdb"'" ROCKSDB_STATIC=1 PATH="$(CACHE)/tools/bin:$$PATH"'
-
-fuzz: setup-test ## Fuzz every parser for SECONDS_EACH=60, or the one that TARGET names.
-	@ops/fuzz $(or $(SECONDS_EACH),60) $(TARGET)
 
 # Installs what is missing for a purpose.
 setup-%:

@@ -1,0 +1,1 @@
+"""The chart in the README's section on performance."""
