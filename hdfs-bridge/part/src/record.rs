@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use axum::http::StatusCode;
 use content_part::trace;
 use node_part::ending::{Ending, GIVE_UP_WAIT};
 use opentelemetry::trace::TraceContextExt as _;
@@ -28,6 +29,7 @@ pub(crate) struct Record {
     bytes: u64,
     /// `None` until the node has ended the read. Without it, the client has left.
     ending: Option<Ending>,
+    is_passed_on: bool,
 }
 
 impl Record {
@@ -60,6 +62,7 @@ impl Record {
             file: None,
             bytes: 0,
             ending: None,
+            is_passed_on: false,
         }
     }
 
@@ -96,10 +99,29 @@ impl Record {
         trace::note_error(&self.context, ending.name(), error);
         self.ending = Some(ending);
     }
+
+    /// Notes that the reply of a NameNode or a DataNode ends a read over WebHDFS.
+    pub(crate) fn end_with_status(&mut self, status: StatusCode) {
+        if status.is_server_error() {
+            self.fail(status);
+        } else if status.is_client_error() {
+            self.refuse();
+        } else {
+            self.complete();
+        }
+    }
+
+    /// Notes that a DataNode or the client's next request takes the read over. This record then counts nothing.
+    pub(crate) fn pass_on(&mut self) {
+        self.is_passed_on = true;
+    }
 }
 
 impl Drop for Record {
     fn drop(&mut self) {
+        if self.is_passed_on {
+            return;
+        }
         let has_waited = self.waiting_since.is_some_and(|since| since.elapsed() >= GIVE_UP_WAIT);
         let departure = if has_waited || !self.has_begun { Ending::GaveUp } else { Ending::Left };
         let ending = self.ending.unwrap_or(departure);

@@ -35,6 +35,7 @@ use tokio::time::{Instant, timeout};
 use crate::HdfsPart;
 use crate::admission::STALL;
 use crate::faults::CONNECT;
+use crate::record::Record;
 
 /// The limits of the WebHDFS server.
 pub(crate) const LIMITS: Limits =
@@ -84,41 +85,68 @@ pub(crate) async fn serve(part: Arc<HdfsPart>, listener: TcpListener, draining: 
     part.web.serve_with(listener, || None, service, draining).await;
 }
 
-async fn answer(State((proxy, client)): State<(Arc<Proxy>, IpAddr)>, mut request: Parts) -> Response {
+async fn answer(State((proxy, client)): State<(Arc<Proxy>, IpAddr)>, request: Parts) -> Response {
     if let Some(refusal) = refusal(&request) {
         return refusal;
     }
-    let is_redirected =
-        request.uri.query().is_some_and(|query| query.split('&').any(|part| part == REDIRECTED));
+    if has_parameter(&request, "op=OPEN") {
+        return answer_read(&proxy, request, client).await;
+    }
+    match proxy.ask_active(&request, client).await {
+        Ok((_, reply)) => reply,
+        Err(reason) => exception(StatusCode::BAD_GATEWAY, &reason),
+    }
+}
+
+/// Answers a request for the bytes of a file. Its record includes the wait for the NameNode.
+async fn answer_read(proxy: &Proxy, mut request: Parts, client: IpAddr) -> Response {
+    let part = &proxy.part;
+    let mut record = Record::of_file(part);
+    let is_redirected = has_parameter(&request, REDIRECTED);
     if is_redirected {
         // The client got no key with the redirect, so it takes all bytes for plain text.
         request.headers.remove(ACCEPTS_ENCRYPTED);
     }
     let (namenode, mut reply) = match proxy.ask_active(&request, client).await {
         Ok(answered) => answered,
-        Err(reason) => return exception(StatusCode::BAD_GATEWAY, &reason),
+        Err(reason) => {
+            record.fail(&reason);
+            return exception(StatusCode::BAD_GATEWAY, &reason);
+        }
     };
     if is_redirected && reply.status() == StatusCode::FORBIDDEN {
-        return proxy.read_at_end(request, client).await.unwrap_or(reply);
+        let reply = proxy.read_at_end(request, client).await.unwrap_or(reply);
+        record.end_with_status(reply.status());
+        return reply;
     }
-    let Some(location) = redirect_of_read(&reply) else { return reply };
-    let part = &proxy.part;
-    if let Some(open) = Open::of_redirect(&location).filter(|_| !reply.headers().contains_key(FILE_KEY)) {
-        // The DataNode then serves the file, or says in Hadoop's words why it does not.
-        let note = |error: BoxError| tracing::debug!(file = open.file, %error, "a read over WebHDFS is left to a DataNode");
-        if let Ok(Some(blocks)) = file::locate(part, namenode, &open).await.map_err(note) {
-            if let Some(own) = own_location(&request).filter(|_| part.config.web_redirect && !is_redirected) {
-                reply.headers_mut().insert(header::LOCATION, own);
-                return reply;
-            }
-            if let Ok(file) = file::read(part, &open, blocks).await.map_err(note) {
-                return file;
-            }
+    let Some(location) = redirect_of_read(&reply) else {
+        record.end_with_status(reply.status());
+        return reply;
+    };
+    // The DataNode then serves the file, or says in Hadoop's words why it does not.
+    let note = |error: BoxError| tracing::debug!(path = request.uri.path(), %error, "a read over WebHDFS is left to a DataNode");
+    if let Some(open) = Open::of_redirect(&location).filter(|_| !reply.headers().contains_key(FILE_KEY))
+        && let Ok(Some(blocks)) = file::locate(part, namenode, &open).await.map_err(note)
+    {
+        if let Some(own) = own_location(&request).filter(|_| part.config.web_redirect && !is_redirected) {
+            record.pass_on();
+            reply.headers_mut().insert(header::LOCATION, own);
+            return reply;
         }
+        if let Ok(file) = file::read(part, &open, blocks, record).await.map_err(note) {
+            return file;
+        }
+    } else {
+        record.pass_on();
     }
     part.counts.bypassed(Bypass::WebHdfs);
     // Hadoop's client follows no second redirect.
     if is_redirected { proxy.relay(&location).await.unwrap_or(reply) } else { reply }
+}
+
+/// Whether the query has `parameter`, a name with its value. Hadoop ignores the case of names and of operations.
+fn has_parameter(request: &Parts, parameter: &str) -> bool {
+    request.uri.query().unwrap_or_default().split('&').any(|other| other.eq_ignore_ascii_case(parameter))
 }
 
 /// Returns the URL at a DataNode, if a NameNode's reply redirects a read.
@@ -142,12 +170,11 @@ fn own_location(request: &Parts) -> Option<HeaderValue> {
 
 /// Returns the reply to a request that must not go on.
 fn refusal(request: &Parts) -> Option<Response> {
-    let (path, query) = (request.uri.path(), request.uri.query().unwrap_or_default());
-    let (status, reason) = if !is_webhdfs(path) {
+    let (status, reason) = if !is_webhdfs(request.uri.path()) {
         (StatusCode::NOT_FOUND, "this address serves only /webhdfs/v1")
     } else if request.headers.get_all(header::VIA).iter().any(|via| via == VIA) {
         (StatusCode::LOOP_DETECTED, "`web_namenodes` leads to a node, not to a NameNode")
-    } else if query.split('&').any(|parameter| parameter.eq_ignore_ascii_case("data=true")) {
+    } else if has_parameter(request, "data=true") {
         // HttpFS would write an empty file, because no body goes on.
         (StatusCode::BAD_REQUEST, "the node takes no data: leave out `data=true`, and follow the redirect")
     } else {

@@ -48,13 +48,17 @@ pub(super) async fn locate(
 }
 
 /// Returns the reply with the bytes of a file.
-pub(super) async fn read(part: &Arc<HdfsPart>, open: &Open, blocks: Cacheable) -> Result<Response, BoxError> {
+pub(super) async fn read(
+    part: &Arc<HdfsPart>,
+    open: &Open,
+    blocks: Cacheable,
+    mut record: Record,
+) -> Result<Response, BoxError> {
     let Cacheable { mut namenode, pieces, room } = blocks;
-    let reader = namenode.reader("smartswitch-webhdfs").await?;
+    let reader = namenode.reader("smartswitch-webhdfs").await.inspect_err(|_| record.pass_on())?;
     let (blocks, ranges): (Vec<_>, Vec<_>) = pieces.into_iter().unzip();
     let length: u64 = ranges.iter().map(|range| range.end - range.start).sum();
     let file = Some(Arc::from(&*open.file));
-    let mut record = Record::of_file(part);
     record.set_file(file.clone());
     let part = Arc::clone(part);
     let streams = stream::iter(Located { file, blocks }.known().zip(ranges)).then(move |(known, range)| {

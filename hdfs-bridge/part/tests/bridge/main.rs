@@ -111,6 +111,16 @@ impl Bridge {
         timeout(Duration::from_secs(30), has_no_client).await.unwrap();
     }
 
+    /// Returns the number of reads with each ending, as the metrics have them.
+    fn endings(&self) -> String {
+        let mut metrics = node_part::metrics::Metrics::default();
+        self.part.metrics(&mut metrics);
+        let text = metrics.render();
+        let lines =
+            text.lines().filter_map(|line| line.strip_prefix("smartswitch_hdfs_reads_total{result=\""));
+        lines.map(|line| line.replace("\"} ", "=")).collect::<Vec<_>>().join(" ")
+    }
+
     /// Returns the lengths of the reads that the DataNodes have answered, in KiB.
     fn requested_kib(&self) -> Vec<u64> {
         self.cluster.requested.lock().unwrap().iter().map(|range| (range.end - range.start) >> 10).collect()
@@ -186,15 +196,7 @@ async fn without_room_in_the_budget_stalled_readers_get_their_bytes_after_an_evi
 #[tokio::test]
 async fn each_read_is_counted_by_its_ending() {
     let bridge = Bridge::located().await;
-    let counts = || {
-        let mut metrics = node_part::metrics::Metrics::default();
-        bridge.part.metrics(&mut metrics);
-        let text = metrics.render();
-        let lines =
-            text.lines().filter_map(|line| line.strip_prefix("smartswitch_hdfs_reads_total{result=\""));
-        lines.map(|line| line.replace("\"} ", "=")).collect::<Vec<_>>().join(" ")
-    };
-    assert_eq!(counts(), "complete=0 client_error=0 server_error=0 cut=0 gave_up=0 left=0");
+    assert_eq!(bridge.endings(), "complete=0 client_error=0 server_error=0 cut=0 gave_up=0 left=0");
     bridge.read(0..LEN + 1).await.unwrap_err();
     bridge.cluster.set_modes([Mode::IsGone; 2]);
     bridge.read(0..100).await.unwrap_err();
@@ -204,7 +206,7 @@ async fn each_read_is_counted_by_its_ending() {
     reads.ask(&bridge.cluster.block, token(b"right"), 0..LEN, true).await;
     reads.0.read_to_end(&mut Vec::new()).await.unwrap();
     bridge.idle().await;
-    assert_eq!(counts(), "complete=1 client_error=1 server_error=1 cut=1 gave_up=0 left=0");
+    assert_eq!(bridge.endings(), "complete=1 client_error=1 server_error=1 cut=1 gave_up=0 left=0");
 }
 
 #[tokio::test]
