@@ -45,7 +45,10 @@ fn long_downloads_through_a_peer_outlast_upgrades_of_both_nodes() {
         _ => request.file("1", file),
     });
     let slow = Origin::start(move |request| request.file("1", file).hold(2 * MIB, release));
-    let nodes = Nodes::start_each([&(origin.section("web", "") + &slow.section("slow", "")), ""]);
+    // On a busy machine, the pause is long enough for hedges and splits. They abandon responses, whose unread bytes would count.
+    slow.use_small_buffers();
+    let sections = origin.section("web", "") + &slow.section("slow", "parallel_ranges = 0");
+    let nodes = Nodes::start_each([&sections, ""]);
     nodes.shell.write("folder-0/file", file);
     get(&nodes.url(0, "web/cached"), &[]).assert(200, file);
     let downloads = ["web/cached", "slow/filling", "web/uncacheable", "folder-0/file"]
