@@ -224,8 +224,8 @@ impl HdfsPart {
         if self.config.policy.pool.is_some() {
             return None;
         }
-        // A job with more blocks than the table of versions holds would fetch them again in each run.
-        if self.versions.may_have_evicted() && self.may_have_stored(block).await {
+        // Versions are forgotten with a restart, and when their table is full. That must not cost cached bytes.
+        if self.may_have_stored(block).await {
             return None;
         }
         let length = block.length();
@@ -237,22 +237,19 @@ impl HdfsPart {
             _ => range.end,
         };
         let len = end - range.start;
-        if len > SMALL && (len > CHUNK_LEN || self.may_have_copy(block).await) {
+        if len > SMALL && (len > CHUNK_LEN || self.may_find_peer(block)) {
             return None;
         }
         let chunk_end = (offset / CHUNK_LEN + 1) * CHUNK_LEN;
         Some(offset - offset % MIN_PAGE..end.next_multiple_of(MIN_PAGE).min(chunk_end).min(length))
     }
 
-    /// Whether a peer or this node's disk may have some version of a block.
-    async fn may_have_copy(&self, block: &RemoteBlock) -> bool {
-        if !block.is_near() && self.content.routes().is_some_and(|routes| routes.has_peers()) {
-            return true;
-        }
-        self.may_have_stored(block).await
+    /// Whether a peer may be nearer than the replicas of a block.
+    fn may_find_peer(&self, block: &RemoteBlock) -> bool {
+        !block.is_near() && self.content.routes().is_some_and(|routes| routes.has_peers())
     }
 
-    /// Whether this node's disk may have some version of a block.
+    /// Whether this node's store may have some version of a block.
     async fn may_have_stored(&self, block: &RemoteBlock) -> bool {
         let Some(name) = self.unversioned_name(&block.known.served().block) else { return false };
         self.content.store().list(name.as_name(), 1).await.is_none_or(|stored| !stored.is_empty())

@@ -51,11 +51,6 @@ impl Versions {
         self.known.contains_key(key)
     }
 
-    /// Whether versions may have been evicted. The table's shards fill unevenly, so that begins before it is full.
-    pub(crate) fn may_have_evicted(&self) -> bool {
-        self.known.len() as u64 > self.known.capacity() / 2
-    }
-
     /// Forgets all versions, because a NameNode may have restarted.
     pub(crate) fn forget(&self) {
         self.epoch.fetch_add(1, Ordering::Relaxed);

@@ -332,9 +332,7 @@ async fn a_block_is_read_with_its_lengths_in_snapshots_in_any_order() {
         bridge.cluster.length.store(length as u64, Ordering::Relaxed);
         Calls::connect(bridge.calls).await.locate().await;
         let mut reads = Reads::connect(bridge.data).await;
-        // A small block of a new length does not wait for its digest, so its first read is no hit.
-        let is_first_a_hit = reader > 3 && length != 700;
-        for is_hit in [is_first_a_hit, true] {
+        for is_hit in [reader > 3, true] {
             let before = status(&bridge.part)["origin_bytes"].clone();
             let read = reads.read(&bridge.cluster.block, token.clone(), 0..length, true).await;
             assert!(read.unwrap() == bridge.cluster.data[..length], "{length}");

@@ -52,6 +52,8 @@ async fn a_restart_costs_one_digest_and_no_cached_byte() {
     let bridge = Bridge::located().await;
     bridge.read(0..LEN).await.unwrap();
     restart_with(&bridge, &bridge.cluster.data).await;
+    // A first read of a footer would not wait for the digest.
+    assert!(bridge.read(LEN - 8..LEN).await.unwrap() == bridge.cluster.data[LEN - 8..]);
     for _ in 0..3 {
         assert!(bridge.read(0..LEN).await.unwrap() == bridge.cluster.data);
     }
