@@ -45,6 +45,7 @@ def hot_keys() -> Group:
     bars = [
         Bar("UDP, answered by XDP, against pipelined gets", flood.figure("of twemproxy for each core", "hit, 32 B values")),
         Bar("TCP, the median of all workloads", proxy.figure("median", "SmartSwitch, hit")),
+        Bar("TCP without the cache, the worst workload", proxy.figure("least", "SmartSwitch, miss")),
     ]
     return Group("Hot memcached keys: gets for the same CPU time, against twemproxy", bars)
 
