@@ -144,7 +144,7 @@ async fn answer_read(proxy: &Proxy, mut request: Parts, client: IpAddr) -> Respo
     if is_redirected { proxy.relay(&location).await.unwrap_or(reply) } else { reply }
 }
 
-/// Whether the query has `parameter`, a name with its value. Hadoop ignores the case of names and of operations.
+/// Whether the query contains `parameter`, such as `op=OPEN`. The comparison ignores case, as Hadoop does for `op`.
 fn has_parameter(request: &Parts, parameter: &str) -> bool {
     request.uri.query().unwrap_or_default().split('&').any(|other| other.eq_ignore_ascii_case(parameter))
 }

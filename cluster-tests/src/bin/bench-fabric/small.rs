@@ -107,7 +107,7 @@ fn with_lifetime(
     Ok(())
 }
 
-/// Measures hits that both caches revalidate, as a node does by default.
+/// Measures hits for which the node and nginx each revalidate the file at the origin. That is the node's default.
 fn revalidated(
     files: &Path,
     paths: &[String],

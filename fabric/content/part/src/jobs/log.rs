@@ -43,12 +43,13 @@ pub(super) fn now_s() -> u64 {
 }
 
 impl Jobs {
-    /// Logs a purge. Each of its nodes executes it when the log arrives there.
+    /// Appends a purge to the fleet's log. Each node that the purge is for executes it when it reads that entry.
     pub(super) async fn log_purge(&self, purge: Purge) -> Result<(), String> {
         self.update_log(|log| log.append(purge.clone())).await.map_err(|error| error.to_string())
     }
 
-    /// Logs a pin for the `nodes` that have missed it. Drops the pins of nodes that are not `known` any more.
+    /// Appends a pin to the fleet's log, so that the `nodes` that missed its order execute it later. Also removes the pending pins of
+    /// nodes that are no longer in `known`.
     pub(super) async fn log_pin(
         &self,
         order: &Order,

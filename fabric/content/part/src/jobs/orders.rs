@@ -83,7 +83,7 @@ async fn spread(part: &Arc<ContentPart>, order: &Order) -> Response {
     Body::from_stream(stream::poll_fn(move |context| all.poll_recv(context)).map(line)).into_response()
 }
 
-/// Executes the orders of other nodes.
+/// Executes the prefetches, pins and purges that other nodes send to this one.
 pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, part: Arc<ContentPart>) {
     while let Some(IncomingStream { opening, mut sender, .. }) = streams.recv().await {
         let Ok(order) = Order::decode(opening) else { continue };

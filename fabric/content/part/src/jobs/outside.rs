@@ -32,7 +32,7 @@ pub(crate) struct Outside {
 pub(super) trait Drives: Store {
     /// Waits until no drive loads its index.
     fn loaded(&self) -> BoxFuture<'_, ()>;
-    /// Whether no drive is bypassed, not even for lack of space.
+    /// Whether the store uses all its drives. A drive that is bypassed for lack of space counts as not working.
     fn all_drives_work(&self) -> bool;
 }
 
@@ -40,7 +40,7 @@ pub(super) trait Drives: Store {
 pub(super) trait Origins: Send + Sync {
     /// Returns a request without credentials for `/ORIGIN/PATH`. `None` if that is no HTTP origin.
     fn request_for<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Option<ClientRequest>>;
-    /// Drops the descriptions of the folders' files below a name.
+    /// Drops the cached metadata of all files below `prefix` that come from a folder origin.
     fn forget_descriptions(&self, prefix: NameRef<'_>);
     /// Whether the node has just started, and still expects the directory's list of origins.
     fn awaits_list(&self) -> bool;
@@ -59,7 +59,7 @@ pub(super) trait Log: Send + Sync {
     /// Writes a record if it has this `version`, which is 0 for an absent one. Returns the new version.
     fn put<'a>(&'a self, key: &'a str, version: u64, value: Bytes)
     -> BoxFuture<'a, Result<u64, RecordError>>;
-    /// Returns the pause before a write is repeated whose first attempt `began` then.
+    /// Returns how long to wait before retrying a write. `began` is the time of its first attempt.
     fn backoff(&self, began: Instant) -> Duration;
     /// Reads the cursor. Without a valid one the node replays the whole log, which costs only cached files.
     fn load_cursor(&self) -> BoxFuture<'_, Cursor>;

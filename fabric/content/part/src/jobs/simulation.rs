@@ -1,5 +1,5 @@
-//! The nodes of the [simulated HTTP cache](crate::http::simulation) also run the product's [`Jobs`](super::Jobs). Only its
-//! [`Outside`](super::Outside) is replaced.
+//! Tests purges in the [simulated HTTP cache](crate::http::simulation). Each node runs the real [`Jobs`](super::Jobs), with
+//! [simulated I/O](super::Outside).
 //!
 //! | module | contents |
 //! |---|---|

@@ -106,7 +106,7 @@ impl Fleet {
         self.cache(node).purges.open();
     }
 
-    /// Like [`Self::restart`], but requests wait until somebody opens the node's purge barrier.
+    /// Like [`Self::restart`], but the node holds all requests back until its purge barrier is opened.
     pub(crate) fn restart_closed(&self, node: usize) {
         let Node { disk, content, .. } = &self.world.nodes()[node];
         disk.evict_memory();

@@ -29,7 +29,7 @@ pub(super) struct Nodes<'a> {
     processes: Vec<Process>,
 }
 
-/// The jobs of one node, with the task that follows the log.
+/// The [`Jobs`] of one running node, and its task that executes the purges in the fleet's log.
 struct Process {
     jobs: Arc<Jobs>,
     barrier: Barrier,
