@@ -283,16 +283,25 @@ async fn who_fetches_fast_keeps_nobody_waiting() {
 async fn a_node_lends_so_many_snapshots_and_no_more() {
     let cluster = Cluster::found(&[1]);
     cluster.leader().await;
-    let timeout = Duration::from_millis(300);
-    let settings = client::Settings { timeout, ..client::Settings::new([node(1)]) };
-    let client = connect(&cluster.network, 100, settings);
+    let client = cluster.client(100);
     let root = Name::root();
     let mut lent = Vec::new();
     for _ in 0..16 {
         lent.push(client.snapshot(root.as_name()).await.unwrap());
     }
-    let error = client.snapshot(root.as_name()).await.map(drop).unwrap_err();
-    assert!(error.to_string().contains("already serving 16 snapshots"), "{error}");
+    // A client repeats a refused request until its timeout. On a busy machine, that may come before the node's answer.
+    let settings =
+        client::Settings { timeout: Duration::from_millis(300), ..client::Settings::new([node(1)]) };
+    let impatient = connect(&cluster.network, 101, settings);
+    let refusal = async {
+        loop {
+            let error = impatient.snapshot(root.as_name()).await.map(drop).unwrap_err();
+            if error.to_string().contains("already serving 16 snapshots") {
+                break;
+            }
+        }
+    };
+    timeout(PATIENCE, refusal).await.expect("no error named the limit");
     assert!(cluster.count(1, "snapshots_refused") > 0);
     // Those that are there are fetched, and make room.
     let mut first = lent.remove(0);
