@@ -169,7 +169,7 @@ impl Proxy {
         let read = Read::new(request, hash.unwrap_or_else(|| part.shared.hash(key)));
         if !writes
             && let Ok(backend) = self.servers.lane(home, server, Protocol::Text)
-            && !self.servers.admit_read(backend, read)
+            && !self.servers.admit_key(backend, read)
         {
             let part = to.add_part();
             to.shared.push(SharedKey { backend, part, key: key.to_vec(), read, splits: several.is_some() });

@@ -278,7 +278,7 @@ impl Servers {
         if !front.is_joined && !matches!(role, Role::Spent | Role::Probe) {
             part.view.latencies.took(MemberIndex(asked.server), self.now.since(front.sent));
         }
-        self.send_due_reads(id, len);
+        self.send_due_reads(id, front.keys, len);
         match role {
             Role::Upload if idle && !uploading => self.upload_is_idle(id),
             Role::Spent if idle => _ = self.close(id),

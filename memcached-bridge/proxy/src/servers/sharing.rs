@@ -13,6 +13,8 @@
 //! A *joined* get is a request of its connection like any other, with its own entry and bytes, but those bytes are not sent. So
 //! backpressure, retries and failover need no rules of their own for it.
 //!
+//! A hot key of a multi-get with a short value stays in its line, unless its server is behind: see [`Servers::admit_key`].
+//!
 //! # Order
 //!
 //! - A get never joins a request that has been sent. A write over another connection may have been acknowledged since.
@@ -24,6 +26,7 @@ mod read;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use memcached_bridge::protocol::{Class, Request};
 
@@ -39,6 +42,8 @@ pub(crate) use read::{Read, is_shareable};
 
 /// Limits how many gets share one request: their replies may total [`max_held_replies`] divided by this. Further gets wait for the next request.
 const HELD_REPLIES_DIVISOR: usize = 8;
+/// A server is behind while the oldest request of a connection has waited this long. That is far less than a lease.
+const MAX_BACKLOG: Duration = Duration::from_millis(50);
 
 /// The waiting gets of a thread, by their clients.
 #[derive(Debug, Default)]
@@ -107,9 +112,18 @@ impl Servers {
         self.queue_read(backend, get, request);
     }
 
+    /// Like [`Self::admit_read`], for one key of a multi-get. A shared key is a request of its own, which costs the node several times
+    /// as much as a key in a line. So a short value is shared only while its server is behind.
+    #[inline]
+    pub(crate) fn admit_key(&mut self, backend: BackendId, read: Read) -> bool {
+        let Some(to) = self.backends.get(backend) else { return true };
+        let is_behind = to.in_flight.front().is_some_and(|oldest| self.now.since(oldest.sent) >= MAX_BACKLOG);
+        (!is_behind && to.hot_reads.may_skip_queue(read)) || self.admit_read(backend, read)
+    }
+
     /// Returns `true` if the caller must now write a read to the connection. Otherwise it must call [`Self::queue_read`].
     #[inline]
-    pub(crate) fn admit_read(&mut self, backend: BackendId, read: Read) -> bool {
+    fn admit_read(&mut self, backend: BackendId, read: Read) -> bool {
         let now = self.now;
         self.backends.get_mut(backend).is_none_or(|to| to.hot_reads.admit(read, &to.outgoing, now))
     }
@@ -128,11 +142,11 @@ impl Servers {
         }
     }
 
-    /// Sends the next request for each hot key whose get has just been answered. That reply had `reply_len` bytes.
+    /// Sends the next request for each hot key whose get has just been answered. That request had `keys`, and its reply `reply_len` bytes.
     #[inline]
-    pub(super) fn send_due_reads(&mut self, backend: BackendId, reply_len: usize) {
+    pub(super) fn send_due_reads(&mut self, backend: BackendId, keys: u32, reply_len: usize) {
         while let Some(from) = self.backends.get_mut(backend)
-            && let Some(read) = from.hot_reads.next_due(&from.outgoing, reply_len)
+            && let Some(read) = from.hot_reads.next_due(&from.outgoing, keys, reply_len)
         {
             self.send_next_request(QueueId { backend, read });
         }

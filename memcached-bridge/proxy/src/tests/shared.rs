@@ -122,6 +122,79 @@ fn multi_gets_share_their_hot_key_and_keep_their_order() {
     assert_eq!(rig.published("gets_shared") as usize, 20 - FIRST - 1);
 }
 
+/// Lets 20 clients read `k` in multi-gets at once. Returns how many of these gets were shared.
+fn shared_of_multi_gets(rig: &mut Rig) -> u64 {
+    let before = rig.proxy.servers.pools[0].counters.gets_shared;
+    let clients = crowd(rig, 20, |index| format!("get a{index} k b{index}\r\n"));
+    rig.run();
+    assert!(clients.iter().all(|client| rig.take(*client).starts_with("VALUE k 0 ")));
+    rig.proxy.servers.pools[0].counters.gets_shared - before
+}
+
+/// Leaves a request unanswered for 60 ms.
+fn fall_behind(rig: &mut Rig) {
+    crowd(rig, 1, |_| "get slow\r\n");
+    rig.act();
+    rig.now = rig.now + Duration::from_millis(60);
+}
+
+fn set_value(rig: &Rig, len: usize) {
+    rig.ask_server(0, &format!("set k 0 0 {len}\r\n{}\r\n", "v".repeat(len)));
+}
+
+#[test]
+fn multi_gets_share_long_values_and_keep_short_ones_in_their_lines() {
+    for (len, shared) in [(3, 0), (1000, 0), (5000, 18)] {
+        let mut rig = rig();
+        set_value(&rig, len);
+        shared_of_multi_gets(&mut rig);
+        assert_eq!(shared_of_multi_gets(&mut rig), shared, "{len}");
+    }
+}
+
+#[test]
+fn multi_gets_share_short_values_while_their_server_is_behind() {
+    let mut rig = rig();
+    shared_of_multi_gets(&mut rig);
+    fall_behind(&mut rig);
+    assert_eq!(shared_of_multi_gets(&mut rig), 18);
+    assert_eq!(shared_of_multi_gets(&mut rig), 0);
+}
+
+#[test]
+fn multi_gets_share_a_value_that_has_grown() {
+    let mut rig = rig();
+    shared_of_multi_gets(&mut rig);
+    set_value(&rig, 5000);
+    for _ in 0..20 {
+        shared_of_multi_gets(&mut rig);
+        rig.pass(Duration::from_millis(100));
+    }
+    assert_eq!(shared_of_multi_gets(&mut rig), 18);
+}
+
+#[test]
+fn the_replies_to_one_request_fit_the_buffers_after_a_short_value_has_grown() {
+    let mut rig = rig();
+    shared_of_multi_gets(&mut rig);
+    set_value(&rig, 1 << 20);
+    fall_behind(&mut rig);
+    crowd(&mut rig, 1, |_| "get other k\r\n");
+    rig.act();
+    // Three replies fit a request, so 20 gets need 7.
+    assert_eq!(shared_of_multi_gets(&mut rig), 20 - 7);
+}
+
+#[test]
+fn a_multi_get_does_not_overtake_a_waiting_get_of_a_short_value() {
+    let mut rig = rig();
+    shared_of_multi_gets(&mut rig);
+    crowd(&mut rig, 1, |_| "get k\r\n");
+    crowd(&mut rig, 1, |_| "get k\r\nget other k\r\n");
+    let unsent = rig.proxy.servers.backends.values().map(|to| to.outgoing.unsent()).next().unwrap();
+    assert_eq!(String::from_utf8_lossy(unsent), "get k\r\nget other\r\n");
+}
+
 #[test]
 fn reads_that_change_the_item_are_never_shared() {
     for request in ["gat 9 k\r\n", "gats 9 k k\r\n", "mg k v T9\r\n", "mg k v N9\r\n", "mg k v R9\r\n"] {

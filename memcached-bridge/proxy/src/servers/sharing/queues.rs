@@ -20,6 +20,8 @@ const HOT_GETS: u32 = 3;
 const SLOTS: usize = 32;
 /// Maximum number of hot reads of a connection. Gets of further keys are not shared.
 const MAX_HOT_READS: usize = 1024;
+/// A shorter reply costs less to transfer than to share, if its key is part of a multi-get.
+const SHORT_REPLY: usize = 4096;
 
 /// The hot reads of a connection.
 #[derive(Debug, Default)]
@@ -53,6 +55,8 @@ struct Queue {
     under_way: Option<u64>,
     /// The length of the longest reply so far. The last one may be a miss, which says nothing about the next value.
     reply_len: Option<usize>,
+    /// The same, of the replies that had no other key.
+    own_reply_len: Option<usize>,
     gets: VecDeque<WaitingGet>,
     /// The time at which the key became hot, or a get last had to wait.
     last_wait: Nanos,
@@ -82,6 +86,15 @@ impl HotReads {
         }
         self.begin_request(read, outgoing);
         true
+    }
+
+    /// Returns whether a read is known to have a short reply, and would overtake no waiting get.
+    ///
+    /// A key that only skips its queue [expires](Self::expire), so the length of its value is measured again.
+    #[inline]
+    pub(super) fn may_skip_queue(&self, read: Read) -> bool {
+        let Some(queue) = self.queues.get(&read) else { return false };
+        queue.gets.is_empty() && queue.own_reply_len.is_some_and(|len| len < SHORT_REPLY)
     }
 
     /// Notes that a request has been written to the connection, to its end.
@@ -124,14 +137,17 @@ impl HotReads {
         queue.last_wait = now;
     }
 
-    /// Returns a hot read whose last request has just got a reply of `reply_len` bytes.
+    /// Returns a hot read whose last request, which had `keys`, has just got a reply of `reply_len` bytes.
     #[inline]
-    pub(super) fn next_due(&mut self, outgoing: &Outgoing, reply_len: usize) -> Option<Read> {
+    pub(super) fn next_due(&mut self, outgoing: &Outgoing, keys: u32, reply_len: usize) -> Option<Read> {
         loop {
             let (position, read) =
                 self.under_way.pop_front_if(|(position, _)| outgoing.is_answered(*position))?;
             let Some(queue) = self.queues.get_mut(&read) else { continue };
             queue.reply_len = queue.reply_len.max(Some(reply_len));
+            if keys <= 1 {
+                queue.own_reply_len = queue.own_reply_len.max(Some(reply_len));
+            }
             if queue.under_way == Some(position) {
                 queue.under_way = None;
                 return Some(read);
