@@ -10,7 +10,7 @@
 //! ```
 //!
 //! **Hot keys.** The worker counts requests to find them. The program counts the recent gets of each key itself, so that the worker gets no
-//! cold key. For [a few gets](gets_per_sample) of a key it hands one to the worker, marked as a sample in the reserved bytes of memcached's frame.
+//! cold key. For a few gets of a key it hands one to the worker, marked as a sample in the reserved bytes of memcached's frame.
 //! The worker clears the mark.
 //!
 //! **Writes** go to a worker, which raises the key's epoch before they leave, in memory that the program reads. See
