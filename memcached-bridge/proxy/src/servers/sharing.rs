@@ -13,7 +13,7 @@
 //! A *joined* get is a request of its connection like any other, with its own entry and bytes, but those bytes are not sent. So
 //! backpressure, retries and failover need no rules of their own for it.
 //!
-//! A hot key of a multi-get with a short value stays in its line, unless its server is behind: see [`Servers::admit_key`].
+//! A multi-get fetches small hot values with its other keys, unless their server has a backlog: see [`Servers::admit_key`].
 //!
 //! # Order
 //!
@@ -42,7 +42,8 @@ pub(crate) use read::{Read, is_shareable};
 
 /// Limits how many gets share one request: their replies may total [`max_held_replies`] divided by this. Further gets wait for the next request.
 const HELD_REPLIES_DIVISOR: usize = 8;
-/// A server is behind while the oldest request of a connection has waited this long. That is far less than a lease.
+/// A server has a backlog once the oldest request on a connection has waited this long. This is far shorter than the default cache
+/// lease, so a value that is fetched for the cache still arrives in time.
 const MAX_BACKLOG: Duration = Duration::from_millis(50);
 
 /// The waiting gets of a thread, by their clients.
@@ -113,7 +114,7 @@ impl Servers {
     }
 
     /// Like [`Self::admit_read`], for one key of a multi-get. A shared key is a request of its own, which costs the node several times
-    /// as much as a key in a line. So a short value is shared only while its server is behind.
+    /// as much as one more key in the multi-get. So a small value is shared only while its server has a backlog.
     #[inline]
     pub(crate) fn admit_key(&mut self, backend: BackendId, read: Read) -> bool {
         let Some(to) = self.backends.get(backend) else { return true };
@@ -142,7 +143,8 @@ impl Servers {
         }
     }
 
-    /// Sends the next request for each hot key whose get has just been answered. That request had `keys`, and its reply `reply_len` bytes.
+    /// Sends the next request for each hot key whose get has just been answered. `keys` is the number of keys in the answered request,
+    /// and `reply_len` the size of its reply in bytes.
     #[inline]
     pub(super) fn send_due_reads(&mut self, backend: BackendId, keys: u32, reply_len: usize) {
         while let Some(from) = self.backends.get_mut(backend)

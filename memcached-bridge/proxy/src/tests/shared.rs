@@ -122,7 +122,7 @@ fn multi_gets_share_their_hot_key_and_keep_their_order() {
     assert_eq!(rig.published("gets_shared") as usize, 20 - FIRST - 1);
 }
 
-/// Lets 20 clients read `k` in multi-gets at once. Returns how many of these gets were shared.
+/// Sends 20 concurrent multi-gets that contain the key `k`. Returns how many of them got its value from another client's request.
 fn shared_of_multi_gets(rig: &mut Rig) -> u64 {
     let before = rig.proxy.servers.pools[0].counters.gets_shared;
     let clients = crowd(rig, 20, |index| format!("get a{index} k b{index}\r\n"));
@@ -131,7 +131,7 @@ fn shared_of_multi_gets(rig: &mut Rig) -> u64 {
     rig.proxy.servers.pools[0].counters.gets_shared - before
 }
 
-/// Leaves a request unanswered for 60 ms.
+/// Gives the server a backlog: sends it a request, and advances the clock by 60 ms before it answers.
 fn fall_behind(rig: &mut Rig) {
     crowd(rig, 1, |_| "get slow\r\n");
     rig.act();
@@ -181,7 +181,7 @@ fn the_replies_to_one_request_fit_the_buffers_after_a_short_value_has_grown() {
     fall_behind(&mut rig);
     crowd(&mut rig, 1, |_| "get other k\r\n");
     rig.act();
-    // Three replies fit a request, so 20 gets need 7.
+    // The buffers allow three gets of 1 MiB to share a request. So 20 gets cause 7 requests to the server.
     assert_eq!(shared_of_multi_gets(&mut rig), 20 - 7);
 }
 

@@ -48,7 +48,7 @@ impl Jobs {
         self.update_log(|log| log.append(purge.clone())).await.map_err(|error| error.to_string())
     }
 
-    /// Appends a pin to the fleet's log, so that the `nodes` that missed its order execute it later. Also removes the pending pins of
+    /// Appends a pin to the fleet's log, so that the `nodes` that did not receive it execute it later. Also removes the pending pins of
     /// nodes that are no longer in `known`.
     pub(super) async fn log_pin(
         &self,

@@ -20,7 +20,7 @@ const HOT_GETS: u32 = 3;
 const SLOTS: usize = 32;
 /// Maximum number of hot reads of a connection. Gets of further keys are not shared.
 const MAX_HOT_READS: usize = 1024;
-/// A shorter reply costs less to transfer than to share, if its key is part of a multi-get.
+/// The size in bytes below which a multi-get fetches a hot value itself, because that costs less than sharing a request.
 const SHORT_REPLY: usize = 4096;
 
 /// The hot reads of a connection.
@@ -55,7 +55,7 @@ struct Queue {
     under_way: Option<u64>,
     /// The length of the longest reply so far. The last one may be a miss, which says nothing about the next value.
     reply_len: Option<usize>,
-    /// The same, of the replies that had no other key.
+    /// The length of the longest reply to a request for this key alone.
     own_reply_len: Option<usize>,
     gets: VecDeque<WaitingGet>,
     /// The time at which the key became hot, or a get last had to wait.
@@ -88,9 +88,9 @@ impl HotReads {
         true
     }
 
-    /// Returns whether a read is known to have a short reply, and would overtake no waiting get.
+    /// Returns whether a hot key can be sent without queueing: its value is known to be small, and no earlier get of it is waiting.
     ///
-    /// A key that only skips its queue [expires](Self::expire), so the length of its value is measured again.
+    /// A queue that all gets skip [expires](Self::expire). The size of the value is then measured again.
     #[inline]
     pub(super) fn may_skip_queue(&self, read: Read) -> bool {
         let Some(queue) = self.queues.get(&read) else { return false };
@@ -137,7 +137,8 @@ impl HotReads {
         queue.last_wait = now;
     }
 
-    /// Returns a hot read whose last request, which had `keys`, has just got a reply of `reply_len` bytes.
+    /// Returns a hot read whose last request has just been answered. `keys` is the number of keys in that request, and `reply_len` the
+    /// size of its reply in bytes.
     #[inline]
     pub(super) fn next_due(&mut self, outgoing: &Outgoing, keys: u32, reply_len: usize) -> Option<Read> {
         loop {

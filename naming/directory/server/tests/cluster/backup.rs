@@ -289,7 +289,7 @@ async fn a_node_lends_so_many_snapshots_and_no_more() {
     for _ in 0..16 {
         lent.push(client.snapshot(root.as_name()).await.unwrap());
     }
-    // A client repeats a refused request until its timeout. On a busy machine, that may come before the node's answer.
+    // A client retries a refused request until it times out. On a busy machine it may time out before the first refusal arrives.
     let settings =
         client::Settings { timeout: Duration::from_millis(300), ..client::Settings::new([node(1)]) };
     let impatient = connect(&cluster.network, 101, settings);
