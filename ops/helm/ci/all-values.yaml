@@ -1,5 +1,5 @@
 # An example of each value. The tests render it, and check the resulting configurations.
-image: registry.example:5000/infra/smartswitch:0.7.0-1a2b3c4d-0123456789ab
+image: registry.example:5000/infra/smartswitch:0.8.0-1a2b3c4d-0123456789ab
 imagePullPolicy: Always
 imagePullSecrets: [{name: registry-login}]
 publicRegistries: [docker.io, ghcr.io, registry.k8s.io]
