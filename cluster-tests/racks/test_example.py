@@ -101,7 +101,7 @@ def a_switch_is_rolled_back(hadoop: Hadoop, release: Path) -> None:
 
 
 def both_forms_are_upgraded(hadoop: Hadoop, binary: Path) -> None:
-    """Upgrades the switch tor3 from the last release. That release knows no bridge, so tor1 gets another build of its own version."""
+    """Upgrades the switch tor3 from the last release. tor1, which has a bridge, gets another build of its own version."""
     build = SCRATCH / "next"
     package = SCRATCH / "next.deb"
     run("objcopy", "--strip-all", f"--add-section=.next={__file__}", binary, build)

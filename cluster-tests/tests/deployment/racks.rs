@@ -9,7 +9,7 @@ use crate::lab::{ops, run};
 /// Debian's Python, which has the clients that apt installs.
 const PYTHON: &str = "/usr/bin/python3";
 /// The last release.
-const RELEASE: &str = "cc630b44";
+const RELEASE: &str = "0b1c4bfa";
 
 /// Returns a command that starts `hosts` lab hosts, and then runs the Python module `cluster-tests.racks.PROGRAM`.
 fn in_lab(hosts: usize, program: &str) -> Command {

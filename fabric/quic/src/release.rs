@@ -1,4 +1,4 @@
-//! Refuses peers whose release is too old. A node works beside the two releases before its own.
+//! Refuses peers whose release is too old. A node works beside release 0.5.0 and later.
 //!
 //! The ALPN of the handshake decides. Releases since 0.5.0 prefer [`ALPN`], and older ones know only [`LEGACY_ALPN`].
 //!
