@@ -133,6 +133,16 @@ static __always_inline bool worker_runs(const struct state *state)
 	return state->veth && !state->is_stopping && bpf_ktime_get_coarse_ns() - heartbeat < HEARTBEAT_TIMEOUT_NS;
 }
 
+// Returns whether the bridge, its firewall or a qdisc may need more of a frame than comes back from the worker. Only the frame's bytes
+// and its 802.1Q tag do.
+static __always_inline bool has_metadata(struct __sk_buff *skb)
+{
+	if (skb->mark || skb->priority || (skb->vlan_present && skb->vlan_proto != bpf_htons(ETH_P_8021Q)))
+		return true;
+	struct bpf_tunnel_key key;
+	return !bpf_skb_get_tunnel_key(skb, &key, sizeof key, 0) || !bpf_skb_get_tunnel_key(skb, &key, sizeof key, BPF_F_TUNINFO_IPV6);
+}
+
 // Returns whether the ticket was appended. Otherwise the frame is unchanged.
 static __always_inline bool append_ticket(struct __sk_buff *skb, __u64 secret)
 {
@@ -164,7 +174,8 @@ SEC("classifier") int from_port(struct __sk_buff *skb)
 	if (!state)
 		return TC_ACT_UNSPEC;
 	// A packet with `gso_size` holds several datagrams.
-	if (!worker_runs(state) || skb->gso_size || skb->len > state->max_len || !append_ticket(skb, state->secret)) {
+	bool fits = !skb->gso_size && skb->len <= state->max_len;
+	if (!worker_runs(state) || !fits || has_metadata(skb) || !append_ticket(skb, state->secret)) {
 		__sync_fetch_and_add(&state->unfiltered, 1);
 		return TC_ACT_UNSPEC;
 	}
@@ -209,14 +220,12 @@ static __always_inline int send_own(struct __sk_buff *skb, struct state *state)
 }
 
 // Lets a datagram that has passed the filters enter its port again. So the bridge applies STP, VLANs and its firewall.
-static __always_inline int return_to_port(struct __sk_buff *skb, struct state *state)
+static __always_inline int return_to_port(struct __sk_buff *skb, struct state *state, __u32 port)
 {
-	struct ticket ticket;
-	__u32 len = skb->len - sizeof ticket;
-	if (bpf_skb_load_bytes(skb, len, &ticket, sizeof ticket) || ticket.secret != state->secret || bpf_skb_change_tail(skb, len, 0))
+	if (bpf_skb_change_tail(skb, skb->len - sizeof(struct ticket), 0))
 		return drop(state);
 	skb->mark = FILTERED;
-	return bpf_redirect(ticket.port, BPF_F_INGRESS);
+	return bpf_redirect(port, BPF_F_INGRESS);
 }
 
 // Runs at the ingress of the veth's end in the kernel, which gets all that the worker sends.
@@ -226,7 +235,11 @@ SEC("classifier") int from_worker(struct __sk_buff *skb)
 	__u64 source = 0;
 	if (!state || bpf_skb_load_bytes(skb, ETH_ALEN, &source, ETH_ALEN))
 		return TC_ACT_SHOT;
-	return source == *(__u64 *)state->worker_mac ? send_own(skb, state) : return_to_port(skb, state);
+	// Any station can use the worker's source address. So only the ticket shows that a frame came from a port.
+	struct ticket ticket;
+	if (!bpf_skb_load_bytes(skb, skb->len - sizeof ticket, &ticket, sizeof ticket) && ticket.secret == state->secret)
+		return return_to_port(skb, state, ticket.port);
+	return source == *(__u64 *)state->worker_mac ? send_own(skb, state) : drop(state);
 }
 
 char LICENSE[] SEC("license") = "Apache-2.0";

@@ -24,11 +24,12 @@ impl Pins {
         let port = config.host_port();
         let addresses = functions.iter().flat_map(|functions| functions.virtual_addresses());
         let vlans = addresses.map(|(vlan, _)| vlan).chain([0]).chain(config.vlan);
-        Self {
-            functions: functions.to_vec(),
-            own: vlans.map(|vlan| ((vlan, config.mac), port)).collect(),
-            current: Pinned::new(),
-        }
+        let own = match config.bridge {
+            // The worker would drop a filter's datagram that has a pinned source. That is the bridge's decision.
+            Some(_) => Pinned::new(),
+            None => vlans.map(|vlan| ((vlan, config.mac), port)).collect(),
+        };
+        Self { functions: functions.to_vec(), own, current: Pinned::new() }
     }
 
     /// Pins the stations that the functions name now, and releases the others.

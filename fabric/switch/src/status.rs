@@ -256,7 +256,7 @@ mod of_switch {
     }
 
     fn collect_bridge(counters: BridgeCounters, metrics: &mut Metrics) {
-        let help = "Datagrams of a filter that passed unfiltered, because they were too long or the worker did not run.";
+        let help = "Datagrams of a filter that passed unfiltered, because they were too long, had metadata, or the worker did not run.";
         metrics.counter("smartswitch_bridge_unfiltered_total", help, &[], counters.unfiltered);
         let help = "Named datagrams that were left to the host's kernel, because they were too long or the worker did not run.";
         metrics.counter("smartswitch_bridge_unserved_total", help, &[], counters.unserved);

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddrV4;
 
-use cluster_tests::rack::{Driver, Form, LINK, NODE_ADDRESS};
+use cluster_tests::rack::{Driver, Form, LINK, NODE_ADDRESS, Rack};
 use cluster_tests::wait;
-use cluster_tests::wire::{Capture, Datagram, Ethernet, FrameSender, ethertype};
+use cluster_tests::wire::{Capture, Datagram, Ethernet, FrameSender, Mac, ethertype};
 
 use super::{Flow, PLAIN, SYSLOG, counter, rack};
 use crate::guests::smartswitch;
+use crate::intercept::ip;
 use crate::support::{IN_TIME, smart};
 
 /// The longest payload of a datagram at an MTU of 1500.
@@ -35,31 +36,97 @@ fn datagrams_of_any_length_pass_with_and_without_checksum_offload() {
     assert_eq!(counter(&rack, "bridge_unfiltered"), 0.0);
 }
 
+/// Returns a padded frame with a line for the filter's port at the second client.
+fn frame(rack: &Rack, source: Mac, vlan: Option<u16>, line: &str) -> Vec<u8> {
+    let datagram = Datagram {
+        from: SocketAddrV4::new(rack.client(0).address, 4000),
+        to: SocketAddrV4::new(rack.client(1).address, SYSLOG),
+        id: 1,
+        payload: line.into(),
+    };
+    let packet = [datagram.packet(), vec![0xee; 13]].concat();
+    Ethernet { to: rack.client(1).mac, from: source, vlan }.frame(ethertype::IPV4, &packet)
+}
+
+#[track_caller]
+fn wait_frame(capture: &Capture, frame: &Vec<u8>) {
+    capture.wait_for("the frame", IN_TIME, |frames| frames.contains(frame).then_some(())).unwrap();
+}
+
 #[test]
-fn a_frame_keeps_its_tag_and_its_padding() {
+fn a_frame_keeps_its_source_its_tag_and_its_padding() {
     let rack = rack();
-    let from = rack.client(0);
-    let to = rack.client(1);
-    let capture = Capture::open(to, "").unwrap();
-    let sender = FrameSender::open(from).unwrap();
-    for vlan in [None, Some(0xa007)] {
-        let frame = |line: &str| {
-            let datagram = Datagram {
-                from: SocketAddrV4::new(from.address, 4000),
-                to: SocketAddrV4::new(to.address, SYSLOG),
-                id: 1,
-                payload: line.into(),
-            };
-            let packet = [datagram.packet(), vec![0xee; 13]].concat();
-            Ethernet { to: to.mac, from: from.mac, vlan }.frame(ethertype::IPV4, &packet)
-        };
-        sender.send(&frame("fine")).unwrap();
-        sender.send(&frame("error")).unwrap();
-        capture
-            .wait_for("the frame", IN_TIME, |frames| frames.contains(&frame("error")).then_some(()))
-            .unwrap();
-        assert!(!capture.frames().contains(&frame("fine")), "{vlan:?}");
+    let capture = Capture::open(rack.client(1), "").unwrap();
+    let sender = FrameSender::open(rack.client(0)).unwrap();
+    // The worker's own MAC address, which the manual also gives to the bridge.
+    let [a, b, c, d] = NODE_ADDRESS.octets();
+    for source in [rack.client(0).mac, Mac([0x02, 0x53, a, b, c, d])] {
+        for vlan in [None, Some(0xa007)] {
+            let unwanted = frame(&rack, source, vlan, "fine");
+            let wanted = frame(&rack, source, vlan, "error");
+            sender.send(&unwanted).unwrap();
+            sender.send(&wanted).unwrap();
+            wait_frame(&capture, &wanted);
+            assert!(!capture.frames().contains(&unwanted), "{source} {vlan:?}");
+        }
     }
+}
+
+#[test]
+fn a_frame_keeps_its_service_tag() {
+    let rack = rack();
+    let capture = Capture::open(rack.client(1), "").unwrap();
+    let mut tagged = frame(&rack, rack.client(0).mac, Some(7), "error");
+    // The EtherType of IEEE 802.1ad.
+    tagged[12..14].copy_from_slice(&[0x88, 0xa8]);
+    FrameSender::open(rack.client(0)).unwrap().send(&tagged).unwrap();
+    wait_frame(&capture, &tagged);
+}
+
+/// Joins the bridge and the first client by a VXLAN tunnel. Returns a flow through it to the second client.
+fn through_tunnel(rack: &Rack, options_at_bridge: &str, options_at_client: &str) -> Flow {
+    let host = rack.switch_host();
+    let client = rack.client(0);
+    let receiver = rack.client(1);
+    ip(host, &format!("link add vx up master br0 type vxlan dstport 4789 {options_at_bridge}"));
+    ip(
+        client,
+        &format!("link add vx up type vxlan id 9 dstport 4789 remote {NODE_ADDRESS} {options_at_client}"),
+    );
+    ip(client, &format!("route add {} dev vx", receiver.address));
+    ip(client, &format!("neighbour replace {} dev vx lladdr {}", receiver.address, receiver.mac));
+    Flow::across(rack, SYSLOG)
+}
+
+/// Sends an unwanted line until the node counts it as unfiltered. Until then, the tunnel's port may lack the node's program.
+fn wait_left_in_kernel(rack: &Rack, flow: &Flow) {
+    wait::until_true("an unfiltered line", IN_TIME, || {
+        flow.send("fine");
+        assert_eq!(flow.receive(), "fine");
+        counter(rack, "bridge_unfiltered") > 0.0
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_frame_with_a_tunnel_key_stays_in_the_kernel() {
+    let rack = rack();
+    let flow = through_tunnel(&rack, "external", "nolearning");
+    wait_left_in_kernel(&rack, &flow);
+}
+
+#[test]
+fn a_frame_keeps_its_mark() {
+    let rack = rack();
+    // The group policy of VXLAN carries a packet's mark.
+    let flow = through_tunnel(&rack, "id 9 gbp", "gbp");
+    socket2::SockRef::from(&flow.sender).set_mark(7).unwrap();
+    let rules = format!(
+        "add table bridge t; add chain bridge t f {{ type filter hook forward priority 0; }}; \
+         add rule bridge t f udp dport {SYSLOG} meta mark != 7 drop"
+    );
+    rack.switch_host().exec("nft", &[&rules]).unwrap();
+    wait_left_in_kernel(&rack, &flow);
 }
 
 #[test]
