@@ -9,6 +9,7 @@
 //! | [`shares`] | the share of its source's bytes that a view keeps |
 //! | [`committed`] | offsets of views, in a form for which brokers see no lag |
 //! | [`hosts`] | Kafka's access rules for hosts |
+//! | [`metadata`] | which broker is asked, and whose metadata is believed |
 //! | [`ranges`] | ranges of logs in memory |
 //! | [`polls`] | which fetch requests are sent, and how long they may wait |
 //! | [`session`] | incremental fetch sessions |
@@ -25,6 +26,7 @@ pub mod datagram;
 pub mod hosts;
 mod json;
 pub mod login;
+pub mod metadata;
 pub mod polls;
 pub mod predicate;
 pub mod ranges;
