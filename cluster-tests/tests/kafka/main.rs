@@ -1,6 +1,7 @@
 //! A real Kafka broker behind nodes, with unmodified clients.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod cut_off;
 mod operating;
 mod reading;
 mod restore;

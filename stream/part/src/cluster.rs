@@ -1,23 +1,24 @@
 //! The brokers and their topics, and requests of the node itself.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::metadata_response::{
-    MetadataResponse, MetadataResponsePartition, MetadataResponseTopic,
-};
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Request, StrBytes};
 use parking_lot::{Mutex, MutexGuard};
+use stream::metadata::{Broker, Lookup, Metadata, Roster, Step};
 use stream::ranges::Log;
-use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::access::Access;
 use crate::connection::{question, read_answer};
-use crate::health::Health;
+use crate::hedge::first_success;
 use crate::{BoxError, codes};
 
 /// How long a broker may take for an answer, besides the time it may wait for records.
@@ -31,44 +32,24 @@ pub(crate) const METADATA: i16 = 12;
 pub(crate) struct Cluster {
     bootstrap: Vec<String>,
     access: Mutex<Arc<Access>>,
-    known: Mutex<Known>,
+    known: Mutex<Metadata>,
+    /// Locked after `known`, if both are needed.
+    roster: Mutex<Roster>,
+    /// Brokers that answer with old metadata, and that the cluster does not list.
+    expelled: watch::Sender<Vec<String>>,
     /// Topics that the node asks for: those of views, and those that clients read.
     followed: Mutex<HashSet<String>>,
-    /// When the last look at the cluster began. Held during a look.
-    looked: tokio::sync::Mutex<Option<Instant>>,
-    pub(crate) health: Mutex<Health>,
+    /// When the last lookup began, and its scope. Held during a lookup.
+    last_lookup: tokio::sync::Mutex<Option<(Instant, Scope)>>,
     /// Notified when a broker may have restarted.
     pub(crate) restarted: Notify,
 }
 
-#[derive(Default)]
-struct Known {
-    id: String,
-    brokers: BTreeMap<i32, Broker>,
-    controller: i32,
-    /// Brokers that have left the cluster, but still have replicas of followed topics.
-    missing: BTreeMap<i32, Broker>,
-    /// The partitions of each topic are sorted by their numbers.
-    topics: HashMap<String, MetadataResponseTopic>,
-    /// Topics that the node may not see.
-    refused: HashSet<String>,
-}
-
-impl Known {
-    fn partition(&self, topic: &str, index: i32) -> Option<(u128, &MetadataResponsePartition)> {
-        let topic = self.topics.get(topic)?;
-        let place = topic.partitions.binary_search_by_key(&index, |found| found.partition_index).ok()?;
-        Some((topic.topic_id.as_u128(), &topic.partitions[place]))
-    }
-}
-
-/// A broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Broker {
-    /// Host and port.
-    pub(crate) address: Arc<str>,
-    /// `broker.rack`, if it is set.
-    pub(crate) rack: Option<Arc<str>>,
+/// The brokers that a lookup asks at least.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Scope {
+    BestBroker,
+    AllBrokers,
 }
 
 /// Who leads a partition.
@@ -87,17 +68,14 @@ impl Leader {
 
 impl Cluster {
     pub(crate) fn new(bootstrap: Vec<String>, access: Access) -> Self {
-        let (known, followed, looked) = Default::default();
-        let health =
-            bootstrap.iter().map(|broker| (broker.clone(), Some("the node has just started".to_owned())));
-        let health = Mutex::new(health.collect());
         Self {
+            roster: Mutex::new(Roster::new(&bootstrap)),
             bootstrap,
             access: Mutex::new(Arc::new(access)),
-            known,
-            followed,
-            looked,
-            health,
+            known: Mutex::default(),
+            expelled: watch::Sender::default(),
+            followed: Mutex::default(),
+            last_lookup: tokio::sync::Mutex::default(),
             restarted: Notify::new(),
         }
     }
@@ -111,20 +89,17 @@ impl Cluster {
         *self.access.lock() = Arc::new(access);
     }
 
-    /// Looks at the cluster again if a client was told newer facts: a topic that was made again, more partitions, or a new leader.
-    pub(crate) async fn catch_up(&self, told: &[MetadataResponseTopic]) {
-        let is_newer = |topic: &MetadataResponseTopic| {
-            let (known, name) = (self.known(), topic.name.as_ref().map_or("", |name| name.as_str()));
-            known.topics.contains_key(name)
-                && topic.partitions.iter().any(|new| {
-                    let old = known.partition(name, new.partition_index);
-                    old.is_none_or(|(id, old)| {
-                        id != topic.topic_id.as_u128() || old.leader_epoch < new.leader_epoch
-                    })
-                })
-        };
-        if told.iter().any(is_newer) {
-            _ = self.refresh().await;
+    /// Refreshes the metadata if `broker` has told a client newer facts: a recreated topic, more partitions, or a new leader.
+    pub(crate) async fn catch_up(&self, broker: &str, told: &[MetadataResponseTopic]) {
+        // If the best broker does not know these facts, it may be the one that is wrong.
+        for scope in [Scope::BestBroker, Scope::AllBrokers] {
+            let is_outdated = told.iter().any(|topic| self.known().is_outdated_by(topic));
+            if !is_outdated || self.roster().standing(broker).is_stale() {
+                return;
+            }
+            if self.refresh_from(scope).await.is_err() {
+                return;
+            }
         }
     }
 
@@ -143,12 +118,15 @@ impl Cluster {
         }
     }
 
-    /// Asks for all brokers, and the topics that the node follows. Any broker that answers will do. Callers at the same time share a
-    /// look.
+    /// Asks for all brokers, and the topics that the node follows. Callers at the same time share a lookup.
     pub(crate) async fn refresh(&self) -> Result<(), BoxError> {
+        self.refresh_from(Scope::BestBroker).await
+    }
+
+    async fn refresh_from(&self, scope: Scope) -> Result<(), BoxError> {
         let called = Instant::now();
-        let mut looked = self.looked.lock().await;
-        if looked.is_some_and(|begun| begun >= called) {
+        let mut last_lookup = self.last_lookup.lock().await;
+        if last_lookup.is_some_and(|(begun, last_scope)| begun >= called && last_scope >= scope) {
             return Ok(());
         }
         let begun = Instant::now();
@@ -157,46 +135,83 @@ impl Cluster {
         let topics = names.iter().map(topic).collect();
         let request =
             MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
-        self.learn(self.ask_any(METADATA, &request, Duration::ZERO).await?, &names);
-        *looked = Some(begun);
+        self.learn(self.look_up(scope, &request).await?, &names);
+        *last_lookup = Some((begun, scope));
         Ok(())
     }
 
-    fn learn(&self, metadata: MetadataResponse, names: &[String]) {
-        let brokers = metadata.brokers.into_iter().map(|broker| {
-            let address = format!("{}:{}", broker.host, broker.port).into();
-            (broker.node_id.0, Broker { address, rack: broker.rack.map(|rack| rack.as_str().into()) })
-        });
-        let mut known = Known {
-            id: metadata.cluster_id.map_or_else(String::new, |id| id.to_string()),
-            brokers: brokers.collect(),
-            controller: metadata.controller_id.0,
-            ..Known::default()
+    /// Returns the metadata to believe.
+    async fn look_up(&self, scope: Scope, request: &MetadataRequest) -> Result<Metadata, BoxError> {
+        let mut lookup = match scope {
+            Scope::BestBroker => Lookup::default(),
+            Scope::AllBrokers => Lookup::of_all_brokers(),
         };
-        for mut topic in metadata.topics {
-            let Some(name) = topic.name.as_ref().map(|name| name.to_string()) else { continue };
-            topic.partitions.sort_unstable_by_key(|partition| partition.partition_index);
-            match topic.error_code {
-                0 => _ = known.topics.insert(name, topic),
-                codes::TOPIC_REFUSED => _ = known.refused.insert(name),
-                _ => {}
+        let ask = |address: String| async move {
+            let metadata = self.ask_for_metadata(&address, request).await;
+            (address, metadata)
+        };
+        let mut requests = FuturesUnordered::new();
+        loop {
+            let step = {
+                let known = self.known();
+                lookup.poll(&mut self.roster(), &known, Instant::now().into_std())
+            };
+            let ended = match step {
+                Step::Ask(addresses) => {
+                    requests.extend(addresses.into_iter().map(ask));
+                    continue;
+                }
+                Step::Wait(Some(until)) => timeout_at(until.into(), requests.next()).await.unwrap_or(None),
+                Step::Wait(None) => requests.next().await,
+                Step::Believe(metadata) => return Ok(metadata),
+                Step::Fail(failure) => return Err(failure.into()),
+            };
+            if let Some((address, metadata)) = ended {
+                lookup.handle_outcome(&address, metadata);
             }
         }
+    }
+
+    /// Asks one address, and notes the outcome in the roster. Returns `None` if the request fails.
+    pub(crate) async fn ask_for_metadata(
+        &self,
+        address: &str,
+        request: &MetadataRequest,
+    ) -> Option<Metadata> {
+        match self.ask(address, METADATA, request, Duration::ZERO).await {
+            Ok(response) => {
+                let metadata = Metadata::from(response);
+                self.roster().note_response(address, &metadata);
+                Some(metadata)
+            }
+            Err(error) => {
+                if self.roster().note_failure(address, error.to_string()) {
+                    self.restarted.notify_one();
+                }
+                None
+            }
+        }
+    }
+
+    fn learn(&self, metadata: Metadata, names: &[String]) {
         let mut followed = self.followed.lock();
-        for gone in
-            names.iter().filter(|name| !known.topics.contains_key(*name) && !known.refused.contains(*name))
-        {
-            followed.remove(gone);
+        for name in names {
+            if !metadata.topics.contains_key(name) && !metadata.refused.contains(name) {
+                followed.remove(name);
+            }
         }
         drop(followed);
-        let mut old = self.known();
-        let replicas =
-            known.topics.values().flat_map(|topic| &topic.partitions).flat_map(|found| &found.replica_nodes);
-        let missing = replicas.map(|id| id.0).filter(|id| !known.brokers.contains_key(id));
-        known.missing = missing
-            .filter_map(|id| Some((id, old.brokers.get(&id).or(old.missing.get(&id))?.clone())))
-            .collect();
-        *old = known;
+        let mut known = self.known();
+        *known = metadata;
+        let roster = self.roster();
+        let mut expelled = roster.ranked();
+        expelled.retain(|address| roster.standing(address).is_stale() && !known.lists(address));
+        self.expelled.send_if_modified(|old| std::mem::replace(old, expelled) != *old);
+    }
+
+    /// Waits until the cluster has dropped a broker that still answers.
+    pub(crate) async fn wait_until_expelled(&self, broker: &str) {
+        _ = self.expelled.subscribe().wait_for(|all| all.iter().any(|address| address == broker)).await;
     }
 
     /// Returns the id that the cluster has given itself.
@@ -218,15 +233,6 @@ impl Cluster {
     pub(crate) fn controller(&self) -> Option<String> {
         let id = self.known().controller;
         self.broker(id)
-    }
-
-    /// Returns the addresses by which the node may reach any broker. Brokers that did not answer come last.
-    pub(crate) fn any(&self) -> Vec<String> {
-        let others = self.expected().into_iter().filter(|address| !self.bootstrap.contains(address));
-        let mut all: Vec<String> = self.bootstrap.iter().cloned().chain(others).collect();
-        let health = self.health.lock();
-        all.sort_by_key(|address| health.get(address).is_some_and(Option::is_some));
-        all
     }
 
     /// Returns the addresses of the brokers that should answer.
@@ -286,7 +292,7 @@ impl Cluster {
             return Ok(name);
         }
         let request = MetadataRequest::default().with_topics(Some(vec![topic_id(id)]));
-        let response = self.ask_any(METADATA, &request, Duration::ZERO).await.ok();
+        let response = self.ask_any(METADATA, &request).await.ok();
         let topic = response.and_then(|mut response| response.topics.pop()).ok_or(codes::UNKNOWN_TOPIC_ID)?;
         let name = topic.name.filter(|_| topic.error_code == 0).map(|name| name.to_string());
         let name =
@@ -306,21 +312,15 @@ impl Cluster {
         self.exchange(broker, version, request, patience, |_| true).await
     }
 
-    /// Asks the first broker that answers.
+    /// Asks the best broker that answers. The request must change nothing, because several brokers may get it.
     pub(crate) async fn ask_any<R: Request>(
         &self,
         version: i16,
         request: &R,
-        patience: Duration,
     ) -> Result<R::Response, BoxError> {
-        let mut failure = "no broker is configured".into();
-        for broker in self.any() {
-            match self.ask(&broker, version, request, patience).await {
-                Ok(answer) => return Ok(answer),
-                Err(error) => failure = format!("broker {broker}: {error}").into(),
-            }
-        }
-        Err(failure)
+        let groups = self.roster().groups();
+        let ask = |broker: String| async move { self.ask(&broker, version, request, Duration::ZERO).await };
+        first_success(groups, ask).await
     }
 
     /// Reads records.
@@ -352,7 +352,11 @@ impl Cluster {
         Ok(answer)
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    pub(crate) fn roster(&self) -> MutexGuard<'_, Roster> {
+        self.roster.lock()
+    }
+
+    fn known(&self) -> MutexGuard<'_, Metadata> {
         self.known.lock()
     }
 }

@@ -19,7 +19,7 @@
 //! | `reads` | answers consumers |
 //! | `fetches` | what is read of partitions, and how long it is kept |
 //! | `neighbours`, `peers` | nodes in other racks, and nodes for the same clients |
-//! | `cluster`, `offsets`, `health` | brokers, topics, and requests of the node itself |
+//! | `cluster`, `offsets`, `health`, `hedge` | brokers, topics, and requests of the node itself |
 //! | `view`, `topics`, `registry` | views, the topics behind them, and the schemas of values |
 //! | `trial` | tries a predicate |
 //! | [`filters`], `records` | filters of datagrams, and topics that get what matches |
@@ -40,6 +40,7 @@ mod fetches;
 pub mod filters;
 mod footprint;
 mod health;
+mod hedge;
 pub mod kind;
 mod neighbours;
 mod offsets;
@@ -82,7 +83,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, block_in_place};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 pub use config::Config;
 pub use neighbours::Channels;
@@ -163,10 +164,7 @@ impl KafkaPart {
     ) -> Self {
         let Opened { config, ports, registry, tls, access, views } = opened;
         let cluster = Arc::new(Cluster::new(config.brokers.clone(), access));
-        wait_briefly(async {
-            _ = cluster.refresh().await;
-            cluster.probe().await;
-        });
+        wait_briefly(async { _ = cluster.refresh().await });
         let neighbours = Neighbours::new(directory, identity.rack.clone(), registry.is_some());
         let reads =
             Reads::new(Fetches::new(Arc::clone(&cluster), neighbours, config.memory, registry), budget);
@@ -208,7 +206,7 @@ impl KafkaPart {
         let Some(channels) = self.channels.lock().take() else { return Ok(()) };
         let mut background = JoinSet::new();
         background.spawn(channels.serve(Arc::clone(&self.relay.reads)));
-        background.spawn(Arc::clone(&self).watch_brokers());
+        background.spawn(Arc::clone(&self.relay.cluster).probe_forever(Arc::clone(&self.retries)));
         background.spawn(Arc::clone(&self.relay.reads.fetches).forget_at_restarts());
         let part = Arc::clone(&self);
         background.spawn(async move { part.relay.peers.meet(&part.relay.cluster, || part.group()).await });
@@ -272,15 +270,6 @@ impl KafkaPart {
         rules.refresh(cluster).await
     }
 
-    async fn watch_brokers(self: Arc<Self>) {
-        loop {
-            self.relay.cluster.probe().await;
-            self.relay.cluster.note_silent_brokers(&self.retries);
-            self.relay.cluster.access().close_idle();
-            sleep(REFRESH).await;
-        }
-    }
-
     /// Returns the group in which peers meet. Its name is the same for nodes that show the same records to the same clients.
     fn group(&self) -> GroupId {
         let Reads { views, fetches, .. } = &*self.relay.reads;
@@ -328,7 +317,7 @@ impl Part for KafkaPart {
     }
 
     fn troubles(&self) -> Vec<String> {
-        let health = self.relay.cluster.health.lock();
+        let health = self.relay.cluster.health();
         // Clients can work while any broker answers.
         let away: Option<Vec<_>> =
             health.iter().map(|(broker, why)| Some(format!("{broker}: {}", why.as_ref()?))).collect();

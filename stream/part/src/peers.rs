@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::address::Address;
 use crate::cluster::Cluster;
@@ -143,7 +143,7 @@ impl Peers {
         group: &impl Fn() -> GroupId,
     ) -> Result<i16, BoxError> {
         let find = FindCoordinatorRequest::default().with_key(member.group.0.clone());
-        let found = cluster.ask_any(FIND_COORDINATOR, &find, Duration::ZERO).await?;
+        let found = cluster.ask_any(FIND_COORDINATOR, &find).await?;
         codes::check(found.error_code)?;
         let coordinator = format!("{}:{}", found.host, found.port);
         let joined = cluster.ask(&coordinator, JOIN_GROUP, &member.join(own), REBALANCE).await?;
@@ -183,7 +183,10 @@ impl Peers {
             if Instant::now() >= quiet {
                 self.is_settled.send_replace(true);
             }
-            sleep(BEAT).await;
+            // A coordinator that is cut off goes on accepting heartbeats, while new peers meet at its successor.
+            if timeout(BEAT, cluster.wait_until_expelled(&coordinator)).await.is_ok() {
+                return Err(format!("broker {coordinator} is cut off from its cluster").into());
+            }
             code = cluster.ask(&coordinator, HEARTBEAT, &beat, Duration::ZERO).await?.error_code;
         }
         Ok(code)

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::KafkaPart;
 use crate::address::Address;
+use crate::hedge::first_success;
 use crate::relay::Route;
 use crate::responses::Outcome;
 
@@ -130,24 +131,23 @@ impl KafkaPart {
         // The rules are known once a broker has accepted the node's login. Brokers that take no logins would take clients for the node, by
         // its certificate.
         self.relay.rules.current().inspect_err(|_| self.relay.responses.count(Outcome::Failed))?;
-        let brokers = match broker {
-            Some(id) => cluster.broker(id).into_iter().collect(),
-            None => cluster.any(),
+        let groups = match broker {
+            Some(id) => vec![Vec::from_iter(cluster.broker(id))],
+            None => cluster.roster().groups().into(),
         };
-        // A client that wants any broker gets the first that accepts a connection.
-        let mut failure = "no broker is known".into();
-        for address in brokers {
-            match cluster.access().connect(&address).await {
-                Ok(broker) => {
-                    let route = Route { client: from, node, broker: address };
-                    return Arc::clone(&self.relay).serve(client.into(), broker, route, draining).await;
-                }
-                Err(error) => failure = format!("broker {address}: {error}").into(),
+        let connect =
+            |address: String| async move { Ok((cluster.access().connect(&address).await?, address)) };
+        // Without a broker, the client's first request is never read, but it has failed.
+        let connected = first_success(groups, connect).await;
+        let (broker, address) = connected.inspect_err(|_| self.relay.responses.count(Outcome::Failed))?;
+        let route = Route { client: from, node, broker: address.clone() };
+        tokio::select! {
+            ended = Arc::clone(&self.relay).serve(client.into(), broker, route, draining) => ended,
+            // The client would keep asking this broker for metadata, and never learn of the new leaders.
+            () = cluster.wait_until_expelled(&address) => {
+                Err(format!("broker {address} is cut off from its cluster").into())
             }
         }
-        // The client's first request is never read, but it has failed.
-        self.relay.responses.count(Outcome::Failed);
-        Err(failure)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Keeps the brokers' access rules for hosts.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 use parking_lot::Mutex;
@@ -51,7 +50,7 @@ impl Rules {
             .with_host_filter(None)
             .with_operation(ANY)
             .with_permission_type(ANY);
-        self.learn(cluster.ask_any(DESCRIBE_ACLS, &request, Duration::ZERO).await?)
+        self.learn(cluster.ask_any(DESCRIBE_ACLS, &request).await?)
     }
 
     fn learn(&self, answer: DescribeAclsResponse) -> Result<(), BoxError> {

@@ -20,7 +20,7 @@ pub(crate) struct KafkaStatus {
     /// Address for clients.
     pub(crate) listen: String,
     pub(crate) brokers: usize,
-    /// Brokers that do not answer or refuse fetch sessions, and rights that the node lacks.
+    /// Brokers that do not answer, are cut off or refuse fetch sessions, and rights that the node lacks.
     #[serde(default)]
     pub(crate) problems: Vec<String>,
     /// Nodes to which clients can go if this one dies.
@@ -108,17 +108,18 @@ impl KafkaPart {
                  raise its `max.incremental.fetch.session.cache.slots`"
             )
         });
-        let health = self.relay.cluster.health.lock();
+        let health = self.relay.cluster.health();
         let away = health.iter().filter_map(|(broker, reason)| {
             Some(format!("broker {broker} does not answer: {}", reason.as_ref()?))
         });
         let hidden = self.relay.rules.are_hidden().then(|| rights::HIDDEN.to_owned());
-        away.chain(refusing).chain(hidden).chain(self.relay.reads.views.warnings()).collect()
+        let brokers = away.chain(self.relay.cluster.disagreements()).chain(refusing);
+        brokers.chain(hidden).chain(self.relay.reads.views.warnings()).collect()
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
         let status = self.describe();
-        for (broker, failure) in self.relay.cluster.health.lock().iter() {
+        for (broker, failure) in self.relay.cluster.health() {
             let (help, labels) = ("1 if the broker answers the node.", [("broker", broker.as_str())]);
             metrics.gauge("smartswitch_kafka_broker_alive", help, &labels, failure.is_none().into());
         }

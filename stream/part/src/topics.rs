@@ -66,7 +66,7 @@ async fn read_policies(cluster: &Cluster, sources: BTreeSet<String>, views: &Vie
     };
     let request =
         DescribeConfigsRequest::default().with_resources(sources.iter().cloned().map(resource).collect());
-    let response = match cluster.ask_any(DESCRIBE_CONFIGS, &request, Duration::ZERO).await {
+    let response = match cluster.ask_any(DESCRIBE_CONFIGS, &request).await {
         Ok(response) => response,
         Err(error) => {
             return sources

@@ -125,7 +125,7 @@ impl Requests {
                 .with_allow_auto_topic_creation(false)
                 .with_include_topic_authorized_operations(true);
             let topics = self.ask(METADATA, &request).await?.topics;
-            self.relay.cluster.catch_up(&topics).await;
+            self.relay.cluster.catch_up(&self.address, &topics).await;
             self.learn_rights(topics)?;
         }
         let unknown = |key: &Key| {
