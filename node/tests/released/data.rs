@@ -23,7 +23,7 @@
 //! | `joined/2` | a cache with a sparse object and a pin |
 //!
 //! The archives since 0.4.0 have all of this, and the nodes that [`super::fleets`] describes.
-//! In that of 0.6.0, `joined/2` also has a range of a file whose ETag has no quotes, and a record with a header from a `HEAD`.
+//! Since 0.6.0, `joined/2` also has a range of a file whose ETag has no quotes, and a record with a header from a `HEAD`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -77,8 +77,23 @@ fn the_data_of_0_6_0_opens() {
 }
 
 #[test]
+fn the_data_of_0_7_0_opens() {
+    assert_caches_and_directories("0.7.0");
+}
+
+#[test]
 fn the_shared_range_and_the_completed_record_of_0_6_0_open() {
-    let (data, (origin, address)) = (Data::unpack("0.6.0"), origin::start());
+    assert_shared_range_and_completed_record("0.6.0");
+}
+
+#[test]
+fn the_shared_range_and_the_completed_record_of_0_7_0_open() {
+    assert_shared_range_and_completed_record("0.7.0");
+}
+
+fn assert_shared_range_and_completed_record(release: &str) {
+    let data = Data::unpack(release);
+    let (origin, address) = origin::start();
     let node = start_joined_cache(&data, address);
     let packages = format!("http://{}/packages", node.address("files http://"));
     let whole = content(ARTIFACT.0, ARTIFACT.1);
@@ -96,7 +111,7 @@ fn the_shared_range_and_the_completed_record_of_0_6_0_open() {
 
 #[test]
 fn ranges_pins_and_ledgers_open() {
-    for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0"] {
+    for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
         println!("release {release}");
         let data = Data::unpack(release);
         assert_ranges_and_pin(&data);

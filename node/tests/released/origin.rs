@@ -22,7 +22,7 @@ pub(super) const PRIVATE: File =
     File("private.txt", 5002, &[("etag", "\"p-1\"")], &[("authorization", "Bearer reader")]);
 /// Releases since 0.3.0 have stored some ranges of this file. Its URL has no `/files`.
 pub(super) const SPARSE: File = File("sparse.txt", 5_000_000, &[("etag", "\"1\"")], &[]);
-/// Release 0.6.0 has stored a range of this file for one user. Its ETag is a hash without quotes, so all users share the body.
+/// Releases since 0.6.0 have stored a range of this file for one user. Its ETag is a hash without quotes, so all users share the body.
 pub(super) const ARTIFACT: File =
     File("artifact.jar", 3_000_000, &[("etag", "da39a3ee5e6b4b0d3255bfef95601890afd80709")], &[]);
 /// This file is spread over the pooled disks of two nodes.
