@@ -86,6 +86,14 @@ def changes_cut_no_other_port() -> None:
     expect(FOREIGN_VIP not in routing and "10.0.1.252" not in routing, f"{routing}\nold settings are still in force")
 
 
+def a_refused_mtu_fails_each_run_and_cuts_nothing_off() -> None:
+    for _ in range(2):
+        output = inventory.play("-e", json.dumps({"smartswitch_bridge_mtu": 70000}), failing=("tor1",), playbook=PLAYBOOK)
+        expect("eth1 mtu 70000" in output, f"{output}\nthe output lacks the failed step")
+    the_rack_has_its_network()
+    play()
+
+
 def the_bridge_returns_after_a_reboot_with_ifupdown() -> None:
     on("tor1", f"echo '{IFUPDOWN}' >/etc/network/interfaces; systemctl enable networking; systemctl mask systemd-networkd")
     network.reboot(1)
@@ -111,6 +119,7 @@ def main() -> None:
     ports_of_the_host_are_refused()
     the_bridge_is_made_once()
     changes_cut_no_other_port()
+    a_refused_mtu_fails_each_run_and_cuts_nothing_off()
     the_bridge_returns_after_a_reboot_with_ifupdown()
     a_switch_needs_the_removal_of_the_bridge()
 

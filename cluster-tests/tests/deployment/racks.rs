@@ -42,6 +42,13 @@ fn long_the_role_makes_a_bridge_that_survives_changes_and_reboots() {
 }
 
 #[test]
+fn no_failed_step_of_the_bridges_script_cuts_the_host_off() {
+    let mut test = Command::new("unshare");
+    test.current_dir(ops().join("..")).args(["--mount", "--net"]);
+    run(test.args([PYTHON, "-B", "-m", "cluster-tests.racks.test_bridge_script"]));
+}
+
+#[test]
 fn the_role_decides_correctly_and_documents_its_variables() {
     run(Command::new(PYTHON).current_dir(ops().join("..")).args([
         "-B",

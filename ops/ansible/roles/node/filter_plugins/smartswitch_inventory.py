@@ -236,7 +236,7 @@ def bridge_address(text: str, gateway: str) -> IPv4Interface:
 
 
 def routed_sources(sections: Sections, address: IPv4Interface) -> list[str]:
-    """Returns the source addresses that always use the rack's gateway: the rack's network, and the VIPs outside of it.
+    """Returns the source addresses whose default route is the rack's gateway: the rack's network, and the VIPs outside of it.
 
     The whole network is needed, because the node relays an intercepted connection from the address of its client.
     """

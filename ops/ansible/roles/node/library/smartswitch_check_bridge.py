@@ -4,7 +4,7 @@
 DPDK devices of a switch.
 
 If there are `settings`, the result has:
-  is_applied         The bridge exists, and the settings are in force.
+  is_applied         The bridge exists, the settings are in force, and no step has failed.
   waits_for_restart  The running node is a switch, so the bridge can only be made when that node restarts.
 """
 
@@ -22,6 +22,7 @@ from ansible.module_utils.basic import AnsibleModule
 
 INSTALLED_SETTINGS = Path("/etc/default/smartswitch-bridge")
 APPLIED_SETTINGS = Path("/run/smartswitch-bridge.applied")
+FAILED_STEPS = Path("/run/smartswitch-bridge.failed")
 NODE_CONFIGURATION = Path("/etc/smartswitch/node.toml")
 
 
@@ -133,7 +134,7 @@ def main() -> None:
         module.fail_json(msg=" ".join(problems))
     if not settings:
         module.exit_json()
-    is_applied = settings["bridge"] in host.interfaces and read_settings(APPLIED_SETTINGS) == settings
+    is_applied = settings["bridge"] in host.interfaces and read_settings(APPLIED_SETTINGS) == settings and not FAILED_STEPS.exists()
     module.exit_json(is_applied=is_applied, waits_for_restart=rules.waits_for_restart(host, settings))
 
 

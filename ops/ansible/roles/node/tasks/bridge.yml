@@ -26,3 +26,10 @@
     node_bridge_state: "{{ 'started' if node_bridge.is_applied and node_bridge_files is not changed else 'restarted' }}"
   # A dry run has not copied the service.
   when: not (ansible_check_mode and node_bridge_files is changed)
+# The service goes on after a failed step, so that the host stays reachable. It lists such steps in this file.
+- name: Fail if the host has refused a setting of the bridge
+  ansible.builtin.command: cat /run/smartswitch-bridge.failed
+  register: node_bridge_failures
+  changed_when: false
+  failed_when: node_bridge_failures.rc == 0
+  when: not (ansible_check_mode or node_bridge.waits_for_restart)
