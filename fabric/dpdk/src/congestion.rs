@@ -78,6 +78,14 @@ impl PacketSocket {
         Self(fd)
     }
 
+    /// Returns the number of frames that have found the receive ring full since the last call.
+    pub(crate) fn take_drops(self) -> u64 {
+        // SAFETY: the struct has only integers.
+        let statistics: Option<libc::tpacket_stats> =
+            unsafe { option(self.0, libc::SOL_PACKET, libc::PACKET_STATISTICS) };
+        statistics.map_or(0, |statistics| statistics.tp_drops.into())
+    }
+
     /// Returns whether half of the send buffer is in use. Only then can the driver's `poll` sleep. The driver sends at the end of a burst,
     /// so the answer holds for a whole one.
     pub(crate) fn is_congested(self) -> bool {

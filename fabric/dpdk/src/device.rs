@@ -13,13 +13,14 @@ use crate::ports::PortsConfig;
 use crate::probe::{self, kernel_interface, queue_hint};
 use crate::reset;
 use crate::spec::{Bus, PortSpec};
-use crate::xdp_socket::UnboundSocket;
+use crate::xdp_socket::{self, UnboundSocket};
 use fabric_dpdk_sys as sys;
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
 use std::io::{self, Write as _};
 use std::mem;
 use std::os::fd::RawFd;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// What a frame has besides its payload: Ethernet header, two VLAN tags, FCS.
@@ -50,6 +51,8 @@ pub(crate) struct Device {
     copy_sockets: Vec<Option<CopySocket>>,
     /// By queue: the socket of `net_af_packet`. Empty for other drivers.
     packet_sockets: Vec<Option<PacketSocket>>,
+    /// The frames that have found a ring of the `packet_sockets` full. The kernel resets its own count at each read.
+    packet_drops: AtomicU64,
     /// The other end of a `net_vhost` port.
     pub(crate) guest: Option<&'static Guest>,
     /// The kernel's interface behind a port of `net_af_packet` or `net_af_xdp`.
@@ -97,6 +100,7 @@ impl Device {
             members,
             copy_sockets: Vec::new(),
             packet_sockets: Vec::new(),
+            packet_drops: AtomicU64::new(0),
             guest: None,
             xdp_pool: (is_xdp && spec.argument("shared_umem").is_none()).then_some(config.pool),
             is_unfinished: interface.as_ref().is_some_and(|interface| !is_xdp || interface.is_virtual()),
@@ -197,7 +201,7 @@ impl Device {
         unsafe { sys::fabric_link_get(port, &mut link) == 0 && link.up }
     }
 
-    /// What DPDK counts; zeros if the driver does not.
+    /// Returns the counters of the driver and of its sockets, or zeros if the driver has none.
     pub(crate) fn statistics(&self) -> PortStatistics {
         let _control = self.control();
         let mut counted = sys::rte_eth_stats::default();
@@ -208,7 +212,7 @@ impl Device {
         PortStatistics {
             rx_packets: counted.ipackets,
             rx_bytes: counted.ibytes,
-            rx_missed: counted.imissed,
+            rx_missed: counted.imissed + self.ring_overflows(),
             rx_errors: counted.ierrors,
             rx_no_mbuf: counted.rx_nombuf,
             tx_packets: counted.opackets,
@@ -217,6 +221,16 @@ impl Device {
             tx_errors: if self.copy_sockets.is_empty() { counted.oerrors } else { 0 },
             ..PortStatistics::default()
         }
+    }
+
+    /// Returns the number of frames that have found the receive ring of a socket full. The drivers do not report them.
+    fn ring_overflows(&self) -> u64 {
+        for socket in self.packet_sockets.iter().flatten() {
+            self.packet_drops.fetch_add(socket.take_drops(), Ordering::Relaxed);
+        }
+        let xdp_drops: u64 =
+            self.files.iter().flatten().copied().filter_map(xdp_socket::ring_overflows).sum();
+        xdp_drops + self.packet_drops.load(Ordering::Relaxed)
     }
 
     fn control(&self) -> MutexGuard<'_, ()> {

@@ -36,7 +36,7 @@
 //! | `tap` | the port to the host's kernel |
 //! | `congestion` | keeps the drivers of kernel interfaces from waiting for a slow link |
 //! | `busy_poll` | lets the sockets of `net_af_xdp` wake drivers that transmit apart from receiving |
-//! | `xdp_socket` | frees the buffers and sockets of `net_af_xdp` whose interface is gone |
+//! | `xdp_socket` | frees the buffers and sockets of `net_af_xdp` whose interface is gone, and reads their losses |
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
 //! | [`egress`] | the TC program that sends the host's TCP straight to a port |

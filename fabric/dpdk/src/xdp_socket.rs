@@ -102,6 +102,13 @@ impl UnboundSocket {
     }
 }
 
+/// Returns the number of frames that have found the receive ring of a socket full, or `None` if `fd` is no XDP socket.
+pub(crate) fn ring_overflows(fd: RawFd) -> Option<u64> {
+    // SAFETY: the struct has only integers.
+    let statistics: libc::xdp_statistics = unsafe { option(fd, libc::SOL_XDP, libc::XDP_STATISTICS) }?;
+    Some(statistics.rx_ring_full)
+}
+
 /// Returns the address of the flags of an XDP socket's transmit ring. It is valid while the socket's port is open.
 pub(crate) fn transmit_flags(fd: RawFd) -> Option<*mut u32> {
     // SAFETY: the struct has only integers.

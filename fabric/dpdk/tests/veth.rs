@@ -140,6 +140,35 @@ fn root_af_xdp_returns_all_buffers_when_its_interface_is_deleted() {
     }
 }
 
+#[test]
+fn root_frames_that_find_the_receive_ring_full_are_counted() {
+    const SENT: u64 = 5000;
+    let bench = bench(HugePages::Auto);
+    for driver in ["net_af_packet", "net_af_xdp"] {
+        let pair = Pair::new("f");
+        let devices =
+            [format!("{driver}0,iface={}", pair.near), format!("net_af_packet1,iface={}", pair.far)];
+        let (ports, mut io) = bench.open_one(&devices.each_ref().map(String::as_str));
+        for _ in 0..SENT / 50 {
+            let mut burst: Packets<Mbuf> = (0..50).map(|number| bench.packet(&frame(number, 60))).collect();
+            assert_eq!(io.transmit(FAR, &mut burst), 0);
+        }
+        let counted = || {
+            let statistics = ports.statistics(NEAR).unwrap();
+            statistics.rx_packets + statistics.rx_missed
+        };
+        let start = Instant::now();
+        while counted() < SENT {
+            assert!(start.elapsed() < PATIENCE, "{driver}: {:?}", ports.statistics(NEAR));
+            receive(&mut io, NEAR);
+        }
+        assert!(ports.statistics(NEAR).unwrap().rx_missed > 0, "{driver}");
+        // The kernel sends some frames of its own. No frame is counted twice.
+        assert!(counted() <= sent_frames(&pair.far), "{driver}");
+        drop(pair);
+    }
+}
+
 /// The link sends one more frame a minute, and holds the others as the ring of a NIC does.
 #[test]
 fn root_a_congested_port_refuses_frames_and_later_sends_those_that_it_took() {
@@ -192,9 +221,18 @@ fn tc(line: &str) {
 
 /// Returns the number of frames that an interface of this thread's namespace has received.
 fn received_frames(interface: &str) -> u64 {
+    interface_counter(interface, 1)
+}
+
+/// Returns the number of frames that an interface of this thread's namespace has sent.
+fn sent_frames(interface: &str) -> u64 {
+    interface_counter(interface, 9)
+}
+
+fn interface_counter(interface: &str, column: usize) -> u64 {
     let table = std::fs::read_to_string("/proc/thread-self/net/dev").unwrap();
     let row = table.lines().find_map(|line| line.trim_start().strip_prefix(&format!("{interface}:")));
-    row.unwrap().split_whitespace().nth(1).unwrap().parse().unwrap()
+    row.unwrap().split_whitespace().nth(column).unwrap().parse().unwrap()
 }
 
 #[test]
