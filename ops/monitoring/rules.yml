@@ -40,6 +40,17 @@ groups:
           summary: "Port {{ $labels.port }} of node {{ $labels.instance }} has lost a link."
           action: "`smartswitch status` on the host names it. Check the cable, and the port at its other end."
 
+      - alert: SmartSwitchPortLosesFrames
+        # A single burst leaves the rates after 5 minutes, so it raises no alert.
+        expr: >-
+          rate(smartswitch_port_rx_missed_total[5m])
+          / (rate(smartswitch_port_rx_missed_total[5m]) + rate(smartswitch_port_rx_packets_total[5m])) > 0.001
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Port {{ $labels.port }} of node {{ $labels.instance }} loses over 0.1 % of its frames, because its receive queue is full."
+          action: "Keep other programs off the workers' cores. Give a switch more `cores`. Beside a bridge, send less through filters and VIPs."
+
       - alert: SmartSwitchCacheDiskErrors
         expr: >-
           increase(smartswitch_content_disk_errors_total[1h]) > 0

@@ -272,6 +272,26 @@ tests:
         eval_time: 12m
         exp_samples: []
 
+  - name: Only a lasting loss of frames raises an alert
+    interval: 1m
+    input_series:
+      - {series: 'smartswitch_port_rx_packets_total{instance="a",port="overloaded"}', values: "0+100000x40"}
+      - {series: 'smartswitch_port_rx_missed_total{instance="a",port="overloaded"}', values: "0+1000x40"}
+      - {series: 'smartswitch_port_rx_packets_total{instance="a",port="stalled"}', values: "7x40"}
+      - {series: 'smartswitch_port_rx_missed_total{instance="a",port="stalled"}', values: "0+1000x40"}
+      - {series: 'smartswitch_port_rx_packets_total{instance="a",port="burst"}', values: "0+100000x40"}
+      - {series: 'smartswitch_port_rx_missed_total{instance="a",port="burst"}', values: "0x17 50000x22"}
+      - {series: 'smartswitch_port_rx_packets_total{instance="a",port="rare"}', values: "0+100000x40"}
+      - {series: 'smartswitch_port_rx_missed_total{instance="a",port="rare"}', values: "0+10x40"}
+      - {series: 'smartswitch_port_rx_packets_total{instance="a",port="idle"}', values: "0x40"}
+      - {series: 'smartswitch_port_rx_missed_total{instance="a",port="idle"}', values: "0x40"}
+    promql_expr_test:
+      - expr: count by (alertname, port) (count_over_time(ALERTS{alertstate="firing"}[40m]))
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="SmartSwitchPortLosesFrames",port="overloaded"}', value: 1}
+          - {labels: '{alertname="SmartSwitchPortLosesFrames",port="stalled"}', value: 1}
+
   - name: Each service that rejects clients is named
     interval: 30s
     input_series:

@@ -1,12 +1,15 @@
 //! Kernel interfaces as users have them: with their default offloads, and deleted and created anew.
 
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
+use std::time::Duration;
 
 use cluster_tests::rack::{Driver, Host, LINK, NODE_ADDRESS, Rack};
 use cluster_tests::random::Random;
 use cluster_tests::wait;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::guests::smartswitch;
 use crate::intercept::ip;
@@ -82,6 +85,25 @@ fn use_pool(rack: &Rack) {
 fn a_healthy_start_prints_only_the_nodes_own_log() {
     let log = rack(Driver::AfXdp).switch_log();
     assert!(!["libbpf", "libxdp", "tap_", "qdisc"].iter().any(|word| log.contains(word)), "{log}");
+}
+
+#[test]
+fn a_port_that_keeps_losing_frames_is_a_fault() {
+    let rack = rack(Driver::AfXdp);
+    let node = Pid::from_raw(rack.switch_process_id().unwrap() as i32);
+    let client = rack.client(0);
+    let socket = client.run(|| UdpSocket::bind((client.address, 0))).unwrap();
+    socket.set_broadcast(true).unwrap();
+    wait::until_true("the fault", Duration::from_secs(120), || {
+        kill(node, Signal::SIGSTOP).unwrap();
+        // Only a worker floods a broadcast, so these frames fill the ring of the stopped node.
+        for _ in 0..3000 {
+            socket.send_to(b"frame", (Ipv4Addr::BROADCAST, 9)).unwrap();
+        }
+        kill(node, Signal::SIGCONT).unwrap();
+        rack.admin().status().unwrap()["parts"].to_string().contains("keeps losing frames")
+    })
+    .unwrap();
 }
 
 #[test]

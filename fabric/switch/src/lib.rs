@@ -15,6 +15,7 @@
 //! | [`programs`] | runs `ip` and `nft` |
 //! | `rights` | the capabilities and drop-ins of the service, for `check` |
 //! | `links`, `pins` | follow the links of the ports, and the stations that are bound to a port (feature `dpdk`) |
+//! | `losses` | tells a lasting loss of frames from a single burst (feature `dpdk`) |
 //! | `egress` | the TC fast path, on which the host's TCP skips the workers (feature `dpdk`) |
 //! | `socket` | the sockets of virtual machines and external functions |
 //! | `supervisor` | opens ports again whose interfaces were created anew, and names the ports' troubles (feature `dpdk`) |
@@ -36,6 +37,8 @@ mod kernel;
 pub mod kind;
 #[cfg(feature = "dpdk")]
 mod links;
+#[cfg(feature = "dpdk")]
+mod losses;
 #[cfg(feature = "dpdk")]
 mod path;
 #[cfg(feature = "dpdk")]

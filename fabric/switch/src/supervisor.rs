@@ -18,6 +18,7 @@ use crate::egress::Egress;
 use crate::host::Host;
 use crate::kernel::Kernel;
 use crate::links::Link;
+use crate::losses::{self, Losses};
 use crate::pins::Pins;
 use crate::{OFFLOAD_REMEDY, Switch};
 
@@ -33,7 +34,7 @@ const CUT_OFF_TROUBLE: Duration = Duration::from_secs(60);
 pub(crate) struct Problems {
     /// Ports that do not work.
     pub(crate) troubles: Vec<String>,
-    /// Lost links, which a redundant network survives, and wrong settings of the ports' interfaces.
+    /// Lost links, which a redundant network survives, lasting losses, and wrong settings of the ports' interfaces.
     pub(crate) faults: Vec<String>,
     /// TC programs that somebody has removed, or the reason why the host interface lacks its own. That only costs CPU time.
     pub(crate) note: Option<String>,
@@ -67,9 +68,10 @@ impl Supervisor {
             host,
             without_program: vec![None; names.len()],
             cut_off: vec![(0, None); names.len()],
+            losses: vec![Losses::default(); names.len()],
             causes: vec!["is missing"; names.len()],
             troubles: Vec::new(),
-            wrong_settings: Vec::new(),
+            faults: Vec::new(),
             ports,
             names,
             bridge,
@@ -121,12 +123,14 @@ struct Watched {
     without_program: Vec<Option<String>>,
     /// By port: the number of packets that were too long, and when it last grew.
     cut_off: Vec<(u64, Option<Instant>)>,
+    /// By port: the recent losses in its receive queue.
+    losses: Vec<Losses>,
     /// By port: why it was last closed, as the end of a sentence about it.
     causes: Vec<&'static str>,
     /// The troubles that the last check of the interfaces has found.
     troubles: Vec<String>,
     /// The faults that the last check of the interfaces has found.
-    wrong_settings: Vec<String>,
+    faults: Vec<String>,
     /// Dropped after `ports`, because it deletes the interface of the worker's port.
     bridge: Option<Bridge>,
 }
@@ -138,7 +142,7 @@ impl Watched {
         troubles.extend(self.ports.ids().filter_map(|port| self.check_port(port)));
         self.troubles = troubles;
         self.kernel.iter_mut().for_each(Kernel::maintain);
-        self.wrong_settings = [self.check_vlan_tags(), self.check_arp()].concat();
+        self.faults = [self.check_vlan_tags(), self.check_arp(), self.check_losses()].concat();
     }
 
     /// Follows the links, and returns all current problems.
@@ -156,7 +160,7 @@ impl Watched {
             egress.update_time();
             note = egress.note();
         }
-        let faults = [self.check_stations(), self.wrong_settings.clone()].concat();
+        let faults = [self.check_stations(), self.faults.clone()].concat();
         Problems { troubles: self.troubles.clone(), faults, note }
     }
 
@@ -207,6 +211,19 @@ impl Watched {
             )
         };
         answering.map(fault).collect()
+    }
+
+    /// Returns a fault for each port whose receive queue keeps overflowing.
+    fn check_losses(&mut self) -> Vec<String> {
+        let now = Instant::now();
+        let mut faults = Vec::new();
+        for (port, (name, _)) in self.ports.ids().zip(&self.names) {
+            let missed = self.ports.statistics(port).unwrap_or_default().rx_missed;
+            if self.losses[usize::from(port.0)].check(missed, now) {
+                faults.push(losses::fault(name, self.bridge.is_some()));
+            }
+        }
+        faults
     }
 
     fn check_port(&mut self, port: PortId) -> Option<String> {
