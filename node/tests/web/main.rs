@@ -45,6 +45,7 @@ mod services;
 mod tls;
 mod transfers;
 mod upgrades;
+mod uploads;
 
 const MIB: usize = 1 << 20;
 /// An `ETag` that can be a hash of the content, as those of S3 are. Users share such a body.

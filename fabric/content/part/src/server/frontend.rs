@@ -6,13 +6,14 @@ mod listing;
 mod reader;
 mod record;
 mod reply;
+mod upload;
 pub(crate) mod zero_copy;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
@@ -33,6 +34,7 @@ use crate::peer::wire::{Failure, Kind};
 use crate::responses::Responses;
 use crate::trace;
 use record::Record;
+use upload::Upload;
 
 /// The client of the requests that a node makes for a command.
 pub(crate) const THIS_NODE: Peer =
@@ -59,17 +61,15 @@ pub(crate) struct Frontend {
 
 impl Frontend {
     /// Answers a request. `origin` is the origin that has the address for itself.
-    pub(crate) async fn answer(&self, origin: Option<&str>, peer: Peer, request: Request) -> Response {
+    pub(crate) async fn answer(&self, origin: Option<&str>, peer: Peer, mut request: Request) -> Response {
         let context = trace::request(self.sampling, peer, &request);
         let is_logged = self.logs_requests.load(Ordering::Relaxed);
         let mut record = Record::begin(origin, peer, &request, is_logged, &context);
-        let misses_continue =
-            request.body().is_end_stream() && request.headers().contains_key(header::EXPECT);
-        let request = record.watch_upload(request);
+        let upload = Upload::watch(&mut request);
+        record.upload = upload.clone().filter(|upload| upload.has_body);
         let mut reply = self.route(origin, peer, request, &mut record).with_context(context).await;
-        if misses_continue {
-            // hyper sends no `100 Continue` for an empty body. `aws` then misreads the next reply on the connection.
-            reply.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
+        if let Some(upload) = upload {
+            reply = upload.settle(reply);
         }
         record.follow(reply)
     }

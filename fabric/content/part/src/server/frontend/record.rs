@@ -5,7 +5,6 @@
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 
@@ -15,13 +14,13 @@ use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_web::{Outcome, Reason};
-use http_body_util::BodyExt as _;
 use hyper::body::{Frame, SizeHint};
 use node_part::ending::{Ending, GIVE_UP_WAIT};
 use node_part::http::Peer;
 use opentelemetry::trace::TraceContextExt as _;
 use opentelemetry::{Context, KeyValue};
 
+use super::upload::Upload;
 use crate::http::sites::Target;
 use crate::http::sites::metrics::OriginMetrics;
 use crate::reply::CACHE;
@@ -36,8 +35,8 @@ pub(super) struct Record {
     began: Instant,
     /// Whether a client waits for the response, and not the node itself.
     has_client: bool,
-    /// Present if the request has a body, and `true` once the client has broken that off. The response of an upload waits for its client.
-    upload: Option<Arc<AtomicBool>>,
+    /// Present if the request has a body. The response of an upload waits for its client.
+    pub(super) upload: Option<Upload>,
     is_head: bool,
     /// Present once the origin is known.
     responses: Option<Arc<Responses>>,
@@ -109,15 +108,6 @@ impl Record {
         }
     }
 
-    /// Returns the request with a body that tells this record if it breaks off.
-    pub(super) fn watch_upload(&mut self, request: Request) -> Request {
-        if request.body().is_end_stream() {
-            return request;
-        }
-        let is_broken = Arc::clone(self.upload.insert(Arc::default()));
-        request.map(|body| Body::new(body.inspect_err(move |_| is_broken.store(true, Ordering::Relaxed))))
-    }
-
     /// Notes the HTTP origin of the request.
     pub(super) fn set_target(&mut self, target: &Target) {
         self.responses = Some(target.responses());
@@ -167,7 +157,7 @@ impl Record {
     }
 
     fn ending(&self) -> Ending {
-        if self.upload.as_ref().is_some_and(|is_broken| is_broken.load(Ordering::Relaxed)) {
+        if self.upload.as_ref().is_some_and(Upload::is_broken) {
             return Ending::Left;
         }
         let Some(status) = self.status else { return Ending::GaveUp };
