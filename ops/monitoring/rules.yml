@@ -258,7 +258,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests for origin `{{ $labels.origin }}` at node {{ $labels.instance }} get a 5xx status or a cut body."
+          summary: "{{ $value | humanizePercentage }} of the requests for origin `{{ $labels.origin }}` at node {{ $labels.instance }} get a 5xx status, 429, 407 or a cut body."
           action: "Run `smartswitch status` on the host, and request a file from the origin there with `curl -v`. See docs/troubleshooting.md#alerts-on-requests."
 
       - alert: SmartSwitchHttpRequestsSlow

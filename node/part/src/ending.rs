@@ -16,7 +16,7 @@ pub enum Ending {
     Complete,
     /// The request was refused because of the client: it may not read, or wants something that does not exist.
     ClientError,
-    /// The request was refused because the node or its origin has failed.
+    /// The request was refused because the node or its origin has failed, or limits its rate.
     ServerError,
     /// The response has broken off.
     Cut,

@@ -92,6 +92,16 @@ fn an_origin_that_keeps_failing_is_named_in_the_status_and_once_in_the_log() {
 }
 
 #[test]
+fn a_refusal_that_the_client_cannot_mend_is_a_failure() {
+    let origin = Origin::start(|request| Reply::new(request.target[1..].parse().unwrap(), ""));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for status in [401, 403, 404, 407, 429] {
+        assert_eq!(get(&nodes.url(0, &format!("web/{status}")), &[]).status, status);
+    }
+    wait_results(&nodes, "web", [0, 3, 2, 0, 0, 0]);
+}
+
+#[test]
 fn a_broken_upload_is_no_failure_of_its_origin() {
     let origin = Origin::start(|_| Reply::new(200, ""));
     let nodes = Nodes::start(&origin.section("web", ""));

@@ -13,7 +13,7 @@ use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
-use fabric_web::{Outcome, Reason};
+use fabric_web::{Outcome, Reason, decision};
 use hyper::body::{Frame, SizeHint};
 use node_part::ending::{Ending, GIVE_UP_WAIT};
 use node_part::http::Peer;
@@ -162,7 +162,7 @@ impl Record {
         }
         let Some(status) = self.status else { return Ending::GaveUp };
         match self.body {
-            _ if status.is_server_error() => Ending::ServerError,
+            _ if is_failure(status) => Ending::ServerError,
             _ if status.is_client_error() => Ending::ClientError,
             BodyState::Whole => Ending::Complete,
             BodyState::Cut => Ending::Cut,
@@ -237,6 +237,13 @@ impl Record {
         }
         trace::end(&details.context, ending);
     }
+}
+
+/// Whether a status reports a failure that the client cannot mend. A 407 comes from the proxy between the node and its origin.
+fn is_failure(status: StatusCode) -> bool {
+    status.is_server_error()
+        || decision::is_unavailable(status)
+        || status == StatusCode::PROXY_AUTHENTICATION_REQUIRED
 }
 
 impl Drop for Record {
