@@ -267,3 +267,21 @@ fn a_node_is_a_proxy_for_its_origins_only() {
     assert_eq!(get(&nodes.url(0, &format!("v2/a?ns={}", other.address)), &[]).status, 404);
     assert!(other.requests().is_empty());
 }
+
+#[test]
+fn the_error_code_of_a_304_reaches_only_a_client_that_gets_a_304() {
+    const CODE: &str = "x-ms-error-code";
+    let origin = Origin::start(|request| match request.header("if-none-match") {
+        "" => request.file("1", b"blob"),
+        _ => request.file("1", b"blob").with(CODE, "ConditionNotMet"),
+    });
+    let nodes = Nodes::start(&origin.section("web", ""));
+    let url = nodes.url(0, "web/blob");
+    for _ in 0..2 {
+        let response = get(&url, &[]);
+        response.assert(200, b"blob");
+        assert_eq!(response.header(CODE), "");
+    }
+    let response = get(&url, &[("if-none-match", "\"1\"")]);
+    assert_eq!((response.status, response.header(CODE)), (304, "ConditionNotMet"));
+}

@@ -28,6 +28,8 @@ const OF_CLIENT: [&str; 6] =
     ["cache-status", "link", "location", "set-cookie", "www-authenticate", "x-cache"];
 /// Prefixes of the headers with a checksum of the bytes that follow. They are wrong for another range.
 const CHECKSUMS: [&str; 3] = ["content-digest", "content-md5", "x-amz-checksum-"];
+/// Headers that describe a status, and have no `error` in their name: that of CGI, and those of Alibaba's object store.
+const STATUS_HEADERS: [&str; 3] = ["status", "x-oss-ec", "x-oss-err"];
 /// Prefixes of the headers that describe a body. Any other header in the response to a login may be a secret of that client.
 const OF_BODY: [&str; 16] = [
     "age",
@@ -392,9 +394,12 @@ impl Record {
                 name.as_str(),
                 "content-encoding" | "content-length" | "content-range" | "content-type" | "etag"
             ) && !begins_with(name, &CHECKSUMS)
+                && !describes_status(name)
         };
         let stays = |name: &HeaderName| {
             !(name == header::AGE
+                // A peer of version 0.7.0 or earlier may have copied this header from a 304.
+                || name == "x-ms-error-code" && self.status == StatusCode::OK
                 || fresh.contains_key(name) && is_renewed(name)
                 || range.is_some() && begins_with(name, &CHECKSUMS))
         };
@@ -447,6 +452,13 @@ fn object(
 /// Copies a header value. The original points into the read buffer of a connection, and would keep all of it alive.
 fn copy(value: &HeaderValue) -> Result<HeaderValue, Reason> {
     HeaderValue::from_bytes(value.as_bytes()).map_err(|_| Reason::Inconsistent)
+}
+
+/// Whether a header describes the status of its own response, as Azure's `x-ms-error-code: ConditionNotMet` does in a 304.
+fn describes_status(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    // The owner of an object chooses the names of its metadata.
+    STATUS_HEADERS.contains(&name) || name.contains("error") && !name.contains("-meta-")
 }
 
 fn are_too_long(headers: &HeaderMap) -> bool {
@@ -504,6 +516,19 @@ pub(crate) mod tests {
             ranges,
         ];
         assert_eq!(record.response(Some(&(1..3)), &fresh), headers(&part));
+    }
+
+    #[test]
+    fn a_response_has_no_header_that_describes_a_304() {
+        let request = request("", "/a", &[]);
+        let metadata = ("x-ms-meta-error", "1");
+        let expected = headers(&[LENGTH, TAG, metadata, ("accept-ranges", "bytes")]);
+        for name in ["x-ms-error-code", "x-amz-error-message", "x-minio-error-desc", "x-oss-ec", "status"] {
+            let fresh = headers(&[(name, "304"), metadata]);
+            assert_eq!(record(&request, &[metadata]).response(None, &fresh), expected, "{name}");
+        }
+        let from_older_peer = record(&request, &[metadata, ("x-ms-error-code", "ConditionNotMet")]);
+        assert_eq!(from_older_peer.response(None, &HeaderMap::new()), expected);
     }
 
     #[test]
