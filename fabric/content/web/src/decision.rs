@@ -376,7 +376,7 @@ fn is_fresh(request: &Request, cached: &Cached) -> bool {
             .is_some_and(|limit| freshness.age() >= limit && !has_directive(&record.headers, &["immutable"]));
     // Maven 3.8 sends `no-cache` with each request.
     (!reloads || record.status != StatusCode::NOT_FOUND && immutable::is_immutable(request))
-        && freshness.holds_for(request)
+        && freshness.holds_for(request, record)
         && is_public_for(request, record)
         && may_have_lifetime(request)
 }

@@ -55,7 +55,8 @@ impl Freshness {
             record.status == StatusCode::OK || request.rules.is_hub && record.status.is_redirection();
         let is_immutable = is_content && (is_manifest || immutable::is_immutable(request));
         let age = fields::age(response);
-        let left = match fields::lifetime(control) {
+        let stated = fields::lifetime(control);
+        let left = match stated {
             Some(Duration::ZERO) => return None,
             Some(lifetime) => lifetime.saturating_sub(age),
             None if is_immutable => MAX_TTL,
@@ -68,7 +69,12 @@ impl Freshness {
         } else {
             request.rules.immutable_lifetime
         };
-        let ttl = left.min(MAX_TTL).min(lifetime);
+        // Versions up to 0.7.0 accept any TTL of a peer, even if they do not declare the file themselves.
+        let ttl = if stated.is_none() && immutable::is_declared(request) {
+            Duration::ZERO
+        } else {
+            left.min(MAX_TTL).min(lifetime)
+        };
         let freshness = Self {
             at_ms: millis(sent),
             age_ms: age.as_millis() as u64,
@@ -103,11 +109,12 @@ impl Freshness {
     }
 
     /// Whether the lifetime holds for a request. A peer or an earlier configuration may have computed it with other settings.
-    pub(crate) fn holds_for(self, request: &Request) -> bool {
+    pub(crate) fn holds_for(self, request: &Request, record: &Record) -> bool {
         if immutable::is_immutable(request) {
             Duration::from_millis(self.unconfirmed_ms) < request.rules.immutable_lifetime
         } else {
-            !self.is_due()
+            // Only an immutable URL may have a TTL that the origin has not stated.
+            !self.is_due() && fields::lifetime(&record.headers).is_some()
         }
     }
 
@@ -189,14 +196,24 @@ mod tests {
     }
 
     #[test]
+    fn a_declared_file_gets_no_ttl_that_an_older_peer_would_accept() {
+        let mut request = package("/sets/1.jpg", WEEK_S);
+        Arc::make_mut(&mut request.rules).immutable_paths = vec!["/sets/*".into()];
+        let left = freshness(&request, "public").unwrap();
+        assert_eq!((left.ttl_ms, left.stale_ms), (0, WEEK_S * 1000));
+    }
+
+    #[test]
     fn a_week_passes_once_and_ends_early_with_a_shorter_setting() {
         let own = freshness(&package("/a-1.0.whl", WEEK_S), "public").unwrap();
         let peer = own.at(time(7200)).unwrap().received(time(0));
         assert!(!own.is_due() && peer.is_due());
         assert!(peer.at(time(WEEK_S - 7201)).is_some() && peer.at(time(WEEK_S - 7200)).is_none());
-        assert!(peer.holds_for(&package("/a-1.0.whl", 7201)));
-        assert!(!peer.holds_for(&package("/a-1.0.whl", 7200)));
-        assert!(!peer.holds_for(&package("/latest.whl", WEEK_S)));
+        let holds_for =
+            |request| peer.holds_for(&request, &record(&request, &[("cache-control", "max-age=9000")]));
+        assert!(holds_for(package("/a-1.0.whl", 7201)));
+        assert!(!holds_for(package("/a-1.0.whl", 7200)));
+        assert!(!holds_for(package("/latest.whl", WEEK_S)));
     }
 
     #[test]

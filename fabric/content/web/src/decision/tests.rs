@@ -111,6 +111,30 @@ fn max_age_counts_only_if_it_is_turned_on_and_the_content_is_public() {
 }
 
 #[test]
+fn a_path_that_is_no_longer_immutable_keeps_only_the_lifetime_that_the_origin_has_stated() {
+    let configured = |kind, patterns: &[&str]| {
+        let mut request = request(kind, "/a-1.0.whl", &[]);
+        let rules = Arc::make_mut(&mut request.rules);
+        rules.honor_max_age = true;
+        rules.immutable_lifetime = Duration::from_secs(86_400);
+        rules.immutable_paths = patterns.iter().map(|pattern| pattern.to_string()).collect();
+        request
+    };
+    let cases: &[(Fields, bool)] =
+        &[(&[], false), (&[PUBLIC], false), (&[("cache-control", "max-age=60")], true)];
+    // A package gets the same TTL that version 0.7.0 gave a declared file.
+    for before in [configured("", &["/*"]), configured("packages", &[])] {
+        for (stored, stays_hit) in cases {
+            let mut cached = cached(&before, stored, Coverage::Complete);
+            cached.freshness =
+                Freshness::of(&before, &cached.selection.record, &headers(stored), SystemTime::UNIX_EPOCH);
+            assert_eq!(plan(&before, &cached), Plan::Hit);
+            assert_eq!(plan(&configured("", &[]), &cached) == Plan::Hit, *stays_hit, "{stored:?}");
+        }
+    }
+}
+
+#[test]
 fn only_the_same_version_for_the_same_audience_is_confirmed() {
     use {Probe::*, Verdict::*};
     let (confirmed, own) = (None, ("if-none-match", "\"b\""));
