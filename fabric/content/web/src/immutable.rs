@@ -40,7 +40,15 @@ pub fn is_declared(request: &Request) -> bool {
     // The key has one spelling of each path, and the bucket of a virtual-hosted request.
     let path = name::path_of(request.key.as_name());
     request.query().split_terminator('&').all(names_file)
-        && std::str::from_utf8(path).is_ok_and(|path| !path.ends_with('/') && is_listed(patterns, path))
+        && std::str::from_utf8(path).is_ok_and(|path| is_plain_file(path) && is_listed(patterns, path))
+}
+
+/// Whether the path in a cache key names a file, and no origin would read it as another path. A very long path is only a digest there.
+fn is_plain_file(path: &str) -> bool {
+    let Some(path) = path.strip_prefix('/') else { return false };
+    // Java's servers drop the parameters that follow a semicolon.
+    let is_name = |segment: &str| !matches!(segment.split(';').next(), Some("" | "." | ".."));
+    !path.contains("%2F") && !path.contains('\\') && path.split('/').all(is_name)
 }
 
 /// Returns a pattern of `immutable_paths` in the spelling of cache keys.
@@ -117,12 +125,27 @@ mod tests {
             ("/sets/train/labels.csv", None, false),
             ("/sets/train/gr%C3%B6%C3%9Fe.csv", None, false),
             ("/sets-2/1.jpg", None, false),
+            ("/sets/train%2flabels.csv", None, false),
+            ("/sets/train%5Clabels.csv", None, false),
+            ("/sets/../live", None, false),
+            ("/sets/%2E%2e/live", None, false),
+            ("/sets/..;/live", None, false),
+            ("/sets/./1.jpg", None, false),
+            ("/sets//1.jpg", None, false),
+            ("/sets/day=1%252F2/..1.jpg", None, true),
         ] {
             let mut request = request("s3", path, &[]);
             request.query = query.map(str::to_owned);
             std::sync::Arc::make_mut(&mut request.rules).immutable_paths = patterns.to_vec();
             assert_eq!(is_immutable(&request), expected, "{path} {query:?}");
         }
+    }
+
+    #[test]
+    fn a_path_that_is_too_long_for_its_key_escapes_no_exclusion() {
+        let mut request = request("s3", &format!("/{}/labels.csv", "a".repeat(2000)), &[]);
+        std::sync::Arc::make_mut(&mut request.rules).immutable_paths = vec!["*".into(), "!*.csv".into()];
+        assert!(!is_declared(&request));
     }
 
     #[test]
