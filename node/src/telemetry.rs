@@ -3,7 +3,7 @@
 //! The log goes to standard error from the first line on. Where traces go only the configuration says, which is read
 //! later: the place for them is there from the beginning, and empty until [`Telemetry::configure`] fills it.
 //!
-//! Spans are made of requests that came over kernel sockets, one of `1 / sample`; the packet path counts and makes none.
+//! Spans are made of requests that came over kernel sockets, the share `sample` of them; the packet path counts and makes none.
 //! Spans of pools are made after the request, by [`Spans`](memcached_part::proxy::Spans). Reads of files have spans on all nodes that
 //! they touch.
 //! A thread of the exporter's own sends them in batches. When the collector does not take them they are dropped: no

@@ -99,7 +99,7 @@ fuzz_target!(|data: &[u8]| {
         return;
     };
     let mut proxy = Proxy::new(pools, 0, 1);
-    proxy.trace(2, 1);
+    proxy.trace(0.5, 1);
     if routed {
         proxy = proxy.with_routes(vec![SharedRoute::new(route(), 1)]);
     }

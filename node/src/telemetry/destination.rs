@@ -36,8 +36,11 @@ impl Destination {
             None => url_in_environment(&variable)?,
         };
         let Some(url) = url else { return Ok(None) };
-        let share = config.sample.map_or_else(|| share_in_environment(&variable), Ok)?;
-        Ok(Some(Self { url, sampling: Sampling::of_share(share) }))
+        let sampling = match config.sample {
+            Some(share) => Sampling::of_share(share),
+            None => sampling_in_environment(&variable)?,
+        };
+        Ok(Some(Self { url, sampling }))
     }
 }
 
@@ -75,35 +78,34 @@ fn url_in_environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Opti
     Ok(Some(url))
 }
 
-fn share_in_environment(variable: &impl Fn(&str) -> Option<String>) -> Result<f64, String> {
-    let Some(sampler) = variable("OTEL_TRACES_SAMPLER") else { return Ok(SAMPLE) };
-    let share = match sampler.to_ascii_lowercase().as_str() {
-        "always_on" | "parentbased_always_on" => Some(1.0),
+fn sampling_in_environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Sampling, String> {
+    let Some(sampler) = variable("OTEL_TRACES_SAMPLER") else { return Ok(Sampling::of_share(SAMPLE)) };
+    let sampler = sampler.to_ascii_lowercase();
+    let root_sampler = sampler.strip_prefix("parentbased_");
+    let share = match root_sampler.unwrap_or(&sampler) {
+        "always_on" => Some(1.0),
         "always_off" => Some(0.0),
-        // Any share above 0 follows the clients that trace.
-        "parentbased_always_off" => Some(f64::MIN_POSITIVE),
-        "traceidratio" | "parentbased_traceidratio" => {
-            variable("OTEL_TRACES_SAMPLER_ARG").map_or(Some(1.0), |text| text.parse().ok())
-        }
+        "traceidratio" => variable("OTEL_TRACES_SAMPLER_ARG").map_or(Some(1.0), |text| text.parse().ok()),
         _ => None,
     };
-    share.filter(|share| (0.0..=1.0).contains(share)).ok_or_else(|| {
+    let share = share.filter(|share| (0.0..=1.0).contains(share)).ok_or_else(|| {
         "OTEL_TRACES_SAMPLER is no sampler with a share from 0 to 1; set `sample` in [telemetry]".to_owned()
-    })
+    })?;
+    Ok(if root_sampler.is_some() { Sampling::parent_based(share) } else { Sampling::of_share(share) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns the URL and the period of sampling. `variables` is like `A=1 B=2`, without the prefix `OTEL_`.
-    fn destination(otlp: Option<&str>, variables: &str) -> Result<Option<(String, u32)>, String> {
+    /// Returns the URL and the sampled share. `variables` is like `A=1 B=2`, without the prefix `OTEL_`.
+    fn destination(otlp: Option<&str>, variables: &str) -> Result<Option<(String, f64)>, String> {
         let config = config::Telemetry { otlp: otlp.map(|url| url.parse().unwrap()), ..Default::default() };
         let variable = |name: &str| {
             let prefix = format!("{}=", name.strip_prefix("OTEL_")?);
             variables.split(' ').find_map(|pair| pair.strip_prefix(&prefix)).map(str::to_owned)
         };
-        Ok(Destination::of(&config, variable)?.map(|found| (found.url, found.sampling.period())))
+        Ok(Destination::of(&config, variable)?.map(|found| (found.url, found.sampling.share())))
     }
 
     #[test]
@@ -113,24 +115,24 @@ mod tests {
             (
                 Some("http://a:4318"),
                 "EXPORTER_OTLP_ENDPOINT=http://b",
-                Some(("http://a:4318/v1/traces", 1000)),
+                Some(("http://a:4318/v1/traces", 0.001)),
             ),
-            (Some("http://a/v1/traces/"), "TRACES_SAMPLER=always_on", Some(("http://a/v1/traces", 1))),
+            (Some("http://a/v1/traces/"), "TRACES_SAMPLER=always_on", Some(("http://a/v1/traces", 1.0))),
             (Some("http://a"), "SDK_DISABLED=TRUE", None),
             (Some("http://a"), "TRACES_EXPORTER=none", None),
-            (None, "EXPORTER_OTLP_ENDPOINT=http://b/otlp/", Some(("http://b/otlp/v1/traces", 1000))),
+            (None, "EXPORTER_OTLP_ENDPOINT=http://b/otlp/", Some(("http://b/otlp/v1/traces", 0.001))),
             (
                 None,
                 "EXPORTER_OTLP_ENDPOINT=http://b EXPORTER_OTLP_TRACES_ENDPOINT=http://c/in",
-                Some(("http://c/in", 1000)),
+                Some(("http://c/in", 0.001)),
             ),
             (
                 Some("http://a"),
                 "TRACES_SAMPLER=traceidratio TRACES_SAMPLER_ARG=0.1",
-                Some(("http://a/v1/traces", 10)),
+                Some(("http://a/v1/traces", 0.1)),
             ),
         ] {
-            let expected = expected.map(|(url, period)| (url.to_owned(), period));
+            let expected = expected.map(|(url, share)| (url.to_owned(), share));
             assert_eq!(destination(otlp, variables), Ok(expected), "{otlp:?} {variables}");
         }
     }

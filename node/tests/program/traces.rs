@@ -157,9 +157,14 @@ fn start_cache(environment: &str, telemetry: &str, origin: u16) -> Node {
 
 /// Sends a request in the sampled trace whose id repeats `byte`. Returns once the status line has come.
 fn traced_request(node: &Node, path: &str, byte: u8) -> BufReader<TcpStream> {
+    request_in_trace(node, path, byte, "01")
+}
+
+/// Like [`traced_request`], with these `flags` in `traceparent`. Further header lines may follow the flags.
+fn request_in_trace(node: &Node, path: &str, byte: u8, flags: &str) -> BufReader<TcpStream> {
     let address = node.ready.split_once(" files http://").unwrap().1.split('/').next().unwrap();
     let mut stream = TcpStream::connect(address).unwrap();
-    let parent = format!("00-{}-{}-01", format!("{byte:02x}").repeat(16), "07".repeat(8));
+    let parent = format!("00-{}-{}-{flags}", format!("{byte:02x}").repeat(16), "07".repeat(8));
     write!(stream, "GET {path} HTTP/1.1\r\nhost: node\r\ntraceparent: {parent}\r\nconnection: close\r\n\r\n")
         .unwrap();
     let mut reader = BufReader::new(stream);
@@ -206,6 +211,37 @@ fn a_clients_trace_has_its_whole_download_and_the_request_to_the_origin() {
             assert_eq!(span.status.as_ref().unwrap().code() == StatusCode::Error, status == "500");
             assert!(span.end_time_unix_nano > released_at, "{span:?}");
         }
+    }
+}
+
+/// Stops a node, and returns all spans that it has sent.
+fn last_spans(mut node: Node, batches: &Receiver<ExportTraceServiceRequest>) -> Vec<Span> {
+    assert!(node.stop(Signal::SIGTERM).success());
+    let mut spans: Vec<Span> = next_spans(batches).collect();
+    let resources = batches.try_iter().flat_map(|batch| batch.resource_spans);
+    spans.extend(resources.flat_map(|resource| resource.scope_spans).flat_map(|scope| scope.spans));
+    spans
+}
+
+#[test]
+fn a_parent_based_sampler_follows_the_client_either_way() {
+    for (sampler, expected) in [
+        ("parentbased_always_on", &["/sampled"][..]),
+        ("parentbased_traceidratio OTEL_TRACES_SAMPLER_ARG=0", &["/sampled"]),
+        ("always_on", &["/sampled", "/unsampled"]),
+    ] {
+        let (port, batches) = collector();
+        let (origin, _release) = slow_origin();
+        let otlp = format!("otlp = 'http://127.0.0.1:{port}'");
+        let node = start_cache(&format!("export OTEL_TRACES_SAMPLER={sampler}"), &otlp, origin);
+        for (path, flags) in [("/sampled", "01"), ("/unsampled", "00")] {
+            request_in_trace(&node, path, 1, flags).read_to_end(&mut Vec::new()).unwrap();
+        }
+        let spans = last_spans(node, &batches);
+        let mut paths: Vec<_> =
+            spans.iter().filter_map(|span| attribute(&span.attributes, "url.path")).collect();
+        paths.sort();
+        assert_eq!(paths, expected, "{sampler}");
     }
 }
 

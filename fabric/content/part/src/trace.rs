@@ -24,14 +24,22 @@ const LEN: usize = 24;
 /// The methods that the conventions know. A client could give any number of other names to spans.
 const METHODS: [&str; 9] = ["CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE"];
 
-/// Returns the context of a client's request. It has a span if the client traces the request, or if `sampling` picks it.
+/// Returns the context of a client's request. It has a span if `sampling` picks the request.
 pub(crate) fn request(sampling: Sampling, peer: Peer, request: &Request) -> Context {
-    if sampling.period() == 0 {
+    if sampling.is_off() {
         return Context::new();
     }
-    let Some(parent) = sampled_parent(request.headers()).or_else(|| sampling.picks().then(Context::new))
-    else {
-        return Context::new();
+    let parent = match parent(request.headers()) {
+        Some(parent) => {
+            let is_sampled = parent.span().span_context().is_sampled();
+            if !sampling.picks_child(is_sampled) {
+                return Context::new();
+            }
+            // The collector has no other span of a trace that the client does not sample.
+            if is_sampled { parent } else { Context::new() }
+        }
+        None if sampling.picks() => Context::new(),
+        None => return Context::new(),
     };
     let attributes = vec![
         method_attribute(request.method()),
@@ -42,12 +50,12 @@ pub(crate) fn request(sampling: Sampling, peer: Peer, request: &Request) -> Cont
     span(span_name(request.method()), SpanKind::Server, attributes, &parent)
 }
 
-/// Returns the context in the `traceparent` of a request, if its client samples that trace.
-fn sampled_parent(headers: &HeaderMap) -> Option<Context> {
+/// Returns the context in the `traceparent` of a request, if that is valid.
+fn parent(headers: &HeaderMap) -> Option<Context> {
     headers.get("traceparent")?;
     let parent = TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
-    let is_sampled = parent.span().span_context().is_sampled();
-    is_sampled.then_some(parent)
+    let is_valid = parent.span().span_context().is_valid();
+    is_valid.then_some(parent)
 }
 
 struct Headers<'a>(&'a HeaderMap);

@@ -41,9 +41,9 @@ impl Spans {
         Self { tracer, sampling, keys }
     }
 
-    /// One of so many requests is traced; 0 for none.
-    pub(super) fn period(&self) -> u32 {
-        self.sampling.period()
+    /// Returns the share of the requests that are traced, from 0 to 1.
+    pub(super) fn share(&self) -> f64 {
+        self.sampling.share()
     }
 
     /// Sends the spans of `trace`.

@@ -221,7 +221,7 @@ impl Shell {
         let seed = RandomState::new().hash_one(index);
         let mut proxy = Proxy::new(pools, index, seed).with_routes(routes);
         if let Some(spans) = &spans {
-            proxy.trace(spans.period(), seed);
+            proxy.trace(spans.share(), seed);
         }
         let shell = Rc::new(Self {
             serving,

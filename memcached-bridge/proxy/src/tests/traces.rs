@@ -11,7 +11,7 @@ use crate::{Outcome, Proxy};
 
 fn traced(servers: usize, cached: bool) -> Rig {
     let mut rig = Rig::with(pool(servers, cached));
-    rig.proxy.trace(1, 7);
+    rig.proxy.trace(1.0, 7);
     rig
 }
 
@@ -155,7 +155,7 @@ fn traces_that_nobody_takes_are_bounded_and_counted() {
     assert_eq!((all(&mut rig).len(), skipped), (MAX_TRACES, 10));
     rig.ask(client, "get a\r\n");
     assert_eq!(all(&mut rig).len(), 1);
-    rig.proxy.trace(0, 7);
+    rig.proxy.trace(0.0, 7);
     rig.ask(client, "get a\r\n".repeat(100));
     assert_eq!(all(&mut rig), []);
 }
@@ -178,7 +178,7 @@ fn a_request_that_was_begun_is_traced_where_its_client_goes_on() {
     let handover = rig.proxy.hand_over(client, rig.now).unwrap();
     assert_eq!(all(&mut rig), []);
     rig.proxy = Proxy::new(vec![rig.shared.clone()], 0, 12);
-    rig.proxy.trace(1, 7);
+    rig.proxy.trace(1.0, 7);
     rig.reset_connections();
     let client = rig.proxy.take_over(0, handover, rig.now, &mut rig.taken);
     assert_eq!(rig.ask(client, "lo\r\n"), "STORED\r\n");
@@ -198,7 +198,7 @@ fn a_server_that_another_one_stood_in_for_spoils_no_trace() {
     let pools = || vec![named("a", 1, false), named("b", 1, false)];
     let failover = Destination { failover: vec![1], ..Destination::of(0) };
     let mut rig = Rig::routed(pools(), route(failover, vec![]));
-    rig.proxy.trace(1, 7);
+    rig.proxy.trace(1.0, 7);
     let client = rig.open();
     rig.refusing = vec![0];
     for request in ["set k 0 0 1\r\n1\r\n", "get k\r\n", "get k k2\r\n"] {
@@ -216,7 +216,7 @@ fn a_server_that_another_one_stood_in_for_spoils_no_trace() {
     for (require_all_copies, outcome) in [(false, Outcome::Done), (true, Outcome::Unavailable)] {
         let copies = Destination { replicas: vec![1], require_all_copies, ..Destination::of(0) };
         let mut rig = Rig::routed(pools(), route(copies, vec![]));
-        rig.proxy.trace(1, 7);
+        rig.proxy.trace(1.0, 7);
         let client = rig.open();
         rig.silent = vec![1];
         rig.ask(client, "set k 0 0 1\r\n1\r\n");

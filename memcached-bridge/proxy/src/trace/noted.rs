@@ -10,9 +10,9 @@ use crate::reply::asker;
 use crate::servers::backend::{BackendId, ServerId};
 
 impl Proxy {
-    /// Traces one of `period` requests on average from now on, chosen by `seed`; none if `period` is 0.
-    pub fn trace(&mut self, period: u32, seed: u64) {
-        self.clients.commons.tracer.sample = Sample::new(period, seed);
+    /// Traces this `share` of the requests from now on, from 0 (none) to 1 (all). `seed` chooses them.
+    pub fn trace(&mut self, share: f64, seed: u64) {
+        self.clients.commons.tracer.sample = Sample::new(share, seed);
     }
 
     /// The next trace that has ended.

@@ -2,19 +2,19 @@
 
 use memcached_bridge::random::Random;
 
-/// Picks one of `period` requests on average, at random distances: a fixed rhythm would show always the same requests of
+/// Picks a share of the requests, at random distances: a fixed rhythm would show always the same requests of
 /// clients that repeat themselves.
 #[derive(Debug, Default)]
 pub(super) struct Sample {
-    period: u32,
+    share: f64,
     left: u32,
     random: Random,
 }
 
 impl Sample {
-    /// None are picked if `period` is 0.
-    pub(super) fn new(period: u32, seed: u64) -> Self {
-        let mut sample = Self { period, left: 0, random: Random(seed) };
+    /// None are picked if `share` is 0.
+    pub(super) fn new(share: f64, seed: u64) -> Self {
+        let mut sample = Self { share, left: 0, random: Random(seed) };
         sample.left = sample.distance();
         sample
     }
@@ -28,13 +28,14 @@ impl Sample {
             return false;
         }
         self.left = self.distance();
-        self.period > 0
+        self.share > 0.0
     }
 
-    /// 1 to `2 * period - 1`, each as likely as the others.
+    /// Returns the number of requests up to the next pick: at least 1, and `1 / share` on average.
     fn distance(&mut self) -> u32 {
-        let choices = (2 * u64::from(self.period)).saturating_sub(1).min(u32::MAX.into());
-        (1 + (((self.random.word() >> 32) * choices) >> 32)) as u32
+        let skipped = 2.0 * (1.0 / self.share - 1.0) * self.random.unit();
+        // Random rounding keeps the mean. The cast saturates.
+        ((skipped + self.random.unit()) as u32).saturating_add(1)
     }
 }
 
@@ -43,21 +44,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_of_a_period_is_picked_at_every_place_of_a_rhythm() {
-        for (period, expected) in [(0, 0..=0_u32), (1, 64_000..=64_000), (8, 7_500..=8_500)] {
-            let mut sample = Sample::new(period, 0x5eed);
+    fn the_share_is_picked_at_every_place_of_a_rhythm() {
+        for (share, expected) in
+            [(0.0, 0..=0_u32), (1.0, 64_000..=64_000), (0.7, 44_000..=45_600), (0.125, 7_500..=8_500)]
+        {
+            let mut sample = Sample::new(share, 0x5eed);
             let mut picked = [0_u32; 64];
             for place in (0..64).cycle().take(64_000) {
                 picked[place] += u32::from(sample.picks());
             }
-            assert!(expected.contains(&picked.iter().sum::<u32>()), "one of {period}: {picked:?}");
-            assert!(period == 0 || picked.iter().all(|times| *times > 60), "one of {period}: {picked:?}");
+            assert!(expected.contains(&picked.iter().sum::<u32>()), "{share}: {picked:?}");
+            assert!(share == 0.0 || picked.iter().all(|times| *times > 60), "{share}: {picked:?}");
         }
     }
 
     #[test]
-    fn the_longest_period_does_not_overflow() {
-        let mut sample = Sample::new(u32::MAX, 7);
+    fn the_smallest_share_does_not_overflow() {
+        let mut sample = Sample::new(f64::MIN_POSITIVE, 7);
         assert!((0..1000).all(|_| !sample.picks() || sample.left > 0));
     }
 }
