@@ -12,6 +12,7 @@
 mod destination;
 mod escape;
 mod exporter;
+mod truncate;
 
 use std::io::{self, IsTerminal};
 use std::str::FromStr;
@@ -22,7 +23,7 @@ use node_part::secret_url::redact;
 use opentelemetry::trace::TracerProvider as _;
 use opentelemetry::{KeyValue, global};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider};
+use opentelemetry_sdk::trace::{BatchSpanProcessor, Sampler, SdkTracer, SdkTracerProvider};
 use tracing_opentelemetry::OpenTelemetryLayer;
 use tracing_subscriber::filter::{FilterExt as _, LevelFilter, filter_fn};
 use tracing_subscriber::layer::{Layer, SubscriberExt as _};
@@ -34,6 +35,7 @@ use destination::Destination;
 use escape::{EscapedFields, EscapedJson};
 use exporter::Exporter;
 pub(crate) use exporter::TraceProblem;
+use truncate::Truncating;
 
 /// What the instrumentation is called in traces.
 const SCOPE: &str = "smartswitch";
@@ -177,7 +179,7 @@ impl Telemetry {
         let provider = SdkTracerProvider::builder()
             // The node makes spans only for the requests that it has sampled.
             .with_sampler(Sampler::AlwaysOn)
-            .with_batch_exporter(exporter)
+            .with_span_processor(Truncating(BatchSpanProcessor::builder(exporter).build()))
             .with_resource(resource(node, version))
             .build();
         self.sampling = sampling;

@@ -246,6 +246,22 @@ fn a_parent_based_sampler_follows_the_client_either_way() {
 }
 
 #[test]
+fn a_long_request_makes_short_spans() {
+    let (port, batches) = collector();
+    let (origin, _release) = slow_origin();
+    let node = start_cache("true", &format!("otlp = 'http://127.0.0.1:{port}'"), origin);
+    let path = format!("/depot/broken/{}", "a".repeat(30_000));
+    let state: Vec<_> = (0..32).map(|number| format!("key{number}={}", "b".repeat(250))).collect();
+    let flags = format!("01\r\ntracestate: {}", state.join(","));
+    request_in_trace(&node, &path, 1, &flags).read_to_end(&mut Vec::new()).unwrap();
+    let spans = last_spans(node, &batches);
+    assert!(spans.iter().any(|span| seen(span, &["url.path"])[0].starts_with("/depot/broken/aaa")));
+    for span in spans {
+        assert!(span.encoded_len() < 2000, "{} has {} bytes", span.name, span.encoded_len());
+    }
+}
+
+#[test]
 fn a_request_to_a_peer_lasts_as_long_as_its_download() {
     let (port, batches) = collector();
     let (origin, release) = slow_origin();

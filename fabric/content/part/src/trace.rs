@@ -21,6 +21,8 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 
 /// Bytes of a place in a trace: the trace, then the span.
 const LEN: usize = 24;
+/// Maximum length of `traceparent` and `tracestate`. Each span of a request has a copy of the state. W3C Trace Context asks for this much.
+const MAX_HEADER_BYTES: usize = 512;
 /// The methods that the conventions know. A client could give any number of other names to spans.
 const METHODS: [&str; 9] = ["CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "TRACE"];
 
@@ -62,7 +64,7 @@ struct Headers<'a>(&'a HeaderMap);
 
 impl Extractor for Headers<'_> {
     fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name)?.to_str().ok()
+        self.0.get(name).filter(|value| value.len() <= MAX_HEADER_BYTES)?.to_str().ok()
     }
 
     fn keys(&self) -> Vec<&str> {
