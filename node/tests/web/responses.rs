@@ -103,7 +103,12 @@ fn a_refusal_that_the_client_cannot_mend_is_a_failure() {
 
 #[test]
 fn a_broken_upload_is_no_failure_of_its_origin() {
-    let origin = Origin::start(|_| Reply::new(200, ""));
+    // The origin does not read a chunked body. An early response would complete the request before its body breaks.
+    let release = Flag::new();
+    let origin = Origin::start(move |_| {
+        wait("the end of the test", || release.is_set().then_some(()));
+        Reply::new(200, "")
+    });
     let nodes = Nodes::start(&origin.section("web", ""));
     let mut client = TcpStream::connect(listener(&nodes[0], "files").trim_start_matches("http://")).unwrap();
     client
@@ -111,4 +116,5 @@ fn a_broken_upload_is_no_failure_of_its_origin() {
         .unwrap();
     client.write_all(b"no chunk\r\n").unwrap();
     wait_results(&nodes, "web", [0, 0, 0, 0, 0, 1]);
+    release.set();
 }
