@@ -1,4 +1,4 @@
-"""A differential test: clients read through four nodes from an origin with faults, and must get what direct access would get.
+"""A differential test: clients read and upload through four nodes. Their origin has faults, and they must get what direct access would get.
 
 It needs root, the packages of `ops/setup soak` in PYTHONPATH, and 4 GiB of memory for the nodes' disks. oracle.py has the rules,
 workload.py the clients, and server.py the origin.
@@ -63,7 +63,7 @@ async def run_load(settings: Settings, nodes: list[CacheNode], history: History,
     catalog = Catalog(settings)
     server = Server(settings, catalog, history)
     async with asyncio.timeout(timeout_s), asyncio.TaskGroup() as tasks:
-        background = [tasks.create_task(server.listen(origin.port)) for origin in settings.origins]
+        background = [tasks.create_task(server.listen(origin)) for origin in settings.origins]
         background.append(tasks.create_task(disturb_forever(nodes, settings, history)))
         background.append(tasks.create_task(watch_processes(nodes)))
         await Workload(settings, nodes, catalog, history, results).run()
@@ -95,6 +95,9 @@ def main() -> int:
         asyncio.run(run_load(settings, nodes, history, results, timeout_s))
     except (OSError, HTTPException, subprocess.SubprocessError, ExceptionGroup, KeyboardInterrupt):
         results.fail("the run has ended early", traceback.format_exc())
+    # Wrong bytes may reach the origin long after an upload's response.
+    for upload in history.uploads.values():
+        results.record_upload(upload)
     for node in nodes:
         for line in node.panics():
             results.fail("panic", f"{node}: {line}")

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from .clock import Period
 from .files import File
 from .settings import Fault, Origin
+from .upload import Upload
 
 # Nodes forward this header, and do not take it for a credential. It links a request at the origin to a client's request.
 REQUEST_ID = "x-request-id"
@@ -48,6 +49,8 @@ class History:
     def __init__(self) -> None:
         # The exchanges of each path, in the order of their arrival.
         self.exchanges: dict[str, list[Exchange]] = defaultdict(list)
+        # All uploads, by path.
+        self.uploads: dict[str, Upload] = {}
         self.node_events: list[NodeEvent] = []
         # The node that the current or the next fault hits.
         self.victim: int | None = None
@@ -64,6 +67,9 @@ class History:
 
     def node_events_in(self, period: Period) -> list[NodeEvent]:
         return [event for event in self.node_events if event.period.overlaps(period)]
+
+    def faults_of(self, node: int, period: Period) -> list[Fault]:
+        return [event.fault for event in self.node_events_in(period) if event.node == node]
 
     def is_down(self, node: int) -> bool:
         return any(event.node == node and event.fault != Fault.UPGRADE for event in self.node_events_in(Period()))

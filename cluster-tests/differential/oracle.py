@@ -1,4 +1,4 @@
-"""Judges a download. The rule is that a download that would finish directly finishes through a node, with the same bytes.
+"""Judges a download or an upload. The rule is that a transfer that would finish directly finishes through a node, with the same bytes.
 
 A wrong response is always a failure. A cut, an error status or a long wait is a failure unless `Excuse` lists its cause.
 """
@@ -12,6 +12,7 @@ from .files import Access
 from .history import REQUEST_ID, Exchange, History
 from .settings import MAX_AGE_S, REMEMBER_S, Fault
 from .tokens import LEEWAY_S, parse_token
+from .upload import Upload
 
 # Maximum wait for progress. It leaves a node the time to replace two stalled connections in a row.
 MAX_WAIT_S = 20
@@ -27,6 +28,9 @@ class Problem(StrEnum):
     WRONG_LENGTH = "short body that looks complete"
     OLD_VERSION = "old version"
     EXPIRED_TOKEN = "expired token accepted"
+    WRONG_UPLOAD = "wrong body at the origin"
+    REPEATED_UPLOAD = "upload sent twice"
+    LOST_UPLOAD = "accepted upload that the origin lacks"
     CUT = "cut"
     ERROR = "error status"
     LONG_WAIT = "long wait"
@@ -36,6 +40,7 @@ class Excuse(StrEnum):
     CHANGED = "the file changed"
     NODE_DIED = "the client's node died"
     NODE_FROZEN = "the client's node was frozen"
+    NODE_UPGRADED = "an upgrade closed the connection between two requests"
     SAME_AS_DIRECT = "the origin spoiled the client's first request"
     TOKEN_REFUSED = "the token expired before the status line, and the client got the origin's 401"
     NO_TOKEN_TO_RESUME = "a fault forced a new request, and the token had expired by then"
@@ -58,6 +63,38 @@ def judge(download: Download, history: History) -> list[Finding]:
     if download.longest_wait_s > MAX_WAIT_S:
         problems.append(Problem.LONG_WAIT)
     return [Finding(problem, find_excuse(problem, download, history)) for problem in problems]
+
+
+def judge_upload(upload: Upload, history: History) -> list[Finding]:
+    if problem := find_wrong_upload(upload):
+        return [Finding(problem)]
+    faults = history.faults_of(upload.node, upload.period)
+    findings = []
+    if upload.error:
+        excuse = None
+        if Fault.KILL in faults:
+            excuse = Excuse.NODE_DIED
+        elif Fault.UPGRADE in faults and not upload.is_first_on_connection and not upload.receipts:
+            excuse = Excuse.NODE_UPGRADED
+        findings.append(Finding(Problem.CUT, excuse))
+    if upload.wait_s > MAX_WAIT_S:
+        findings.append(Finding(Problem.LONG_WAIT, Excuse.NODE_FROZEN if Fault.FREEZE in faults else None))
+    return findings
+
+
+def find_wrong_upload(upload: Upload) -> Problem | None:
+    for receipt in upload.receipts:
+        if receipt.wrong_piece is not None or (receipt.is_complete and receipt.received_bytes != upload.length):
+            return Problem.WRONG_UPLOAD
+    if len(upload.receipts) > 1:
+        return Problem.REPEATED_UPLOAD
+    if upload.response is None:
+        return None
+    if upload.response != (upload.expected_status, upload.response_body):
+        return Problem.WRONG_HEAD
+    if upload.expected_status == 200 and not any(receipt.is_complete for receipt in upload.receipts):
+        return Problem.LOST_UPLOAD
+    return None
 
 
 def has_error_status(download: Download) -> bool:
@@ -112,7 +149,7 @@ def freshness_period(download: Download) -> Period:
 def find_excuse(problem: Problem, download: Download, history: History) -> Excuse | None:
     file = download.request.file
     events = history.node_events_in(download.period)
-    own_node_faults = [event.fault for event in events if event.node == download.node]
+    own_node_faults = history.faults_of(download.node, download.period)
     own = own_exchanges(download, history)
     own_faults = [exchange.fault for exchange in own]
     if Fault.KILL in own_node_faults and problem == Problem.CUT:

@@ -1,4 +1,4 @@
-"""Counts the downloads, describes each failure, and prints the summary."""
+"""Counts the downloads and uploads, describes each failure, and prints the summary."""
 
 from collections import Counter, defaultdict
 from pathlib import Path
@@ -7,9 +7,10 @@ from ..rig.origins import MIB
 from .clock import now, timestamp
 from .download import Download
 from .history import History
-from .oracle import judge, origin_faults, own_exchanges
+from .oracle import judge, judge_upload, origin_faults, own_exchanges
 from .tokens import parse_token
 from .totals import Totals
+from .upload import Upload
 
 # A failure lists the node events from this long before its request. An old process drains for some time after its upgrade.
 EVENTS_BEFORE_S = 30
@@ -38,13 +39,23 @@ class Results:
         self.counts["cache outcomes"][cache_outcome(download)] += 1
         for finding in judge(download, self.history):
             if finding.excuse:
-                kind = f"{finding.problem}: {finding.excuse}"
-                self.excused[kind] += 1
-                self.append_log("excused.log", f"{kind}\n{describe(download, self.history)}\n")
+                self.excuse(f"{finding.problem}: {finding.excuse}", describe(download, self.history))
             else:
                 self.fail(f"{finding.problem}: {circumstances(download, self.history)}", describe(download, self.history))
         if self.totals.requests % PROGRESS_REQUESTS == 0:
             print(self.progress())
+
+    def record_upload(self, upload: Upload) -> None:
+        self.counts["uploads"][upload.kind] += 1
+        for finding in judge_upload(upload, self.history):
+            if finding.excuse:
+                self.excuse(f"upload, {finding.problem}: {finding.excuse}", describe_upload(upload, self.history))
+            else:
+                self.fail(f"upload, {finding.problem}: {upload.kind}", describe_upload(upload, self.history))
+
+    def excuse(self, kind: str, details: str) -> None:
+        self.excused[kind] += 1
+        self.append_log("excused.log", f"{kind}\n{details}\n")
 
     def fail(self, kind: str, details: str) -> None:
         self.failures[kind] += 1
@@ -100,6 +111,12 @@ def circumstances(download: Download, history: History) -> str:
     if download.versions and download.versions[-1].period.end < download.period.start:
         faults.add("earlier change")
     return f"{'pooled' if file.origin.is_pooled else 'not pooled'}, {' + '.join(sorted(faults)) or 'no fault'}"
+
+
+def describe_upload(upload: Upload, history: History) -> str:
+    lines = [f"{upload.period} {upload}", "node events:"]
+    lines.extend(f"  {event}" for event in history.node_events_in(upload.period.extended_back(EVENTS_BEFORE_S)))
+    return "\n".join(f"  {line}" for line in lines)
 
 
 def describe(download: Download, history: History) -> str:

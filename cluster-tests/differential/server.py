@@ -16,9 +16,10 @@ from .files import Catalog, File
 from .history import REQUEST_ID, Exchange, History
 from .oracle import MAX_WAIT_S
 from .origin_faults import OriginFaults
-from .settings import Fault, Settings
+from .settings import Fault, Origin, Settings
 from .tokens import LEEWAY_S, parse_token
 from .transport import PIECE_BYTES, Transport, decode_headers
+from .upload_server import UploadReceiver
 
 # The duration of a stall or a trickle. A node that only waits for its end fails the test.
 STALL_S = MAX_WAIT_S + 8
@@ -78,33 +79,39 @@ class Server:
         self.history = history
         self.faults = OriginFaults(settings.faults)
 
-    async def listen(self, port: int) -> None:
-        with socket.create_server((HOST, port), backlog=1024) as listener:
+    async def listen(self, origin: Origin) -> None:
+        with socket.create_server((HOST, origin.port), backlog=1024) as listener:
             listener.setblocking(False)
             # With a small buffer, the recorded byte counts are close to what the node has read.
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, PIECE_BYTES)
             async with asyncio.TaskGroup() as connections:
                 while True:
                     tcp, (sender, _) = await asyncio.get_running_loop().sock_accept(listener)
-                    connections.create_task(self.serve_connection(tcp, sender))
+                    connections.create_task(self.serve_connection(origin, tcp, sender))
 
-    async def serve_connection(self, tcp: socket.socket, sender: str) -> None:
+    async def serve_connection(self, origin: Origin, tcp: socket.socket, sender: str) -> None:
         with tcp, contextlib.suppress(OSError):
             transport = Transport(tcp, timeout_s=None)
             parser = h11.Connection(h11.SERVER)
             while isinstance(request := await transport.next_event(parser), h11.Request):
-                # Requests have no body, so the next event is the end of the message.
-                await transport.next_event(parser)
-                file = self.catalog.lookup(int(request.target.removeprefix(b"/")))
-                exchange = Exchange(sender, request.method.decode(), decode_headers(request.headers))
-                try:
-                    await self.respond(file, Responder(transport, parser, exchange))
-                    await transport.send(parser.send(h11.EndOfMessage()))
-                finally:
-                    exchange.period.end = now()
-                if parser.our_state is h11.MUST_CLOSE:
+                if request.method == b"PUT":
+                    await UploadReceiver(transport, parser, self.history.uploads[f"/{origin.name}{request.target.decode()}"]).run()
+                else:
+                    await self.serve_read(transport, parser, request, sender)
+                if parser.our_state is not h11.DONE or parser.their_state is not h11.DONE:
                     return
                 parser.start_next_cycle()
+
+    async def serve_read(self, transport: Transport, parser: h11.Connection, request: h11.Request, sender: str) -> None:
+        # A read has no body, so the next event is the end of the message.
+        await transport.next_event(parser)
+        file = self.catalog.lookup(int(request.target.removeprefix(b"/")))
+        exchange = Exchange(sender, request.method.decode(), decode_headers(request.headers))
+        try:
+            await self.respond(file, Responder(transport, parser, exchange))
+            await transport.send(parser.send(h11.EndOfMessage()))
+        finally:
+            exchange.period.end = now()
 
     async def respond(self, file: File, responder: Responder) -> None:
         exchange = responder.exchange

@@ -22,6 +22,8 @@ class Fault(StrEnum):
     ERRORS = "errors"
     STALL = "stall"
     TRICKLE = "trickle"
+    # The origin refuses an upload.
+    REFUSE = "refuse"
     # Faults of nodes.
     KILL = "kill"
     FREEZE = "freeze"

@@ -1,4 +1,4 @@
-"""Shows that the oracle fails bad downloads, and excuses only what it should. It needs neither root nor a node."""
+"""Shows that the oracle fails bad downloads and uploads, and excuses only what it should. It needs neither root nor a node."""
 
 import unittest
 from unittest.mock import patch
@@ -10,10 +10,11 @@ from .direct import direct_response
 from .download import Download, Ending, Protocol, Request
 from .files import Access, File, Uncacheable, Validator, Version
 from .history import REQUEST_ID, Exchange, History, NodeEvent
-from .oracle import MAX_WAIT_S, Excuse, Finding, Problem, judge
+from .oracle import MAX_WAIT_S, Excuse, Finding, Problem, judge, judge_upload
 from .settings import Fault, Origin
 from .tokens import Token
 from .totals import Totals, judge_run
+from .upload import Receipt, Upload
 
 LENGTH = 1000
 OWN_NODE = 1
@@ -208,6 +209,62 @@ class Oracle(unittest.TestCase):
         self.history.exchanges[self.file.path] = [Exchange("node", "GET", {}, sent_bytes=LENGTH)] * 3
         failures = judge_run(Totals(requests=1, received_bytes=LENGTH, hits=1), self.history, frozenset())
         self.assertEqual(failures, ["too many requests at the origin", "too many bytes from the origin"])
+
+
+class UploadOracle(unittest.TestCase):
+    def setUp(self) -> None:
+        self.upload = Upload("/test/uploads/1", LENGTH, OWN_NODE)
+        self.body = bytes(content(self.upload.path, 0, LENGTH))
+        self.history = History()
+
+    def receive(self, body: bytes, is_complete: bool) -> None:
+        receipt = Receipt(is_complete=is_complete)
+        self.upload.receipts.append(receipt)
+        self.upload.receive_body(receipt, body)
+
+    def assert_findings(self, *findings: Finding) -> None:
+        self.assertEqual(judge_upload(self.upload, self.history), list(findings))
+
+    def test_an_accepted_upload_must_arrive_once(self) -> None:
+        self.upload.response = (200, b"")
+        self.assert_findings(Finding(Problem.LOST_UPLOAD))
+        self.receive(self.body, is_complete=True)
+        self.assert_findings()
+        self.receive(self.body, is_complete=True)
+        self.assert_findings(Finding(Problem.REPEATED_UPLOAD))
+
+    def test_a_refused_upload_may_end_early_but_must_get_its_refusal(self) -> None:
+        self.upload.expected_status = 412
+        self.receive(self.body[:10], is_complete=False)
+        self.upload.response = (412, b"")
+        self.assert_findings()
+        for response in [(502, b""), (412, b"other")]:
+            self.upload.response = response
+            self.assert_findings(Finding(Problem.WRONG_HEAD))
+
+    def test_a_wrong_body_fails_even_if_the_node_died(self) -> None:
+        self.history.node_events.append(NodeEvent(OWN_NODE, Fault.KILL))
+        too_long = bytes(content(self.upload.path, 0, LENGTH + 1))
+        for body, is_complete in [(b"GET /test/1 HTTP/1.1", False), (self.body[:-1], True), (too_long, False)]:
+            self.upload.receipts.clear()
+            self.receive(body, is_complete)
+            self.assert_findings(Finding(Problem.WRONG_UPLOAD))
+
+    def test_an_upgrade_excuses_only_an_unsent_upload_on_a_used_connection(self) -> None:
+        self.upload.error = "reset"
+        self.history.node_events += [NodeEvent(PEER, Fault.KILL), NodeEvent(OWN_NODE, Fault.UPGRADE)]
+        self.assert_findings(Finding(Problem.CUT))
+        self.upload.is_first_on_connection = False
+        self.assert_findings(Finding(Problem.CUT, Excuse.NODE_UPGRADED))
+        self.receive(b"", is_complete=False)
+        self.assert_findings(Finding(Problem.CUT))
+
+    def test_only_a_freeze_of_the_own_node_excuses_a_long_wait(self) -> None:
+        self.upload.wait_s = MAX_WAIT_S + 1
+        self.history.node_events.append(NodeEvent(PEER, Fault.FREEZE))
+        self.assert_findings(Finding(Problem.LONG_WAIT))
+        self.history.node_events.append(NodeEvent(OWN_NODE, Fault.FREEZE))
+        self.assert_findings(Finding(Problem.LONG_WAIT, Excuse.NODE_FROZEN))
 
 
 if __name__ == "__main__":

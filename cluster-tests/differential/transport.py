@@ -4,6 +4,7 @@ They use plain sockets. asyncio's streams read ahead, which hides a slow reader,
 """
 
 import asyncio
+import contextlib
 import math
 import socket
 from collections.abc import Iterable
@@ -37,6 +38,18 @@ class Transport:
             data = await asyncio.get_running_loop().sock_recv(self.tcp, PIECE_BYTES)
         await asyncio.sleep(len(data) / self.read_bytes_per_s)
         return data
+
+    async def is_readable_within(self, timeout_s: float) -> bool:
+        """Reads nothing. A read that a timeout cancels could lose its bytes."""
+        loop = asyncio.get_running_loop()
+        readable = asyncio.Event()
+        loop.add_reader(self.tcp, readable.set)
+        try:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(readable.wait(), timeout_s)
+        finally:
+            loop.remove_reader(self.tcp)
+        return readable.is_set()
 
     async def next_event(self, parser: h11.Connection) -> object:
         while (event := parser.next_event()) is h11.NEED_DATA:

@@ -1,6 +1,7 @@
 """The clients. Each plays one scenario after the other, until the run has its number of requests."""
 
 import asyncio
+import contextlib
 import itertools
 import math
 import random
@@ -9,6 +10,7 @@ from dataclasses import replace
 
 from ..rig.nodes import FILES_PORT
 from ..rig.origins import MIB
+from .clock import Period, now
 from .download import Download, Ending, Protocol, Request
 from .files import FIRST_LARGE_FILE, Catalog, File, random_length
 from .fleet import CacheNode
@@ -19,6 +21,8 @@ from .random_requests import random_request, range_request, whole_request
 from .results import Results
 from .settings import Fault, Settings
 from .transport import Transport
+from .upload import random_upload
+from .upload_client import Uploader
 
 CLIENTS = 24
 # The number of further clients that read only large files, so that each fault of a node meets running downloads.
@@ -56,7 +60,7 @@ class Workload:
                 clients.create_task(self.run_large_file_client())
 
     async def run_client(self) -> None:
-        weights = {self.single: 30, self.range_then_whole: 10, self.batch: 40, self.repetition: 14, self.crowd: 6}
+        weights = {self.single: 30, self.range_then_whole: 10, self.batch: 40, self.repetition: 14, self.crowd: 6, self.uploads: 15}
         while self.started_requests < self.settings.requests:
             number = next(self.scenario_numbers)
             choices = self.settings.choices(f"scenario {number}")
@@ -120,6 +124,32 @@ class Workload:
             for _ in range(6):
                 protocol = choices.choice([Protocol.HTTP1, Protocol.HTTP2])
                 readers.create_task(self.fetch([self.new_request(file, choices)], self.choose_node(choices), protocol, choices))
+
+    async def uploads(self, newest_file: int, choices: random.Random) -> None:
+        """A client sends uploads and then a read on one connection, until a response closes it."""
+        node = self.choose_node(choices)
+        opened = now()
+        with socket.socket() as tcp:
+            transport = Transport(tcp)
+            # After a failure to connect, the first upload fails and is judged.
+            with contextlib.suppress(ConnectionError):
+                await transport.connect(node.address, FILES_PORT)
+            for index in range(choices.randint(1, MAX_BATCH - 1)):
+                upload = random_upload(self.settings, node.number, choices)
+                upload.period = Period(opened)
+                upload.is_first_on_connection = index == 0
+                self.history.uploads[upload.path] = upload
+                if not await Uploader(transport, upload).run():
+                    return
+            download = Download(self.new_request(self.choose_file(newest_file, choices), choices), node.number, Protocol.HTTP1)
+            self.started_requests += 1
+            await Pipeline(transport, [download], depth=1).run()
+        # An old process closes its idle connections, and a killed one closes all. The client then retries (RFC 9112, section 9.3.2).
+        faults = self.history.faults_of(node.number, Period(opened))
+        if download.status is None and (Fault.UPGRADE in faults or Fault.KILL in faults):
+            await self.fetch([with_new_id(download.request)], self.choose_node(choices), Protocol.HTTP1, choices)
+        else:
+            self.results.record(download)
 
     def choose_file(self, newest_file: int, choices: random.Random) -> File:
         oldest_file = newest_file - POPULAR_FILES if choices.random() < 0.75 else 0
