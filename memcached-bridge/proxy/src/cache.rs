@@ -25,7 +25,7 @@ use crate::in_flight::{InFlight, Owner, Tag};
 use crate::servers::backend::{Arriving, BackendId};
 use crate::servers::server::PoolPart;
 use crate::servers::{Home, Servers};
-use crate::{binary, token};
+use crate::{LARGE_REPLY, binary, token};
 
 /// The longest reply to a fill that is kept, in bytes: the hot table takes no larger ones.
 const MAX_FILL: usize = 1 << 20;
@@ -285,6 +285,10 @@ impl Caches {
         part.counters.hits += 1;
         self.hits += u64::from(!hit.is_absent());
         part.view.requests.count(verb, Outcome::Cached);
+        let len = hit.get_entry().len();
+        if len >= LARGE_REPLY {
+            servers.note_large_key(key, len);
+        }
         Some(place)
     }
 

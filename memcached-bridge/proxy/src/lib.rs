@@ -59,8 +59,9 @@
 //! | requests of a client without a reply | [`MAX_PIPELINE`] | its next ones are not read |
 //! | keys whose values a client waits for | [`FIRST_KEYS`] to [`MAX_KEYS`], or those of one request | its next requests are not read |
 //! | bytes that wait for a client | [`MAX_UNSENT`] | its next requests are not read, and the server's connection is set apart (`apart`) |
-//! | bytes that wait for all clients of a thread | [`MAX_HELD_REPLIES`] | the client with the most bytes for the longest time is closed: `cut_slow` |
-//! | replies to the gets that share one request | an eighth of [`MAX_HELD_REPLIES`] | the others wait for the next request |
+//! | bytes that wait for all clients of a thread | half of [`MAX_HELD_REPLIES`] | gets of large values wait, and clients that take nothing are closed (`clients::memory`): `cut_slow` |
+//! | the same, if waiting does not help | [`MAX_HELD_REPLIES`] | the client with the most bytes for the longest time is closed: `cut_slow` |
+//! | replies to the gets that share one request | [`MAX_HELD_REPLIES`] | the others wait for the next request |
 //! | keys whose gets are shared, by connection | 1,024 | gets of others are sent one by one |
 //! | connections that are set apart, by server | 128 | the client that has stood still for longest is closed, after a second: `cut_slow` |
 //! | bytes on their way to a server on a connection | [`MAX_ON_THE_WAY`] | clients that want it are not read |
@@ -74,7 +75,7 @@
 //!
 //! What operators limit besides, pool by pool, is in [`limits`].
 //!
-//! No client waits for another one that reads or sends slowly. A client that does not take its replies gets a server's
+//! While the thread has memory, no client waits for another one that reads or sends slowly. A client that does not take its replies gets a server's
 //! connection to itself: see `apart`. So does a client that sends a large value: see `upload`.
 //!
 //! # Failures
@@ -185,6 +186,10 @@ pub const MAX_STALL: Duration = Duration::from_secs(60);
 pub fn max_held_replies() -> usize {
     node_budget::limit::capped(MAX_HELD_REPLIES as u64, 16) as usize
 }
+/// Minimum size in bytes of a reply that waits while the thread is short of memory.
+const LARGE_REPLY: usize = 16 << 10;
+/// How long a client may take nothing while others need its memory or its server connection.
+const MAX_STILL: Duration = Duration::from_secs(1);
 /// Connections of a thread to a server of a pool, at most.
 pub const MAX_LANES: u8 = 64;
 /// Bytes that are read from a client at a time.
@@ -415,6 +420,11 @@ impl Proxy {
             self.servers.in_flight,
             self.servers.backends.values().map(|to| to.in_flight.len()).sum::<usize>()
         );
+        // A stall of the thread does not count against its clients, so at most one tick has elapsed.
+        self.clients.cut_still(TICK.saturating_sub(self.next_tick.since(now)));
+        if self.clients.has_ample_memory() {
+            self.servers.large_keys.clear();
+        }
         self.check_backends(sink);
         self.clients.cut_stalled();
         if self.clients.commons.draining {
@@ -452,7 +462,7 @@ impl Proxy {
                 self.resume_client(id, sink);
             } else if self.routes.refills.is_due(self.servers.now) {
                 self.router(sink).begin_refill();
-            } else {
+            } else if !self.clients.resume_memory_waiter(sink) {
                 break;
             }
         }

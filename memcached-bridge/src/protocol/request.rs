@@ -257,6 +257,14 @@ impl<'a> Request<'a> {
         self.replies() == Replies::Always
     }
 
+    /// Whether the reply has the value of each key that is found. That of an `mg` without `v` has not.
+    pub fn returns_values(&self) -> bool {
+        match self.dialect {
+            Dialect::Meta(flags) => self.verb == Verb::MetaGet && flags.has(b'v'),
+            _ => self.verb.fetches(),
+        }
+    }
+
     /// Whether the reply carries the CAS next to each value (`gets`, `gats`).
     pub fn with_cas(&self) -> bool {
         matches!(self.verb, Verb::Gets | Verb::Gats)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrayvec::ArrayVec;
 use fabric_dataplane::time::Nanos;
@@ -62,6 +63,8 @@ pub(crate) enum Wait {
     No,
     /// A connection has no room for more, or a server for more values.
     Room,
+    /// The next request is a get, and the thread has no [memory](super::memory) for its reply.
+    Memory,
     /// The client has too much to take, or too many requests without a reply.
     Replies,
     /// The next request may be carried out only when all before it are done.
@@ -155,6 +158,10 @@ pub(crate) struct Client {
     pub(crate) holding_up: Vec<(BackendId, Place)>,
     /// When it last got on with what it had to take or send.
     pub(crate) progress: Progress,
+    /// How long it has taken nothing while the thread was short of memory.
+    pub(super) still_for: Duration,
+    /// Bytes that are reserved for the get that has waited for memory, until its reply comes.
+    pub(super) reserved: usize,
     /// Its share of requests, if that is limited.
     pub(crate) bucket: Option<Arc<TokenBucket>>,
     /// How far it has authenticated itself.
@@ -184,6 +191,12 @@ pub(crate) struct Commons {
     pub(crate) released: Vec<BackendId>,
     /// Bytes of replies that are held for clients.
     pub(crate) held: usize,
+    /// The limit of `held`.
+    pub(super) max_held: usize,
+    /// The part of `held` that clients can take now.
+    pub(super) unsent: usize,
+    /// The sum of the clients' reservations.
+    pub(super) reserved: usize,
     /// Clients that may be done.
     pub(crate) finished: Vec<ClientId>,
     /// Clients are closed as soon as they are idle.
@@ -227,6 +240,8 @@ impl Client {
             blocked: false,
             holding_up: Vec::new(),
             progress: Progress::new(now),
+            still_for: Duration::ZERO,
+            reserved: 0,
             bucket: None,
             sasl: SaslState::default(),
             is_counted: false,
@@ -281,6 +296,11 @@ impl Client {
         place.behind(self.front) < self.queue.len()
     }
 
+    /// Whether the reply at `place` is the next one, and the client can take more.
+    pub(super) fn is_ready_for(&self, place: Place) -> bool {
+        place == self.front && !self.is_full()
+    }
+
     /// It has as many requests without a reply as it may, or as many bytes to take.
     pub(crate) fn has_enough(&self) -> bool {
         self.queue.len() >= MAX_PIPELINE || self.keys >= self.window || self.is_full()
@@ -316,6 +336,9 @@ impl Client {
     pub(crate) fn owe(&mut self, bytes: usize, commons: &mut Commons) {
         self.owed += bytes;
         commons.held += bytes;
+        if self.has_backlog() {
+            self.end_reservation(commons);
+        }
     }
 
     /// `bytes` fewer are held for the client.
@@ -388,6 +411,7 @@ impl Client {
             let Some(before) = self.out.len().checked_sub(len) else { return false };
             self.out.truncate(before);
             self.front_bytes -= len;
+            commons.unsent -= len;
         }
         self.paid(len, commons);
         commons.tracer.took_back(id, place, len);
@@ -424,6 +448,7 @@ impl Client {
         }
         let before = self.out.len();
         self.send(id, parts, done, commons, sink);
+        commons.unsent = commons.unsent + self.out.len() - before;
         match self.out.len() {
             more if more > before => self.owe(more - before, commons),
             less => self.paid(before - less, commons),
@@ -495,6 +520,7 @@ impl Client {
 
     /// Takes what is done from the front of the queue. What is then at the front goes out as far as it came.
     fn advance(&mut self, id: ClientId, commons: &mut Commons) {
+        self.end_reservation(commons);
         while let Some(done) = self.queue.pop_front_if(|reply| reply.done) {
             self.keys -= done.keys;
             self.window = MAX_KEYS.min(self.window + u32::from(done.keys > 0));
@@ -503,6 +529,7 @@ impl Client {
             let Some(next) = self.queue.get_mut(0) else { break };
             let held = std::mem::take(&mut next.held);
             self.front_bytes = held.len();
+            commons.unsent += held.len();
             if held.capacity() > 0 {
                 self.out.push_whole(held, &mut commons.spares);
             }
@@ -519,7 +546,7 @@ impl Client {
     }
 
     /// Tells the shell that there are bytes to send.
-    fn announce(&mut self, id: ClientId, commons: &mut Commons) {
+    pub(super) fn announce(&mut self, id: ClientId, commons: &mut Commons) {
         if !self.announced && !self.out.is_empty() {
             self.announced = true;
             commons.actions.push_back(Action::SendToClient(id));
@@ -534,7 +561,9 @@ impl Client {
         }
         self.out.advance(len, &mut commons.spares);
         self.paid(len, commons);
+        commons.unsent -= len;
         self.blocked = false;
+        self.still_for = Duration::ZERO;
         self.progress.moved(len, now);
         self.may_go_on(id, commons);
     }
@@ -545,7 +574,7 @@ impl Client {
         let ready = match self.wait {
             Wait::Replies => room && self.queue.len() < MAX_PIPELINE / 2 && self.keys <= self.window / 2,
             Wait::Turn => self.queue.is_empty(),
-            Wait::No | Wait::Room | Wait::Leases | Wait::Older => false,
+            Wait::No | Wait::Room | Wait::Memory | Wait::Leases | Wait::Older => false,
         };
         if ready {
             self.wait = Wait::No;
@@ -573,6 +602,8 @@ impl Client {
     /// Gives back what it held. Returns the connections that waited for it.
     pub(crate) fn dismantle(mut self, commons: &mut Commons) -> Vec<(BackendId, Place)> {
         commons.held -= self.owed;
+        commons.unsent -= self.out.len();
+        self.end_reservation(commons);
         self.queue.into_entries().for_each(|reply| commons.spares.put(reply.held));
         commons.spares.put(std::mem::take(&mut self.input));
         self.holding_up

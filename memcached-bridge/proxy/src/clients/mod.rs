@@ -7,6 +7,7 @@ pub(crate) mod gather;
 pub(crate) mod hold;
 pub(crate) mod long_get;
 pub(crate) mod lookahead;
+pub(crate) mod memory;
 pub(crate) mod misses;
 mod queue;
 pub(crate) mod sasl;
@@ -28,6 +29,7 @@ use crate::servers::backend::BackendId;
 use crate::{Action, max_held_replies};
 use client::{Client, ClientId, Commons, Flow, Reading, Transmit, Wait};
 use gather::{Gathers, HalfItem};
+use memory::MemoryWaiters;
 
 /// How often clients that stand still are looked for.
 const STALL_CHECK: Duration = Duration::from_secs(1);
@@ -40,6 +42,7 @@ pub(crate) struct Clients {
     pub(crate) gathers: Gathers,
     pub(crate) commons: Commons,
     pub(crate) departed: Vec<Departed>,
+    memory_waiters: MemoryWaiters,
     /// Counts of requests, by pool.
     requests: Vec<Arc<RequestCounts>>,
     next_stall_check: Nanos,
@@ -78,7 +81,8 @@ impl IndexMut<ClientId> for Clients {
 
 impl Clients {
     pub(crate) fn new(requests: Vec<Arc<RequestCounts>>) -> Self {
-        let commons = Commons { misses_on_error: vec![0; requests.len()], ..Commons::default() };
+        let misses_on_error = vec![0; requests.len()];
+        let commons = Commons { misses_on_error, max_held: max_held_replies(), ..Commons::default() };
         Self { requests, commons, ..Self::default() }
     }
 
@@ -158,9 +162,23 @@ impl Clients {
         client.deliver(id, place, parts, done, &mut self.commons, sink)
     }
 
-    /// Passes a piece of a server's reply on to the client that waits for it, if one does.
+    /// Passes a piece of a server's reply on to the client that waits for it, if one does. The reply to a joined get may be deferred.
     #[inline]
     pub(crate) fn pass_piece(
+        &mut self,
+        front: &InFlight,
+        piece: &Piece,
+        bytes: &[u8],
+        sink: &mut dyn Transmit,
+    ) -> Flow {
+        if front.is_joined && self.defer(front, piece, bytes) {
+            return Flow::Go;
+        }
+        self.pass_piece_now(front, piece, bytes, sink)
+    }
+
+    #[inline]
+    fn pass_piece_now(
         &mut self,
         front: &InFlight,
         piece: &Piece,
@@ -331,12 +349,13 @@ impl Clients {
     }
 
     /// Closes clients while more is held for them than a thread may hold: first those with the most bytes for the longest
-    /// time.
+    /// time. This is the last resort, for the replies that cannot [wait](memory).
     pub(crate) fn limit_held(&mut self) {
-        while self.commons.held > max_held_replies() {
+        while self.commons.held > self.commons.max_held {
             let cost =
                 |client: &Client| client.owed as u128 * (1 + client.progress.age(self.now).as_millis());
-            let worst = self.table.iter().max_by_key(|(_, client)| cost(client)).map(|(id, _)| id);
+            let holders = self.table.iter().filter(|(_, client)| client.owed > 0);
+            let worst = holders.max_by_key(|(_, client)| cost(client)).map(|(id, _)| id);
             let Some(worst) = worst else { return };
             self.cut(worst, Some(Cut::Slow));
         }

@@ -14,9 +14,7 @@
 //! A get of fewer keys does the same if its reply will have [`MAX_UNSENT`] bytes. Otherwise step 2 would fetch the values of others twice.
 //!
 //! A connection on which all is answered is used again. While [`MAX_APART`] connections are set apart no other one is: it
-//! is read on, and [`MAX_HELD_REPLIES`] bounds what is held.
-
-use std::time::Duration;
+//! is read on, and the thread's [memory](crate::clients::memory) bounds what is held.
 
 use crate::clients::client::{ClientId, Flow};
 use crate::clients::{Clients, Cut};
@@ -25,14 +23,12 @@ use crate::route::Routes;
 use crate::servers::Servers;
 use crate::servers::backend::{Backend, BackendId, Role, ServerId};
 use crate::servers::server::FEW_KEYS;
-use crate::{MAX_KEYS, MAX_UNSENT};
+use crate::{MAX_KEYS, MAX_STILL, MAX_UNSENT};
 
 /// Connections of a thread to one server that may be set apart at a time.
 const MAX_APART: usize = 128;
 /// Bytes of a reply that others are not to wait behind.
 const LONG_REPLY: usize = 128 << 10;
-/// How long a client may stand still when another one needs its connection.
-const MAX_STILL: Duration = Duration::from_secs(1);
 
 /// Sets connections apart, and pauses them. It neither reads requests nor delivers replies.
 pub(crate) struct Apart<'a> {
@@ -83,6 +79,16 @@ impl Apart<'_> {
                     client.holding_up.push((id, place));
                 }
             }
+        }
+    }
+
+    /// Stops reading a connection whose replies the thread has no memory for.
+    pub(super) fn pause_for_memory(&mut self, id: BackendId, front: &InFlight) {
+        let Some((client, _)) = self.asker(front.owner) else { return };
+        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+        if backend.paused_for.is_none() && self.clients.pause_for_memory(client, id) {
+            backend.paused_for = Some(client);
+            self.servers.pools[usize::from(backend.server.pool)].counters.waits_for_clients += 1;
         }
     }
 
@@ -246,6 +252,9 @@ impl Apart<'_> {
     fn cut_slowest(&mut self, server: ServerId) {
         let apart = self.servers.server_mut(server).apart.clone();
         let paused = apart.iter().filter_map(|id| self.servers.backends.get(*id)?.paused_for);
+        // A client may have nothing to take because its reply waits for memory.
+        let paused =
+            paused.filter(|id| self.clients.get(*id).is_some_and(|client| !client.unsent().is_empty()));
         let clients =
             paused.filter_map(|id| Some((self.clients.get(id)?.progress.age(self.servers.now), id)));
         if let Some((still, client)) = clients.max()

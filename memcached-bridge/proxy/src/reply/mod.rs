@@ -17,7 +17,7 @@ use crate::in_flight::{InFlight, Owner, Place, renamed};
 use crate::quiet::Quiet;
 use crate::route::{Arrived, Routes};
 use crate::servers::backend::{Backend, BackendId};
-use crate::{Action, Proxy, token};
+use crate::{Action, LARGE_REPLY, Proxy, token};
 
 /// What memcached says to a connection beyond its limit, whatever it asks, before it closes it.
 const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
@@ -176,6 +176,10 @@ impl Proxy {
             backend.shared_reply.extend_from_slice(bytes);
         }
         backend.reply_len += piece.len;
+        let item_len = piece.len + backend.delimiter.missing();
+        if item_len >= LARGE_REPLY && front.item_len == 0 && front.verb.fetches() {
+            self.servers.note_large_item(id, bytes, item_len);
+        }
         self.arrived(id, front, &piece, bytes, sink);
         if leaves_value(&front, &piece, input) {
             self.give_up_stream(id, sink);
@@ -248,6 +252,10 @@ impl Proxy {
         let flow = self.pass_on(id, &front, piece, bytes, sink);
         if flow != Flow::Go {
             self.apart().heed(id, &front, piece.len, flow);
+        }
+        // The pieces of a deferred reply must follow each other.
+        if self.clients.must_pause_servers() && (piece.last || !front.is_joined) {
+            self.apart().pause_for_memory(id, &front);
         }
     }
 

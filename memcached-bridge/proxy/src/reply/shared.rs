@@ -22,7 +22,7 @@ impl Proxy {
             // The server has answered before it had the whole request.
             return self.garbled(id, sink);
         }
-        // The reply may be far longer than the one by which the number of gets was chosen.
+        // Replies before their turn may fill the memory, and then nothing pauses the connection.
         self.clients.limit_held();
         if let Some(backend) = self.servers.backends.get_mut(id)
             && backend.in_flight.front().is_some_and(|next| next.is_joined)

@@ -110,6 +110,9 @@ impl Proxy {
             return true;
         }
         let asked = Asked { client: id, request, head: &[], block: &[] };
+        if self.must_wait_for_memory(&asked) {
+            return false;
+        }
         match self.announced.announce(&self.routes, &mut self.servers, &mut self.clients, &asked) {
             Ok(()) => {}
             Err(super::announced::Held::Waits) => {

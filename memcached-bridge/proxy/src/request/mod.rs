@@ -263,6 +263,9 @@ impl Proxy {
     }
 
     fn carry_out(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
+        if self.must_wait_for_memory(&asked) {
+            return Taken::NotYet;
+        }
         let mut router = self.router(sink);
         if router.must_wait_for_copies(&asked) || router.must_wait_for_followers(&asked) {
             return Taken::NotYet;
@@ -284,6 +287,24 @@ impl Proxy {
             Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => self.clients.answer(asked, sink),
             _ => self.ask_one(asked, sink),
         }
+    }
+
+    /// Lets the client of a get wait if the thread has no [memory](crate::clients::memory) for the reply. Returns `true` if it waits.
+    #[inline]
+    fn must_wait_for_memory(&mut self, asked: &Asked<'_>) -> bool {
+        if !self.clients.is_short_of_memory(asked.client) || !asked.request.returns_values() {
+            return false;
+        }
+        let client = &self.clients[asked.client];
+        let large_bytes = self.servers.large_bytes(&asked.request);
+        let is_multi_get = asked.request.keys().nth(1).is_some();
+        let must_wait =
+            large_bytes > 0 || client.has_backlog() || is_multi_get && self.clients.commons.is_nearly_full();
+        if must_wait {
+            self.servers.pools[usize::from(client.pool)].counters.waits_for_memory += 1;
+            self.clients.wait_for_memory(asked.client, large_bytes);
+        }
+        must_wait
     }
 
     fn broadcast(&mut self) -> Broadcast<'_> {

@@ -5,6 +5,7 @@
 pub(crate) mod backend;
 pub(crate) mod ending;
 pub(crate) mod health;
+mod large_keys;
 mod marker;
 pub(crate) mod server;
 pub(crate) mod sharing;
@@ -29,6 +30,7 @@ use crate::pool::SharedPool;
 use crate::{Action, MAX_ON_THE_WAY};
 use backend::{Backend, BackendId, Phase, Role, ServerId};
 use health::Use;
+use large_keys::LargeKeys;
 use server::{FEW_KEYS, PoolPart, Server};
 use sharing::Waiters;
 
@@ -46,6 +48,7 @@ pub(crate) struct Servers {
     /// Clients that waited for room, and may go on.
     pub(crate) woken: VecDeque<ClientId>,
     pub(crate) waiters: Waiters,
+    pub(crate) large_keys: LargeKeys,
     /// Connections with bytes to send.
     to_backends: VecDeque<BackendId>,
     actions: VecDeque<Action>,
@@ -77,6 +80,7 @@ impl Servers {
             writes: spread(seed),
             woken: VecDeque::new(),
             waiters: Waiters::default(),
+            large_keys: LargeKeys::default(),
             to_backends: VecDeque::new(),
             actions: VecDeque::new(),
             jitter: Random(seed),

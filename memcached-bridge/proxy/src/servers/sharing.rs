@@ -40,7 +40,7 @@ use queues::WaitingGet;
 pub(crate) use queues::HotReads;
 pub(crate) use read::{Read, is_shareable};
 
-/// Limits how many gets share one request: their replies may total [`max_held_replies`] divided by this. Further gets wait for the next request.
+/// A reply is not shared if it is longer than [`max_held_replies`] divided by this. A joined get needs memory for all of it at once.
 const HELD_REPLIES_DIVISOR: usize = 8;
 /// A server has a backlog once the oldest request on a connection has waited this long. This is far shorter than the default cache
 /// lease, so a value that is fetched for the cache still arrives in time.
@@ -132,7 +132,7 @@ impl Servers {
     /// Lets a get wait that was not admitted. `request` is its form toward the server.
     pub(crate) fn queue_read(&mut self, backend: BackendId, get: Get<'_>, request: Vec<u8>) {
         let Get { client, key, read, in_flight } = get;
-        let ticket = Ticket { client, key: self.ticket_key(key), number: self.waiters.next_number };
+        let ticket = Ticket { client, key: self.thread_hash(key), number: self.waiters.next_number };
         let Some(to) = self.backends.get_mut(backend) else { return };
         to.hot_reads.push(read, WaitingGet { ticket, in_flight, request }, self.now);
         let queue = QueueId { backend, read };
@@ -244,7 +244,7 @@ impl Servers {
         if self.waiters.queues.is_empty() {
             return None;
         }
-        let key = self.ticket_key(key);
+        let key = self.thread_hash(key);
         self.waiters.of(client, key..=key).next()
     }
 
@@ -256,7 +256,8 @@ impl Servers {
         queues
     }
 
-    fn ticket_key(&self, key: &[u8]) -> u64 {
+    /// Returns a hash of a key that is the same in all pools.
+    pub(super) fn thread_hash(&self, key: &[u8]) -> u64 {
         self.pools[0].shared.hash(key)
     }
 
@@ -268,7 +269,8 @@ impl Servers {
     /// Sends one request for the first gets of a queue. Returns `false` if the queue is empty.
     fn send_next_request(&mut self, QueueId { backend, read }: QueueId) -> bool {
         let Some(to) = self.backends.get_mut(backend) else { return false };
-        let gets = to.hot_reads.take(read, max_held_replies() / HELD_REPLIES_DIVISOR, &to.outgoing);
+        let max_reply_len = max_held_replies() / HELD_REPLIES_DIVISOR;
+        let gets = to.hot_reads.take(read, max_reply_len, &self.large_keys, &to.outgoing);
         if gets.is_empty() {
             return false;
         }

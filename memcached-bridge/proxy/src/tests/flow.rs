@@ -177,6 +177,7 @@ fn what_is_held_for_all_clients_is_bounded() {
         rig.run();
         assert!(rig.proxy.clients.commons.held <= MAX_HELD_REPLIES);
     }
+    rig.pass(Duration::from_millis(1100));
     assert!(!rig.closed.is_empty());
     assert_eq!(rig.ask(other, "get b\r\n"), "END\r\n");
 }

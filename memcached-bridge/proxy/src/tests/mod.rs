@@ -3,6 +3,7 @@
 mod absent;
 mod cached;
 mod copies;
+mod crowds;
 mod decider;
 mod dump;
 mod emptying;

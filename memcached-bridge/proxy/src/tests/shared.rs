@@ -6,7 +6,7 @@ use memcached_bridge::protocol::binary::Header;
 
 use super::rig::{Rig, TIMED_OUT, binary, never_ejecting, pool};
 use crate::route::{Destination, Route};
-use crate::{ClientId, MAX_UNSENT};
+use crate::{ClientId, MAX_HELD_REPLIES, MAX_UNSENT};
 
 /// The gets that make a key hot. Each is a request of its own.
 const FIRST: usize = 3;
@@ -174,15 +174,14 @@ fn multi_gets_share_a_value_that_has_grown() {
 }
 
 #[test]
-fn the_replies_to_one_request_fit_the_buffers_after_a_short_value_has_grown() {
+fn a_short_value_that_has_grown_too_large_is_no_longer_shared() {
     let mut rig = rig();
     shared_of_multi_gets(&mut rig);
-    set_value(&rig, 1 << 20);
+    set_value(&rig, MAX_HELD_REPLIES / 8);
     fall_behind(&mut rig);
     crowd(&mut rig, 1, |_| "get other k\r\n");
     rig.act();
-    // The buffers allow three gets of 1 MiB to share a request. So 20 gets cause 7 requests to the server.
-    assert_eq!(shared_of_multi_gets(&mut rig), 20 - 7);
+    assert_eq!(shared_of_multi_gets(&mut rig), 0);
 }
 
 #[test]
@@ -299,11 +298,11 @@ fn the_replies_to_one_request_fit_the_buffers() {
     const LEN: usize = 1 << 20;
     let mut rig = rig();
     rig.ask_server(0, &format!("set k 0 0 {LEN}\r\n{}\r\n", "v".repeat(LEN)));
-    let clients = crowd(&mut rig, FIRST + 12, |_| "get k\r\n");
+    let clients = crowd(&mut rig, FIRST + 40, |_| "get k\r\n");
     rig.run();
     assert!(clients.iter().all(|client| rig.take_bytes(*client).len() > LEN));
-    // Three such replies fit an eighth of the 32 MiB that a thread holds in tests.
-    assert_eq!(requests_at_servers(&rig), FIRST + 4);
+    // 31 such replies fit the 32 MiB that a thread holds in tests.
+    assert_eq!(requests_at_servers(&rig), FIRST + 2);
 }
 
 #[test]

@@ -295,6 +295,14 @@ impl Gather {
         matches!(&self.merge, Merge::Acks(acks) if acks.quiet == Quiet::No && acks.decided.is_none())
     }
 
+    /// Whether the reply cannot go on without this part.
+    pub(super) fn is_ready_for(&self, part: u16) -> bool {
+        match &self.merge {
+            Merge::Items(items) => items.is_ready_for(part),
+            _ => true,
+        }
+    }
+
     /// It is a write's to copies: not each of them has to answer.
     pub(crate) fn needs_acks(&self) -> bool {
         matches!(self.merge, Merge::Acks(_))

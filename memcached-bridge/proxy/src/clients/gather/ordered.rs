@@ -193,6 +193,11 @@ impl Ordered {
         (first..).take(more).for_each(|own| self.expect(own));
     }
 
+    /// Whether no other server's value has to come before that of `part`.
+    pub(super) fn is_ready_for(&self, part: u16) -> bool {
+        self.current.is_none() && self.order.turn().is_none_or(|turn| turn == part || turn == KEPT)
+    }
+
     /// The number of parts.
     pub(super) fn len(&self) -> usize {
         self.parts.len()

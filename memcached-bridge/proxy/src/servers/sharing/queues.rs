@@ -11,8 +11,10 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::hot::HOT_WINDOW;
 
 use super::{Read, Ticket};
+use crate::MAX_HELD_REPLIES;
 use crate::in_flight::InFlight;
 use crate::servers::backend::Outgoing;
+use crate::servers::large_keys::LargeKeys;
 
 /// The number of equal gets under way that make a key hot. Two often meet by chance, and one of them would wait without any gain.
 const HOT_GETS: u32 = 3;
@@ -156,11 +158,23 @@ impl HotReads {
         }
     }
 
-    /// Takes the gets that share the next request, which the caller writes to `outgoing`. Their replies are expected to have at most
-    /// `max_bytes` together. While the length of a reply is unknown, a request has only one get.
-    pub(super) fn take(&mut self, read: Read, max_bytes: usize, outgoing: &Outgoing) -> Vec<WaitingGet> {
+    /// Takes the gets that share the next request, which the caller writes to `outgoing`. While the length of a reply is
+    /// unknown, or above `max_reply_len`, a request has only one get.
+    pub(super) fn take(
+        &mut self,
+        read: Read,
+        max_reply_len: usize,
+        large_keys: &LargeKeys,
+        outgoing: &Outgoing,
+    ) -> Vec<WaitingGet> {
         let Some(queue) = self.queues.get_mut(&read) else { return Vec::new() };
-        let max_gets = queue.reply_len.map_or(1, |len| max_bytes / len.max(1)).max(1);
+        // The length of a large value is known as soon as its reply begins.
+        let large_len = queue.gets.front().and_then(|get| large_keys.value_len(get.ticket.key));
+        let max_gets = match queue.reply_len.max(large_len) {
+            // The thread does nothing else while it repeats a reply.
+            Some(len) if len <= max_reply_len => MAX_HELD_REPLIES / len.max(1),
+            _ => 1,
+        };
         let gets = Vec::from_iter(queue.gets.drain(..max_gets.min(queue.gets.len())));
         if !gets.is_empty() {
             self.begin_request(read, outgoing);

@@ -1,0 +1,270 @@
+//! Backpressure for a crowd: replies wait while a thread holds too much for its clients.
+//!
+//! The cache and shared gets make replies at the speed of memory, and a server may have a faster link than the clients. So the bytes
+//! that are held decide what may go on:
+//!
+//! | part of [`max_held_replies`](crate::max_held_replies) | above it |
+//! |---|---|
+//! | a half | a get waits if its value is known to be large, or if its client has a backlog; a large reply to a joined get is deferred |
+//! | three quarters | multi-gets wait too, and a server's connection is paused when it adds to a client's backlog |
+//! | all | clients are closed |
+//!
+//! A *deferred* reply is complete as far as its server is concerned, so the requests behind it do not wait. All deferred replies with
+//! the same value share one copy of it.
+//!
+//! A client that is woken reserves the expected size of its reply. Otherwise all would be woken before the first reply has come.
+//!
+//! Replies that came before their turn are held too, but no client can take them. So paused connections and due replies always go on
+//! while little is unsent. Clients that take nothing for [`MAX_STILL`] are closed if they keep others waiting.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use memcached_bridge::protocol::binary::HEADER_LEN;
+use memcached_bridge::protocol::delimit::Piece;
+
+use super::client::{Client, ClientId, Commons, Transmit, Wait};
+use super::{Clients, Cut};
+use crate::in_flight::{InFlight, Owner};
+use crate::limits::Progress;
+use crate::servers::backend::BackendId;
+use crate::{LARGE_REPLY, MAX_STILL};
+
+/// Everything that waits until the thread holds less for its clients.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryWaiters {
+    backends: Vec<BackendId>,
+    replies: VecDeque<DeferredReply>,
+    /// The values of `replies`, each once. They count as held.
+    values: BTreeSet<Arc<[u8]>>,
+    /// Each client with the expected size of its reply in bytes.
+    clients: VecDeque<(ClientId, usize)>,
+}
+
+/// A reply to a joined get that its client has not been given yet.
+#[derive(Debug)]
+struct DeferredReply {
+    client: ClientId,
+    request: InFlight,
+    /// The piece that consists of `head` and `value`.
+    piece: Piece,
+    /// The line or header, which may differ from client to client.
+    head: Vec<u8>,
+    value: Arc<[u8]>,
+    /// The pieces behind the value, such as `END`.
+    rest: Vec<(Piece, Vec<u8>)>,
+}
+
+impl MemoryWaiters {
+    #[inline]
+    fn is_empty(&self) -> bool {
+        self.backends.is_empty() && self.replies.is_empty() && self.clients.is_empty()
+    }
+}
+
+impl DeferredReply {
+    fn is_complete(&self) -> bool {
+        self.rest.last().map_or(self.piece.last, |(piece, _)| piece.last)
+    }
+}
+
+impl Commons {
+    #[inline]
+    fn is_half_full(&self) -> bool {
+        self.held > self.max_held / 2
+    }
+
+    /// Like [`Self::is_half_full`], but reservations count too.
+    #[inline]
+    fn is_half_taken(&self) -> bool {
+        self.held + self.reserved > self.max_held / 2
+    }
+
+    #[inline]
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.held > self.max_held / 4 * 3
+    }
+
+    /// Whether clients have so much to take that waiting for them frees memory.
+    fn has_much_unsent(&self) -> bool {
+        self.unsent > self.max_held / 8
+    }
+}
+
+impl Client {
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.owed >= LARGE_REPLY
+    }
+
+    pub(super) fn end_reservation(&mut self, commons: &mut Commons) {
+        commons.reserved -= std::mem::take(&mut self.reserved);
+    }
+}
+
+impl Clients {
+    /// Whether a client's get may have to wait. Its own reservation does not count.
+    #[inline]
+    pub(crate) fn is_short_of_memory(&self, id: ClientId) -> bool {
+        self.commons.is_half_taken() && (self.table[id].reserved == 0 || self.commons.is_half_full())
+    }
+
+    /// Stops reading a client until the thread holds less. Its reply is expected to have `reply_len` bytes.
+    pub(crate) fn wait_for_memory(&mut self, id: ClientId, reply_len: usize) {
+        let client = &mut self.table[id];
+        client.wait = Wait::Memory;
+        client.end_reservation(&mut self.commons);
+        self.memory_waiters.clients.push_back((id, reply_len));
+    }
+
+    /// Returns `true` if the caller must pause a connection that has just brought bytes for a client. It is released later.
+    pub(crate) fn pause_for_memory(&mut self, id: ClientId, backend: BackendId) -> bool {
+        let must_pause = self.must_pause_servers() && self.get(id).is_some_and(Client::has_backlog);
+        if must_pause {
+            self.memory_waiters.backends.push(backend);
+        }
+        must_pause
+    }
+
+    #[inline]
+    pub(crate) fn must_pause_servers(&self) -> bool {
+        self.commons.is_nearly_full() && self.commons.has_much_unsent()
+    }
+
+    /// Defers a piece of the reply to a joined get, if it has to wait. Returns `false` if the caller must pass it on.
+    #[inline]
+    pub(super) fn defer(&mut self, request: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
+        if let Some(reply) = self.memory_waiters.replies.back_mut()
+            && reply.request.owner == request.owner
+            && !reply.is_complete()
+        {
+            reply.rest.push((*piece, bytes.to_vec()));
+            return true;
+        }
+        if bytes.len() < LARGE_REPLY || !self.commons.is_half_full() {
+            return false;
+        }
+        let client = match request.owner {
+            Owner::Client { client, .. } => Some(client),
+            Owner::Part(part) => self.gathers.get(part.gather).map(|gather| gather.client),
+            _ => None,
+        };
+        let Some(client) = client else { return false };
+        let head_len = match request.tag {
+            Some(_) => HEADER_LEN,
+            None => bytes.iter().position(|byte| *byte == b'\n').unwrap_or(0),
+        };
+        let (head, value) = bytes.split_at(head_len);
+        let head = head.to_vec();
+        let value = self.share_value(value);
+        let reply = DeferredReply { client, request: *request, piece: *piece, head, value, rest: Vec::new() };
+        self.memory_waiters.replies.push_back(reply);
+        true
+    }
+
+    /// Returns the one copy of a value that deferred replies share.
+    fn share_value(&mut self, value: &[u8]) -> Arc<[u8]> {
+        if let Some(shared) = self.memory_waiters.values.get(value) {
+            return Arc::clone(shared);
+        }
+        let shared = Arc::from(value);
+        self.memory_waiters.values.insert(Arc::clone(&shared));
+        self.commons.held += value.len();
+        shared
+    }
+
+    /// Lets the next waiter go on if there is memory for it. Returns `false` if none can.
+    #[inline]
+    pub(crate) fn resume_memory_waiter(&mut self, sink: &mut dyn Transmit) -> bool {
+        if self.memory_waiters.is_empty() {
+            return false;
+        }
+        if !self.memory_waiters.backends.is_empty() && !self.must_pause_servers() {
+            self.commons.released.append(&mut self.memory_waiters.backends);
+            return true;
+        }
+        if self.commons.is_half_full() && self.commons.has_much_unsent() {
+            return false;
+        }
+        let due = self.memory_waiters.replies.iter().position(|reply| self.is_due(reply));
+        if let Some(reply) = due.and_then(|index| self.memory_waiters.replies.remove(index)) {
+            self.pass_deferred(reply, sink);
+            return true;
+        }
+        if self.commons.is_half_taken() {
+            return false;
+        }
+        let Some((id, reply_len)) = self.memory_waiters.clients.pop_front() else { return false };
+        if let Some(client) = self.table.get_mut(id) {
+            client.reserved += reply_len;
+            self.commons.reserved += reply_len;
+        }
+        self.wake(id, Wait::Memory);
+        true
+    }
+
+    /// Whether a reply is the next that its client can take, or nobody waits for it any more.
+    fn is_due(&self, reply: &DeferredReply) -> bool {
+        let Some(client) = self.get(reply.client) else { return true };
+        match reply.request.owner {
+            Owner::Client { place, .. } => client.is_ready_for(place),
+            Owner::Part(part) => self
+                .gathers
+                .get(part.gather)
+                .is_none_or(|gather| client.is_ready_for(gather.place) && gather.is_ready_for(part.part)),
+            _ => true,
+        }
+    }
+
+    fn pass_deferred(&mut self, reply: DeferredReply, sink: &mut dyn Transmit) {
+        // The set has the other reference.
+        if Arc::strong_count(&reply.value) == 2 {
+            self.memory_waiters.values.remove(&reply.value);
+            self.commons.held -= reply.value.len();
+        }
+        let mut bytes = Vec::new();
+        if let Some(client) = self.table.get_mut(reply.client) {
+            if client.unsent().is_empty() {
+                // The wait was not the client's fault.
+                client.progress = Progress::new(self.now);
+            }
+            bytes = [&reply.head[..], &reply.value].concat();
+        }
+        self.pass_piece_now(&reply.request, &reply.piece, &bytes, sink);
+        for (piece, bytes) in &reply.rest {
+            self.pass_piece_now(&reply.request, piece, bytes, sink);
+        }
+    }
+
+    /// Whether the thread holds so little that no get is about to wait.
+    pub(crate) fn has_ample_memory(&self) -> bool {
+        self.memory_waiters.is_empty() && self.commons.held <= self.commons.max_held / 4
+    }
+
+    /// Closes the clients that have taken nothing for [`MAX_STILL`], if others wait mostly because of them. `elapsed` is the time since
+    /// the last call, without stalls of the thread.
+    ///
+    /// On a crowded link, a client that reads may also seem to stand still for a while. It is spared as long as enough others move.
+    pub(crate) fn cut_still(&mut self, elapsed: Duration) {
+        if !self.commons.is_half_full() {
+            return;
+        }
+        let mut still = Vec::new();
+        let mut still_bytes = 0;
+        for (id, client) in self.table.iter_mut().filter(|(_, client)| !client.unsent().is_empty()) {
+            // The short beginning of a reply may not have been offered to the client yet.
+            client.announce(id, &mut self.commons);
+            client.still_for += elapsed;
+            if client.still_for >= MAX_STILL {
+                still.push(id);
+                still_bytes += client.owed;
+            }
+        }
+        if self.memory_waiters.is_empty() || still_bytes <= self.commons.unsent / 4 * 3 {
+            return;
+        }
+        for id in still {
+            self.cut(id, Some(Cut::Slow));
+        }
+    }
+}
