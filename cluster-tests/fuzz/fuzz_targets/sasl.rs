@@ -83,7 +83,7 @@ fn with_session(stream: &[u8], piece: usize) -> Dialogue {
                 Needs::Input => break,
                 Needs::Output => {}
                 Needs::Close => return Dialogue { closed: true, ..dialogue },
-                Needs::Store | Needs::Disk(_) | Needs::Records(_) => {
+                Needs::Store | Needs::Memory(_) | Needs::Disk(_) | Needs::Records(_) => {
                     panic!("a patient session was turned away")
                 }
             }

@@ -40,7 +40,7 @@ fn stream(server: &Server, input: &[u8], piece: usize) {
             match progress.needs {
                 Needs::Input => break,
                 Needs::Output => assert!(progress.consumed > 0 || !out.is_empty(), "it turns in circles"),
-                Needs::Store | Needs::Disk(_) | Needs::Records(_) => {
+                Needs::Store | Needs::Memory(_) | Needs::Disk(_) | Needs::Records(_) => {
                     panic!("a patient session was turned away")
                 }
                 Needs::Close => return,

@@ -120,6 +120,50 @@ fn who_does_not_read_is_cut() {
     }
 }
 
+/// Returns a built-in server with few buffers, and clients that have asked it for much more. None has read anything yet.
+fn crowded_server(name: &str) -> (Node, Vec<TcpStream>, String) {
+    let server = Node::start_configured(name, "", "[node]\nbuffers = \"32MiB\"");
+    let value = "v".repeat(900_000);
+    let requests = format!("set k 0 0 900000\r\n{value}\r\nset small 0 0 1\r\ns\r\n");
+    assert_eq!(ask(server.memcached, &requests), "STORED\r\nSTORED\r\n");
+    let mut clients: Vec<TcpStream> = (0..120).map(|_| connect(server.memcached)).collect();
+    for client in &mut clients {
+        client.write_all(&b"get k\r\n".repeat(CROWD_GETS)).unwrap();
+    }
+    wait("full buffers", || (server.metric("smartswitch_buffers_refusals_total") > 0.0).then_some(()));
+    (server, clients, format!("VALUE k 0 900000\r\n{value}\r\nEND\r\n"))
+}
+
+/// The replies to so many gets are more than a socket takes.
+const CROWD_GETS: usize = 8;
+
+#[test]
+fn a_crowd_that_fills_the_buffers_of_the_built_in_server_is_slowed_down() {
+    let (server, clients, reply) = crowded_server("crowd-reads");
+    let replies = ask(server.memcached, "get small\r\nset other 0 0 1\r\no\r\n");
+    assert_eq!(replies, "VALUE small 0 1\r\ns\r\nEND\r\nSTORED\r\n");
+    let read_replies = |mut client: &TcpStream| {
+        let mut bytes = vec![0; reply.len()];
+        for _ in 0..CROWD_GETS {
+            client.read_exact(&mut bytes).unwrap();
+            assert!(bytes == reply.as_bytes());
+        }
+    };
+    std::thread::scope(|scope| {
+        for client in &clients {
+            scope.spawn(|| read_replies(client));
+        }
+    });
+    assert_eq!(server.metric("smartswitch_embedded_stalled_clients_total"), 0.0);
+}
+
+#[test]
+fn who_does_not_read_is_cut_early_if_others_wait_for_buffers() {
+    let (server, _clients, _) = crowded_server("crowd-unread");
+    let cut = || server.metric("smartswitch_embedded_stalled_clients_total");
+    wait("a disconnected client", || (cut() > 0.0).then_some(()));
+}
+
 #[test]
 fn a_pool_with_a_password_file_serves_who_authenticates() {
     let server = Node::start();

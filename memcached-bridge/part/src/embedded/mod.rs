@@ -6,6 +6,7 @@
 
 mod counters;
 mod disk;
+mod memory;
 mod tcp;
 mod turn;
 mod udp;
@@ -36,6 +37,7 @@ use crate::passwords::{self, PasswordError};
 use counters::Counters;
 pub(crate) use disk::check_space;
 use disk::{Disk, DiskError, Health};
+use memory::ReplyMemory;
 
 /// How often a part of the store is swept.
 const SWEEP_PERIOD: Duration = Duration::from_millis(100);
@@ -99,6 +101,7 @@ pub(crate) struct Shared {
     sampling: Sampling,
     kernel: Arc<KernelPath>,
     budget: Budget,
+    reply_memory: ReplyMemory,
 }
 
 /// The time that the store goes by: the node's, and the calendar's.
@@ -223,6 +226,7 @@ impl Opened {
             clock,
             sampling,
             kernel,
+            reply_memory: ReplyMemory::new(&budget),
             budget,
         });
         Ok(Self { shared, tcp, udp })

@@ -9,6 +9,7 @@
 //! memcached does. [`HELD_INPUT_BYTES`] of unfinished commands over all connections: the one that asks for more is told
 //! that there is no memory for it and closed. A client that takes nothing for `stall_timeout_s`, or leaves a command
 //! unfinished for as long, is cut; of a large one [`ENOUGH_BYTES`](memcached_proxy::limits::ENOUGH_BYTES) in that time are enough.
+//! A get of a large value waits for [memory](super::memory). While one does, a client that holds some is cut after [`MAX_STILL`].
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -23,7 +24,7 @@ use memcached_kernel::Shortcut;
 use memcached_proxy::limits::{FIRST_REQUEST, Progress};
 use memcached_server::session::stats::connections::Listed;
 use memcached_server::session::{Needs, Session};
-use node_budget::{Priority, Reservation};
+use node_budget::{Permit, Priority, Reservation};
 use node_part::limits::{self, Share};
 use node_part::tls::Stream;
 use node_part::{listen, sampling};
@@ -34,6 +35,7 @@ use tokio::task::JoinSet;
 
 use super::Shared;
 use super::counters::{add, read};
+use super::memory::MAX_STILL;
 use super::turn::Turn;
 use crate::keepalive;
 
@@ -169,7 +171,7 @@ struct Connection {
     turn: Turn,
     /// The shares of the budget for `held` and for `unsent`.
     permit: Option<Reservation>,
-    unsent_permit: Option<Reservation>,
+    unsent_permit: Option<Permit>,
     _seat: Seat,
 }
 
@@ -246,6 +248,11 @@ impl Connection {
                     self.answer_held()?;
                     continue;
                 }
+                Needs::Memory(len) => {
+                    self.unsent_permit = Some(self.shared.reply_memory.acquire(len).await);
+                    self.answer_held()?;
+                    continue;
+                }
                 Needs::Store => {
                     // The store is closed, and this connection will be soon.
                     tokio::time::sleep(CLOSING).await;
@@ -284,13 +291,25 @@ impl Connection {
         self.held.is_empty() && self.session.is_between_requests()
     }
 
+    /// Waits until the client takes more. Fails after the stall timeout, or earlier if others wait for the client's memory.
+    async fn writable(&mut self) -> io::Result<()> {
+        let mut left = self.shared.config.stall_timeout;
+        loop {
+            let step = left.min(MAX_STILL);
+            let writable = poll_fn(|context| self.stream.poll_writable(context));
+            if let Ok(writable) = tokio::time::timeout(step, writable).await {
+                return writable;
+            }
+            left -= step;
+            if left.is_zero() || self.unsent_permit.is_some() && self.shared.reply_memory.is_awaited() {
+                add(&self.shared.counters.stalled_clients, 1);
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        }
+    }
+
     async fn send_rest(&mut self) -> io::Result<()> {
-        let writable = poll_fn(|context| self.stream.poll_writable(context));
-        let Ok(writable) = tokio::time::timeout(self.shared.config.stall_timeout, writable).await else {
-            add(&self.shared.counters.stalled_clients, 1);
-            return Err(io::ErrorKind::TimedOut.into());
-        };
-        writable?;
+        self.writable().await?;
         if self.unsent.is_empty() {
             return Ok(());
         }
@@ -377,6 +396,11 @@ impl Connection {
         out.clear();
         let now = self.shared.clock.now();
         self.listed.is_active(now);
+        self.session.limit_values(match self.needs {
+            // The connection has just got the permit for it.
+            Needs::Memory(len) => len,
+            _ => self.shared.reply_memory.max_value(),
+        });
         let progress = self.session.receive(input, &self.shared.server, now, out);
         if progress.consumed > 0 && self.session.is_between_requests() {
             self.progress = Progress::new(now.at);
@@ -420,9 +444,10 @@ impl Connection {
         self.shared.server.facts.bytes_written.add(sent as u64);
         self.shortcut.sent(sent);
         let unsent = self.unsent.len() + out.len() - sent;
-        if unsent > FREE_OUTPUT_BYTES {
+        if unsent <= FREE_OUTPUT_BYTES {
             self.unsent_permit = None;
-            self.unsent_permit = self.shared.budget.try_reserve(unsent as u64, Priority::Request);
+        } else if self.unsent_permit.is_none() {
+            self.unsent_permit = self.shared.reply_memory.try_reserve(unsent);
             if self.unsent_permit.is_none() {
                 add(&self.shared.counters.stalled_clients, 1);
                 return Err(io::ErrorKind::OutOfMemory.into());

@@ -29,7 +29,7 @@ pub(super) struct Stopped {
 pub(super) enum Stop {
     /// There is enough output for now, or enough keys were looked up.
     Enough,
-    /// Another thread holds the next key's part of the store, or its item is on disk.
+    /// Another thread holds the next key's part of the store, its item is on disk, or there is no memory for its value.
     NotNow(NotNow),
 }
 

@@ -116,7 +116,7 @@ impl Exchange {
             }
             match progress.needs {
                 Needs::Output => {}
-                Needs::Store => return Ok(Proceeded::Busy),
+                Needs::Store | Needs::Memory(_) => return Ok(Proceeded::Busy),
                 Needs::Disk(wanted) => return Ok(Proceeded::OnDisk(wanted)),
                 // Lists are refused in a datagram, so there are no records to read.
                 Needs::Input | Needs::Close | Needs::Records(_) => break,

@@ -7,6 +7,7 @@
 //!                     └───────────────────────────────────┤
 //!                                                         ├─► Needs::Store: call again later with the rest
 //!                                                         ├─► Needs::Disk: read the item, then call again with the rest
+//!                                                         ├─► Needs::Memory: raise the limit for values, then call again with the rest
 //!                                                         └─► Needs::Close
 //! ```
 //! The shell keeps what was not consumed and hands it in again with what follows it. So a session holds nothing
@@ -85,6 +86,8 @@ pub enum Needs {
     /// A part of the store that another thread holds: call again later with the unconsumed input. Only an
     /// [impatient](Session::impatient) session needs this, or one whose store is closed.
     Store,
+    /// Memory for a value of so many bytes: raise the [limit](Session::limit_values), then call again with the unconsumed input.
+    Memory(usize),
     /// An item that is on disk: [read](Store::read_from_disk) it, then call again with the unconsumed input.
     Disk(Wanted),
     /// Bytes of the disk: read them, hand them to [`Session::has_read`], and call again with the unconsumed input. Only a client that lists all items
@@ -123,6 +126,8 @@ pub struct Session {
     is_datagram: bool,
     /// An item on disk that is not waited for any longer.
     too_slow: Option<Wanted>,
+    /// The size in bytes of the largest value that may be sent.
+    max_value: Option<usize>,
 }
 
 impl Session {
@@ -139,6 +144,12 @@ impl Session {
     /// Has the next call take an item for missing that it [needs](Needs::Disk), because the disk is too slow.
     pub fn pass_over(&mut self, item: Wanted) {
         self.too_slow = Some(item);
+    }
+
+    /// Lets a get [wait](Needs::Memory) if its value has more than `max_len` bytes. The output of a call is then about one and a half times
+    /// that at most.
+    pub fn limit_values(&mut self, max_len: usize) {
+        self.max_value = Some(max_len);
     }
 
     /// Whether the connection stands between two requests: a shell that drains may close it now.
@@ -169,7 +180,9 @@ impl Session {
     pub fn receive(&mut self, input: &[u8], server: &Server, now: Now, out: &mut Vec<u8>) -> Progress {
         let (mut consumed, mut commands) = (0, 0);
         let (patience, too_slow) = (self.patience, self.too_slow.take());
-        let scene = Scene { server, now, patience, too_slow, enough: out.len() + OUTPUT_BYTES };
+        let max_value = self.max_value.unwrap_or(usize::MAX);
+        let enough = out.len() + (max_value / 2).clamp(1, OUTPUT_BYTES);
+        let scene = Scene { server, now, patience, too_slow, enough, max_value };
         let needs = loop {
             consumed += self.swallow_from(&input[consumed..]);
             let rest = &input[consumed..];
@@ -186,6 +199,7 @@ impl Session {
                 Ok(Step::Records(stretch)) => break Needs::Records(stretch),
                 Ok(Step::Close) => break Needs::Close,
                 Err(NotNow::Busy) => break Needs::Store,
+                Err(NotNow::NoMemory(len)) => break Needs::Memory(len),
                 Err(NotNow::OnDisk(wanted)) => break Needs::Disk(wanted),
             }
         };
@@ -262,6 +276,8 @@ struct Scene<'a> {
     too_slow: Option<Wanted>,
     /// No further value is begun once the output is so long.
     enough: usize,
+    /// A get of a value with more bytes has to wait.
+    max_value: usize,
 }
 
 impl<'a> Scene<'a> {
@@ -283,6 +299,13 @@ impl<'a> Scene<'a> {
                     return entry(false);
                 }
                 entry(true)
+            }
+            // Usually no item is that large, and the key is looked up only once.
+            Ok(mut entry)
+                if self.max_value < self.store().limits().item_bytes && request.returns_values() =>
+            {
+                entry.check_value_len(self.max_value)?;
+                Ok(entry)
             }
             entry => entry,
         }

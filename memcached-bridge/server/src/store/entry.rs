@@ -38,6 +38,8 @@ pub enum NotNow {
     Busy,
     /// Its item has to be [read from disk](Store::read_from_disk) first.
     OnDisk(Wanted),
+    /// Its value has so many bytes, and the reader has no memory for them.
+    NoMemory(usize),
 }
 
 impl From<Busy> for NotNow {
@@ -58,6 +60,15 @@ pub struct Entry<'a> {
 }
 
 impl Entry<'_> {
+    /// Checks that the key has no value of more than `max_len` bytes. That does not count as a read.
+    ///
+    /// # Errors
+    /// [`NotNow::NoMemory`] if it has one.
+    pub fn check_value_len(&mut self, max_len: usize) -> Result<(), NotNow> {
+        let len = self.find().map_or(0, |slot| self.shard.table.item(slot).value().len());
+        if len > max_len { Err(NotNow::NoMemory(len)) } else { Ok(()) }
+    }
+
     /// The key's item, if it is there and has not ended. An ended one is removed and counted.
     pub(super) fn find(&mut self) -> Option<Slot> {
         let slot = self.shard.table.find(self.hash as u32, self.key)?;

@@ -18,7 +18,7 @@ pub fn converse(server: &Server, now: Now, input: &[u8], cuts: &[usize]) -> Vec<
             match progress.needs {
                 Needs::Input => break,
                 Needs::Output => {}
-                Needs::Store | Needs::Disk(_) | Needs::Records(_) => {
+                Needs::Store | Needs::Memory(_) | Needs::Disk(_) | Needs::Records(_) => {
                     panic!("a patient session was turned away")
                 }
                 Needs::Close => return reply,

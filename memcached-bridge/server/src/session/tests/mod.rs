@@ -32,7 +32,7 @@ fn converse(server: &Server, input: &[u8], cuts: &[usize]) -> (Vec<u8>, Needs) {
             match progress.needs {
                 Needs::Input => break,
                 Needs::Output => {}
-                Needs::Store | Needs::Disk(_) | Needs::Records(_) => {
+                Needs::Store | Needs::Memory(_) | Needs::Disk(_) | Needs::Records(_) => {
                     panic!("a patient session was turned away")
                 }
                 Needs::Close => return (reply, Needs::Close),
@@ -286,5 +286,28 @@ fn an_impatient_session_stops_where_the_store_is_held_and_goes_on_there() {
         let rest = session.receive(&input[progress.consumed..], &server, now, &mut out);
         assert_eq!((progress.consumed + rest.consumed, rest.needs), (input.len(), Needs::Input));
         assert_eq!(String::from_utf8(out).unwrap(), format!("VERSION {COMPATIBLE_VERSION}\r\n{expected}"));
+    }
+}
+
+#[test]
+fn a_get_of_a_value_above_the_limit_waits_and_leaves_no_trace() {
+    let now = Now::default();
+    let binary_get = [&[0x80, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1][..], &[0; 12], b"b"].concat();
+    let set = format!("set a 0 0 1\r\n1\r\nset b 0 0 101\r\n{}\r\n", "v".repeat(101));
+    for input in
+        [&b"get a b a\r\n"[..], b"gat 9 b\r\n", b"mg b s\r\nmg b v h\r\n", b"mg b v h\r\n", &binary_get]
+    {
+        let [server, unlimited] = [(); 2].map(|()| server());
+        reply_to(&server, &set);
+        reply_to(&unlimited, &set);
+        let mut session = Session::new();
+        let mut out = Vec::new();
+        session.limit_values(100);
+        let progress = session.receive(input, &server, now, &mut out);
+        assert_eq!(progress.needs, Needs::Memory(101));
+        assert_eq!(out.is_empty(), !input.starts_with(b"get a") && !input.starts_with(b"mg b s"));
+        session.limit_values(1000);
+        let rest = session.receive(&input[progress.consumed..], &server, now, &mut out);
+        assert_eq!((out, rest.needs), converse(&unlimited, input, &[]));
     }
 }

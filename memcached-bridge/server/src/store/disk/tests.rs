@@ -102,7 +102,7 @@ impl World {
                     }
                     return;
                 }
-                Err(NotNow::Busy) => panic!("a patient caller was turned away"),
+                Err(NotNow::Busy | NotNow::NoMemory(_)) => panic!("a patient caller was turned away"),
                 Err(NotNow::OnDisk(wanted)) => {
                     let mut reading = self.store.read_from_disk(wanted).unwrap();
                     read(&mut reading, &self.disk);
@@ -205,7 +205,7 @@ impl World {
         match self.store.entry_if(&key.to_be_bytes(), self.now, Patience::Wait, false) {
             Ok(mut entry) => entry.inspect(|_, _| ()).is_some(),
             Err(NotNow::OnDisk(_)) => true,
-            Err(NotNow::Busy) => panic!("a patient caller was turned away"),
+            Err(NotNow::Busy | NotNow::NoMemory(_)) => panic!("a patient caller was turned away"),
         }
     }
 }
