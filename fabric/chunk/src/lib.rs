@@ -8,6 +8,7 @@
 //! | `checksums` | [`Checksum`] and [`PageChecksums`], which reveal damage on a drive |
 //! | `buffer`, [`pages`] | the memory of chunks: a [`Buffer`] to fill, and the [`Lender`] of its pages |
 //! | [`placement`] | chooses the node or the drive for a slice of an object |
+//! | [`purge`] | removes the chunks below some prefixes from a drive |
 //! | `store` | the trait [`Store`] |
 
 mod buffer;
@@ -15,6 +16,7 @@ mod checksums;
 mod chunk;
 pub mod pages;
 pub mod placement;
+pub mod purge;
 mod store;
 
 pub use buffer::Buffer;

@@ -356,17 +356,24 @@ impl Store {
 
     /// Removes a chunk that is damaged or wrong.
     pub fn remove(&self, name: NameRef<'_>) {
+        self.remove_from(self.0.drives.allocated(), name);
+    }
+
+    /// Removes a chunk from memory and from some drives. Returns `false` if the queue of one of them is full.
+    fn remove_from<'a>(&self, drives: impl IntoIterator<Item = &'a Running>, name: NameRef<'_>) -> bool {
         let key = Key::of(name);
         self.0.history.forget(key);
         self.0.memory.remove(key);
         let mut late = self.0.late.names();
         late.remove(name);
-        for Running { disk, .. } in self.0.drives.allocated() {
-            disk.queue.remove(name.to_name());
+        let mut is_queued = true;
+        for Running { disk, .. } in drives {
+            is_queued &= disk.queue.remove(name.to_name());
         }
         drop(late);
         self.0.removals.fetch_add(1, Ordering::SeqCst);
         self.0.memory.remove(key);
+        is_queued
     }
 
     /// Returns chunks on disk that are not [marked](Self::mark_published) as published, the oldest first. Waits until

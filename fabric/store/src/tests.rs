@@ -6,6 +6,7 @@ mod drives;
 mod integrity;
 mod loading;
 mod pressure;
+mod purges;
 mod small;
 
 use std::cell::Cell;

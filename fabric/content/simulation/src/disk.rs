@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use fabric_chunk::purge::{Drive, purge};
 use fabric_chunk::{Chunk, DriveState, Keep, Stored, Tier};
 use fabric_content::Store;
 use futures_util::future::BoxFuture;
@@ -14,6 +15,8 @@ use crate::world::{DIGEST, World};
 
 /// The time after which a read that hangs takes its drive out of use.
 const READ_LIMIT: Duration = Duration::from_secs(1);
+/// The number of removals that the queue of a slow drive holds.
+const QUEUE_LEN: usize = 16;
 
 pub struct Disk {
     world: World,
@@ -41,6 +44,10 @@ struct State {
     late: Vec<Name>,
     /// Whether stalled drives lose removals, as they do when their queues are full.
     loses_removals: bool,
+    /// The time in which a purge writes one removal.
+    removal_time: Duration,
+    /// The removals of purges that are not written yet.
+    queued_removals: usize,
 }
 
 impl State {
@@ -92,6 +99,11 @@ impl Disk {
     /// Spreads the chunks over several drives.
     pub fn set_drives(&self, count: usize) {
         self.state.lock().unwrap().further_drives = count - 1;
+    }
+
+    /// Lets purges take this time for each chunk.
+    pub fn set_removal_time(&self, time: Duration) {
+        self.state.lock().unwrap().removal_time = time;
     }
 
     /// Lets stalled drives lose removals, as they do when their queues are full.
@@ -172,6 +184,32 @@ struct Leaving(Arc<Mutex<State>>, Vec<Name>);
 impl Drop for Leaving {
     fn drop(&mut self) {
         self.0.lock().unwrap().leaving.retain(|name| !self.1.contains(name));
+    }
+}
+
+impl Drive for Disk {
+    async fn names(&self, prefix: NameRef<'_>) -> Option<Vec<Name>> {
+        Some(Vec::from_iter(self.stored_below(prefix)))
+    }
+
+    fn queue_removal(&self, name: &Name) -> bool {
+        let mut state = self.state.lock().unwrap();
+        if state.queued_removals >= QUEUE_LEN {
+            return false;
+        }
+        state.queued_removals += 1;
+        drop(state);
+        self.remove(name.as_name());
+        true
+    }
+
+    async fn flush(&self, removals: Vec<&Name>) -> Option<()> {
+        let removal_time = self.state.lock().unwrap().removal_time;
+        if !removal_time.is_zero() {
+            tokio::time::sleep(removal_time * removals.len().max(1) as u32).await;
+        }
+        self.state.lock().unwrap().queued_removals = 0;
+        Some(())
     }
 }
 
@@ -257,9 +295,14 @@ impl Store for Disk {
     }
 
     fn remove_below<'a>(&'a self, prefix: NameRef<'a>) -> BoxFuture<'a, Option<u64>> {
-        let names = self.stored_below(prefix);
-        names.iter().for_each(|name| self.remove(name.as_name()));
-        Box::pin(std::future::ready((!self.has_bypassed_drive()).then_some(names.len() as u64)))
+        Box::pin(async move { self.remove_all_below(&BTreeSet::from([prefix.to_name()])).await })
+    }
+
+    fn remove_all_below<'a>(&'a self, prefixes: &'a BTreeSet<Name>) -> BoxFuture<'a, Option<u64>> {
+        Box::pin(async move {
+            let names = purge(self, &Vec::from_iter(prefixes.iter().cloned())).await?;
+            (!self.has_bypassed_drive()).then_some(names.len() as u64)
+        })
     }
 
     fn unpublished(&self, limit: usize) -> BoxFuture<'_, Vec<Stored>> {

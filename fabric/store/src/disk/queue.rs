@@ -232,6 +232,11 @@ impl Queue {
         self.state().changes.get(name.as_bytes()).map(|(_, change)| change.clone())
     }
 
+    /// Whether the disk has yet to remove or overwrite the chunk that it has under this name.
+    pub(crate) fn is_removing(&self, name: NameRef<'_>) -> bool {
+        matches!(self.get(name), Some(Change::Remove | Change::Put(_, Why::Wrong)))
+    }
+
     /// Records whether eviction is copying the chunks that stay cached, and wakes the writer.
     pub(crate) fn set_rescuing(&self, is_rescuing: bool) {
         self.state().is_rescuing = is_rescuing;

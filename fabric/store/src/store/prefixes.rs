@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use fabric_chunk::purge::{Drive, purge};
 use naming::component::ComponentType;
 use naming::{Component, Name, NameRef};
 
 use super::{POLL, Store};
 use crate::Stored;
-use crate::disk::{Change, Job, Running};
+use crate::disk::{Job, Running};
 
 impl Store {
     /// Removes all chunks and pins whose names begin with `prefix`, and waits until they have left the disk. Returns their number, or `None` if
-    /// a drive does not answer. The other drives are purged even then.
+    /// a drive does not answer. The other drives are purged even then. A chunk that is put meanwhile may stay.
     pub async fn remove_below(&self, prefix: NameRef<'_>) -> Option<u64> {
         self.remove_all_below(&BTreeSet::from([prefix.to_name()])).await
     }
@@ -35,32 +36,12 @@ impl Store {
 
     /// Removes the chunks below some prefixes from a drive, and adds them to `names`.
     async fn purge(&self, running: &Running, prefixes: &[Name], names: &mut BTreeSet<Name>) -> Option<()> {
-        loop {
-            let mut stored = Vec::new();
-            for prefix in prefixes {
-                stored.extend(running.list(prefix.as_name(), usize::MAX).await?);
-            }
-            if stored.is_empty() {
-                // The node notes the purge as done, so a power loss must not bring the chunks back.
-                return if names.is_empty() {
-                    Some(())
-                } else {
-                    running.call(Job::Bulk, |disk| disk.sync_index()).await
-                };
-            }
-            if running.disk.is_read_only() {
-                return None;
-            }
-            for Stored { name, .. } in stored {
-                // A full queue takes the removal in a later round.
-                if running.disk.queue.get(name.as_name()) != Some(Change::Remove) {
-                    self.remove(name.as_name());
-                }
-                names.insert(name);
-            }
-            running.disk.queue.flush();
-            tokio::time::sleep(POLL).await;
+        names.extend(purge(&PurgedDrive { store: self, running }, prefixes).await?);
+        if names.is_empty() {
+            return Some(());
         }
+        // The node notes the purge as done, so a power loss must not bring the chunks back.
+        running.call(Job::Bulk, |disk| disk.sync_index()).await
     }
 
     /// Returns the names in memory and on disk that begin with `prefix`, or `None` if the disk does not answer.
@@ -118,6 +99,42 @@ impl Store {
         names.extend(self.0.drives.disks().filter_map(|disk| disk.queue.first_from(&start)));
         names.extend(self.0.drives.first_from(prefix, start).await?);
         Some(names.into_iter().filter(|name| name.as_name().starts_with(prefix)).min())
+    }
+}
+
+/// One drive of a store, as a purge uses it.
+struct PurgedDrive<'a> {
+    store: &'a Store,
+    running: &'a Running,
+}
+
+impl Drive for PurgedDrive<'_> {
+    async fn names(&self, prefix: NameRef<'_>) -> Option<Vec<Name>> {
+        // The queue comes first, because a chunk moves from there to the index.
+        let mut names = self.running.disk.queue.names_below(prefix);
+        names.extend(self.running.list(prefix, usize::MAX).await?.into_iter().map(|stored| stored.name));
+        Some(names)
+    }
+
+    fn queue_removal(&self, name: &Name) -> bool {
+        self.store.remove_from([self.running], name.as_name())
+    }
+
+    async fn flush(&self, mut removals: Vec<&Name>) -> Option<()> {
+        let disk = &self.running.disk;
+        loop {
+            if disk.is_read_only() {
+                return None;
+            }
+            disk.queue.flush();
+            tokio::time::sleep(POLL).await;
+            removals.retain(|name| disk.queue.is_removing(name.as_name()));
+            // The queue of a drive that is bypassed or closed does not move.
+            self.running.call(Job::Lookup, |_| Ok(())).await?;
+            if removals.is_empty() {
+                return Some(());
+            }
+        }
     }
 }
 
