@@ -64,6 +64,9 @@ fn a_list_of_paths_is_prefetched_despite_passing_errors_and_its_missing_files_ar
         assert!(said.contains(expected) && !said.contains("a%20b"), "{said}");
     }
     nodes.shell.assert_fails(&format!("printf 'a\\n../b' | {bring}"), "line 2: it leads out of PATH");
+    let with_tab = format!("printf 'before\\nb\\t7\\n' | {bring}");
+    nodes.shell.assert_fails(&with_tab, "line 2: it has the control character '\\t'");
+    assert!(is_cached(&nodes, 1, "web/sets/before"));
 }
 
 #[test]

@@ -26,9 +26,12 @@ pub struct Member {
 /// A line that is no path in a user's list of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadLine {
-    /// It is no UTF-8, or has control characters.
+    /// It is no UTF-8, or has the zero bytes of UTF-16.
     #[error("it is no text in UTF-8: save the list in that encoding, with one path on each line")]
     NoText,
+    /// It has a control character, such as the tab between two columns.
+    #[error("it has the control character {0:?}: give only a path on each line")]
+    Control(char),
     /// It is a URL.
     #[error("it is a URL: give paths relative to PATH")]
     Url,
@@ -48,8 +51,11 @@ pub fn listed_path(line: &[u8]) -> Result<Option<&str>, BadLine> {
     if line.trim().is_empty() {
         return Ok(None);
     }
-    if line.contains(char::is_control) {
+    if line.contains('\0') {
         return Err(BadLine::NoText);
+    }
+    if let Some(control) = line.chars().find(|character| character.is_control()) {
+        return Err(BadLine::Control(control));
     }
     if line.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/')) {
         return Err(BadLine::Url);
@@ -258,7 +264,7 @@ mod tests {
             (b"train/\n", Ok(None)),
             (b"a/../../b", Err(BadLine::Outside)),
             (b"s3://bucket/a.jpg", Err(BadLine::Url)),
-            (b"a.jpg\t7\n", Err(BadLine::NoText)),
+            (b"a.jpg\t7\n", Err(BadLine::Control('\t'))),
             (b"a\0.\0j\0", Err(BadLine::NoText)),
             (b"\xfc.jpg", Err(BadLine::NoText)),
         ] {

@@ -34,7 +34,8 @@ pub(super) fn expand(
     };
     let front = encode(name);
     let base = format!("{front}/{}", encode_name(&percent_decode_str(path).decode_utf8()?));
-    let mut lines = Lines { input, label, base: base.trim_end_matches('/').to_owned(), number: 0 };
+    let mut lines =
+        Lines { input, label, base: base.trim_end_matches('/').to_owned(), number: 0, error: None };
     let pages = iter::from_fn(move || lines.next_page().transpose());
     let given = options.headers.clone();
     Ok(match description {
@@ -56,20 +57,34 @@ struct Lines {
     base: String,
     /// The number of the last line that was read.
     number: u64,
+    /// The error that has ended the last page.
+    error: Option<BoxError>,
 }
 
 impl Lines {
-    /// Returns `None` at the end of the list.
+    /// Returns `None` at the end of the list. The error of a line follows the page with the lines before it.
     fn next_page(&mut self) -> Result<Option<Page>, BoxError> {
         let mut files = Vec::new();
-        while files.len() < PAGE_LINES
-            && let Some(line) = self.next_line()?
-        {
-            let path = listed_path(&line).map_err(|error| self.error(error))?;
-            let file = |path| File { path: format!("{}/{}", self.base, encode_name(path)), length: None };
-            files.extend(path.map(file));
+        while self.error.is_none() && files.len() < PAGE_LINES {
+            match self.next_file() {
+                Ok(Some(file)) => files.push(file),
+                Ok(None) => break,
+                Err(error) => self.error = Some(error),
+            }
         }
-        Ok(if files.is_empty() { None } else { Some(files.into()) })
+        if !files.is_empty() {
+            return Ok(Some(files.into()));
+        }
+        self.error.take().map_or(Ok(None), Err)
+    }
+
+    fn next_file(&mut self) -> Result<Option<File>, BoxError> {
+        while let Some(line) = self.next_line()? {
+            if let Some(path) = listed_path(&line).map_err(|error| self.error(error))? {
+                return Ok(Some(File { path: format!("{}/{}", self.base, encode_name(path)), length: None }));
+            }
+        }
+        Ok(None)
     }
 
     fn next_line(&mut self) -> Result<Option<Vec<u8>>, BoxError> {
@@ -84,6 +99,6 @@ impl Lines {
     }
 
     fn error(&self, reason: impl std::fmt::Display) -> BoxError {
-        format!("{}, line {}: {reason}", self.label, self.number).into()
+        format!("{}, line {}: {reason}; nothing is fetched from this line on", self.label, self.number).into()
     }
 }
