@@ -78,6 +78,7 @@ pub(crate) use message::spelling::Spelling;
 pub(crate) use outside::Outside;
 pub(crate) use records::RECORD_BYTES;
 use records::Records;
+pub(crate) use records::purges::PurgeTiming;
 pub(crate) use request::ClientRequest;
 use sites::Sites;
 use upstream::Forwarder;

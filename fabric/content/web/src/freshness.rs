@@ -132,6 +132,11 @@ impl Freshness {
         Duration::from_millis(self.age_ms)
     }
 
+    /// Returns the time since a node last had a response of the origin.
+    pub fn unconfirmed(self) -> Duration {
+        Duration::from_millis(self.unconfirmed_ms)
+    }
+
     /// Whether this value may stay in place of a `newer` one: it ends no later, and at least half as much is left.
     pub(crate) fn can_stand_for(self, newer: Self) -> bool {
         /// `Age` counts whole seconds, so the same expiry varies by so much.

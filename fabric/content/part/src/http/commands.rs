@@ -13,6 +13,7 @@ use naming::{Component, Digest, Name, NameRef};
 use percent_encoding::percent_decode;
 use serde::{Deserialize, Serialize};
 
+use super::records::purges::{PurgeTiming, Scope};
 use super::{ClientRequest, Web};
 
 /// The number of components in a cache key, and in its prefixes for the origin and for the path.
@@ -129,19 +130,34 @@ impl Web {
 
     /// Removes a path with all its queries and variants, a folder with all below it, or the whole origin. Returns the number of chunks, or `None` if
     /// the disk does not answer.
-    pub(crate) async fn forget(&self, store: &dyn Store, request: &ClientRequest) -> Option<u64> {
+    pub(crate) async fn forget(
+        &self,
+        store: &dyn Store,
+        request: &ClientRequest,
+        timing: PurgeTiming,
+    ) -> Option<u64> {
         let cache = &self.cache;
+        let own = || [&request.http.key].into_iter().chain(&request.former_key);
+        let begin = |key: &Name| cache.records.begin_purge(Scope::of(key), timing);
+        let mut running = Vec::from_iter(own().map(begin));
+        request.site.permits.invalidate();
         let keys = keys_below(store, request).await?;
         let mut prefixes: BTreeSet<Name> = keys.clone();
         if matches!(request.http.path.as_str(), "" | "/") {
-            let own = [&request.http.key].into_iter().chain(&request.former_key);
-            prefixes.extend(own.map(|key| key.as_name().prefix(ORIGIN).to_name()));
+            prefixes.extend(own().map(|key| key.as_name().prefix(ORIGIN).to_name()));
         }
+        let scope = Scope::of(&request.http.key);
         let mut digests = vec![request.http.digest()];
         for key in &keys {
             for record in cache.records.all(key).await {
                 prefixes.insert(record.object.name.clone());
-                prefixes.extend(record.body.digest().and_then(|digest| request.http.key_by_digest(digest)));
+                if let Some(key) = record.body.digest().and_then(|digest| request.http.key_by_digest(digest))
+                {
+                    if !scope.covers(&key) {
+                        running.push(begin(&key));
+                    }
+                    prefixes.insert(key);
+                }
                 digests.push(record.body.digest());
             }
         }
@@ -150,14 +166,15 @@ impl Web {
                 .extend(cache.verified(request, digest).await.map(|verified| verified.object.name.clone()));
             prefixes.extend(request.site.digest_name(digest));
         }
-        request.site.permits.invalidate();
         let removed = store.remove_all_below(&prefixes).await;
+        // The records of digests belong to no URL, so the end of the purge does not drop them.
         prefixes.iter().for_each(|key| cache.records.forget(key));
         removed
     }
 
     /// Removes all chunks from the store, and all records from memory. Returns `None` if the disk does not answer.
-    pub(crate) async fn forget_everything(&self) -> Option<u64> {
+    pub(crate) async fn forget_everything(&self, timing: PurgeTiming) -> Option<u64> {
+        let _running = self.cache.records.begin_purge(Scope::everything(), timing);
         let removed = self.cache.store.remove_below(Name::root().as_name()).await;
         self.cache.records.forget_all();
         removed

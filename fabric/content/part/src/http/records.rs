@@ -4,8 +4,10 @@
 //! |---|---|
 //! | `repair` | brings the records of a drive up to date after it was out of use |
 //! | `missed` | the table of the invalidations that such a drive has missed |
+//! | `purges` | the recent purges, after which nothing older is stored |
 
 mod missed;
+pub(super) mod purges;
 mod repair;
 
 use std::convert::Infallible;
@@ -30,6 +32,7 @@ use tokio::time::Instant;
 use super::clock::WallClock;
 use crate::tables::{Fill, NameTable, name_table};
 use missed::{Invalidation, MISSED_BYTES, Missed};
+use purges::{PurgeTiming, Purges, RunningPurge, Scope};
 
 /// The memory for decoded records, and their usual number. A record with ten short headers takes about 3 KB.
 const KNOWN_BYTES: u64 = 152 << 20;
@@ -71,10 +74,12 @@ struct Decoded {
     /// The [changes](fabric_store::DriveState::changes) of the drives at the lookup, if that may have missed a drive. The next change
     /// makes it due again.
     partial_in: Option<u64>,
+    /// An [epoch](Purges::epoch) up to which no purge has outdated this entry.
+    purge_epoch: AtomicU64,
 }
 
 impl Decoded {
-    fn new(variants: Variants, keep: Keep, partial_in: Option<u64>) -> Self {
+    fn new(variants: Variants, keep: Keep, partial_in: Option<u64>, purge_epoch: u64) -> Self {
         Self {
             variants,
             keep,
@@ -83,7 +88,12 @@ impl Decoded {
             has_listed_body: AtomicBool::new(false),
             decoded_at: Instant::now(),
             partial_in,
+            purge_epoch: AtomicU64::new(purge_epoch),
         }
+    }
+
+    fn purge_epoch(&self) -> u64 {
+        self.purge_epoch.load(Ordering::Relaxed)
     }
 
     fn tracked(self) -> Known {
@@ -114,6 +124,7 @@ pub(super) struct Records {
     expected: NameTable<Sha256>,
     /// The time of the last write to a URL through this node.
     written: NameTable<Instant>,
+    pub(super) purges: Purges,
     /// The invalidations that a drive may have missed.
     missed: RwLock<Missed>,
     /// Whether `missed` has any. It spares lookups the lock.
@@ -132,6 +143,7 @@ impl Records {
             unshared: name_table(HINT_BYTES),
             expected: name_table(HINT_BYTES),
             written: name_table(WRITTEN_BYTES),
+            purges: Purges::default(),
             missed: RwLock::default(),
             has_missed: AtomicBool::new(false),
             repaired: AtomicU64::new(0),
@@ -192,11 +204,33 @@ impl Records {
         loop {
             let load = async { Ok::<_, Infallible>(Box::pin(self.load(key)).await.tracked()) };
             let Ok(known) = self.known.get_or_insert_async(key, load).await;
+            if self.is_purged(key, &known.value) {
+                self.known.remove_if(key, |current| Arc::ptr_eq(current, &known));
+                continue;
+            }
             if known.value.partial_in.is_none_or(|changes| changes == self.store.drive_state().changes) {
                 return known;
             }
             Box::pin(self.reload(key, &known)).await;
         }
+    }
+
+    /// Whether a purge of a key has ended since its entry was loaded. Each purge costs an entry one search of the notes.
+    fn is_purged(&self, key: &Name, decoded: &Decoded) -> bool {
+        let epoch = self.purges.epoch();
+        if decoded.purge_epoch() == epoch {
+            return false;
+        }
+        if self.purges.has_ended_since(key, decoded.purge_epoch()) {
+            return true;
+        }
+        decoded.purge_epoch.store(epoch, Ordering::Relaxed);
+        false
+    }
+
+    /// Whether the records of an entry may be written again. A purge may have removed them from the store.
+    fn may_rewrite(&self, key: &Name, decoded: &Decoded) -> bool {
+        !self.purges.has_run_since(key, decoded.purge_epoch())
     }
 
     /// Keeps the stored records of a key that is in use on the disk.
@@ -206,13 +240,14 @@ impl Records {
     fn refresh(&self, key: &Name) {
         let _writing = self.writing.lock();
         let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };
+        let may_restore = epoch > 0 && self.may_rewrite(key, &known.value);
         for (name, record) in &*known.value.variants {
             let Object { name: object, length } = &record.object;
             if *length == 0 || record.body.digest().is_some() || !object.as_name().starts_with(key.as_name())
             {
                 self.store.make_hot(name.as_name());
             }
-            if epoch > 0 {
+            if may_restore {
                 self.store.restore(name, chunk_of(record));
             }
         }
@@ -222,17 +257,18 @@ impl Records {
     /// Reads the records of a key from the drives that are in use.
     async fn load(&self, key: &Name) -> Decoded {
         let drives = self.store.drive_state();
-        match self.read(key).await {
+        let purge_epoch = self.purges.epoch();
+        match self.read(key, purge_epoch).await {
             Some(decoded) if !self.may_have_missed_drive(drives) => decoded,
             partial => {
                 let variants = partial.map(|decoded| decoded.variants).unwrap_or_default();
-                Decoded::new(variants, Keep::Disk, Some(drives.changes))
+                Decoded::new(variants, Keep::Disk, Some(drives.changes), purge_epoch)
             }
         }
     }
 
     /// Reads the records of a key, and removes those that are damaged, unsafe or replaced. `None` if no drive answers.
-    async fn read(&self, key: &Name) -> Option<Decoded> {
+    async fn read(&self, key: &Name, purge_epoch: u64) -> Option<Decoded> {
         let prefix = record::prefix(key).ok()?;
         let is_record = |stored: &Stored| stored.name.as_name().starts_with(prefix.as_name());
         let mut listed = self.store.list(key.as_name(), FIRST_LISTING).await?;
@@ -262,11 +298,15 @@ impl Records {
             [(_, record)] => is_whole_body(&record.object, &bodies),
             _ => false,
         });
-        Some(Decoded { is_new, has_listed_body, ..Decoded::new(variants.into(), Keep::Disk, None) })
+        Some(Decoded {
+            is_new,
+            has_listed_body,
+            ..Decoded::new(variants.into(), Keep::Disk, None, purge_epoch)
+        })
     }
 
     /// Stores the record of a response. A manifest is stored under its digest too, because clients may ask for it either way.
-    /// `began` is the time at which the request arrived.
+    /// `began` is the time at which the request arrived. Nothing is stored if a purge has overtaken the request.
     pub(super) async fn insert(&self, request: &Request, record: &Arc<Record>, began: Instant) {
         self.insert_in(None, request, record, began).await;
     }
@@ -279,8 +319,12 @@ impl Records {
         record: &Arc<Record>,
         began: Instant,
     ) {
+        if self.purges.has_begun_since(&request.key, began) {
+            return;
+        }
         for key in keys(request, record) {
-            self.replace_in(keep, &key, Some(record), |older| record.replaces(older, request)).await;
+            let is_replaced = |older: &Record| record.replaces(older, request);
+            self.replace_in(keep, &key, Some(record), is_replaced, Some(began)).await;
             self.invalidate_if_written(&key, began).await;
         }
     }
@@ -297,7 +341,7 @@ impl Records {
         for key in keys(request, record) {
             match access {
                 Access::Private => self.close(&key, is_chosen).await,
-                Access::Public(_) => self.mark(&key, access, is_chosen).await,
+                Access::Public(_) => self.mark(&key, access, is_chosen, Some(began)).await,
             }
             self.invalidate_if_written(&key, began).await;
         }
@@ -309,12 +353,14 @@ impl Records {
         request: &Request,
         record: &Record,
         response: &HeaderMap,
+        began: Instant,
     ) {
         // The revalidation may have changed the record's access already.
         if let Some(old) = self.lookup(request).await.filter(|old| old.object == record.object)
             && let Some(new) = old.with_cache_control(response).map(Arc::new)
         {
-            self.replace(&request.key, Some(&new), |known| *known == *old || *known == *new).await;
+            let is_replaced = |known: &Record| *known == *old || *known == *new;
+            self.replace_in(None, &request.key, Some(&new), is_replaced, Some(began)).await;
         }
     }
 
@@ -341,7 +387,8 @@ impl Records {
     /// Ends the lifetime of a record, so that the next request revalidates it.
     pub(super) async fn expire(&self, key: &Name, record: &Record) {
         let drives = self.store.drive_state();
-        self.mark(key, Access::Public(None), |known| known.is_public && known.body == record.body).await;
+        self.mark(key, Access::Public(None), |known| known.is_public && known.body == record.body, None)
+            .await;
         if self.may_have_missed_drive(drives) && !self.all(key).await.any(|known| known.body == record.body) {
             self.note_missed(key, None);
         }
@@ -349,7 +396,7 @@ impl Records {
 
     /// Ends the lifetimes of all variants of a URL.
     pub(super) async fn expire_all(&self, key: &Name) {
-        self.mark(key, Access::Public(None), |known| known.is_public).await;
+        self.mark(key, Access::Public(None), |known| known.is_public, None).await;
     }
 
     /// Whether a URL is among the last ones that were written through this node.
@@ -360,33 +407,45 @@ impl Records {
     /// Invalidates a URL again if a write has overtaken the request that `began` then. Its response may be the old version.
     async fn invalidate_if_written(&self, key: &Name, began: Instant) {
         if self.written.peek(key).is_some_and(|written| written >= began) {
-            Box::pin(self.mark(key, Access::Private, |_| true)).await;
+            Box::pin(self.mark(key, Access::Private, |_| true, None)).await;
         }
     }
 
     /// Makes the chosen records of a key private. If a drive is out of use, all that it has for the key count as chosen.
     async fn close(&self, key: &Name, is_chosen: impl Fn(&Record) -> bool) {
         let drives = self.store.drive_state();
-        self.mark(key, Access::Private, is_chosen).await;
+        self.mark(key, Access::Private, is_chosen, None).await;
         if self.may_have_missed_drive(drives) {
             self.note_missed(key, None);
         }
     }
 
-    async fn mark(&self, key: &Name, access: Access, is_chosen: impl Fn(&Record) -> bool) {
+    /// Gives the chosen records of a key an access. `began` is as for [`Self::replace_in`].
+    async fn mark(
+        &self,
+        key: &Name,
+        access: Access,
+        is_chosen: impl Fn(&Record) -> bool,
+        began: Option<Instant>,
+    ) {
         let missed = self.missed(key);
         for variant in &*self.variants(key).await {
             let stored = &variant.1;
             let old = invalidated(variant, missed);
             if !(old.has_access(access) && stored.has_access(access)) && is_chosen(&old) {
                 let new = old.with_access(access);
-                self.replace(key, Some(&new), |known| known == &**stored || *known == *new).await;
+                let is_replaced = |known: &Record| known == &**stored || *known == *new;
+                self.replace_in(None, key, Some(&new), is_replaced, began).await;
             }
         }
     }
 
     /// Moves the records that an earlier release has stored under another key. Pinned ones are copied, because the pin is on that key.
     pub(super) async fn adopt(&self, former: &Name, key: &Name) {
+        let began = Instant::now();
+        if self.purges.has_run_since(former, self.purges.epoch()) {
+            return;
+        }
         let missed = self.missed(former);
         let earlier = self.variants(former).await;
         let is_pinned = earlier.iter().any(|(name, _)| self.store.pinned_until(name.as_name()).is_some());
@@ -394,7 +453,7 @@ impl Records {
             return;
         }
         for variant in &*earlier {
-            self.replace(key, Some(&invalidated(variant, missed)), |_| false).await;
+            self.replace_in(None, key, Some(&invalidated(variant, missed)), |_| false, Some(began)).await;
         }
         self.replace(former, None, |_| !is_pinned).await;
     }
@@ -406,19 +465,26 @@ impl Records {
         new: Option<&Arc<Record>>,
         outdated: impl Fn(&Record) -> bool,
     ) {
-        self.replace_in(None, key, new, outdated).await;
+        self.replace_in(None, key, new, outdated, None).await;
     }
 
+    /// Like [`Self::replace`]. `began` is the arrival of the request whose response has confirmed the `new` record. Nothing changes if a
+    /// purge has begun since. A record without such a response is a copy of a stored one, so it is left out while a purge runs.
     async fn replace_in(
         &self,
         keep: Option<Keep>,
         key: &Name,
         new: Option<&Arc<Record>>,
         outdated: impl Fn(&Record) -> bool,
+        began: Option<Instant>,
     ) {
         let loaded = self.decoded(key).await;
         let mut version = self.writing.lock();
         let known = self.known.get(key).unwrap_or(loaded);
+        if began.is_some_and(|began| self.purges.has_begun_since(key, began)) {
+            return;
+        }
+        let new = if began.is_some() || self.may_rewrite(key, &known.value) { new } else { None };
         let mut variants = known.value.variants.to_vec();
         let former = known.value.keep;
         // A record on disk stays there, because this node may have bytes for it.
@@ -438,7 +504,8 @@ impl Records {
         }
         removed.extend(variants.drain(..variants.len().saturating_sub(MAX_VARIANTS)));
         removed.iter().for_each(|(name, _)| self.store.remove(name.as_name()));
-        self.known.insert(key.clone(), Decoded::new(variants.into(), keep, known.value.partial_in).tracked());
+        let decoded = Decoded::new(variants.into(), keep, known.value.partial_in, known.value.purge_epoch());
+        self.known.insert(key.clone(), decoded.tracked());
     }
 
     /// Stores a record under a new name. `version` is the content of [`Self::writing`].
@@ -459,6 +526,12 @@ impl Records {
     fn next_version(&self, last: &mut u64) -> u64 {
         *last = (*last + 1).max(unix_time(self.clock.now()).as_nanos() as u64);
         *last
+    }
+
+    /// Notes the beginning of a purge. Call it before the store is listed, because the purge must find each record that is stored earlier.
+    pub(super) fn begin_purge(&self, scope: Scope, timing: PurgeTiming) -> RunningPurge<'_> {
+        let _writing = self.writing.lock();
+        self.purges.begin(scope, timing)
     }
 
     /// Drops the records of a key from memory.

@@ -297,7 +297,7 @@ impl Forwarder {
         let may_hedge = policy.may_hedge();
         // A peer that dies or is left may have had the origin's response.
         policy.note_answer();
-        let answer = tunneled.send(&*self.tunnel, self.purges.executed(), node, may_hedge, body).await?;
+        let answer = tunneled.send(&*self.tunnel, self.purges.required(), node, may_hedge, body).await?;
         if !answer.facts.is_answered {
             policy.retract_answer();
         }

@@ -9,6 +9,7 @@ use tokio::sync::Mutex;
 
 use super::{Jobs, Outside};
 use crate::folder::origin;
+use crate::http::PurgeTiming;
 
 /// The ids of the last [`MAX_PURGES`] purges that this node has executed, each with its number of chunks.
 #[derive(Default)]
@@ -27,7 +28,7 @@ impl Jobs {
     /// Executes the purge of an order. Returns the number of chunks that it has removed.
     pub(super) async fn purge(&self, id: u64, path: &str) -> Result<u64, BoxError> {
         self.await_drives().await;
-        self.purge_once(id, path).await
+        self.purge_once(id, path, PurgeTiming::Live).await
     }
 
     /// Waits until the drives have loaded their indexes, because a purge needs all of them.
@@ -40,34 +41,34 @@ impl Jobs {
     }
 
     /// Executes a purge unless that is done already, because it comes both as an order and from the log. The id 0 is always executed.
-    pub(super) async fn purge_once(&self, id: u64, path: &str) -> Result<u64, BoxError> {
+    pub(super) async fn purge_once(&self, id: u64, path: &str, timing: PurgeTiming) -> Result<u64, BoxError> {
         if id == 0 {
-            return self.remove_files(path).await;
+            return self.remove_files(path, timing).await;
         }
         let mut recent = self.recent_purges.0.lock().await;
         if let Some((_, chunks)) = recent.iter().find(|(known, _)| *known == id) {
             return Ok(*chunks);
         }
-        let chunks = self.remove_files(path).await?;
+        let chunks = self.remove_files(path, timing).await?;
         recent.push_front((id, chunks));
         recent.truncate(MAX_PURGES);
         Ok(chunks)
     }
 
     /// Empties the cache. Returns `false` if a drive does not answer.
-    pub(super) async fn purge_everything(&self) -> bool {
+    pub(super) async fn purge_everything(&self, timing: PurgeTiming) -> bool {
         self.outside.origins.forget_descriptions(Name::root().as_name());
-        self.web.forget_everything().await.is_some()
+        self.web.forget_everything(timing).await.is_some()
     }
 
     /// Removes all versions of the files at or below `path`, and their pins. Returns the number of chunks.
-    async fn remove_files(&self, path: &str) -> Result<u64, BoxError> {
+    async fn remove_files(&self, path: &str, timing: PurgeTiming) -> Result<u64, BoxError> {
         let Outside { store, origins, .. } = &self.outside;
         let file = name_of(path)?;
         origins.forget_descriptions(file.as_name());
         let request = origins.request_for(path).await;
         let of_web = match request {
-            Some(request) => self.web.forget(&**store, &request).await,
+            Some(request) => self.web.forget(&**store, &request, timing).await,
             None => Some(0),
         };
         let chunks = of_web.zip(store.remove_below(file.as_name()).await);

@@ -10,6 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::outside::Log;
 use super::{Jobs, log};
+use crate::http::PurgeTiming;
 
 /// Maximum time for which requests wait for the replay, once the directory has answered.
 const REPLAY_WAIT: Duration = Duration::from_secs(30);
@@ -68,6 +69,8 @@ impl Jobs {
         loop {
             let is_behind = |log: JobLog| !log.purges_after(&cursor, self.node).is_empty();
             let has_purges = !cursor.failed.is_empty() || log::read(&all.borrow()).is_ok_and(is_behind);
+            let timing =
+                if self.replay.caught_up.initialized() { PurgeTiming::Live } else { PurgeTiming::Replayed };
             let mut deferral = None;
             if has_purges && self.outside.store.is_loading() {
                 // Requests wait only for purges that the node has missed before its start. The command of a later purge waits itself.
@@ -82,7 +85,7 @@ impl Jobs {
             let log = log::read(&all.borrow_and_update());
             let fault = match log {
                 Ok(log) => {
-                    self.catch_up(records, &log, &mut cursor).await;
+                    self.catch_up(records, &log, &mut cursor, timing).await;
                     if was_current && *self.replay.replayed.borrow() != log {
                         self.replay.replayed.send_replace(log);
                     }
@@ -110,7 +113,10 @@ impl Jobs {
     }
 
     /// Executes the purges behind the cursor, and repeats failed ones once all drives work.
-    async fn catch_up(&self, records: &dyn Log, log: &JobLog, cursor: &mut Cursor) {
+    async fn catch_up(&self, records: &dyn Log, log: &JobLog, cursor: &mut Cursor, timing: PurgeTiming) {
+        if timing == PurgeTiming::Replayed {
+            self.web.purges.require(log.last());
+        }
         let before = cursor.clone();
         let mut due = Vec::from_iter(
             log.purges_after(cursor, self.node).into_iter().map(|purge| (purge.id, purge.path)),
@@ -130,8 +136,8 @@ impl Jobs {
         }
         for (id, path) in due {
             let is_done = match path.as_str() {
-                EVERYTHING => self.purge_everything().await,
-                path => self.purge_once(id, path).await.is_ok(),
+                EVERYTHING => self.purge_everything(timing).await,
+                path => self.purge_once(id, path, timing).await.is_ok(),
             };
             if !is_done {
                 cursor.note_failure(path);

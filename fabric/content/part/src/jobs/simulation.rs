@@ -3,11 +3,13 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `readers` | tests: a purge ends and holds while clients go on reading |
 //! | `nodes` | starts the jobs of each node, and gives them purges |
 //! | `directory` | the fleet's records, and each node's mirror of them |
 
 mod directory;
 mod nodes;
+mod readers;
 
 use fabric_content::chunk::CHUNK_LEN;
 use fabric_web::Outcome;

@@ -1,13 +1,14 @@
 //! Keeps a node from serving files whose purge it has missed.
 //!
 //! After a start, requests wait until the node has replayed the [log of purges](fabric_content::job_log), or has given up on the
-//! directory. Besides, each request of a peer names the last purge that the peer has executed. A node that is behind does not answer it
-//! from its cache. So a node that was cut off cannot spread a purged file again.
+//! directory. Besides, each request of a peer names the last purge that the peer has executed or is replaying. A node that is behind does
+//! not answer it from its cache. So a node that was cut off cannot spread a purged file again.
 //!
 //! A purge needs all drives, so a missed one is *deferred* while a drive loads its index. Requests then go on only for as long as no drive
 //! is in use.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{SetOnce, watch};
@@ -21,6 +22,8 @@ pub(crate) struct PurgeBarrier {
     is_open: SetOnce<()>,
     /// The number of the last purge that this node has executed.
     executed: watch::Sender<u64>,
+    /// The number of the last purge that a peer must have executed to answer this node.
+    required: AtomicU64,
     /// Each [`Deferral`] has a clone.
     deferrals: Arc<()>,
 }
@@ -52,15 +55,21 @@ impl PurgeBarrier {
         Arc::strong_count(&self.deferrals) > 1
     }
 
-    pub(crate) fn executed(&self) -> u64 {
-        *self.executed.borrow()
+    pub(crate) fn required(&self) -> u64 {
+        self.required.load(Ordering::SeqCst)
+    }
+
+    /// Lets only the peers answer that have executed the purges up to `number`.
+    pub(crate) fn require(&self, number: u64) {
+        self.required.store(number, Ordering::SeqCst);
     }
 
     pub(crate) fn set_executed(&self, number: u64) {
+        self.require(number);
         self.executed.send_replace(number);
     }
 
-    /// Returns whether the cache may answer a peer that has executed the purges up to `number`.
+    /// Returns whether the cache may answer a peer that requires the purges up to `number`.
     pub(crate) async fn admits_peer(&self, number: u64) -> bool {
         self.opened().await;
         let mut executed = self.executed.subscribe();

@@ -8,7 +8,7 @@ use axum::http::HeaderValue;
 use fabric_content::FetchedFrom;
 use fabric_content::read::reserve_transfer;
 use fabric_web::decision::{self, Coverage};
-use fabric_web::outcome::CACHE_STATUS;
+use fabric_web::outcome::{self, CACHE_STATUS};
 use fabric_web::{Outcome, Part, Reason, Record, fields};
 
 use super::serve::{Allowed, Answer, Found, Get};
@@ -36,16 +36,30 @@ impl Get<'_> {
             && !cache.records.may_be_outdated_at_peers(&request.http.key)
     }
 
+    /// Whether a response comes from a peer's cache, and may be older than a purge of its URL at this node.
+    pub(super) fn predates_purge(self, fetched: &Fetched) -> bool {
+        let Self { cache, request, .. } = self;
+        let Fetched { response, from, facts, .. } = fetched;
+        matches!(from, FetchedFrom::Node(_))
+            && (facts.record.is_some() || outcome::is_unconfirmed(response.headers()))
+            && cache.records.purges.outdates_peer(&request.http.key, facts.freshness, request.began)
+    }
+
     /// Caches the record of a response that comes by name, and begins to receive its body. Returns `None` if this node cannot use them.
     pub(super) async fn adopt(self, fetched: Fetched, asked: ByName) -> Option<(Found, Withheld)> {
         let Self { cache, request, .. } = self;
         let http = &request.http;
         let known = cache.records.lookup(&request.http).await;
+        let predates_purge = self.predates_purge(&fetched);
+        if predates_purge && asked == ByName::Any {
+            return None;
+        }
         let Fetched { ref response, ref facts, from, .. } = fetched;
         let mut record = Record::clone(facts.record.as_ref()?).adopted_by(http)?;
         record.freshness = facts.freshness.map(|left| left.received(request.arrival()));
         // A peer may continue the download of a former version. Only its grant then has the record.
-        let is_current = known.is_none() || asked == ByName::Any || asked != request.caller.by_name();
+        let is_current =
+            known.is_none() && !predates_purge || asked == ByName::Any || asked != request.caller.by_name();
         let record = match known {
             // This node may have seen a refusal that the peer has not.
             Some(known) if known.body == record.body => known,

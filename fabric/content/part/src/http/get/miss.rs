@@ -195,6 +195,12 @@ impl Get<'_> {
                 Some((found, body)) => State::Adopted { reason, found, body: Box::new(body) },
                 None => State::Fetching { reason, by_name: ByName::Never, gate },
             },
+            Ok(outdated) if self.predates_purge(&outdated) => {
+                drop(outdated);
+                let fetched =
+                    Box::pin(self.cache.upstream.relay(self.request, axum::body::Body::empty())).await;
+                State::Answered(self.answer_and_unlock(fetched, reason, gate).await)
+            }
             fetched => State::Answered(self.answer_and_unlock(fetched, reason, gate).await),
         }
     }

@@ -105,7 +105,13 @@ impl Get<'_> {
         if (request.http.is_anonymous() || !selection.record.is_public)
             && selection.record.with_cache_control(&fresh).is_some()
         {
-            Box::pin(cache.records.update_cache_control(&request.http, &selection.record, &fresh)).await;
+            Box::pin(cache.records.update_cache_control(
+                &request.http,
+                &selection.record,
+                &fresh,
+                request.began,
+            ))
+            .await;
         }
         self.confirm(&selection.record, FetchedFrom::Origin).await;
         self.remember(&selection, &fresh);

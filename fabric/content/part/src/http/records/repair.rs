@@ -138,11 +138,12 @@ impl Records {
             return false;
         }
         let keep = if stored.variants.is_empty() { known.value.keep } else { Keep::Disk };
+        let may_rewrite = self.may_rewrite(key, &known.value);
         let mut variants = stored.variants.to_vec();
         for (name, record) in &*known.value.variants {
             if stored.variants.iter().all(|(stored, _)| stored != name) {
                 // A record that was made while no drive was in use may have left the store's memory.
-                if keep == Keep::Disk && stored.partial_in.is_none() {
+                if keep == Keep::Disk && stored.partial_in.is_none() && may_rewrite {
                     self.store.restore(name, chunk_of(record));
                 }
                 variants.push((name.clone(), Arc::clone(record)));
@@ -159,9 +160,12 @@ impl Records {
             self.store.remove(variant.0.as_name());
             let record =
                 if is_covered(&variant) { variant.1.with_access(Access::Private) } else { variant.1 };
-            variants.extend(self.put(key, &record, keep, &mut version));
+            if may_rewrite {
+                variants.extend(self.put(key, &record, keep, &mut version));
+            }
         }
-        self.known.insert(key.clone(), Decoded::new(variants.into(), keep, stored.partial_in).tracked());
+        let decoded = Decoded::new(variants.into(), keep, stored.partial_in, known.value.purge_epoch());
+        self.known.insert(key.clone(), decoded.tracked());
         first.is_none()
     }
 

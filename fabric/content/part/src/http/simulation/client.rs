@@ -110,6 +110,16 @@ impl Download {
         *self.response.extensions().get().unwrap()
     }
 
+    /// Like [`Self::finish`], but the response may also have the file's previous or next version.
+    pub(crate) async fn finish_any_version(self) {
+        let Self { response, file, direct } = self;
+        assert_eq!(response.status(), direct.status);
+        let body = timeout(DOWNLOAD_TIMEOUT, axum::body::to_bytes(response.into_body(), usize::MAX)).await;
+        let body = body.expect("the download stalls").expect("the download is cut");
+        let mut versions = file.version.saturating_sub(1)..=file.version + 1;
+        assert!(versions.any(|version| File { version, ..file }.bytes(direct.body.clone()) == body));
+    }
+
     /// Reads the body and checks the response. Returns how long that took.
     pub(crate) async fn finish(self) -> Duration {
         let Self { response, file, direct } = self;

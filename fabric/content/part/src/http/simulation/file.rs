@@ -59,6 +59,11 @@ impl File {
         Self { cache_control: Some("public, max-age=3600"), ..Self::public(length) }
     }
 
+    /// Returns this file without a validator.
+    pub(crate) fn without_tag(self) -> Self {
+        Self { tag: Tag::Absent, ..self }
+    }
+
     pub(super) fn private(length: u64) -> Self {
         Self { length, is_private: true, ..Self::default() }
     }

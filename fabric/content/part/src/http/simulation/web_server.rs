@@ -111,6 +111,11 @@ impl WebServer {
         state.sent_bytes = 0;
     }
 
+    /// Sends each further response between a tenth of `max` and `max` after it has read the file.
+    pub(crate) fn delay_responses(&self, mut random: fastrand::Rng, max: Duration) {
+        self.set_script(move |_| Behavior::Delay(max * random.u32(10..=100) / 100));
+    }
+
     /// Lets all further responses share one link.
     pub(super) fn limit_uplink(&self, bytes_per_s: u64) {
         let chunk_time = Duration::from_secs_f64(CHUNK_LEN as f64 / bytes_per_s as f64);
@@ -126,7 +131,7 @@ impl WebServer {
         self.0.lock().token += 1;
     }
 
-    pub(super) fn requests(&self) -> u64 {
+    pub(crate) fn requests(&self) -> u64 {
         self.0.lock().requests
     }
 

@@ -100,7 +100,7 @@ pub(crate) struct RequestHeader {
     /// The [owner](fabric_content::pool) of the first byte. It is 0 unless the origin is pooled.
     #[prost(uint64, tag = "22")]
     pub(crate) owner: u64,
-    /// The number of the last [purge](crate::peer::purge_barrier) that the asker has executed.
+    /// The number of the last [purge](crate::peer::purge_barrier) that the receiver must have executed.
     #[prost(uint64, tag = "23")]
     pub(crate) last_purge: u64,
     #[prost(bool, tag = "24")]

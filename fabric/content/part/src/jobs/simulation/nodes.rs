@@ -83,7 +83,7 @@ impl<'a> Nodes<'a> {
 
     /// Lets a node log the purge of one of the server's paths for all nodes.
     pub(super) async fn log_purge(&self, node: usize, path: &str) -> Purge {
-        let purge = Purge { id: fastrand::u64(1..), path: format!("/{ORIGIN}{path}"), nodes: Vec::new() };
+        let purge = new_purge(path);
         self.processes[node].jobs.log_purge(purge.clone()).await.unwrap();
         purge
     }
@@ -92,6 +92,11 @@ impl<'a> Nodes<'a> {
     pub(super) async fn order(&self, node: usize, purge: &Purge) -> u64 {
         self.processes[node].jobs.purge(purge.id, &purge.path).await.unwrap()
     }
+}
+
+/// Returns a purge of one of the server's paths for all nodes. It is in no log.
+pub(super) fn new_purge(path: &str) -> Purge {
+    Purge { id: fastrand::u64(1..), path: format!("/{ORIGIN}{path}"), nodes: Vec::new() }
 }
 
 /// The HTTP origins in the configuration of a node. It has no folders.
