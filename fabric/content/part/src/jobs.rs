@@ -18,6 +18,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `order` | the kinds of orders, and their message between nodes |
 //! | `purge` | removes files from this node |
 //! | `log` | logs purges and pins in the directory, for nodes that miss the order |
 //! | `replay` | executes the purges that this node has missed, and then lets requests pass |
@@ -30,6 +31,7 @@ pub(crate) mod locate;
 mod log;
 mod missed_pins;
 mod nodes;
+mod order;
 mod orders;
 mod outside;
 mod pin;
@@ -56,33 +58,8 @@ pub(crate) use prefetch::UNCACHEABLE;
 use purge::RecentPurges;
 use replay::Replay;
 
-/// An [`Order`], answered by [`Report`]s. The number is part of the protocol between nodes.
+/// An [`Order`](order::Order), answered by [`Report`]s. The number is part of the protocol between nodes.
 pub(crate) const ORDERS: Streams = Streams::new(22, "content-orders");
-
-/// An order, as the admin server and other nodes get it.
-#[derive(Clone, PartialEq, Message, Deserialize)]
-#[serde(default)]
-pub(crate) struct Order {
-    /// `/ORIGIN/PATH`, encoded as in a URL.
-    #[prost(string, tag = "1")]
-    path: String,
-    /// Headers for the origin, one on each line. The admin server also takes them from the body of the request, which no log shows.
-    #[prost(string, tag = "2")]
-    headers: String,
-    #[prost(bool, tag = "3")]
-    #[serde(skip)]
-    forgets: bool,
-    /// `all`, `zone:PREFIX`, or ids with commas between them.
-    #[prost(string, tag = "4")]
-    nodes: String,
-    /// Seconds for which the file is pinned. 0: it is not.
-    #[prost(uint64, tag = "5")]
-    pin_s: u64,
-    /// The id of a purge in the fleet's log. Nodes of earlier releases send 0.
-    #[prost(fixed64, tag = "6")]
-    #[serde(skip)]
-    purge_id: u64,
-}
 
 /// The progress of one node.
 #[derive(Clone, PartialEq, Message, Serialize, Deserialize)]

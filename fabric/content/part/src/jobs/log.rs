@@ -11,7 +11,8 @@ use node_part::BoxError;
 use prost::Message as _;
 use tokio::sync::Mutex;
 
-use super::{Jobs, Order};
+use super::Jobs;
+use super::order::FileRequest;
 
 /// The key of the log's record.
 const KEY: &str = "jobs";
@@ -52,12 +53,13 @@ impl Jobs {
     /// nodes that are no longer in `known`.
     pub(super) async fn log_pin(
         &self,
-        order: &Order,
+        file: &FileRequest,
+        pin_s: u64,
         nodes: Vec<u64>,
         known: &BTreeMap<NodeId, Rack>,
     ) -> Result<(), String> {
-        let mut names = order.headers.lines().filter_map(|line| Some(line.split_once(':')?.0));
-        if order.path.contains('?') || names.any(|name| !name.eq_ignore_ascii_case("accept")) {
+        let mut names = file.headers.lines().filter_map(|line| Some(line.split_once(':')?.0));
+        if file.path.contains('?') || names.any(|name| !name.eq_ignore_ascii_case("accept")) {
             return Err("the request may have credentials, which are never stored".to_owned());
         }
         let mut failure = self.log_writer.pin_failure.lock().await;
@@ -65,14 +67,9 @@ impl Jobs {
             return Err(text.clone());
         }
         let now_s = now_s();
-        let (path, headers) = (order.path.clone(), order.headers.clone());
-        let pin = MissedPin {
-            id: fastrand::u64(..),
-            path,
-            nodes,
-            until_s: now_s.saturating_add(order.pin_s),
-            headers,
-        };
+        let (path, headers) = (file.path.clone(), file.headers.clone());
+        let pin =
+            MissedPin { id: fastrand::u64(..), path, nodes, until_s: now_s.saturating_add(pin_s), headers };
         let is_known = |node| NodeId::new(node).is_some_and(|node| known.contains_key(&node));
         let add = |log: &mut JobLog| {
             log.remove_pins(|pin, node| pin.until_s <= now_s || !is_known(node));

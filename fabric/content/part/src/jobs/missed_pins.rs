@@ -8,7 +8,8 @@ use node_part::BoxError;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{Order, Report, log};
+use super::order::FileRequest;
+use super::{Report, log};
 use crate::ContentPart;
 
 /// The first pause before a failed pin is repeated.
@@ -56,7 +57,7 @@ impl ContentPart {
         if pin_s == 0 || self.config.disks.is_empty() {
             return Ok(());
         }
-        let order = Order { path: pin.path.clone(), headers: pin.headers.clone(), pin_s, ..Order::default() };
+        let file = FileRequest { path: pin.path.clone(), headers: pin.headers.clone() };
         let (mut report, (reports, mut unread)) = (Report::default(), mpsc::channel(1));
         let mut replayed = self.jobs.replay.replayed.subscribe();
         let cancelled =
@@ -64,7 +65,7 @@ impl ContentPart {
         tokio::select! {
             biased;
             () = cancelled => Ok(()),
-            outcome = self.prefetch(&order, &mut report, &reports) => outcome,
+            outcome = self.prefetch(&file, Some(Duration::from_secs(pin_s)), &mut report, &reports) => outcome,
             () = async { while unread.recv().await.is_some() {} } => Ok(()),
         }
     }

@@ -1,6 +1,7 @@
 //! Takes an order from a command, gives it to its nodes, and passes on their reports as lines of JSON.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Query, State};
@@ -13,65 +14,82 @@ use naming::NodeId;
 use naming_directory::catalog::records::SINCE_VERSION;
 use node_part::BoxError;
 use prost::Message as _;
+use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::nodes::Selection;
-use super::{ORDERS, Order, Report, purge};
+use super::order::{FileRequest, Order};
+use super::{ORDERS, Report, purge};
 use crate::ContentPart;
 use crate::folder::origin;
+
+/// The query of a command's request.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct OrderQuery {
+    /// `/ORIGIN/PATH`, encoded as in a URL.
+    path: String,
+    /// Headers for the origin, one on each line. Further ones may be in the body of the request, which no log shows.
+    headers: String,
+    /// `all`, `zone:PREFIX`, or ids with commas between them.
+    nodes: String,
+    /// Seconds for which the file is pinned. 0: it is not.
+    pin_s: u64,
+}
 
 /// `POST /api/content/get`. It pins nothing, because it needs no right to change the node.
 pub(crate) async fn get(
     part: State<Arc<ContentPart>>,
-    Query(order): Query<Order>,
+    Query(query): Query<OrderQuery>,
     headers: String,
 ) -> Response {
-    pin(part, Query(Order { pin_s: 0, ..order }), headers).await
+    pin(part, Query(OrderQuery { pin_s: 0, ..query }), headers).await
 }
 
 /// `POST /api/content/pin`
 pub(crate) async fn pin(
     State(part): State<Arc<ContentPart>>,
-    Query(order): Query<Order>,
+    Query(query): Query<OrderQuery>,
     headers: String,
 ) -> Response {
-    spread(&part, &Order { headers: format!("{}\n{headers}", order.headers), ..order }).await
+    let file = FileRequest { path: query.path, headers: format!("{}\n{headers}", query.headers) };
+    spread(&part, Order::fetch(file, query.pin_s), &query.nodes).await
 }
 
 /// `POST /api/content/forget`
-pub(crate) async fn forget(State(part): State<Arc<ContentPart>>, Query(order): Query<Order>) -> Response {
+pub(crate) async fn forget(
+    State(part): State<Arc<ContentPart>>,
+    Query(query): Query<OrderQuery>,
+) -> Response {
     // A purge covers all queries. A query may also contain a signature, which must not reach the log.
-    let path = order.path.split('?').next().unwrap_or_default().to_owned();
+    let path = query.path.split('?').next().unwrap_or_default().to_owned();
     if let Err(error) = purge::name_of(&path) {
         return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response();
     }
-    spread(&part, &Order { path, forgets: true, purge_id: fastrand::u64(1..), ..order }).await
+    spread(&part, Order::Purge { id: fastrand::u64(1..), path }, &query.nodes).await
 }
 
-async fn spread(part: &Arc<ContentPart>, order: &Order) -> Response {
-    if let Err(text) = part.await_list_of_nodes(&order.nodes).await {
+async fn spread(part: &Arc<ContentPart>, order: Order, nodes: &str) -> Response {
+    if let Err(text) = part.await_list_of_nodes(nodes).await {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("{text}\n")).into_response();
     }
-    let mut selection = match Selection::of(&order.nodes, &part.racks()) {
+    let mut selection = match Selection::of(nodes, &part.racks()) {
         Ok(selection) => selection,
         Err(text) => return (StatusCode::BAD_REQUEST, format!("{text}\n")).into_response(),
     };
-    let origin = order.path.split('/').nth(1).unwrap_or_default();
+    let origin = order.path().split('/').nth(1).unwrap_or_default();
     selection.nodes.extend(part.pools.owners_for(origin, &selection.nodes));
-    let is_for_all = order.nodes == "all";
-    // The other nodes need no list of ids.
-    let order = Order { nodes: String::new(), ..order.clone() };
     let mut logged = None;
-    if order.forgets {
-        if let Some(mistake) = part.likely_mistake(&order.path)
+    if let Order::Purge { id, path } = &order {
+        if let Some(mistake) = part.likely_mistake(path)
             && !part.try_purge(&selection, &order).await
         {
             return (StatusCode::NOT_FOUND, format!("{mistake}\n")).into_response();
         }
-        let ids =
-            if is_for_all { Vec::new() } else { selection.nodes.iter().map(|node| node.get()).collect() };
-        logged = Some(part.log_purge(&order, ids).await);
+        let nodes =
+            if nodes == "all" { Vec::new() } else { selection.nodes.iter().map(|node| node.get()).collect() };
+        logged = Some(part.log_purge(Purge { id: *id, path: path.clone(), nodes }).await);
     }
     let warning =
         logged.clone().and_then(Result::err).map(|why| format!("absent nodes will miss this purge: {why}"));
@@ -86,7 +104,7 @@ async fn spread(part: &Arc<ContentPart>, order: &Order) -> Response {
 /// Executes the prefetches, pins and purges that other nodes send to this one.
 pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, part: Arc<ContentPart>) {
     while let Some(IncomingStream { opening, mut sender, .. }) = streams.recv().await {
-        let Ok(order) = Order::decode(opening) else { continue };
+        let Ok(order) = Order::decode(&opening) else { continue };
         let (reports, mut all) = mpsc::channel(1);
         tokio::spawn(Arc::clone(&part).execute(order, reports));
         tokio::spawn(async move {
@@ -122,12 +140,12 @@ impl ContentPart {
         None
     }
 
-    /// Logs a purge for `nodes`, or for all nodes if there are none. A node without a fleet logs nothing.
-    async fn log_purge(&self, order: &Order, nodes: Vec<u64>) -> Result<(), String> {
+    /// Logs a purge. A node without a fleet logs nothing.
+    async fn log_purge(&self, purge: Purge) -> Result<(), String> {
         if self.neighbours.endpoint().is_err() && self.racks().len() == 1 {
             return Ok(());
         }
-        self.jobs.log_purge(Purge { id: order.purge_id, path: order.path.clone(), nodes }).await
+        self.jobs.log_purge(purge).await
     }
 
     /// Gives a purge to the nodes that answer, without logging it. Returns whether it has removed anything. If the order is then sent
@@ -177,13 +195,16 @@ impl ContentPart {
         }
         // A pin that has failed at all other nodes would fail at the absent ones too.
         let is_possible = successes.is_empty() || successes.contains(&true);
-        if !order.forgets && order.pin_s > 0 && is_possible && !reports.is_closed() {
+        if let Order::Pin { file, seconds } = &order
+            && is_possible
+            && !reports.is_closed()
+        {
             let known = self.racks();
             let nodes = Vec::from_iter(
                 absent.iter().filter(|(node, _)| known.contains_key(node)).map(|(node, _)| node.get()),
             );
             if !nodes.is_empty() {
-                logged = Some(self.jobs.log_pin(&order, nodes, &known).await);
+                logged = Some(self.jobs.log_pin(file, *seconds, nodes, &known).await);
             }
         }
         for (node, error) in absent {
@@ -217,7 +238,7 @@ impl ContentPart {
         if self.neighbours.living([node]).is_empty() {
             return Err("it is down, or unknown to the directory".into());
         }
-        let (_sender, mut receiver) = self.neighbours.open(node, &ORDERS, order).await?;
+        let (_sender, mut receiver) = self.neighbours.open(node, &ORDERS, &order.message()).await?;
         let mut has_succeeded = None;
         while let Some(report) = receiver.next().await? {
             let report = Report::decode(report)?;
@@ -230,9 +251,12 @@ impl ContentPart {
     /// Executes an order at this node. Returns whether it has succeeded.
     async fn execute(self: Arc<Self>, order: Order, reports: mpsc::Sender<Report>) -> bool {
         let mut report = Report { node: self.node.to_string(), ..Report::default() };
-        let outcome = match order.forgets {
-            true => self.jobs.purge(order.purge_id, &order.path).await.map(|chunks| report.done = chunks),
-            false => self.prefetch(&order, &mut report, &reports).await,
+        let outcome = match order {
+            Order::Prefetch(file) => self.prefetch(&file, None, &mut report, &reports).await,
+            Order::Pin { file, seconds } => {
+                self.prefetch(&file, Some(Duration::from_secs(seconds)), &mut report, &reports).await
+            }
+            Order::Purge { id, path } => self.jobs.purge(id, &path).await.map(|chunks| report.done = chunks),
         };
         let has_succeeded = outcome.is_ok();
         // The command may have been interrupted.

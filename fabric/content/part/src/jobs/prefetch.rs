@@ -13,8 +13,9 @@ use headers::{ContentLength, HeaderMapExt as _};
 use node_part::BoxError;
 use tokio::sync::mpsc;
 
+use super::Report;
+use super::order::FileRequest;
 use super::pin::bytes_in;
-use super::{Order, Report};
 use crate::ContentPart;
 use crate::http::clock::WallClock;
 use crate::http::message::response::retry_after;
@@ -36,7 +37,8 @@ impl ContentPart {
     /// Reads a file as a client would, but no faster than the disk keeps it. A file whose pin is refused is still fetched.
     pub(super) async fn prefetch(
         &self,
-        order: &Order,
+        file: &FileRequest,
+        pin_time: Option<Duration>,
         report: &mut Report,
         reports: &mpsc::Sender<Report>,
     ) -> Result<(), BoxError> {
@@ -44,19 +46,19 @@ impl ContentPart {
         self.store.loaded().await;
         let _prefetching = self.store.prefetching();
         let mut headers = HeaderMap::new();
-        for (name, value) in order.headers.lines().filter_map(|line| line.split_once(':')) {
+        for (name, value) in file.headers.lines().filter_map(|line| line.split_once(':')) {
             headers.try_append(name.parse::<HeaderName>()?, value.trim().parse()?)?;
         }
-        let (mut redirects, uri, reply) = self.open(order.path.parse()?, &headers, report).await?;
+        let (mut redirects, uri, reply) = self.open(file.path.parse()?, &headers, report).await?;
         let length = reply.headers().typed_get().map(|ContentLength(length)| length);
         report.length = length.unwrap_or_default();
         if !is_copy(&reply) && length != Some(0) {
             let text = "it is a folder, or it is uncacheable; `curl -v` shows why in Cache-Status";
             return Err(format!("{UNCACHEABLE}: {text}").into());
         }
-        let is_own_folder = order.path.split('/').nth(1).is_some_and(|origin| self.files.is_folder(origin));
+        let is_own_folder = file.path.split('/').nth(1).is_some_and(|origin| self.files.is_folder(origin));
         if is_own_folder {
-            (report.done, report.is_pinned) = (report.length, order.pin_s > 0);
+            (report.done, report.is_pinned) = (report.length, pin_time.is_some());
             return Ok(());
         }
         let share = self.share(&uri, &headers, report.length).await?;
@@ -69,7 +71,7 @@ impl ContentPart {
         report.capacity = Some(self.config.capacity());
         // Keeps the beginning of the file while the rest arrives.
         let _early =
-            if order.pin_s > 0 { self.reserve(&uri, &headers, share.as_deref()).await } else { Ok(None) };
+            if pin_time.is_some() { self.reserve(&uri, &headers, share.as_deref()).await } else { Ok(None) };
         match share.as_ref().filter(|_| Some(report.length) != length) {
             // Only a reader of all slices can check their digest.
             Some(share)
@@ -88,10 +90,7 @@ impl ContentPart {
             }
             None => self.drain(reply, report, reports).await?,
         }
-        if order.pin_s == 0 {
-            return Ok(());
-        }
-        let time = Duration::from_secs(order.pin_s);
+        let Some(time) = pin_time else { return Ok(()) };
         let pinned = async {
             match report.done {
                 0 if report.is_share => {}
