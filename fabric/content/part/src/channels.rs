@@ -48,14 +48,18 @@ impl Channels {
             handler(services.calls(&TREES), |calls, part| trees(calls, part.content.clone())),
             handler(services.calls(&SPANS), |calls, part| spans(calls, part.content.clone())),
             handler(services.calls(&DISCARDS), |calls, part| discards(calls, part.store.clone())),
-            handler(services.calls(&census::CENSUS), census::serve),
+            handler(services.calls(&census::CENSUS), |calls, part| {
+                census::serve(calls, Arc::clone(&part.census))
+            }),
             handler(services.calls(&ORIGINS), |calls, part| {
                 origins(calls, Arc::clone(&part.files), new_lane(&part), Arc::clone(&part.web.peer_limiter))
             }),
             handler(services.calls(&STATIONS), |calls, part| {
                 stations(calls, part.interests.as_ref().and_then(|interests| interests.offered_station()))
             }),
-            handler(services.streams(&jobs::ORDERS), jobs::serve),
+            handler(services.streams(&jobs::ORDERS), |streams, part| {
+                jobs::serve(streams, Arc::clone(&part.dispatcher))
+            }),
             handler(services.streams(&WEB), |streams, part| {
                 peers::serve_requests(streams, Arc::clone(&part.web))
             }),

@@ -3,16 +3,16 @@
 //! The node that gets the command sends the order to the others. An order is about one file or prefix. The command expands an image, a
 //! model or a folder into its files.
 //!
-//! These modules belong to [`ContentPart`], because they need its listeners, its peers or its pins:
+//! These modules use the node's peers, its front end or its pins:
 //!
-//! | module | contents |
-//! |---|---|
-//! | `orders` | gives an order to its nodes, and passes on their reports |
-//! | `nodes` | the nodes that an order is for |
-//! | `describe`, `locate` | tell commands what a path or a URL stands for |
-//! | `census` | asks all nodes how much of an object they have |
-//! | `prefetch`, `pin` | bring a file to this node, and pin it |
-//! | `missed_pins` | executes the pins that this node has missed |
+//! | module | type | contents |
+//! |---|---|---|
+//! | `orders` | [`Dispatcher`] | gives an order to its nodes, and passes on their reports |
+//! | `nodes` | [`Dispatcher`] | the nodes that an order is for |
+//! | `missed_pins` | [`Dispatcher`] | executes the pins that this node has missed |
+//! | `prefetch`, `pin` | [`Prefetcher`] | bring a file to this node, and pin it |
+//! | `locate` | [`Locator`] | tells commands which path a URL stands for |
+//! | `census`, `describe` | [`Census`](census::Census) | ask all nodes about an object or an origin, and tell commands what a path stands for |
 //!
 //! These modules belong to [`Jobs`], which has no I/O of its own:
 //!
@@ -43,18 +43,20 @@ mod simulation;
 
 use std::sync::Arc;
 
+use axum::Router;
+use axum::routing::{get, post};
 use fabric_quic::Streams;
 use naming::NodeId;
 use node_part::barrier::Barrier;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::ContentPart;
 use crate::http::Web;
+use locate::Locator;
 use log::LogWriter;
-pub(crate) use orders::{forget, get, pin, serve};
+pub(crate) use orders::{Dispatcher, serve};
 pub(crate) use outside::Outside;
-pub(crate) use prefetch::UNCACHEABLE;
+pub(crate) use prefetch::{Prefetcher, UNCACHEABLE};
 use purge::RecentPurges;
 use replay::Replay;
 
@@ -127,10 +129,13 @@ impl Jobs {
     }
 }
 
-impl ContentPart {
-    /// Executes the purges and pins of the log for as long as the part runs.
-    pub(crate) async fn follow_log(self: Arc<Self>) {
-        let has_disks = !self.config.disks.is_empty();
-        tokio::join!(self.jobs.follow_log(has_disks), self.replay_pins());
-    }
+/// Returns the routes of the admin server for the commands of jobs.
+pub(crate) fn router(dispatcher: Arc<Dispatcher>, locator: Locator) -> Router {
+    Router::new()
+        .route("/api/content/get", post(orders::get))
+        .route("/api/content/pin", post(orders::pin))
+        .route("/api/content/forget", post(orders::forget))
+        .route("/api/content/describe", get(describe::describe).with_state(Arc::clone(&locator.census)))
+        .route("/api/content/locate", get(locate::locate).with_state(Arc::new(locator)))
+        .with_state(dispatcher)
 }

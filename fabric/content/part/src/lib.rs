@@ -61,7 +61,7 @@ use fabric_store::Store;
 use fabric_switch::intercept::Interceptor;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use naming::{Name, NodeId, Rack};
+use naming::{Name, NodeId};
 use naming_directory_part::Directory;
 use node_budget::Counter;
 use node_part::config::Document;
@@ -83,7 +83,9 @@ use config::{DiskPolicy, Place};
 use folder::files::{Files, OwnOrigins, open_origins};
 use http::{Outside, Web};
 use interests::Interests;
-use jobs::Jobs;
+use jobs::census::Census;
+use jobs::locate::Locator;
+use jobs::{Dispatcher, Jobs, Prefetcher};
 use peer::neighbours::Neighbours;
 use pools::Pools;
 use server::frontend::Frontend;
@@ -128,16 +130,16 @@ pub struct ContentPart {
     files: Arc<Files>,
     web: Arc<Web>,
     neighbours: Arc<Neighbours>,
-    pools: Pools,
-    jobs: Jobs,
+    pools: Arc<Pools>,
+    dispatcher: Arc<Dispatcher>,
+    census: Arc<Census>,
     frontend: Arc<Frontend>,
-    listeners: Mutex<Listeners>,
+    listeners: Arc<Mutex<Listeners>>,
     /// The time that downloads have when the node stops.
     drain: Duration,
     origin_digests: Mutex<Vec<Setting>>,
     intercepted: Mutex<Intercepted>,
     node: NodeId,
-    rack: Rack,
     directory: Option<Arc<Directory>>,
     /// What workers of the packet path answer, if there are any.
     interests: Option<Arc<Interests>>,
@@ -179,7 +181,31 @@ impl ContentPart {
         });
         let outside =
             jobs::Outside::of_node(store.clone(), Arc::clone(&frontend), directory.clone(), identity.data());
-        let jobs = Jobs::new(identity.id, Arc::clone(&web), outside, wiring.barrier.clone());
+        let pools = Arc::new(Pools::new(content.clone(), store.clone(), Arc::clone(&neighbours)));
+        let has_disks = !config.disks.is_empty();
+        let dispatcher = Arc::new(Dispatcher {
+            node: identity.id,
+            rack: identity.rack.clone(),
+            has_disks,
+            directory: directory.clone(),
+            neighbours: Arc::clone(&neighbours),
+            pools: Arc::clone(&pools),
+            frontend: Arc::clone(&frontend),
+            prefetcher: Prefetcher {
+                frontend: Arc::clone(&frontend),
+                content: content.clone(),
+                store: store.clone(),
+                capacity: config.capacity(),
+            },
+            jobs: Jobs::new(identity.id, Arc::clone(&web), outside, wiring.barrier.clone()),
+        });
+        let census = Arc::new(Census {
+            node: identity.id,
+            has_disks,
+            neighbours: Arc::clone(&neighbours),
+            frontend: Arc::clone(&frontend),
+            store: store.clone(),
+        });
         let limits = Limits {
             connections: config.max_connections,
             connections_per_client: MAX_PER_CLIENT.min(config.max_connections.div_ceil(2)),
@@ -188,7 +214,7 @@ impl ContentPart {
         };
         let part = Self {
             server: Server::new("content", config.clients.clone(), limits),
-            pools: Pools::new(content.clone(), store.clone(), Arc::clone(&neighbours)),
+            pools,
             config,
             store,
             content,
@@ -197,12 +223,12 @@ impl ContentPart {
             intercepted: Mutex::new(Intercepted::new(interceptor, Arc::clone(&neighbours))),
             neighbours,
             frontend,
-            jobs,
-            listeners: Mutex::default(),
+            dispatcher,
+            census,
+            listeners: Arc::default(),
             drain: identity.drain,
             origin_digests: Mutex::default(),
             node: identity.id,
-            rack: identity.rack.clone(),
             directory,
             interests,
             interests_fault: OnceLock::new(),
@@ -279,7 +305,7 @@ impl ContentPart {
         let announcer = Arc::clone(&self);
         tasks.spawn(async move { announcer.files.announce(announcer.node).await });
         tasks.spawn(folder::probe::probe_forever(self.files.watch_own()));
-        tasks.spawn(Arc::clone(&self).follow_log());
+        tasks.spawn(Arc::clone(&self.dispatcher).follow_log());
         tasks.spawn(Arc::clone(&self).sweep_tables());
         if !self.config.disks.is_empty() {
             tasks.spawn(Arc::clone(&self.web).watch_drives(self.config.disks.len()));
@@ -371,7 +397,7 @@ impl Part for ContentPart {
         status::disk::faults(&self.store.status())
             .chain(self.files.own().values().filter_map(|own| own.fault.borrow().clone()))
             .chain(self.web.sites.faults())
-            .chain(self.jobs.faults())
+            .chain(self.dispatcher.jobs.faults())
             .chain(self.interests_fault.get().cloned())
             .collect()
     }
@@ -395,7 +421,12 @@ impl Part for ContentPart {
     }
 
     fn routes(self: Arc<Self>) -> Router {
-        status::router(self)
+        let locator = Locator {
+            census: Arc::clone(&self.census),
+            directory: self.directory.clone(),
+            listeners: Arc::clone(&self.listeners),
+        };
+        jobs::router(Arc::clone(&self.dispatcher), locator).merge(status::router(self))
     }
 
     fn delays_upgrade(&self) -> bool {

@@ -9,7 +9,7 @@ use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Json, Response};
-use axum::routing::{get, post};
+use axum::routing::get;
 use fabric_content::arbiter::TREE_BYTES;
 use fabric_content::{Counters, Object};
 use fabric_quic::Endpoint;
@@ -22,10 +22,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::folder::origin::object;
 use crate::http::file_version;
-use crate::jobs::describe::{PathQuery, describe};
+use crate::jobs::describe::PathQuery;
 use crate::pools::PoolStatus;
 use crate::tables::Fill;
-use crate::{ContentPart, UNRESERVED, jobs};
+use crate::{ContentPart, UNRESERVED};
 
 /// Maximum number of origins that `smartswitch status` names.
 const MAX_NAMED_ORIGINS: usize = 12;
@@ -91,12 +91,7 @@ struct Asked {
 pub(crate) fn router(part: Arc<ContentPart>) -> Router {
     Router::new()
         .route("/api/content/where", get(whereabouts))
-        .route("/api/content/get", post(jobs::get))
-        .route("/api/content/pin", post(jobs::pin))
-        .route("/api/content/describe", get(describe))
-        .route("/api/content/locate", get(jobs::locate::locate))
         .route("/api/content/cached", get(cached).post(cached))
-        .route("/api/content/forget", post(jobs::forget))
         .with_state(part)
 }
 
@@ -271,7 +266,7 @@ impl ContentPart {
     /// Asks all nodes how much of an object they have cached. Only an operator's command may cause that.
     pub async fn holders(&self, object: &Name) -> Holders {
         let mut holders = Holders::default();
-        for (node, holding) in self.census(object).await {
+        for (node, holding) in self.census.holdings(object).await {
             holders.copies.insert(node.to_string(), holding.chunks);
             if holding.is_in_memory {
                 holders.in_memory.insert(node.to_string());

@@ -9,13 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fabric_quic::{Calls, IncomingCall};
+use fabric_store::Store;
 use futures_util::StreamExt as _;
 use naming::{Name, NameRef, NodeId};
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::ContentPart;
+use crate::config::Place;
+use crate::peer::neighbours::Neighbours;
 use crate::peer::wire::Server;
+use crate::server::frontend::Frontend;
 
 /// A [`Query`], answered by a [`Holding`], or by a [`Server`]. The number is part of the protocol between nodes.
 pub(crate) const CENSUS: Calls = Calls::new(26, "content-census").max_bytes(8 << 10, 8 << 10).concurrent(64);
@@ -43,25 +46,34 @@ pub(crate) struct Holding {
     pub(crate) is_in_memory: bool,
 }
 
+/// Finds out what the nodes have of an object or of an origin.
+pub(crate) struct Census {
+    pub(crate) node: NodeId,
+    pub(crate) has_disks: bool,
+    pub(crate) neighbours: Arc<Neighbours>,
+    pub(crate) frontend: Arc<Frontend>,
+    pub(crate) store: Store,
+}
+
 /// Answers the queries of other nodes.
-pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, part: Arc<ContentPart>) {
+pub(crate) async fn serve(mut calls: mpsc::Receiver<IncomingCall>, census: Arc<Census>) {
     while let Some(call) = calls.recv().await {
-        let part = Arc::clone(&part);
+        let census = Arc::clone(&census);
         tokio::spawn(async move {
             let query = Query::decode(call.request().clone()).ok()?;
             let name = NameRef::from_bytes(&query.object).ok()?;
             let answer = match query.is_origin {
-                true => part.own_server(name).unwrap_or_default().encode_to_vec(),
-                false => part.holding(name).await.encode_to_vec(),
+                true => census.own_server(name).unwrap_or_default().encode_to_vec(),
+                false => census.holding(name).await.encode_to_vec(),
             };
             call.reply(answer.into()).ok()
         });
     }
 }
 
-impl ContentPart {
+impl Census {
     /// Returns the nodes that have chunks of an object.
-    pub(crate) async fn census(&self, object: &Name) -> BTreeMap<NodeId, Holding> {
+    pub(crate) async fn holdings(&self, object: &Name) -> BTreeMap<NodeId, Holding> {
         let mut holdings = self.holdings_of_peers(object).await;
         holdings.insert(self.node, self.holding(object.as_name()).await);
         holdings.retain(|_, holding| holding.chunks > 0);
@@ -86,10 +98,34 @@ impl ContentPart {
         holdings
     }
 
+    /// Returns the settings of `/files/ORIGIN`, if it is an HTTP origin of this node.
+    fn own_server(&self, origin: NameRef<'_>) -> Option<Server> {
+        let Some(own) = self.frontend.files.own_origin(origin) else {
+            return self
+                .frontend
+                .web
+                .sites
+                .describe_registry(std::str::from_utf8(origin.components().nth(1)?.value()).ok()?);
+        };
+        let Place::Web(web) = &own.place else { return None };
+        Some(Server {
+            kind: web.kind.unwrap_or_default().to_owned(),
+            url: web.place.root() + web.place.path(),
+        })
+    }
+
+    /// Returns the settings of the HTTP origin `/files/ORIGIN`, from this node or from one that has it.
+    pub(super) async fn find_server(&self, origin: NameRef<'_>) -> Option<Server> {
+        match self.own_server(origin) {
+            Some(server) => Some(server),
+            None => self.ask_for_server(origin).await,
+        }
+    }
+
     /// Asks the nodes that have `/files/ORIGIN` for its settings, the near ones first.
-    pub(crate) async fn ask_for_server(&self, origin: NameRef<'_>) -> Option<Server> {
+    async fn ask_for_server(&self, origin: NameRef<'_>) -> Option<Server> {
         let query = |_| Query { object: Bytes::copy_from_slice(origin.as_bytes()), is_origin: true };
-        for peer in self.files.nodes_with_origin(origin)? {
+        for peer in self.frontend.files.nodes_with_origin(origin)? {
             let answer = self.neighbours.call(peer.node, &CENSUS, query, TIMEOUT).await.ok();
             if let Some(server) = answer.and_then(|answer| Server::decode(answer).ok()) {
                 return Some(server);
@@ -100,7 +136,7 @@ impl ContentPart {
 
     /// Counts the chunks of an object at this node. Those on disk count once they are published, because peers find them only then.
     async fn holding(&self, object: NameRef<'_>) -> Holding {
-        let is_in_memory = self.config.disks.is_empty();
+        let is_in_memory = !self.has_disks;
         let names = match is_in_memory {
             true => self.store.names_below(object).await,
             false => self.store.published_below(object).await,

@@ -9,9 +9,19 @@ use axum::response::{IntoResponse as _, Json, Response};
 use fabric_web::Place;
 use futures_util::future::join_all;
 use naming::Component;
+use naming_directory_part::Directory;
+use parking_lot::Mutex;
 use serde::Deserialize;
 
-use crate::ContentPart;
+use super::census::Census;
+use crate::server::listeners::Listeners;
+
+/// Knows the URLs of the origins and of the nodes.
+pub(crate) struct Locator {
+    pub(crate) census: Arc<Census>,
+    pub(crate) directory: Option<Arc<Directory>>,
+    pub(crate) listeners: Arc<Mutex<Listeners>>,
+}
 
 #[derive(Deserialize)]
 pub(crate) struct UrlQuery {
@@ -20,13 +30,13 @@ pub(crate) struct UrlQuery {
 }
 
 /// `GET /api/content/locate`. Returns at least one path.
-pub(crate) async fn locate(State(part): State<Arc<ContentPart>>, Query(query): Query<UrlQuery>) -> Response {
+pub(crate) async fn locate(State(locator): State<Arc<Locator>>, Query(query): Query<UrlQuery>) -> Response {
     let Ok(url) = query.url.parse::<Uri>() else {
         return (StatusCode::BAD_REQUEST, "the URL is not valid\n").into_response();
     };
-    let mut paths = part.paths_at_origins(&url).await;
+    let mut paths = locator.paths_at_origins(&url).await;
     if paths.is_empty() {
-        paths.extend(part.path_at_node(&url));
+        paths.extend(locator.path_at_node(&url));
     }
     if paths.is_empty() {
         let text =
@@ -36,18 +46,19 @@ pub(crate) async fn locate(State(part): State<Arc<ContentPart>>, Query(query): Q
     Json(paths).into_response()
 }
 
-impl ContentPart {
+impl Locator {
     /// Returns the path in each HTTP origin whose `url` covers this URL. The origin with the longest `url` comes first.
     async fn paths_at_origins(&self, url: &Uri) -> Vec<String> {
         let Some(host) = url.authority().map(|authority| authority.as_str()) else { return Vec::new() };
-        let mut origins = self.files.origins();
+        let files = &self.census.frontend.files;
+        let mut origins = files.origins();
         if url.path().starts_with("/v2/") {
             // A registry that fits a pattern is not listed. Its name is its host.
             origins.insert(host.into());
         }
         let below = async |origin: Vec<u8>| {
-            let name = self.files.root().as_name().child(Component::generic(&origin)).ok()?;
-            let place: Place = self.find_server(name.as_name()).await?.url.parse().ok()?;
+            let name = files.root().as_name().child(Component::generic(&origin)).ok()?;
+            let place: Place = self.census.find_server(name.as_name()).await?.url.parse().ok()?;
             Some((place.below(host, url.path())?, String::from_utf8(origin).ok()?))
         };
         let mut found = Vec::from_iter(join_all(origins.into_iter().map(below)).await.into_iter().flatten());
@@ -60,7 +71,7 @@ impl ContentPart {
     fn path_at_node(&self, url: &Uri) -> Option<String> {
         let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 });
         let is_node = self.is_address_of_node(url.host()?);
-        let listeners = self.listeners();
+        let listeners = self.listeners.lock();
         if is_node && let Some(origin) = listeners.origin_at(port) {
             return Some(format!("{origin}{}", url.path()));
         }
@@ -68,7 +79,7 @@ impl ContentPart {
         let path = url.path().trim_start_matches('/');
         // Another port of a node's machine may belong to another node, but also to an origin whose node is down.
         let origin = path.split('/').next().unwrap_or_default();
-        let is_other_node = is_node && self.files.origins().contains(origin.as_bytes());
+        let is_other_node = is_node && self.census.frontend.files.origins().contains(origin.as_bytes());
         (has_shared_port || is_other_node).then(|| path.to_owned())
     }
 

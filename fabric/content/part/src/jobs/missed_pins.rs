@@ -9,15 +9,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::order::FileRequest;
-use super::{Report, log};
-use crate::ContentPart;
+use super::{Dispatcher, Report, log};
 
 /// The first pause before a failed pin is repeated.
 const FIRST_RETRY: Duration = Duration::from_secs(2);
 /// The longest pause before a failed pin is repeated.
 const MAX_RETRY: Duration = Duration::from_secs(600);
 
-impl ContentPart {
+impl Dispatcher {
     /// Fetches and pins the files that wait for this node, one at a time, and then takes the node off their entries.
     pub(super) async fn replay_pins(&self) {
         if self.directory.is_none() {
@@ -54,7 +53,7 @@ impl ContentPart {
     /// Executes a pin for the rest of its time. A purge that cancels it meanwhile stops the download.
     async fn replay_pin(&self, pin: &MissedPin) -> Result<(), BoxError> {
         let pin_s = pin.until_s.saturating_sub(log::now_s());
-        if pin_s == 0 || self.config.disks.is_empty() {
+        if pin_s == 0 || !self.has_disks {
             return Ok(());
         }
         let file = FileRequest { path: pin.path.clone(), headers: pin.headers.clone() };
@@ -65,7 +64,7 @@ impl ContentPart {
         tokio::select! {
             biased;
             () = cancelled => Ok(()),
-            outcome = self.prefetch(&file, Some(Duration::from_secs(pin_s)), &mut report, &reports) => outcome,
+            outcome = self.prefetcher.prefetch(&file, Some(Duration::from_secs(pin_s)), &mut report, &reports) => outcome,
             () = async { while unread.recv().await.is_some() {} } => Ok(()),
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use naming::{NodeId, Rack};
 use tokio::time::timeout;
 
-use crate::ContentPart;
+use super::Dispatcher;
 
 /// How long a job waits for the list of nodes after a start.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,7 +55,7 @@ impl Selection {
     }
 }
 
-impl ContentPart {
+impl Dispatcher {
     /// Waits for the list of nodes if `selection` needs it. Without the list, a job for all nodes would succeed on this one alone.
     pub(super) async fn await_list_of_nodes(&self, selection: &str) -> Result<(), String> {
         let Some(directory) = &self.directory else { return Ok(()) };

@@ -10,8 +10,9 @@ use axum::response::{IntoResponse as _, Response};
 use fabric_content::job_log::Purge;
 use fabric_quic::{IncomingStream, Refusal, StreamError};
 use futures_util::{StreamExt as _, stream};
-use naming::NodeId;
+use naming::{NodeId, Rack};
 use naming_directory::catalog::records::SINCE_VERSION;
+use naming_directory_part::Directory;
 use node_part::BoxError;
 use prost::Message as _;
 use serde::Deserialize;
@@ -20,9 +21,24 @@ use tokio::task::JoinSet;
 
 use super::nodes::Selection;
 use super::order::{FileRequest, Order};
-use super::{ORDERS, Report, purge};
-use crate::ContentPart;
+use super::{Jobs, ORDERS, Prefetcher, Report, purge};
 use crate::folder::origin;
+use crate::peer::neighbours::Neighbours;
+use crate::pools::Pools;
+use crate::server::frontend::Frontend;
+
+/// Sends orders to their nodes, and executes those that are for this node.
+pub(crate) struct Dispatcher {
+    pub(crate) node: NodeId,
+    pub(crate) rack: Rack,
+    pub(crate) has_disks: bool,
+    pub(crate) directory: Option<Arc<Directory>>,
+    pub(crate) neighbours: Arc<Neighbours>,
+    pub(crate) pools: Arc<Pools>,
+    pub(crate) frontend: Arc<Frontend>,
+    pub(crate) prefetcher: Prefetcher,
+    pub(crate) jobs: Jobs,
+}
 
 /// The query of a command's request.
 #[derive(Default, Deserialize)]
@@ -40,26 +56,26 @@ pub(crate) struct OrderQuery {
 
 /// `POST /api/content/get`. It pins nothing, because it needs no right to change the node.
 pub(crate) async fn get(
-    part: State<Arc<ContentPart>>,
+    dispatcher: State<Arc<Dispatcher>>,
     Query(query): Query<OrderQuery>,
     headers: String,
 ) -> Response {
-    pin(part, Query(OrderQuery { pin_s: 0, ..query }), headers).await
+    pin(dispatcher, Query(OrderQuery { pin_s: 0, ..query }), headers).await
 }
 
 /// `POST /api/content/pin`
 pub(crate) async fn pin(
-    State(part): State<Arc<ContentPart>>,
+    State(dispatcher): State<Arc<Dispatcher>>,
     Query(query): Query<OrderQuery>,
     headers: String,
 ) -> Response {
     let file = FileRequest { path: query.path, headers: format!("{}\n{headers}", query.headers) };
-    spread(&part, Order::fetch(file, query.pin_s), &query.nodes).await
+    spread(&dispatcher, Order::fetch(file, query.pin_s), &query.nodes).await
 }
 
 /// `POST /api/content/forget`
 pub(crate) async fn forget(
-    State(part): State<Arc<ContentPart>>,
+    State(dispatcher): State<Arc<Dispatcher>>,
     Query(query): Query<OrderQuery>,
 ) -> Response {
     // A purge covers all queries. A query may also contain a signature, which must not reach the log.
@@ -67,34 +83,34 @@ pub(crate) async fn forget(
     if let Err(error) = purge::name_of(&path) {
         return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response();
     }
-    spread(&part, Order::Purge { id: fastrand::u64(1..), path }, &query.nodes).await
+    spread(&dispatcher, Order::Purge { id: fastrand::u64(1..), path }, &query.nodes).await
 }
 
-async fn spread(part: &Arc<ContentPart>, order: Order, nodes: &str) -> Response {
-    if let Err(text) = part.await_list_of_nodes(nodes).await {
+async fn spread(dispatcher: &Arc<Dispatcher>, order: Order, nodes: &str) -> Response {
+    if let Err(text) = dispatcher.await_list_of_nodes(nodes).await {
         return (StatusCode::SERVICE_UNAVAILABLE, format!("{text}\n")).into_response();
     }
-    let mut selection = match Selection::of(nodes, &part.racks()) {
+    let mut selection = match Selection::of(nodes, &dispatcher.racks()) {
         Ok(selection) => selection,
         Err(text) => return (StatusCode::BAD_REQUEST, format!("{text}\n")).into_response(),
     };
     let origin = order.path().split('/').nth(1).unwrap_or_default();
-    selection.nodes.extend(part.pools.owners_for(origin, &selection.nodes));
+    selection.nodes.extend(dispatcher.pools.owners_for(origin, &selection.nodes));
     let mut logged = None;
     if let Order::Purge { id, path } = &order {
-        if let Some(mistake) = part.likely_mistake(path)
-            && !part.try_purge(&selection, &order).await
+        if let Some(mistake) = dispatcher.likely_mistake(path)
+            && !dispatcher.try_purge(&selection, &order).await
         {
             return (StatusCode::NOT_FOUND, format!("{mistake}\n")).into_response();
         }
         let nodes =
             if nodes == "all" { Vec::new() } else { selection.nodes.iter().map(|node| node.get()).collect() };
-        logged = Some(part.log_purge(Purge { id: *id, path: path.clone(), nodes }).await);
+        logged = Some(dispatcher.log_purge(Purge { id: *id, path: path.clone(), nodes }).await);
     }
     let warning =
         logged.clone().and_then(Result::err).map(|why| format!("absent nodes will miss this purge: {why}"));
     let (reports, mut all) = mpsc::channel(selection.nodes.len());
-    tokio::spawn(Arc::clone(part).deliver(selection, order, logged, reports));
+    tokio::spawn(Arc::clone(dispatcher).deliver(selection, order, logged, reports));
     let line = move |report| {
         serde_json::to_string(&Report { warning: warning.clone(), ..report }).map(|line| line + "\n")
     };
@@ -102,11 +118,11 @@ async fn spread(part: &Arc<ContentPart>, order: Order, nodes: &str) -> Response 
 }
 
 /// Executes the prefetches, pins and purges that other nodes send to this one.
-pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, part: Arc<ContentPart>) {
+pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, dispatcher: Arc<Dispatcher>) {
     while let Some(IncomingStream { opening, mut sender, .. }) = streams.recv().await {
         let Ok(order) = Order::decode(&opening) else { continue };
         let (reports, mut all) = mpsc::channel(1);
-        tokio::spawn(Arc::clone(&part).execute(order, reports));
+        tokio::spawn(Arc::clone(&dispatcher).execute(order, reports));
         tokio::spawn(async move {
             while let Some(report) = all.recv().await {
                 sender.send(report.encode_to_vec().into()).await?;
@@ -116,14 +132,19 @@ pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, part: Arc
     }
 }
 
-impl ContentPart {
+impl Dispatcher {
+    /// Executes the purges and pins of the log for as long as the part runs.
+    pub(crate) async fn follow_log(self: Arc<Self>) {
+        tokio::join!(self.jobs.follow_log(self.has_disks), self.replay_pins());
+    }
+
     /// Returns an error message if a path has an unknown origin, or looks like a pattern. Such a purge must find a cached file to succeed:
     /// an origin may have been removed, and a name may contain `*`.
     fn likely_mistake(&self, path: &str) -> Option<String> {
         let name = origin::name(path).ok()?;
         let name = name.as_name();
         let origin = name.components().nth(1)?.value();
-        if self.frontend.web_request(path).is_none() && !self.files.origins().contains(origin) {
+        if self.frontend.web_request(path).is_none() && !self.frontend.files.origins().contains(origin) {
             let origin = String::from_utf8_lossy(origin);
             if self.neighbours.is_waiting() {
                 return Some(format!(
@@ -171,12 +192,14 @@ impl ContentPart {
     ) {
         let mut tasks = JoinSet::new();
         for node in selection.nodes {
-            let (part, order, reports) = (Arc::clone(&self), order.clone(), reports.clone());
+            let dispatcher = Arc::clone(&self);
+            let order = order.clone();
+            let reports = reports.clone();
             tasks.spawn(async move {
-                if node == part.node {
-                    return (node, Ok(part.execute(order, reports).await));
+                if node == dispatcher.node {
+                    return (node, Ok(dispatcher.execute(order, reports).await));
                 }
-                (node, part.pass_on(node, &order, &reports).await)
+                (node, dispatcher.pass_on(node, &order, &reports).await)
             });
         }
         let (mut absent, mut successes) = (Vec::new(), Vec::new());
@@ -252,9 +275,11 @@ impl ContentPart {
     async fn execute(self: Arc<Self>, order: Order, reports: mpsc::Sender<Report>) -> bool {
         let mut report = Report { node: self.node.to_string(), ..Report::default() };
         let outcome = match order {
-            Order::Prefetch(file) => self.prefetch(&file, None, &mut report, &reports).await,
+            Order::Prefetch(file) => self.prefetcher.prefetch(&file, None, &mut report, &reports).await,
             Order::Pin { file, seconds } => {
-                self.prefetch(&file, Some(Duration::from_secs(seconds)), &mut report, &reports).await
+                self.prefetcher
+                    .prefetch(&file, Some(Duration::from_secs(seconds)), &mut report, &reports)
+                    .await
             }
             Order::Purge { id, path } => self.jobs.purge(id, &path).await.map(|chunks| report.done = chunks),
         };

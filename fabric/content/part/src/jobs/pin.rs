@@ -10,7 +10,7 @@ use fabric_store::{Pin, PinError};
 use naming::Name;
 use node_part::BoxError;
 
-use crate::ContentPart;
+use super::Prefetcher;
 use crate::folder::origin;
 
 /// How long the last chunks and the record of a file may take to reach the disk.
@@ -30,11 +30,11 @@ pub(super) fn bytes_in(share: &[Range<u64>]) -> u64 {
     share.iter().map(|slice| slice.end - slice.start).sum()
 }
 
-impl ContentPart {
+impl Prefetcher {
     /// Returns the current version of a folder's file.
     pub(super) async fn current_object(&self, uri: &Uri) -> Result<Object, BoxError> {
         let name = origin::name(uri.path())?;
-        let thing = self.files.find(name.as_name()).await.map_err(|failure| failure.text)?;
+        let thing = self.frontend.files.find(name.as_name()).await.map_err(|failure| failure.text)?;
         Ok(origin::object(name.as_name(), thing.file.ok_or("it is a folder")?)?)
     }
 
@@ -47,7 +47,7 @@ impl ContentPart {
     ) -> Result<Option<Reserved>, BoxError> {
         let (object, records) = match self.frontend.web_request_with(&uri.to_string(), headers.clone()) {
             Some(request) => {
-                let Some(stored) = self.web.stored(&request).await else { return Ok(None) };
+                let Some(stored) = self.frontend.web.stored(&request).await else { return Ok(None) };
                 stored
             }
             None => (self.current_object(uri).await?, Vec::new()),

@@ -1,12 +1,15 @@
 //! Brings a file to this node, or the slices that this node owns of a pooled one.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
+use fabric_content::Content;
+use fabric_store::Store;
 use fabric_web::{Outcome, Reason, Sha256, decision};
 use futures_util::StreamExt as _;
 use headers::{ContentLength, HeaderMapExt as _};
@@ -16,11 +19,10 @@ use tokio::sync::mpsc;
 use super::Report;
 use super::order::FileRequest;
 use super::pin::bytes_in;
-use crate::ContentPart;
 use crate::http::clock::WallClock;
 use crate::http::message::response::retry_after;
 use crate::reply::is_copy;
-use crate::server::frontend::THIS_NODE;
+use crate::server::frontend::{Frontend, THIS_NODE};
 
 /// Begins the error for a file that the cache does not store, in all releases.
 pub(crate) const UNCACHEABLE: &str = "it cannot be kept";
@@ -33,7 +35,16 @@ const MAX_POOLED: u64 = 64 << 40;
 /// The longest text of a refusal that is shown.
 const MAX_REFUSAL: usize = 1024;
 
-impl ContentPart {
+/// Brings files to this node, and pins them.
+pub(crate) struct Prefetcher {
+    pub(crate) frontend: Arc<Frontend>,
+    pub(crate) content: Content,
+    pub(crate) store: Store,
+    /// The bytes that the node can cache.
+    pub(crate) capacity: u64,
+}
+
+impl Prefetcher {
     /// Reads a file as a client would, but no faster than the disk keeps it. A file whose pin is refused is still fetched.
     pub(super) async fn prefetch(
         &self,
@@ -56,7 +67,8 @@ impl ContentPart {
             let text = "it is a folder, or it is uncacheable; `curl -v` shows why in Cache-Status";
             return Err(format!("{UNCACHEABLE}: {text}").into());
         }
-        let is_own_folder = file.path.split('/').nth(1).is_some_and(|origin| self.files.is_folder(origin));
+        let is_own_folder =
+            file.path.split('/').nth(1).is_some_and(|origin| self.frontend.files.is_folder(origin));
         if is_own_folder {
             (report.done, report.is_pinned) = (report.length, pin_time.is_some());
             return Ok(());
@@ -65,10 +77,10 @@ impl ContentPart {
         if let Some(share) = &share {
             (report.length, report.is_share) = (bytes_in(share), true);
         }
-        if report.length > self.config.capacity() {
+        if report.length > self.capacity {
             return Err("it is larger than the cache: raise `capacity` in [content]".into());
         }
-        report.capacity = Some(self.config.capacity());
+        report.capacity = Some(self.capacity);
         // Keeps the beginning of the file while the rest arrives.
         let _early =
             if pin_time.is_some() { self.reserve(&uri, &headers, share.as_deref()).await } else { Ok(None) };
@@ -113,8 +125,8 @@ impl ContentPart {
     ) -> Result<Option<Vec<Range<u64>>>, BoxError> {
         let placement = match self.frontend.web_request_with(&uri.to_string(), headers.clone()) {
             // Each node keeps its own copy of an index.
-            Some(request) if self.web.is_index(&request).await => None,
-            Some(request) => self.web.placement(&request),
+            Some(request) if self.frontend.web.is_index(&request).await => None,
+            Some(request) => self.frontend.web.placement(&request),
             None => {
                 let object = self.current_object(uri).await?;
                 self.content.routes().and_then(|routes| routes.placement(&object.name))
