@@ -134,3 +134,17 @@ fn the_log_does_not_repeat_a_purge_that_came_as_an_order() {
         assert_hit(fleet, PURGED).await;
     });
 }
+
+#[test]
+fn a_purge_drops_a_decoded_record_that_the_store_has_evicted() {
+    with_keys(LIFETIMES, async |fleet, _| {
+        let nodes = Nodes::start(fleet);
+        fleet.server.put("/folder/empty", File::with_lifetime(0));
+        fleet.fetch(0, "/folder/empty").await;
+        fleet.world.nodes()[0].disk.clear();
+        assert_hit(fleet, "/folder/empty").await;
+        fleet.server.change("/folder/empty");
+        nodes.order(0, &nodes::new_purge("/folder/")).await;
+        fleet.fetch(0, "/folder/empty").await;
+    });
+}
