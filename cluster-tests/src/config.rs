@@ -72,6 +72,10 @@ pub struct Dataplane {
     pub host_interface: Option<String>,
     /// The Linux bridge that switches, in place of ports and a host interface.
     pub bridge: Option<String>,
+    /// The host's interface at which the node works, in place of ports and a host interface.
+    pub interface: Option<String>,
+    /// Whether the node adds its VIPs to the bridge or the interface.
+    pub manage_vips: Option<bool>,
     /// The ports, in the order of their ids.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub port: Vec<Port>,

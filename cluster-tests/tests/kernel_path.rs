@@ -40,7 +40,7 @@ fn the_kernel_redirects_gets() {
 #[test]
 fn the_kernel_redirects_cold_keys_in_each_form() {
     const GETS: usize = 2000;
-    for form in [Form::Switch, Form::OnePort, Form::BesideBridge] {
+    for form in [Form::Switch, Form::OnePort, Form::BesideBridge, Form::Interface] {
         let rack =
             smart(Driver::AfXdp, 2).form(form).configure(|config| config.dataplane.kernel_path = "require");
         let rack = rack.build().unwrap();

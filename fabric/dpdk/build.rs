@@ -1,10 +1,10 @@
-//! Compiles the TC programs of the host interface and of a bridge.
+//! Compiles the TC programs of the host interface, and those of a node beside the kernel.
 
 #[path = "../../ops/bpf.rs"]
 mod bpf;
 
 fn main() {
     println!("cargo:rerun-if-changed=program");
-    bpf::compile("program/bridge.c");
+    bpf::compile("program/beside.c");
     bpf::compile("program/egress.c");
 }

@@ -71,7 +71,7 @@ fn run_after(
         fabric_switch::cores::reserve(&switch.cores);
     }
     let threads = node_budget::threads::count()?;
-    predecessor.iter().try_for_each(|old| old.take_over(&file, &problems, version))?;
+    predecessor.iter().try_for_each(|old| old.check(&file, &problems))?;
     capabilities::drop_unneeded(&file.document());
     let config = Config::read(&file.document());
     let tracer = telemetry.configure(&config.telemetry, &config.node.name, version)?;
@@ -103,7 +103,11 @@ fn run_after(
         draining: running.draining(),
         is_default: options.config.is_none(),
         shared: Shared::default(),
+        handover: predecessor.map(|old| old.handover(version)),
     };
+    if let Some(interface) = predecessor.and_then(Predecessor::interface) {
+        fabric_switch::kind::succeed(&mut wiring, interface);
+    }
     let (gatherer, calls) = Gatherer::prepare(&mut wiring);
     let starter = Starter::prepare(&file, wiring, sender)?;
     let reloader =

@@ -26,7 +26,7 @@ pub(crate) struct Starter {
 }
 
 impl Starter {
-    /// Prepares all parts. Must be called before there is a runtime.
+    /// Prepares all parts, and takes the node over from an old process. Must be called before there is a runtime.
     pub(crate) fn prepare(
         file: &File,
         mut wiring: Wiring,
@@ -34,6 +34,7 @@ impl Starter {
     ) -> Result<Self, BoxError> {
         let (mut waiting, document) = (parts::all(), file.document());
         waiting.iter_mut().try_for_each(|kind| kind.prepare(&document, &mut wiring))?;
+        wiring.take_over()?;
         Ok(Self { waiting, wiring, opened, late: Vec::new() })
     }
 

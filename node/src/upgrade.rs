@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  old process                                   new process
-//!  starts the binary, and keeps serving ───────► checks the configuration, the disks and the ports
+//!  starts the binary, and keeps serving ───────► checks the configuration, the disks and the ports,
+//!                                                and prepares its packet path
 //!  stops accepting, frees disks and ports ◄───── Checked
 //!  sends its listeners ────────────────────────► opens the parts, and serves
 //!  waits a moment for a crash ◄───────────────── Serving, once it works as well as the old one did
@@ -60,7 +61,7 @@ const TURN: Duration = Duration::from_millis(500);
 const ROLLBACKS: usize = 3;
 /// The pause before each of these attempts.
 const ROLLBACK_PAUSE: Duration = Duration::from_millis(200);
-const PACKET_PATH: &str = "two processes cannot share the ports of a packet path";
+const DPDK_PORTS: &str = "two processes cannot share the ports of [[dataplane.port]]";
 
 /// The process that serves after an upgrade.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -94,6 +95,8 @@ pub(crate) struct Upgrader {
     /// The reason why this process can only be restarted.
     obstacle: Option<String>,
     lacks_ebpf: bool,
+    /// The interface of the packet path, which no reload changes.
+    interface: Option<String>,
     /// Leads to the node's main loop. Locked during an upgrade, also in the new process.
     prepared: Arc<Mutex<mpsc::UnboundedSender<Prepared>>>,
 }
@@ -115,11 +118,13 @@ impl Upgrader {
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Prepared>) {
         let (file, (sender, receiver)) = (reloader.file_in_force(), mpsc::unbounded_channel());
         let supervisor = if predecessor.is_none() { process::hostile_supervisor() } else { None };
+        let beside = fabric_switch::Config::read(&file.document()).and_then(|switch| switch.beside);
         let upgrader = Self {
             reloader,
             binary: predecessor.map_or_else(process::binary, |old| old.binary().to_owned()),
-            obstacle: has_packet_path(&file.document()).then(|| PACKET_PATH.to_owned()).or(supervisor),
+            obstacle: has_dpdk_ports(&file.document()).then(|| DPDK_PORTS.to_owned()).or(supervisor),
             lacks_ebpf: !capabilities::needs_ebpf(&file.document()),
+            interface: beside.map(|beside| beside.interface),
             prepared: Arc::new(Mutex::new(sender)),
         };
         (Arc::new(upgrader), receiver)
@@ -160,6 +165,7 @@ impl Upgrader {
             known_problems: reloader.known_problems(),
             rollback: None,
             condition: None,
+            interface: self.interface.clone(),
         };
         let check = move || {
             let file = reloader.file_in_force();
@@ -230,6 +236,6 @@ fn roll_back(offer: &Offer, listeners: &Listeners) -> Outcome {
     (1..ROLLBACKS).find_map(|_| attempt().ok()).map_or_else(attempt, Ok)
 }
 
-fn has_packet_path(document: &Document<'_>) -> bool {
-    fabric_switch::Config::read(document).is_some()
+fn has_dpdk_ports(document: &Document<'_>) -> bool {
+    fabric_switch::Config::read(document).is_some_and(|switch| switch.beside.is_none())
 }

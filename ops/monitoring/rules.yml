@@ -49,7 +49,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Port {{ $labels.port }} of node {{ $labels.instance }} loses over 0.1 % of its frames, because its receive queue is full."
-          action: "Keep other programs off the workers' cores. Give a switch more `cores`. Beside a bridge, send less through filters and VIPs."
+          action: "Keep other programs off the workers' cores. Give a switch more `cores`. With `interface` or `bridge`, send less through filters and VIPs."
 
       - alert: SmartSwitchCacheDiskErrors
         expr: >-

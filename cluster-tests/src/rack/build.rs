@@ -15,8 +15,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The node's only port in [`Form::OnePort`].
-const BRIDGE_PORT: &str = "rack";
+/// The only link of the node's host in [`Form::OnePort`] and [`Form::Interface`].
+pub const RACK_LINK: &str = "rack";
 
 /// How the node is attached to its rack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,19 @@ pub enum Form {
     OnePort,
     /// The Linux bridge `br0` on the node's own host is the switch.
     BesideBridge,
+    /// A Linux bridge on another host is the switch, and the node works at its host's only interface.
+    Interface,
+}
+
+impl Form {
+    /// Returns the interface at which the node works beside the kernel, or `None` if it has ports of DPDK.
+    pub fn interface(self) -> Option<&'static str> {
+        match self {
+            Self::Switch | Self::OnePort => None,
+            Self::BesideBridge => Some("br0"),
+            Self::Interface => Some(RACK_LINK),
+        }
+    }
 }
 
 type Edit = Box<dyn FnOnce(&mut NodeConfig)>;
@@ -144,7 +157,8 @@ impl RackBuilder {
     fn build_on(mut self, mut ground: Ground) -> Result<Rack, RackError> {
         let switch = ground.namespace("sw")?;
         prepare_switch(&switch)?;
-        let bridge = if self.form == Form::OnePort { ground.namespace("bridge")? } else { switch.clone() };
+        let has_other_switch = matches!(self.form, Form::OnePort | Form::Interface);
+        let bridge = if has_other_switch { ground.namespace("bridge")? } else { switch.clone() };
         let mut plan = self.plan().into_iter();
         let mut attach = |count: usize| -> Result<Vec<Host>, RackError> {
             plan.by_ref().take(count).map(|planned| self.attach(&mut ground, &bridge, planned)).collect()
@@ -165,7 +179,13 @@ impl RackBuilder {
             Form::Switch => {}
             Form::OnePort => {
                 connect_bridge(&bridge, &ports, &switch, self.mtu)?;
-                ports = vec![BRIDGE_PORT.to_owned()];
+                ip_batch(&switch.namespace, &[format!("link set {RACK_LINK} promisc on")])?;
+                bridge.exec("ethtool", &["-K", LINK, "tx", "off", "gro", "on"])?;
+                ports = vec![RACK_LINK.to_owned()];
+            }
+            Form::Interface => {
+                connect_bridge(&bridge, &std::mem::take(&mut ports), &switch, self.mtu)?;
+                ip_batch(&switch.namespace, &[format!("address add {NODE_ADDRESS}/24 dev {RACK_LINK}")])?;
             }
             Form::BesideBridge => {
                 start_bridge(&switch, &std::mem::take(&mut ports))?;
@@ -225,8 +245,8 @@ impl RackBuilder {
             mac: server.host.mac.to_string(),
             port: match self.form {
                 Form::Switch => Some(server.host.port.clone()),
-                Form::OnePort => Some(BRIDGE_PORT.to_owned()),
-                Form::BesideBridge => None,
+                Form::OnePort => Some(RACK_LINK.to_owned()),
+                Form::BesideBridge | Form::Interface => None,
             },
         };
         let mut config = NodeConfig {
@@ -242,6 +262,8 @@ impl RackBuilder {
                 kernel_path: kernel_path(),
                 host_interface: None,
                 bridge: (self.form == Form::BesideBridge).then(|| "br0".to_owned()),
+                interface: (self.form == Form::Interface).then(|| RACK_LINK.to_owned()),
+                manage_vips: None,
                 port: ports.iter().enumerate().map(port).collect(),
             },
             more: toml::Table::new(),
@@ -386,12 +408,8 @@ pub(super) fn connect(host: &Host, switch: &Host, mtu: u16) -> Result<(), RackEr
 fn connect_bridge(bridge: &Host, ports: &[String], switch: &Host, mtu: u16) -> Result<(), RackError> {
     prepare_switch(bridge)?;
     let peer = format!("peer name {LINK} mtu {mtu} netns {}", bridge.namespace);
-    ip_batch(
-        &switch.namespace,
-        &[format!("link add {BRIDGE_PORT} mtu {mtu} promisc on up type veth {peer}")],
-    )?;
+    ip_batch(&switch.namespace, &[format!("link add {RACK_LINK} mtu {mtu} up type veth {peer}")])?;
     ip_batch(&bridge.namespace, &[format!("link set {LINK} up")])?;
-    bridge.exec("ethtool", &["-K", LINK, "tx", "off", "gro", "on"])?;
     start_bridge(bridge, &[ports, &[LINK.to_owned()]].concat())
 }
 

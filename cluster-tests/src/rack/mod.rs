@@ -21,7 +21,7 @@ mod turn;
 
 #[cfg(feature = "directory")]
 pub(crate) use build::Ground;
-pub use build::{Form, RackBuilder};
+pub use build::{Form, RACK_LINK, RackBuilder};
 pub use host::{Host, LINK};
 pub use process::Process;
 pub use programs::{command, find_program, run};

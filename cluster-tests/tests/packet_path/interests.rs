@@ -51,7 +51,7 @@ fn answerer(capture: &Capture) -> [u8; 6] {
 }
 
 #[test]
-fn a_node_beside_a_bridge_answers_interests() {
+fn a_node_beside_the_kernel_answers_interests() {
     let scratch = Scratch::new("interests").unwrap();
     let files = scratch.path().join("files");
     std::fs::create_dir(&files).unwrap();
@@ -59,11 +59,14 @@ fn a_node_beside_a_bridge_answers_interests() {
     std::fs::write(files.join("a"), &content).unwrap();
     let sections =
         format!("[content]\nclients = ['10.77.0.0/24']\n[[origin]]\nname = 'site'\npath = {files:?}");
-    let rack = smart(Driver::AfXdp, 1).form(Form::BesideBridge);
-    let rack = rack.configure(move |config| config.more = sections.parse().unwrap()).build().unwrap();
-    let arguments = ["catchunks", "-l", "1000", "-r", "5", "/files/site/a/32=metadata"];
-    let read = || tool(rack.client(0), scratch.path(), &NODE_ADDRESS.to_string(), &arguments);
-    assert!(wait::until("the file", PATIENCE, read).unwrap() == content);
+    for form in [Form::BesideBridge, Form::Interface] {
+        let more = sections.parse().unwrap();
+        let rack =
+            smart(Driver::AfXdp, 1).form(form).configure(move |config| config.more = more).build().unwrap();
+        let arguments = ["catchunks", "-l", "1000", "-r", "5", "/files/site/a/32=metadata"];
+        let read = || tool(rack.client(0), scratch.path(), &NODE_ADDRESS.to_string(), &arguments);
+        assert!(wait::until("the file", PATIENCE, read).unwrap() == content);
+    }
 }
 
 #[test]

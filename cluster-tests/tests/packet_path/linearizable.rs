@@ -149,6 +149,11 @@ fn with_the_node_beside_a_bridge() {
     without_seeing_replies(Form::BesideBridge);
 }
 
+#[test]
+fn with_the_node_at_an_interface() {
+    without_seeing_replies(Form::Interface);
+}
+
 /// The node sees no reply to a client, so it caches a key only while nobody writes it. The servers have one thread each: with several,
 /// a fill can overtake a write that has waited for longer than a lease.
 fn without_seeing_replies(form: Form) {

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "what goes wrong in a test fails it")]
 
-mod beside_bridge;
+mod beside_kernel;
 mod ejection;
 mod guests;
 mod host_path;

@@ -42,9 +42,12 @@ fn over_tcp(tcp: &mut TcpClient, key: &str, command: &Command) -> Outcome {
 
 #[test]
 fn clients_over_udp_and_tcp_see_one_store() {
-    for (driver, form) in
-        [(Driver::AfXdp, Form::Switch), (Driver::AfPacket, Form::Switch), (Driver::AfXdp, Form::BesideBridge)]
-    {
+    for (driver, form) in [
+        (Driver::AfXdp, Form::Switch),
+        (Driver::AfPacket, Form::Switch),
+        (Driver::AfXdp, Form::BesideBridge),
+        (Driver::AfXdp, Form::Interface),
+    ] {
         let rack = &rack(driver, form);
         rack.client(0).run(|| {
             let (mut udp, mut tcp) = (pool_client(rack), connect(rack));

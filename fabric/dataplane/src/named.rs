@@ -1,4 +1,4 @@
-//! Describes the datagrams that a function routes by name. Beside a Linux bridge, the worker gets no others but those of filters.
+//! Describes the datagrams that a function routes by name. Beside the kernel, the worker gets no others but those of filters.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -11,4 +11,14 @@ pub enum NamedFlow {
     Between(Ipv4Addr, SocketAddrV4),
     /// Fragments and datagrams with IP options, to any port of this address.
     FragmentsTo(Ipv4Addr),
+}
+
+impl NamedFlow {
+    /// Returns the node's address to which the datagrams go.
+    pub fn destination(self) -> Ipv4Addr {
+        match self {
+            Self::To(to) | Self::Between(_, to) => *to.ip(),
+            Self::FragmentsTo(address) => address,
+        }
+    }
 }

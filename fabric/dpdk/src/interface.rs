@@ -16,8 +16,6 @@ use neli::utils::Groups;
 use nix::libc;
 use nix::net::if_::if_nametoindex;
 
-use crate::bridge::WORKER_END_PREFIX;
-
 /// A network interface of this host.
 #[derive(Clone, Debug)]
 pub(crate) struct Interface {
@@ -137,12 +135,6 @@ impl Interface {
         unsafe { self.ethtool(&mut [SET_FLAGS, self.offload_flags() & !TX_VLAN]) }
     }
 
-    /// Turns GRO on, as `ethtool -K NAME gro on` does. Returns whether it succeeded.
-    pub(crate) fn enable_gro(&self) -> bool {
-        // SAFETY: this is a `struct ethtool_value`.
-        unsafe { self.ethtool(&mut [SET_GRO, 1]) }
-    }
-
     fn offload_flags(&self) -> u32 {
         let mut value = [GET_FLAGS, 0];
         // SAFETY: this is a `struct ethtool_value`. If the call fails, it writes nothing.
@@ -189,8 +181,7 @@ impl Interface {
         let features = features.and_then(|features| features.of(self));
         match features {
             Some(features) => features & SENDS_REDIRECTED != 0,
-            // Beside a bridge, the node itself has turned GRO on at the other end of its veth.
-            None => self.is_known_card() || self.name.starts_with(WORKER_END_PREFIX),
+            None => self.is_known_card(),
         }
     }
 
@@ -294,9 +285,8 @@ const SET_FLAGS: u32 = 0x26;
 const TX_VLAN: u32 = 1 << 7;
 const RX_VLAN: u32 = 1 << 8;
 
-// `ETHTOOL_STXCSUM` and `ETHTOOL_SGRO`.
+// `ETHTOOL_STXCSUM`.
 const SET_TX_CHECKSUM: u32 = 0x17;
-const SET_GRO: u32 = 0x2c;
 
 // Of `linux/netdev.h`.
 const GET_DEVICE: u8 = 1;

@@ -3,7 +3,9 @@
 //! `net_af_xdp` attaches a program that hands every packet to the worker's socket. [`KernelProgram::attach`] puts another one in its place, which
 //! handles some packets itself. All ports run one program with one set of maps. The kernel detaches it when the process ends, also after a crash.
 //!
-//! The program has these maps; it may have others:
+//! A node beside the kernel loads the object's TC program instead, and [calls it](crate::beside::DiversionPrograms::set_fast_path) from its own.
+//!
+//! The object has these maps; it may have others:
 //!
 //! | map | key | value |
 //! |---|---|---|
@@ -12,6 +14,7 @@
 //! | `pinned` | station: MAC address and VLAN | the only interface that it may be heard on |
 //! | `stations` | station | where the program has heard of it |
 //! | `rules` | number | a rule of an external function, whose packets the program leaves to the workers |
+//! | `slow_path` | 0 | the program to which the TC program gives what it does not handle |
 //! | `traffic` | processor and port | packets and bytes that the program has handled |
 //!
 //! The node reads and writes some arrays as memory, without system calls.
@@ -21,9 +24,9 @@ use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{io, slice};
 
-use aya::maps::{HashMap, Map, MapError, XskMap};
+use aya::maps::{HashMap, Map, MapError, ProgramArray, XskMap};
 use aya::programs::xdp::XdpLinkId;
-use aya::programs::{ProgramError, SchedClassifier, Xdp, XdpMode};
+use aya::programs::{Program, ProgramError, ProgramFd, SchedClassifier, Xdp, XdpMode};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::MacAddr;
@@ -104,6 +107,15 @@ impl TrafficCounters {
     }
 }
 
+/// The place in the kernel for which a program is loaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hook {
+    /// The XDP hook of ports of `net_af_xdp`.
+    Xdp,
+    /// The TC hook of an interface of the host.
+    Tc,
+}
+
 /// A program that is loaded. It runs until this is dropped.
 pub struct KernelProgram {
     ebpf: Ebpf,
@@ -122,14 +134,23 @@ struct RunsOn {
 }
 
 impl KernelProgram {
-    /// Loads a compiled program, with so many entries in the maps of these names.
+    /// Loads an object's program for `hook`, with so many entries in the maps of these names.
     ///
     /// # Errors
     /// If the process may not load programs, or the kernel is too old.
-    pub fn load(object: &[u8], sizes: &[(&str, usize)]) -> Result<Self, KernelError> {
+    pub fn load(object: &[u8], sizes: &[(&str, usize)], hook: Hook) -> Result<Self, KernelError> {
         let mut ebpf = load_object(object, sizes)?;
-        program(&mut ebpf)?.load()?;
+        match hook {
+            Hook::Xdp => program::<Xdp>(&mut ebpf)?.load()?,
+            Hook::Tc => program::<SchedClassifier>(&mut ebpf)?.load()?,
+        }
         Ok(Self { ebpf, ports: Vec::new(), features: Features::ask() })
+    }
+
+    /// Has the TC program give the packets that it does not handle to `slow_path`. Returns the TC program.
+    pub(crate) fn chain(&mut self, slow_path: &ProgramFd) -> Result<ProgramFd, KernelError> {
+        set_tail_call(&mut self.ebpf, "slow_path", slow_path)?;
+        Ok(program::<SchedClassifier>(&mut self.ebpf)?.fd()?.try_clone()?)
     }
 
     /// Returns an array of the program as memory. It stays for the life of the process.
@@ -201,7 +222,7 @@ impl KernelProgram {
         self.describe(self.ports.len() - 1)?;
         // The kernel refuses to put a program that ends with its process in the place of another one.
         interface.remove_xdp_program().map_err(failed)?;
-        let link = program(&mut self.ebpf)?.attach_to_if_index(index, XdpMode::default());
+        let link = program::<Xdp>(&mut self.ebpf)?.attach_to_if_index(index, XdpMode::default());
         let link = link.map_err(|error| KernelError::NoProgram {
             interface: name.to_owned(),
             reason: error.to_string(),
@@ -220,7 +241,7 @@ impl KernelProgram {
         let Some(index) = self.ports.iter().position(|known| known.id == port) else { return Ok(()) };
         let RunsOn { interface, link, .. } = self.ports.remove(index);
         if let Some(link) = link {
-            program(&mut self.ebpf)?.detach(link)?;
+            program::<Xdp>(&mut self.ebpf)?.detach(link)?;
         }
         let map = self.ebpf.map_mut("ports").ok_or(KernelError::Missing("ports"))?;
         HashMap::<_, [u8; 4], [u8; 16]>::try_from(map)?.remove(&interface.index.to_ne_bytes())?;
@@ -332,7 +353,17 @@ pub(crate) fn classifier<'a>(
     Ok(ebpf.program_mut(name).ok_or(KernelError::Missing(name))?.try_into()?)
 }
 
-fn program(ebpf: &mut Ebpf) -> Result<&mut Xdp, KernelError> {
-    let (_, program) = ebpf.programs_mut().next().ok_or(KernelError::Missing("xdp"))?;
-    Ok(program.try_into()?)
+/// Writes the only entry of a map of programs.
+pub(crate) fn set_tail_call(ebpf: &mut Ebpf, map: &'static str, next: &ProgramFd) -> Result<(), KernelError> {
+    let map = ebpf.map_mut(map).ok_or(KernelError::Missing(map))?;
+    Ok(ProgramArray::try_from(map)?.set(0, next, 0)?)
+}
+
+/// Returns an object's only program of the type `P`.
+fn program<'a, P>(ebpf: &'a mut Ebpf) -> Result<&'a mut P, KernelError>
+where
+    &'a mut P: TryFrom<&'a mut Program>,
+{
+    let found = ebpf.programs_mut().find_map(|(_, program)| program.try_into().ok());
+    found.ok_or(KernelError::Missing(std::any::type_name::<P>()))
 }

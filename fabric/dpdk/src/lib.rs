@@ -40,7 +40,7 @@
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
 //! | [`egress`] | the TC program that sends the host's TCP straight to a port |
-//! | [`bridge`] | the TC programs that put a worker beside a Linux bridge |
+//! | [`beside`] | the TC programs that put a worker beside the kernel's network stack |
 //! | `lock` | tells whether another node uses an interface |
 //! | [`lcore`] | worker threads that DPDK knows, on a core of their own |
 //! | [`clock`] | cheap monotonic time |
@@ -50,7 +50,7 @@
 
 #![allow(unsafe_code)]
 
-pub mod bridge;
+pub mod beside;
 mod busy_poll;
 pub mod clock;
 mod congestion;

@@ -1,6 +1,6 @@
 //! `[dataplane]`: ports, cores and memory of the packet path. And `address`, `mac`, `vlan` and `gateway` of `[node]`.
 
-mod bridge;
+mod beside;
 mod port;
 
 use std::fmt;
@@ -19,6 +19,7 @@ use node_part::config::values::integer;
 use node_part::config::{Document, Located, Reader, Span};
 
 use crate::external::{self, FunctionConfig};
+pub use beside::Beside;
 
 /// Packets in a worker's queues of one port at most. `net_af_xdp` has the most: 2048 to be filled, and about as many on their way
 /// out.
@@ -57,8 +58,8 @@ pub struct Config {
     pub kernel_path: KernelPath,
     /// Name of the TAP interface to the host's kernel.
     pub host_interface: Option<String>,
-    /// Name of the Linux bridge that switches. The node's only port then leads to that bridge.
-    pub bridge: Option<String>,
+    /// The host's interface or bridge, if the node works beside the kernel. Its only port then leads there.
+    pub beside: Option<Beside>,
     /// The ports, in the order of their ids. At least one.
     pub ports: Vec<Port>,
     /// The external functions, in the order in which packets visit them.
@@ -117,7 +118,7 @@ impl Config {
             }
             // Reports functions that lack the packet path.
             external::config::read(document, Vec::new());
-            gateway(document, None, false);
+            gateway(document, None, None);
             return None;
         };
         let (address, mac) = own_address(document);
@@ -134,12 +135,13 @@ impl Config {
         let packet_buffers = table.integer("packet_buffers", 1024..=1 << 22);
         let mtu = table.integer("mtu", 576..=9000);
         let host_interface = interface(&mut table, "host_interface", "ss0").map(|name| name.value);
-        let bridge = interface(&mut table, "bridge", "br0");
+        let beside_key = beside::read(&mut table);
+        let beside = beside_key.as_ref().map(|key| key.value.clone());
         let mut config = Self {
             address,
             mac,
             vlan: vlan.map(|vlan| vlan.value as u16),
-            gateway: gateway(document, host_interface.as_ref().and(address), bridge.is_some()),
+            gateway: gateway(document, host_interface.as_ref().and(address), beside.as_ref()),
             cores,
             huge_pages,
             memory_mib: integer(&mut table, "memory_mib", 32..=1 << 20, 256) as u32,
@@ -151,7 +153,7 @@ impl Config {
             forward_bpdus: table.boolean("forward_bpdus").is_none_or(|key| key.value),
             kernel_path: kernel_path.unwrap_or_default(),
             host_interface,
-            bridge: bridge.as_ref().map(|name| name.value.clone()),
+            beside,
             ports: Vec::new(),
             functions: Vec::new(),
             places: Places {
@@ -165,8 +167,8 @@ impl Config {
             config.ports.extend(port::read(port, &config, &mut sockets));
         }
         config.functions = external::config::read(document, sockets);
-        if let Some(name) = bridge {
-            let port = bridge::port(document, &table, &config, &name.value, &name.span);
+        if let Some(key) = beside_key {
+            let port = beside::port(document, &table, &config, &key);
             config.ports.push(port);
         }
         #[cfg(feature = "dpdk")]
@@ -183,8 +185,8 @@ impl Config {
             let is_about_mtu = matches!(error.problem, fabric_dpdk::PortProblem::Mtu { .. });
             table.probe(if is_about_mtu { "mtu" } else { "packet_buffers" }, move || Err::<(), _>(error));
         }
-        if config.ports.is_empty() && !table.has("bridge") {
-            let remedy = "add [[dataplane.port]] with `name` and `device`, or a Linux bridge as `bridge`";
+        if config.ports.is_empty() && !table.has("bridge") && !table.has("interface") {
+            let remedy = "add `interface = \"eth0\"`, a Linux bridge as `bridge`, or [[dataplane.port]] with `name` and `device`";
             table.error(&table.span, "[dataplane] has no port", remedy);
         }
         if config.host_interface.is_some() && address.is_none() {
@@ -210,15 +212,15 @@ impl Config {
         u32::try_from(self.cores.len() * of_each).unwrap_or(u32::MAX)
     }
 
-    /// Returns whether the host's kernel has the node's `address`: on the host interface, or on the bridge.
+    /// Returns whether the host's kernel has the node's `address`: on the host interface, or on one of its own.
     pub fn host_has_address(&self) -> bool {
-        self.host_interface.is_some() || self.bridge.is_some()
+        self.host_interface.is_some() || self.beside.is_some()
     }
 
-    /// Returns the MTU of the ports. Beside a bridge, a datagram of a filter arrives with a ticket.
+    /// Returns the MTU of the ports. Beside the kernel, a datagram of a filter arrives with a ticket.
     #[cfg(feature = "dpdk")]
     pub(crate) fn port_mtu(&self) -> u16 {
-        if self.bridge.is_some() { self.mtu + fabric_dpdk::bridge::TICKET_LEN } else { self.mtu }
+        if self.beside.is_some() { self.mtu + fabric_dpdk::beside::TICKET_LEN } else { self.mtu }
     }
 
     /// Returns the port of the host interface, or [`PortId::NONE`] if there is none.
@@ -275,13 +277,13 @@ fn own_address(document: &Document<'_>) -> (Option<Ipv4Net>, MacAddr) {
 }
 
 /// Reads `gateway` of `[node]`. `host` is the address of the host interface, if there is one.
-fn gateway(document: &Document<'_>, host: Option<Ipv4Net>, has_bridge: bool) -> Option<Ipv4Addr> {
+fn gateway(document: &Document<'_>, host: Option<Ipv4Net>, beside: Option<&Beside>) -> Option<Ipv4Addr> {
     let mut table = document.table("node")?;
     let Located { value: gateway, span } =
         table.parsed::<Ipv4Addr>("gateway", "the address of a router, such as \"10.0.0.1\"")?;
-    if has_bridge {
-        let remedy = "remove it, and give the bridge a route through that router";
-        table.warn(&span, "`gateway` has no effect beside a bridge", remedy);
+    if let Some(beside) = beside {
+        let remedy = format!("remove it, and give {beside} a route through that router");
+        table.warn(&span, format!("`gateway` has no effect with `{}`", beside.key()), remedy);
         return None;
     }
     let Some(host) = host else {

@@ -1,17 +1,33 @@
 //! Keeps the node's other threads off the workers' cores. A thread that preempts a worker delays all packets of the rack.
 
+use std::sync::OnceLock;
+
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
+
+/// The CPU affinity with which the process has started, if [`reserve`] has changed it.
+static ORIGINAL: OnceLock<CpuSet> = OnceLock::new();
 
 /// Removes the cores of the `workers` from the CPU affinity of the calling thread, unless it has no others.
 ///
 /// New threads and child processes inherit the affinity, and thread pools take their size from it. So call this before they start.
 pub fn reserve(workers: &[usize]) {
     let this_thread = Pid::from_raw(0);
-    let reserved = sched_getaffinity(this_thread)
-        .and_then(|allowed| sched_setaffinity(this_thread, &for_other_threads(allowed, workers)));
+    let reserved = sched_getaffinity(this_thread).and_then(|allowed| {
+        ORIGINAL.get_or_init(|| allowed);
+        sched_setaffinity(this_thread, &for_other_threads(allowed, workers))
+    });
     if let Err(error) = reserved {
         tracing::warn!(%error, "setting the CPU affinity failed; other threads may run on the workers' cores");
+    }
+}
+
+/// Gives the process `pid` the cores that this one had before it reserved some. The next process of a node may have other workers.
+pub fn restore_for(pid: Pid) {
+    if let Some(original) = ORIGINAL.get()
+        && let Err(error) = sched_setaffinity(pid, original)
+    {
+        tracing::warn!(%error, "setting the CPU affinity failed; the new process stays off the old workers' cores");
     }
 }
 

@@ -1,10 +1,11 @@
-//! The program that the kernel runs on ports of `net_af_xdp`.
+//! The program that the kernel runs on ports of `net_af_xdp`, or at the TC hook of a node beside the kernel.
 
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::udp;
-use fabric_dpdk::{KernelError, KernelProgram, PortSpec, Ports, TrafficCounters};
+use fabric_dpdk::{KernelError, KernelProgram, PortSpec, Ports};
 use node_part::retries::Retries;
 
+use crate::beside::Diversion;
 use crate::config::{Config, KernelPath};
 use crate::external::kernel::RuleMap;
 use crate::path::StartError;
@@ -13,7 +14,6 @@ use crate::pins::Pinned;
 /// The program on its ports. It is to be dropped after the workers have stopped: without it they get no packets.
 pub(crate) struct Kernel {
     program: KernelProgram,
-    pub(crate) traffic: TrafficCounters,
     /// The rules of external functions.
     pub(crate) rules: RuleMap,
     /// Whether the configuration requires the XDP program (`kernel_path = "require"`).
@@ -25,6 +25,22 @@ pub(crate) struct Kernel {
     /// The reason why the program lacks some of `pins`.
     pin_fault: Option<String>,
     retries: Retries,
+}
+
+/// Runs `program` for the named datagrams of a node beside the kernel. If that fails, the worker does its work.
+pub(crate) fn chain(
+    program: KernelProgram,
+    diversion: &mut Diversion,
+    config: &Config,
+) -> Result<(), StartError> {
+    match diversion.set_fast_path(program) {
+        Ok(()) => tracing::info!("the kernel handles gets itself"),
+        Err(error) if config.kernel_path == KernelPath::Require => return Err(error.into()),
+        Err(error) => {
+            tracing::warn!(%error, "the worker handles all gets: the kernel does not run the program for them")
+        }
+    }
+    Ok(())
 }
 
 /// Runs `program` on the ports that can run it. Returns `None` if it fails, and workers can do its work.
@@ -63,13 +79,11 @@ impl Kernel {
         pins: &Pinned,
         config: &Config,
     ) -> Result<Self, KernelError> {
-        let traffic = program.traffic()?;
         let rules = RuleMap { words: program.memory("rules")?, protocol: udp::PROTOCOL, fixed: Vec::new() };
         rules.write(config.functions.iter().map(|function| &function.policy));
         let is_required = config.kernel_path == KernelPath::Require;
         let mut kernel = Self {
             program,
-            traffic,
             rules,
             is_required,
             refused: Vec::new(),

@@ -29,6 +29,11 @@ pub fn add_functions(wiring: &mut Wiring, functions: Arc<dyn Functions>) {
     wiring.shared.slot::<Offer>().functions.push(functions);
 }
 
+/// Notes that the old process of an upgrade works at `interface`. The packet path may then start there beside it.
+pub fn succeed(wiring: &mut Wiring, interface: String) {
+    wiring.shared.slot::<Offer>().predecessor = Some(interface);
+}
+
 /// Returns the clock of the packet path, or that of the kernel if there is no packet path.
 pub fn clock(wiring: &mut Wiring) -> Clock {
     wiring.shared.slot::<Offer>().clock.unwrap_or_else(Clock::kernel)
@@ -38,6 +43,8 @@ pub fn clock(wiring: &mut Wiring) -> Clock {
 pub(crate) struct Offer {
     functions: Vec<Arc<dyn Functions>>,
     clock: Option<Clock>,
+    /// The interface at which the old process of an upgrade works.
+    pub(crate) predecessor: Option<String>,
     /// The workers, if they have external functions.
     pub(crate) workers: Option<Workers>,
 }
@@ -95,8 +102,9 @@ impl Kind for PacketPath {
     /// DPDK starts only once in a process, and before the runtime, whose threads must not inherit the cores of the workers.
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
         let Some(config) = Config::read(document) else { return Ok(()) };
+        let functions = std::mem::take(&mut wiring.shared.slot::<Offer>().functions);
+        let switch = Switch::start(config, functions, wiring)?;
         let offer = wiring.shared.slot::<Offer>();
-        let switch = Switch::start(config, std::mem::take(&mut offer.functions))?;
         offer.clock = Some(switch.clock());
         offer.workers = switch.external();
         self.0 = Some(Arc::new(switch));

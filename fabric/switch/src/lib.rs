@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`kind`] | how the program makes this part |
 //! | [`config`] | `[dataplane]`, and `address`, `mac`, `vlan` and `gateway` of `[node]` |
-//! | [`bridge`] | the node beside a Linux bridge |
+//! | [`beside`] | the node beside the kernel, at an interface or a Linux bridge of its host |
 //! | [`cores`] | keeps the node's other threads off the workers' cores |
 //! | [`clock`] | the time that all parts share |
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
@@ -22,7 +22,7 @@
 //! | [`status`] | workers, ports and functions for the status |
 //! | `path`, `worker`, `kernel`, `host` | ports, workers, the program in the kernel, the interface to the host's kernel (feature `dpdk`) |
 
-pub mod bridge;
+pub mod beside;
 pub mod clock;
 pub mod config;
 pub mod cores;
@@ -61,11 +61,11 @@ use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 
-pub use bridge::FilteredPorts;
+pub use beside::FilteredPorts;
 pub use clock::Clock;
 pub use config::Config;
 #[cfg(feature = "dpdk")]
-pub use fabric_dpdk::kernel::{KernelError, KernelProgram, processors};
+pub use fabric_dpdk::kernel::{Hook, KernelError, KernelProgram, processors};
 #[cfg(feature = "dpdk")]
 pub use path::{StartError, Switch};
 
@@ -113,12 +113,12 @@ pub trait Functions: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the datagrams to the node's addresses that the functions get beside a bridge. Called once.
+    /// Returns the datagrams to the node's addresses that the functions get beside the kernel. Called once.
     fn named_flows(&self) -> Vec<NamedFlow> {
         Vec::new()
     }
 
-    /// Lets the functions select the datagrams that they filter, now and after each reload. Called once, and only beside a bridge.
+    /// Lets the functions select the datagrams that they filter, now and after each reload. Called once, and only beside the kernel.
     fn select_filtered(&self, _ports: FilteredPorts) {}
 
     /// Returns how many packets the functions of one worker hold at most.
@@ -130,6 +130,9 @@ pub trait Functions: Send + Sync {
     fn kernel_program(&self) -> Option<KernelProgram> {
         None
     }
+
+    /// Tells the functions that an old process has served until `now`. Called before the first packet, and only at an upgrade.
+    fn take_over(&self, _now: Nanos) {}
 
     /// Does work that may block or allocate, such as a new hash ring after a server has died. Called every 10 ms by a thread of
     /// its own, and once before the first packet.
@@ -183,6 +186,16 @@ pub struct Switch(std::convert::Infallible);
 #[cfg(not(feature = "dpdk"))]
 pub use StartError as KernelError;
 
+/// The place in the kernel for which a program is loaded.
+#[cfg(not(feature = "dpdk"))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hook {
+    /// The XDP hook of ports of `net_af_xdp`.
+    Xdp,
+    /// The TC hook of an interface of the host.
+    Tc,
+}
+
 /// A program in the kernel, which this build does not have.
 #[cfg(not(feature = "dpdk"))]
 pub struct KernelProgram(std::convert::Infallible);
@@ -193,7 +206,7 @@ impl KernelProgram {
     ///
     /// # Errors
     /// Always.
-    pub fn load(_object: &[u8], _sizes: &[(&str, usize)]) -> Result<Self, KernelError> {
+    pub fn load(_object: &[u8], _sizes: &[(&str, usize)], _hook: Hook) -> Result<Self, KernelError> {
         Err(StartError)
     }
 
@@ -218,7 +231,11 @@ impl Switch {
     ///
     /// # Errors
     /// Always.
-    pub fn start(_config: Config, _functions: Vec<Arc<dyn Functions>>) -> Result<Self, StartError> {
+    pub fn start(
+        _config: Config,
+        _functions: Vec<Arc<dyn Functions>>,
+        _wiring: &mut node_part::kind::Wiring,
+    ) -> Result<Self, StartError> {
         Err(StartError)
     }
 

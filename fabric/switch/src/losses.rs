@@ -32,8 +32,8 @@ impl Losses {
 }
 
 /// Returns the fault of a port that keeps losing frames, with its remedy.
-pub(crate) fn fault(port: &str, is_beside_bridge: bool) -> String {
-    let remedy = if is_beside_bridge {
+pub(crate) fn fault(port: &str, is_beside_kernel: bool) -> String {
+    let remedy = if is_beside_kernel {
         "keep other programs off the worker's core, or send less through filters and VIPs"
     } else {
         "keep other programs off the workers' cores, or add `cores` in [dataplane]"

@@ -1,8 +1,11 @@
 //! The running packet path: DPDK ports, and one worker for each core.
 //!
 //! ```text
-//! start: DPDK ─► packet buffers ─► a bridge's veth ─► ports ─► pinned stations ─► workers ─► maintenance thread ─► supervisor
+//! start: veth ─► DPDK ─► packet buffers ─► ports ─► pinned stations ─► eBPF programs ─► workers ─► maintenance thread ─► supervisor
 //! ```
+//!
+//! At an upgrade, the old process serves until all before the workers is ready. The two never serve at the same time, because neither
+//! would learn of the other's writes.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -20,18 +23,22 @@ use fabric_dataplane::io::PortId;
 use fabric_dataplane::stations::{NoRoomToPin, Stations, StationsConfig};
 use fabric_dataplane::visit::{Chain, Function};
 use fabric_dataplane::worker::{Idle, Mailboxes, Worker};
-use fabric_dpdk::bridge::{BridgeState, WORKER_END_PREFIX};
+use fabric_dpdk::beside::{DiversionState, WORKER_END_PREFIX};
 use fabric_dpdk::spec::SpecError;
 use fabric_dpdk::{
-    Doorbell, Eal, EalError, KernelError, LcoreError, LcoreThread, Mempool, PoolConfig, PoolError, PortError,
-    PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore, probe,
+    Doorbell, Eal, EalError, KernelError, KernelProgram, LcoreError, LcoreThread, Mempool, PoolConfig,
+    PoolError, PortError, PortSpec, Ports, PortsConfig, TrafficCounters, WorkerIo, lcore, probe,
 };
 use nix::net::if_::if_nametoindex;
+use node_part::BoxError;
+use node_part::kind::Wiring;
+use parking_lot::Mutex;
 
-use crate::bridge::{Bridge, Handback, VethError};
+use crate::beside::{Diversion, Handback, VethError};
 use crate::egress::{self, Egress};
 use crate::external::kernel::RuleMap;
 use crate::host::Host;
+use crate::kind::Offer;
 use crate::pins::Pins;
 use crate::programs::IpError;
 use crate::supervisor::Supervisor;
@@ -63,8 +70,10 @@ pub enum StartError {
     Pin(#[from] NoRoomToPin),
     #[error(transparent)]
     Host(#[from] IpError),
-    #[error("`bridge` needs a TC program: {0}")]
-    Bridge(#[source] KernelError),
+    #[error("`interface` and `bridge` need a TC program: {0}")]
+    Diversion(#[source] KernelError),
+    #[error(transparent)]
+    TakeOver(BoxError),
     #[error(transparent)]
     Veth(#[from] VethError),
     #[error("`kernel_path`: {0}")]
@@ -83,8 +92,8 @@ pub struct Switch {
     pub(crate) traffic: Option<TrafficCounters>,
     /// The frames that the TC program of the host interface has sent.
     pub(crate) egress_traffic: Option<TrafficCounters>,
-    /// The state of the TC programs, if the node is beside a bridge.
-    pub(crate) bridge: Option<BridgeState>,
+    /// The state of the TC programs, if the node is beside the kernel.
+    pub(crate) diversion: Option<DiversionState>,
     /// Name and device of each port, by id.
     pub(crate) names: Vec<(String, PortSpec)>,
     /// The weaknesses of the NICs and the kernel, for the status.
@@ -92,7 +101,8 @@ pub struct Switch {
     pub(crate) stations: Arc<Stations>,
     /// Set to have the first worker announce the node's addresses.
     pub(crate) is_announcement_due: Arc<AtomicBool>,
-    pub(crate) workers: Vec<RunningWorker>,
+    /// Empty once the workers have stopped.
+    pub(crate) workers: Mutex<Vec<RunningWorker>>,
     functions: Vec<Arc<dyn Functions>>,
     chain: Option<Arc<Chain<Packet>>>,
     kernel_rules: Vec<RuleMap>,
@@ -102,14 +112,14 @@ pub struct Switch {
     stop: Arc<AtomicBool>,
     maintenance: Option<JoinHandle<()>>,
     /// Dropped after the workers have stopped: it owns the XDP program, without which they get no packets.
-    pub(crate) supervisor: Option<Supervisor>,
+    pub(crate) supervisor: Mutex<Option<Supervisor>>,
 }
 
 pub(crate) struct RunningWorker {
     pub(crate) core: usize,
     pub(crate) published: Arc<Published>,
     pub(crate) activity: Arc<Activity>,
-    thread: Option<LcoreThread<()>>,
+    thread: LcoreThread<()>,
 }
 
 impl Switch {
@@ -117,7 +127,16 @@ impl Switch {
     ///
     /// # Errors
     /// [`StartError`]. What was started by then is stopped.
-    pub fn start(config: Config, functions: Vec<Arc<dyn Functions>>) -> Result<Self, StartError> {
+    pub fn start(
+        mut config: Config,
+        functions: Vec<Arc<dyn Functions>>,
+        wiring: &mut Wiring,
+    ) -> Result<Self, StartError> {
+        let predecessor = wiring.shared.slot::<Offer>().predecessor.take();
+        let diversion = Diversion::open(&config, &functions, predecessor.as_deref())?;
+        if let Some(diversion) = &diversion {
+            config.ports[0].device = diversion.lock().device();
+        }
         let names = port_names(&config)?;
         let sleeps = matches!(config.idle, Idle::Backoff { .. });
         let specs: Vec<PortSpec> = names.iter().map(|(_, device)| device_for(device, sleeps)).collect();
@@ -126,7 +145,6 @@ impl Switch {
         let eal = Eal::init(&options)?;
         let pool = create_pool(eal, &buffers, &specs)?;
         let clock = fabric_dpdk::Clock::start();
-        let mut bridge = Bridge::open(&config, &functions)?;
         let mut opening = PortsConfig::new(specs, config.cores.len() as u16, pool);
         opening.mtu = Some(config.port_mtu());
         let (ports, ios) = Ports::open(eal, &opening)?;
@@ -143,24 +161,30 @@ impl Switch {
         let mut pins = Pins::new(&config, &functions);
         pins.apply(&stations)?;
         let program = functions.iter().find_map(|functions| functions.kernel_program());
-        let kernel = program.map(|program| kernel::attach(program, &ports, &names, &pins.current, &config));
-        let kernel = kernel.transpose()?.flatten();
+        let traffic = program.as_ref().map(KernelProgram::traffic).transpose()?;
+        let mut kernel = None;
+        match (program, &diversion) {
+            (Some(program), Some(diversion)) => kernel::chain(program, &mut diversion.lock(), &config)?,
+            (Some(program), None) => {
+                kernel = kernel::attach(program, &ports, &names, &pins.current, &config)?
+            }
+            (None, _) => {}
+        }
         let host =
             Host::new(&config, functions.iter().flat_map(|functions| functions.host_addresses()).collect());
         host.iter().try_for_each(Host::configure)?;
-        functions.iter().for_each(|functions| functions.maintain(clock.now()));
         let chain = chain(&config);
         let mut switch = Self {
             notes,
             clock,
             ports,
-            traffic: kernel.as_ref().map(|kernel| kernel.traffic),
+            traffic,
             egress_traffic: egress.as_ref().map(|egress| egress.program.traffic),
-            bridge: bridge.as_ref().map(Bridge::state),
+            diversion: diversion.as_ref().map(|diversion| diversion.lock().state()),
             names,
             stations,
             is_announcement_due: Arc::default(),
-            workers: Vec::new(),
+            workers: Mutex::default(),
             functions: functions.clone(),
             chain,
             kernel_rules: kernel.iter().map(|kernel| kernel.rules.clone()).collect(),
@@ -168,24 +192,62 @@ impl Switch {
             doorbell: None,
             stop: Arc::default(),
             maintenance: None,
-            supervisor: None,
+            supervisor: Mutex::default(),
         };
         switch.kernel_rules.extend(egress.iter().map(|egress| egress.rules.clone()));
-        if let Some(bridge) = &mut bridge {
+        if let Some(mut diversion) = diversion.as_ref().map(|diversion| diversion.lock()) {
             // The workers' first probes must reach the servers. The supervisor reports the troubles.
-            bridge.maintain();
-            bridge.set_port_up(true);
+            diversion.maintain();
+            diversion.set_port_up(true);
         }
-        switch.start_workers(eal, ios, &config, &functions)?;
-        let stop = Arc::clone(&switch.stop);
-        switch.maintenance = Some(thread::spawn(move || {
+        wiring.take_over().map_err(StartError::TakeOver)?;
+        if predecessor.is_some() {
+            functions.iter().for_each(|functions| functions.take_over(clock.now()));
+        }
+        switch.serve(eal, ios, &config)?;
+        *switch.supervisor.get_mut() =
+            Some(Supervisor::start(&switch, pins, kernel, egress, host, diversion));
+        Ok(switch)
+    }
+
+    /// Lets packets flow: starts the diversion, the workers and the maintenance thread.
+    fn serve(&mut self, eal: Eal, ios: Vec<WorkerIo>, config: &Config) -> Result<(), StartError> {
+        let functions = self.functions.clone();
+        let clock = self.clock;
+        functions.iter().for_each(|functions| functions.maintain(clock.now()));
+        if let Some(diversion) = self.diversion {
+            diversion.start();
+        }
+        self.start_workers(eal, ios, config, &functions)?;
+        let stop = Arc::clone(&self.stop);
+        self.maintenance = Some(thread::spawn(move || {
             while !stop.load(Ordering::Acquire) {
                 functions.iter().for_each(|functions| functions.maintain(clock.now()));
                 thread::sleep(MAINTENANCE);
             }
         }));
-        switch.supervisor = Some(Supervisor::start(&switch, pins, kernel, egress, host, bridge));
-        Ok(switch)
+        Ok(())
+    }
+
+    /// Stops the workers between two rounds. Packets that they have received are sent.
+    pub(crate) fn stop_workers(&self) {
+        if let Some(diversion) = self.diversion {
+            diversion.stop();
+        }
+        self.stop.store(true, Ordering::Release);
+        for worker in self.workers.lock().drain(..) {
+            if worker.thread.join().is_err() {
+                tracing::error!(core = worker.core, "a worker ended in a panic");
+            }
+        }
+    }
+
+    /// Frees the programs, the `veth` and the port of stopped workers. After an upgrade this process may live for an hour, and the next
+    /// upgrade needs their names.
+    pub(crate) fn release(&self) {
+        let supervisor = self.supervisor.lock().take();
+        drop(supervisor);
+        self.ports.ids().for_each(|port| self.ports.close(port));
     }
 
     fn start_workers(
@@ -214,9 +276,8 @@ impl Switch {
             if index == 0 {
                 own.push(Box::new(announcer(config, functions, Arc::clone(&self.is_announcement_due))));
             }
-            if let Some(state) = self.bridge {
-                state.beat();
-                own.push(Box::new(Handback(state)));
+            if let Some(diversion) = self.diversion {
+                own.push(Box::new(Handback(diversion)));
             }
             let mut worker = Worker::new(id, io, Arc::clone(&self.stations), mailboxes.clone(), own);
             worker.forward_bpdus(config.forward_bpdus);
@@ -231,7 +292,7 @@ impl Switch {
             let thread = lcore::spawn(eal, &format!("worker-{index}"), Some(core), move || {
                 worker::run(worker, id, clock, sleep, &wake, &stop, &seen);
             })?;
-            self.workers.push(RunningWorker { core, published, activity, thread: Some(thread) });
+            self.workers.get_mut().push(RunningWorker { core, published, activity, thread });
         }
         Ok(())
     }
@@ -261,17 +322,8 @@ impl Switch {
 }
 
 impl Drop for Switch {
-    /// Stops the workers between two rounds. Packets that they have received are sent.
     fn drop(&mut self) {
-        if let Some(bridge) = self.bridge {
-            bridge.stop();
-        }
-        self.stop.store(true, Ordering::Release);
-        for worker in &mut self.workers {
-            if worker.thread.take().is_some_and(|thread| thread.join().is_err()) {
-                tracing::error!(core = worker.core, "a worker ended in a panic");
-            }
-        }
+        self.stop_workers();
         if let Some(maintenance) = self.maintenance.take() {
             _ = maintenance.join();
         }
@@ -294,13 +346,16 @@ fn is_virtual(interface: &str) -> bool {
     interface.starts_with(WORKER_END_PREFIX) || (if_nametoindex(interface).is_ok() && !is_card)
 }
 
-/// Returns the function that announces the virtual addresses, and the node's own address on each of its VLANs. Beside a bridge, the
-/// node's address belongs to the host, which may not even have it.
+/// Returns the function that announces the virtual addresses, and the node's own address on each of its VLANs. Beside the kernel, the
+/// node's address belongs to the host, which may not even have it. A VIP that the node does not manage may be at another host.
 fn announcer(config: &Config, functions: &[Arc<dyn Functions>], is_due: Arc<AtomicBool>) -> Announcer {
     let mut addresses: BTreeSet<_> =
         functions.iter().flat_map(|functions| functions.virtual_addresses()).collect();
+    if config.beside.as_ref().is_some_and(|beside| !beside.manages_vips) {
+        addresses.clear();
+    }
     if let Some(own) = config.address
-        && config.bridge.is_none()
+        && config.beside.is_none()
     {
         let vlans: Vec<u16> =
             addresses.iter().map(|(vlan, _)| *vlan).chain([config.vlan.unwrap_or(0)]).collect();

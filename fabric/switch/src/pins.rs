@@ -24,8 +24,8 @@ impl Pins {
         let port = config.host_port();
         let addresses = functions.iter().flat_map(|functions| functions.virtual_addresses());
         let vlans = addresses.map(|(vlan, _)| vlan).chain([0]).chain(config.vlan);
-        let own = match config.bridge {
-            // The worker would drop a filter's datagram that has a pinned source. That is the bridge's decision.
+        let own = match config.beside {
+            // The worker would drop a filter's datagram that has a pinned source. That is the kernel's decision.
             Some(_) => Pinned::new(),
             None => vlans.map(|vlan| ((vlan, config.mac), port)).collect(),
         };

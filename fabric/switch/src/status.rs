@@ -65,7 +65,7 @@ mod of_switch {
 
     use fabric_dataplane::counters::CounterSet;
     use fabric_dataplane::io::PortId;
-    use fabric_dpdk::bridge::BridgeCounters;
+    use fabric_dpdk::beside::DiversionCounters;
     use fabric_dpdk::{Member, PortStatistics};
     use futures_util::FutureExt as _;
     use futures_util::future::BoxFuture;
@@ -74,11 +74,13 @@ mod of_switch {
     use node_part::metrics::Metrics;
     use node_part::status::Status;
     use node_part::{BoxError, Draining, Part};
+    use tokio::task::spawn_blocking;
 
     use super::{MemberStatus, PortStatus, WorkerStatus};
     use crate::Switch;
     use crate::links::is_wired;
     use crate::path::RunningWorker;
+    use crate::supervisor::{Problems, Supervisor};
 
     /// Counters of a worker that count no drops.
     const NO_DROPS: [&str; 12] = [
@@ -98,14 +100,15 @@ mod of_switch {
 
     impl Part for Switch {
         fn serves(&self) -> Vec<String> {
-            match (self.bridge, self.names.first()) {
-                (Some(_), Some((bridge, _))) => vec![format!("dataplane beside {bridge}")],
+            match (self.diversion, self.names.first()) {
+                (Some(_), Some((interface, _))) => vec![format!("dataplane beside {interface}")],
                 _ => vec![format!("dataplane {} ports", self.names.len())],
             }
         }
 
         fn status(&self, status: &mut Status) {
-            let workers: Vec<_> = (0..).zip(&self.workers).map(|(id, worker)| describe(id, worker)).collect();
+            let workers: Vec<_> =
+                (0..).zip(&*self.workers.lock()).map(|(id, worker)| describe(id, worker)).collect();
             status.set("workers", &workers);
             let functions: BTreeMap<_, _> =
                 self.counters().map(|set| (name_of(&set), set.totals())).collect();
@@ -117,8 +120,8 @@ mod of_switch {
         fn metrics(&self, metrics: &mut Metrics) {
             self.collect_workers(metrics);
             self.collect_ports(metrics);
-            if let Some(bridge) = self.bridge {
-                collect_bridge(bridge.counters(), metrics);
+            if let Some(diversion) = self.diversion {
+                collect_diversion(diversion.counters(), metrics);
             }
             self.counters().for_each(|set| collect_function(&set, metrics));
             let stations = self.stations.snapshot(self.clock.now()).count() as f64;
@@ -139,17 +142,31 @@ mod of_switch {
                         "the node may not connect to {socket}; let a group of the node's user write to it"
                     )
                 })
-                .chain(self.supervisor.iter().flat_map(|supervisor| supervisor.problems().troubles))
+                .chain(self.problems().troubles)
                 .collect()
         }
 
         fn faults(&self) -> Vec<String> {
-            self.supervisor.iter().flat_map(|supervisor| supervisor.problems().faults).collect()
+            self.problems().faults
         }
 
         fn notes(&self) -> Vec<String> {
-            let current = self.supervisor.as_ref().and_then(|supervisor| supervisor.problems().note);
-            self.notes.iter().cloned().chain(current).collect()
+            self.notes.iter().cloned().chain(self.problems().note).collect()
+        }
+
+        /// At an upgrade, the workers serve until the other parts have handed over.
+        fn outlives_others(&self) -> bool {
+            true
+        }
+
+        fn hand_over(self: Arc<Self>) -> Option<BoxFuture<'static, ()>> {
+            let stop = async move {
+                let switch = Arc::clone(&self);
+                // A panic has said why.
+                _ = spawn_blocking(move || switch.stop_workers()).await;
+                spawn_blocking(move || self.release());
+            };
+            Some(stop.boxed())
         }
 
         /// The workers run until the switch is dropped, so that clients can finish.
@@ -163,6 +180,10 @@ mod of_switch {
     }
 
     impl Switch {
+        fn problems(&self) -> Problems {
+            self.supervisor.lock().as_ref().map(Supervisor::problems).unwrap_or_default()
+        }
+
         /// Returns the counters of a port, including packets that the kernel's programs have handled.
         fn statistics(&self, port: PortId) -> PortStatistics {
             let mut counted = self.ports.statistics(port).unwrap_or_default();
@@ -204,7 +225,7 @@ mod of_switch {
         }
 
         fn collect_workers(&self, metrics: &mut Metrics) {
-            for (id, RunningWorker { published, activity, .. }) in self.workers.iter().enumerate() {
+            for (id, RunningWorker { published, activity, .. }) in self.workers.lock().iter().enumerate() {
                 let worker = id.to_string();
                 let labels = [("worker", worker.as_str())];
                 for (name, help, value) in published.read() {
@@ -255,12 +276,12 @@ mod of_switch {
         }
     }
 
-    fn collect_bridge(counters: BridgeCounters, metrics: &mut Metrics) {
+    fn collect_diversion(counters: DiversionCounters, metrics: &mut Metrics) {
         let help = "Datagrams of a filter that passed unfiltered, because they were too long, had metadata, or the worker did not run.";
         metrics.counter("smartswitch_bridge_unfiltered_total", help, &[], counters.unfiltered);
         let help = "Named datagrams that were left to the host's kernel, because they were too long or the worker did not run.";
         metrics.counter("smartswitch_bridge_unserved_total", help, &[], counters.unserved);
-        let help = "Frames of the worker that could go neither to the bridge nor back to a port.";
+        let help = "Frames of the worker that could go neither to the interface nor back to a port.";
         metrics.counter("smartswitch_bridge_dropped_total", help, &[], counters.dropped);
     }
 

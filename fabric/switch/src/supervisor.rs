@@ -1,5 +1,6 @@
 //! The thread that watches the ports. It opens a port again that needs a reset, or whose interface was created anew. It names
-//! the reason while a port does not work. The other ports go on meanwhile. It also follows the bridge, and restores TC programs.
+//! the reason while a port does not work. The other ports go on meanwhile. It also follows the interface of a node beside the kernel,
+//! and restores TC programs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +14,7 @@ use fabric_dpdk::{PortProblem, PortSpec, Ports};
 use node_part::BoxError;
 use parking_lot::Mutex;
 
-use crate::bridge::Bridge;
+use crate::beside::Diversion;
 use crate::egress::Egress;
 use crate::host::Host;
 use crate::kernel::Kernel;
@@ -54,7 +55,7 @@ impl Supervisor {
         kernel: Option<Kernel>,
         egress: Option<Egress>,
         host: Option<Host>,
-        bridge: Option<Bridge>,
+        diversion: Option<Arc<Mutex<Diversion>>>,
     ) -> Self {
         let ports = switch.ports.clone();
         let names = switch.names.clone();
@@ -74,10 +75,10 @@ impl Supervisor {
             faults: Vec::new(),
             ports,
             names,
-            bridge,
+            diversion,
         };
         watched.ports.ids().for_each(|port| watched.log_lowered_mtu(port));
-        // The first round precedes the node's `ready`. So a bridge has its programs by then, and the status names missing ports.
+        // The first round precedes the node's `ready`. So the status names missing ports by then.
         watched.check_interfaces();
         let problems = Arc::new(Mutex::new(watched.check_links()));
         let published = Arc::clone(&problems);
@@ -132,13 +133,14 @@ struct Watched {
     /// The faults that the last check of the interfaces has found.
     faults: Vec<String>,
     /// Dropped after `ports`, because it deletes the interface of the worker's port.
-    bridge: Option<Bridge>,
+    diversion: Option<Arc<Mutex<Diversion>>>,
 }
 
 impl Watched {
-    /// Repairs the bridge's programs and the ports, and records the problems that remain.
+    /// Repairs the TC programs and the ports, and records the problems that remain.
     fn check_interfaces(&mut self) {
-        let mut troubles: Vec<String> = self.bridge.iter_mut().flat_map(Bridge::maintain).collect();
+        let mut troubles: Vec<String> =
+            self.diversion.iter().flat_map(|diversion| diversion.lock().maintain()).collect();
         troubles.extend(self.ports.ids().filter_map(|port| self.check_port(port)));
         self.troubles = troubles;
         self.kernel.iter_mut().for_each(Kernel::maintain);
@@ -148,13 +150,14 @@ impl Watched {
     /// Follows the links, and returns all current problems.
     fn check_links(&mut self) -> Problems {
         let mut note = None;
-        if let Some(bridge) = &mut self.bridge {
-            let has_program = self.without_program.iter().all(Option::is_none);
-            bridge.set_port_up(has_program && self.ports.ids().all(|port| self.ports.is_up(port)));
-            if bridge.take_mac_change() {
+        if let Some(diversion) = &self.diversion {
+            let mut diversion = diversion.lock();
+            diversion.set_port_up(self.ports.ids().all(|port| self.ports.is_up(port)));
+            diversion.follow_failover();
+            if diversion.take_mac_change() {
                 self.is_announcement_due.store(true, Ordering::Relaxed);
             }
-            note = bridge.note();
+            note = diversion.note();
         }
         if let Some(egress) = &self.egress {
             egress.update_time();
@@ -220,7 +223,7 @@ impl Watched {
         for (port, (name, _)) in self.ports.ids().zip(&self.names) {
             let missed = self.ports.statistics(port).unwrap_or_default().rx_missed;
             if self.losses[usize::from(port.0)].check(missed, now) {
-                faults.push(losses::fault(name, self.bridge.is_some()));
+                faults.push(losses::fault(name, self.diversion.is_some()));
             }
         }
         faults

@@ -4,14 +4,14 @@ use fabric_dataplane::function::{Burst, set_bits};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hot::AnsweredBy;
-use memcached_bridge::hot::kernel::SLOTS;
+use memcached_bridge::hot::kernel::MIN_SLOTS;
 use memcached_bridge::protocol::Request;
 
 use super::MemcachedSwitch;
 use super::hot_path::Candidate;
 
-/// Time between two visits of slots of the XDP program. The worker visits each slot four times a second.
-const VISIT_INTERVAL_NS: u64 = 250_000_000 / SLOTS as u64;
+/// Time between two visits of slots of the kernel's program. The worker visits each slot of the smallest table four times a second.
+const VISIT_INTERVAL_NS: u64 = 250_000_000 / MIN_SLOTS as u64;
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
     /// Counts the candidates that have a bit in `redirected`. A busy worker has no sample in most bursts.
@@ -46,8 +46,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let Some(cache) = &mut self.cache else { return };
         let Some(values) = &mut cache.shared else { return };
         let end = now.0 / VISIT_INTERVAL_NS;
-        for visit in (std::mem::replace(&mut cache.next_visit, end)..end).take(SLOTS) {
-            if let Some((key, hits)) = values.take_hits(visit as usize % SLOTS) {
+        for visit in (std::mem::replace(&mut cache.next_visit, end)..end).take(MIN_SLOTS) {
+            if let Some((key, hits)) = values.take_hits(visit as usize % values.capacity()) {
                 let hash = self.state.hash(&key);
                 self.top.add_hits(hash, &key, hits);
                 self.state.coherence().add_hits(hash, hits);

@@ -19,9 +19,9 @@ const POOL_BYTES: u64 = 16 << 20;
 /// The leases of a pool that other nodes may serve, and the values that the node holds for them as a home.
 const SHARED_POOL_BYTES: u64 = MAX_HELD_BYTES as u64 + (64 << 20);
 
-/// `workers` is the number of the packet path's workers.
-pub(crate) fn of(config: &Config, workers: u64) -> Footprint {
-    config.embedded.iter().map(embedded).chain([pools(config, workers)]).sum()
+/// `path_tables` is the number of tables that the packet path has for the cache of a pool with a `vip`.
+pub(crate) fn of(config: &Config, path_tables: u64) -> Footprint {
+    config.embedded.iter().map(embedded).chain([pools(config, path_tables)]).sum()
 }
 
 fn embedded(config: &Embedded) -> Footprint {
@@ -34,16 +34,16 @@ fn embedded(config: &Embedded) -> Footprint {
 }
 
 /// The threads of the proxy limit the responses that they hold themselves, because its core cannot wait for the budget.
-fn pools(config: &Config, workers: u64) -> Footprint {
+fn pools(config: &Config, path_tables: u64) -> Footprint {
     let threads = config.proxy.threads as u64;
     let of_pools = config.pools.iter().filter_map(|pool| pool.tcp.as_ref()?.frontend.as_ref());
     let frontends = of_pools.chain(config.routes.iter().map(|route| &route.frontend));
     let connections: u64 = frontends
         .map(|frontend| clients(frontend.max_connections, POOL_CLIENT_BYTES, frontend.tls.is_some()))
         .sum();
-    // Each thread has a table, and so does each worker if the pool has a `vip`. One more is shared by all.
+    // Each thread has a table. One more is shared by all.
     let caches = config.pools.iter().filter_map(|pool| {
-        let tables = threads + 1 + if pool.vip.is_some() { workers } else { 0 };
+        let tables = threads + 1 + if pool.vip.is_some() { path_tables } else { 0 };
         Some(pool.cache?.0.saturating_mul(tables))
     });
     let shared = config.pools.iter().filter(|pool| pool.is_coherent()).count() as u64;

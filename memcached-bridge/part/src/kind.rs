@@ -108,8 +108,11 @@ impl Kind for Memcached {
     }
 
     fn footprint(&self, document: &Document<'_>) -> Footprint {
-        let workers = fabric_switch::Config::read(document).map_or(0, |switch| switch.cores.len());
-        crate::footprint::of(&config(document), workers as u64)
+        // Beside the kernel, the TC program's table is as large as the worker's.
+        let tables =
+            |switch: fabric_switch::Config| switch.cores.len() + usize::from(switch.beside.is_some());
+        let path_tables = fabric_switch::Config::read(document).map_or(0, tables);
+        crate::footprint::of(&config(document), path_tables as u64)
     }
 
     fn notes(&self, document: &Document<'_>) -> Vec<String> {
@@ -120,6 +123,10 @@ impl Kind for Memcached {
         self.channels = Some(Channels::declare(services(wiring)));
         let Some(switch) = fabric_switch::Config::read(document) else { return Ok(()) };
         let config = config(document);
+        let has_disk = config.embedded.as_ref().is_some_and(|embedded| embedded.disk.is_some());
+        if has_disk && !config.embedded_pools.is_empty() {
+            wiring.take_over()?;
+        }
         let store = if config.embedded_pools.is_empty() { Ok(None) } else { store(&config) };
         let store = store.map_err(|error| error.to_string());
         let server = store.iter().flatten().next().map(|store| &store.server);

@@ -15,12 +15,15 @@ use crate::coherence::Stamp;
 
 /// The longest key that the program reads.
 pub const MAX_KEY: usize = 128;
-/// Values of one worker.
-pub const SLOTS: usize = 1024;
+/// Minimum number of values of one worker. The number is a power of two.
+pub const MIN_SLOTS: usize = 1024;
+/// Maximum number of values of one worker. They take 100 MiB.
+pub const MAX_SLOTS: usize = 1 << 16;
 /// Words of one slot.
 pub const SLOT: usize = 200;
-/// Cells that tell which keys a worker may have in its own table.
-pub const CELLS: usize = 1 << 14;
+/// A pool has this many cells for each slot of a worker. A cell tells until when the keys that hash to it may be cached. The program looks
+/// for no other keys in the slots.
+pub const CELLS_PER_SLOT: usize = 16;
 
 /// Words of a slot before its reply.
 const HEADER: usize = 8;
@@ -75,7 +78,7 @@ impl Values {
     /// Lets the kernel answer with a value. If it is too long, the kernel leaves its key to the worker. Returns the hits of the key's previous
     /// value that were not reported yet.
     pub fn put(&mut self, value: &Value<'_>, now: Nanos) -> u64 {
-        self.cells[value.hash as usize % self.cells.len()].store(value.expires.0, Ordering::Relaxed);
+        self.cells[value.hash as usize % self.cells.len()].fetch_max(value.expires.0, Ordering::Relaxed);
         if value.key.len() > MAX_KEY || value.reply.len() > MAX_REPLY {
             return 0;
         }
@@ -86,6 +89,11 @@ impl Values {
         slot.begin(value);
         slot.end(value);
         hits
+    }
+
+    /// Returns the number of slots.
+    pub fn capacity(&self) -> usize {
+        self.reported.len()
     }
 
     /// Returns the key in the slot at `index`, and its hits that were not reported yet. `None` if there are no such hits.
@@ -177,7 +185,7 @@ impl Slot<'_> {
     }
 }
 
-/// Reads a slot as `program.c` does.
+/// Reads a slot as the kernel's program does.
 #[cfg(test)]
 impl Slot<'_> {
     pub(crate) fn version(self) -> u64 {

@@ -36,7 +36,7 @@ pub trait Kind: Send {
     }
 
     /// Adds what cannot be added to a running node: packet functions and channels to other nodes. Called once, before there is a
-    /// runtime. An error ends the node.
+    /// runtime. An error ends the process. At an upgrade, the old process may still serve: see [`Wiring::take_over`].
     fn prepare(&mut self, _document: &Document<'_>, _wiring: &mut Wiring) -> Result<(), BoxError> {
         Ok(())
     }
@@ -111,6 +111,22 @@ pub struct Wiring {
     pub is_default: bool,
     /// What parts give to each other.
     pub shared: Shared,
+    /// At an upgrade: has the old process hand the node over, and waits for that. `None` afterwards.
+    pub handover: Option<Handover>,
+}
+
+/// Blocks until the old process of an upgrade has freed the node.
+pub type Handover = Box<dyn FnOnce() -> Result<(), BoxError> + Send>;
+
+impl Wiring {
+    /// Makes this process the one that serves. At an upgrade, the old process serves until the first call. So [`Kind::prepare`] calls this
+    /// before it uses what only one process can have, and as late as it can.
+    ///
+    /// # Errors
+    /// If the old process has given up the upgrade.
+    pub fn take_over(&mut self) -> Result<(), BoxError> {
+        self.handover.take().map_or(Ok(()), |handover| handover())
+    }
 }
 
 /// What parts give to each other: one value of each type. A part's `kind.rs` has the functions that read its value.

@@ -9,7 +9,7 @@ mod ports;
 mod unix;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -43,6 +43,9 @@ const SETTLED: Duration = Duration::from_secs(5);
 
 /// The failures of all listeners. They share one cause: the process or the system has no open files or memory left.
 static FAILURES: Mutex<Failures> = Mutex::new(Failures { count: 0, last: None });
+
+/// The addresses at which listeners open even while the host lacks them.
+static EXPECTED: Mutex<Vec<IpAddr>> = Mutex::new(Vec::new());
 
 /// A socket cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -129,7 +132,7 @@ impl From<TcpListener> for Listener {
 }
 
 /// The address that clients over a Unix socket have: they are on this machine.
-const LOCAL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 impl Listener {
     /// Accepts the next connection, as [`accept`] does. Clients over a Unix socket have the address 127.0.0.1.
@@ -143,6 +146,11 @@ impl Listener {
         };
         (stream, client, InUse::default())
     }
+}
+
+/// Lets listeners open at `addresses` while the host lacks them, because a program such as keepalived may add them later.
+pub fn expect_addresses(addresses: &[Ipv4Addr]) {
+    EXPECTED.lock().extend(addresses.iter().copied().map(IpAddr::V4));
 }
 
 /// Opens a listener on `address`.
@@ -198,6 +206,9 @@ fn listen(address: SocketAddr, shares: bool) -> io::Result<Socket> {
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shares)?;
     socket.set_nonblocking(true)?;
+    if EXPECTED.lock().contains(&address.ip()) {
+        socket.set_freebind_v4(true)?;
+    }
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket)

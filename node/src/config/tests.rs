@@ -1,4 +1,4 @@
-mod bridge;
+mod beside;
 mod complete;
 mod documentation;
 mod embedded_pools;

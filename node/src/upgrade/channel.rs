@@ -32,6 +32,9 @@ pub(super) struct Offer {
     /// The condition that the new process must reach. Release 0.4.0 sends none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) condition: Option<Condition>,
+    /// The interface or the bridge at which the old process has its packet path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) interface: Option<String>,
 }
 
 /// The messages of the new process, in their order.

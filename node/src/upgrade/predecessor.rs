@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use node_part::config::{File, Problem, Severity};
+use node_part::kind::Handover;
 use node_part::listen::handover;
 use node_part::{BoxError, systemd};
 use tokio::task::spawn_blocking;
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::channel::{self, Offer, Progress};
 use super::process::{self, Stage};
-use super::{PACKET_PATH, UpgradeError, Upgrader, has_packet_path, preflight};
+use super::{DPDK_PORTS, UpgradeError, Upgrader, has_dpdk_ports, preflight};
 use crate::capabilities;
 use crate::reload::Reloader;
 use crate::status::Registry;
@@ -62,19 +63,28 @@ impl Predecessor {
         self.offer.rollback.clone().map(File::from_texts)
     }
 
-    /// Checks that this process can serve the configuration, which has these `problems`. Then waits until the node is free.
-    pub(crate) fn take_over(&self, file: &File, problems: &[Problem], version: &str) -> Result<(), BoxError> {
-        if self.offer.rollback.is_none() {
-            self.check(file, problems)?;
-        }
-        channel::send(&self.channel, &Progress::Checked { version: version.to_owned() })?;
-        Ok(handover::receive(&self.channel)
-            .map_err(|error| format!("the old process has sent no listeners: {error}"))?)
+    /// Returns the interface at which the old process has its packet path.
+    pub(crate) fn interface(&self) -> Option<String> {
+        self.offer.interface.clone()
     }
 
-    fn check(&self, file: &File, problems: &[Problem]) -> Result<(), BoxError> {
-        if has_packet_path(&file.document()) {
-            return Err(UpgradeError::NeedsRestart(PACKET_PATH.to_owned()).into());
+    /// Returns the step that tells the old process that this one is ready, and waits until the node is free.
+    pub(crate) fn handover(&self, version: &'static str) -> Handover {
+        let channel = Arc::clone(&self.channel);
+        Box::new(move || {
+            channel::send(&channel, &Progress::Checked { version: version.to_owned() })?;
+            Ok(handover::receive(&channel)
+                .map_err(|error| format!("the old process has sent no listeners: {error}"))?)
+        })
+    }
+
+    /// Checks that this process can serve the configuration, which has these `problems`.
+    pub(crate) fn check(&self, file: &File, problems: &[Problem]) -> Result<(), BoxError> {
+        if self.offer.rollback.is_some() {
+            return Ok(());
+        }
+        if has_dpdk_ports(&file.document()) {
+            return Err(UpgradeError::NeedsRestart(DPDK_PORTS.to_owned()).into());
         }
         if self.offer.lacks_ebpf && capabilities::needs_ebpf(&file.document()) {
             let cause = "the configuration now loads eBPF programs, and the node has dropped the capabilities for them";

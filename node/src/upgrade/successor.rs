@@ -33,6 +33,8 @@ impl Successor {
     /// Starts `program`, and waits until it has checked the configuration.
     pub(super) fn check(program: &Path, offer: &Offer) -> Result<Self, UpgradeError> {
         let (channel, pid) = spawn(program, &offer.binary)?;
+        // The process has one thread until it gets the offer.
+        fabric_switch::cores::restore_for(Pid::from_raw(pid.cast_signed()));
         let successor = Self { channel, pid, version: String::new() };
         match channel::send(&successor.channel, offer).and_then(|()| successor.next(STEP)) {
             Ok(Progress::Checked { version }) => Ok(Self { version, ..successor }),

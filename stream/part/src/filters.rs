@@ -41,7 +41,7 @@ pub struct Filters {
     mailboxes: watch::Sender<Mailboxes>,
     /// `pending[worker]` passes new filters to that worker.
     pending: Vec<Arc<PendingFilters>>,
-    /// Selects the datagrams that the worker gets, if the node is beside a bridge.
+    /// Selects the datagrams that the worker gets, if the node is beside the kernel.
     ports: OnceLock<FilteredPorts>,
     /// The node's address on the switch.
     own: Option<Ipv4Addr>,
@@ -127,7 +127,7 @@ impl Filters {
         }
     }
 
-    /// Has a bridge's ports send the worker the datagrams of the current filters.
+    /// Has the kernel send the worker the datagrams of the current filters.
     fn update_ports(&self) {
         let Some(ports) = self.ports.get() else { return };
         let filters = self.filters.lock();

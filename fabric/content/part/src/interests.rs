@@ -84,7 +84,7 @@ impl Functions for Interests {
 }
 
 impl Interests {
-    /// Prepares the workers of a node. `is_on_path` is `false` beside a bridge, where they get only Interests for the node's address.
+    /// Prepares the workers of a node. `is_on_path` is `false` beside the kernel, where they get only Interests for the node's address.
     ///
     /// # Errors
     /// If the process has too many open files.

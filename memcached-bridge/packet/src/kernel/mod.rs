@@ -1,6 +1,6 @@
 //! The kernel's part in a pool: it answers and redirects gets of one key before a worker sees them.
 //!
-//! `program.c` beside this file runs on each port that can run it. It decides like the worker's `hot_path`, from tables that a
+//! `program.c` beside this file runs at the XDP hook of each port that can run it, or at the TC hook of a host's interface. It decides like the worker's `hot_path`, from tables that a
 //! [`KernelPool`] keeps in memory that both share. All other packets go to a worker: other commands, long keys, unknown clients or servers. A node
 //! without the program works the same, but slower.
 //!
@@ -27,7 +27,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::CoherenceLimits;
 use memcached_bridge::hashing::{KeyHash, MemberIndex, Ring};
 use memcached_bridge::hot::Sampler;
-use memcached_bridge::hot::kernel::{CELLS, Place, SLOT, SLOTS, Values};
+use memcached_bridge::hot::kernel::{CELLS_PER_SLOT, MIN_SLOTS, Place, SLOT, Values};
 
 use super::counters::PoolCounters;
 use super::pool::{Pool, Server};
@@ -36,9 +36,9 @@ use super::pool::{Pool, Server};
 pub const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/program.o"));
 /// Pools that the program serves at most: each is one bit of a word.
 const MAX_POOLS: usize = 64;
-/// The XDP program writes these bytes at the end of memcached's UDP header to mark a get as a sample. The worker counts a sample as
-/// [`gets_per_sample`] gets.
-pub(crate) const SAMPLE: [u8; 2] = [0x53, 0x08];
+/// The program writes these bytes at the end of memcached's UDP header to mark a get as a sample. To a checksum they are the same as
+/// zeros. The worker counts a sample as [`gets_per_sample`] gets.
+pub(crate) const SAMPLE: [u8; 2] = [0xff, 0xff];
 
 /// Most networks of clients in the program's table. Workers serve the clients of further networks.
 const MAX_NETWORKS: usize = 16;
@@ -97,6 +97,7 @@ impl Memory {
 pub struct Plan {
     workers: usize,
     processors: usize,
+    max_slots: usize,
     words: usize,
     slots: usize,
     /// Addresses of the pools.
@@ -119,13 +120,15 @@ pub struct Planned {
     epochs: usize,
     /// Its first slot.
     slots: usize,
+    slots_of_worker: usize,
     end: usize,
 }
 
 impl Plan {
-    /// No pools yet, for so many workers and processors.
-    pub fn new(workers: usize, processors: usize) -> Self {
-        Self { workers, processors, words: GLOBAL, slots: 0, pools: Vec::new() }
+    /// No pools yet, for so many workers and processors. A worker's slots take up to the size of their pool's cache, but their number is
+    /// from [`MIN_SLOTS`] to `max_slots`.
+    pub fn new(workers: usize, processors: usize, max_slots: usize) -> Self {
+        Self { workers, processors, max_slots, words: GLOBAL, slots: 0, pools: Vec::new() }
     }
 
     /// Makes room for `pool`, one of `pools`. `None` if the kernel cannot serve it.
@@ -135,12 +138,15 @@ impl Plan {
         if self.pools.len() == MAX_POOLS || feeds_cache(pool, pools) || !is_known {
             return None;
         }
+        let cache_bytes = pool.cache.map_or(0, |cache| cache.capacity_bytes);
+        let fitting_slots = cache_bytes / (SLOT * size_of::<u64>());
+        let slots_of_worker = 1 << fitting_slots.clamp(MIN_SLOTS, self.max_slots).ilog2();
         let counters_of_processor = COUNTERS + MAX_SERVERS;
         let networks = GETS_PER_SAMPLE + 1;
         let servers = networks + MAX_NETWORKS;
         let counters = servers + MAX_SERVERS;
         let cells = counters + self.processors * counters_of_processor;
-        let ring = cells + if is_cached { CELLS + COUNTS } else { 0 };
+        let ring = cells + if is_cached { slots_of_worker * CELLS_PER_SLOT + COUNTS } else { 0 };
         // On a cache line of their own.
         let epochs = (ring + RING).next_multiple_of(8);
         let end = epochs + if is_cached { CoherenceLimits::default().words() } else { 0 };
@@ -155,11 +161,12 @@ impl Plan {
             ring,
             epochs: if is_cached { epochs } else { 0 },
             slots: self.slots,
+            slots_of_worker,
             end,
         };
         self.pools.push(address(pool));
         self.words += end.next_multiple_of(8);
-        self.slots += if is_cached { self.workers * SLOTS } else { 0 };
+        self.slots += if is_cached { self.workers * slots_of_worker } else { 0 };
         Some(planned)
     }
 
@@ -270,9 +277,10 @@ impl KernelPool {
     /// Returns the values that a worker shares with the kernel.
     pub(super) fn values(&self, worker: usize) -> Option<Values> {
         self.epochs()?;
-        let words = SLOTS * SLOT;
+        let words = self.plan.slots_of_worker * SLOT;
         let slots = self.values.get(worker * words..(worker + 1) * words)?;
-        Some(Values::new(slots, &self.words[self.plan.cells..self.plan.cells + CELLS]))
+        let cells = &self.words[self.plan.cells..][..self.plan.slots_of_worker * CELLS_PER_SLOT];
+        Some(Values::new(slots, cells))
     }
 
     /// Publishes what the program has counted.
@@ -319,7 +327,7 @@ impl Planned {
             pair(place(self.servers), place(self.ring)),
             pair(place(self.counters), self.counters_of_processor as u32),
             pair(place(self.cells), if self.epochs == 0 { 0 } else { place(self.epochs) }),
-            pair(self.slots as u32, workers as u32),
+            pair(self.slots as u32, workers as u32 | self.slots_of_worker.ilog2() << 16),
         ]
     }
 }

@@ -4,11 +4,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aya::maps::{Array, HashMap};
-use aya::programs::{TestRun as _, TestRunOptions, Xdp};
+use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions, Xdp};
 use aya::{Ebpf, EbpfLoader};
 use fabric_dataplane::packet::udp4::HEADERS_LEN;
 use fabric_dataplane::packet::{MacAddr, ethernet};
-use memcached_bridge::hot::kernel::SLOT;
+use memcached_bridge::hot::kernel::{MAX_SLOTS, SLOT};
 use memcached_bridge::protocol::udp::Frame;
 use nix::time::{ClockId, clock_gettime};
 use proptest::collection::vec;
@@ -23,6 +23,9 @@ use crate::pool::Pool;
 const XDP_PASS: u32 = 2;
 const XDP_TX: u32 = 3;
 const XDP_REDIRECT: u32 = 4;
+/// The TC program's verdict for a datagram that needs the worker, if no program follows it.
+const TC_UNSPEC: u32 = u32::MAX;
+const TC_REDIRECT: u32 = 7;
 /// The interface that test packets come by.
 const LOOPBACK: u32 = 1;
 
@@ -33,7 +36,7 @@ struct Kernel {
 
 /// A worker and the program for the same pool.
 fn both(pool: Pool) -> (Rig, Kernel) {
-    let mut plan = Plan::new(1, aya::util::nr_cpus().unwrap());
+    let mut plan = Plan::new(1, aya::util::nr_cpus().unwrap(), MAX_SLOTS);
     let planned = plan.add(&pool, std::slice::from_ref(&pool)).unwrap();
     let mut loader = EbpfLoader::new();
     for (map, entries) in plan.sizes() {
@@ -43,6 +46,8 @@ fn both(pool: Pool) -> (Rig, Kernel) {
     let object = PROGRAM.to_vec();
     let mut loaded = loader.load(&object).unwrap();
     let program: &mut Xdp = loaded.program_mut("memcached").unwrap().try_into().unwrap();
+    program.load().unwrap();
+    let program: &mut SchedClassifier = loaded.program_mut("memcached_tc").unwrap().try_into().unwrap();
     program.load().unwrap();
     let words = |count: usize| -> &'static [AtomicU64] {
         Box::leak((0..count).map(|_| AtomicU64::new(0)).collect::<Box<[_]>>())
@@ -60,13 +65,17 @@ impl Kernel {
         self.copy::<{ SLOT * 8 }>("values", self.memory.values);
         self.copy::<64>("pools", self.memory.pools);
         // The clock comes last: on a busy machine, copying takes longer than a lease.
+        self.set_clock(rig);
+        self.update_stations();
+    }
+
+    fn set_clock(&mut self, rig: &Rig) {
         let monotonic = clock_gettime(ClockId::CLOCK_MONOTONIC).unwrap();
         let monotonic = fabric_dataplane::time::Nanos(0) + monotonic.into();
         // The worker's clock does not advance in this test. An empty word lets its difference to the kernel's clock grow.
         self.memory.words[0].store(0, Ordering::Relaxed);
         self.memory.set_clock(rig.now, monotonic);
         self.copy::<8>("words", &self.memory.words[..1]);
-        self.update_stations();
     }
 
     fn update_stations(&mut self) {
@@ -110,7 +119,19 @@ impl Kernel {
         })
     }
 
-    /// Runs the program. Returns its verdict, and the packet after it.
+    /// Runs the TC program. Returns its verdict, and the packet after it.
+    fn run_tc(&mut self, frame: &[u8]) -> (u32, Vec<u8>) {
+        let program: &mut SchedClassifier =
+            self.loaded.program_mut("memcached_tc").unwrap().try_into().unwrap();
+        let mut out = vec![0; 4096];
+        let options =
+            TestRunOptions { data_in: Some(frame), data_out: Some(&mut out), ..TestRunOptions::new() };
+        let result = program.test_run(options).unwrap();
+        out.truncate(result.data_size_out as usize);
+        (result.return_value, out)
+    }
+
+    /// Runs the XDP program. Returns its verdict, and the packet after it.
     fn run(&mut self, frame: &[u8]) -> (u32, Vec<u8>) {
         let program: &mut Xdp = self.loaded.program_mut("memcached").unwrap().try_into().unwrap();
         let mut out = vec![0; 4096];
@@ -122,18 +143,24 @@ impl Kernel {
     }
 }
 
+/// Returns frames with requests, of which many are damaged or cut off.
+fn requests() -> impl Strategy<Value = Vec<u8>> {
+    let verbs = prop::sample::select(vec!["get", "gets", "ge ", "delete"]);
+    let changes = vec((0_usize..90, any::<u8>()), 0..3);
+    ("[a-z0-9:]{1,140}", verbs, changes, 0_usize..4).prop_map(|(key, verb, changes, cut)| {
+        let mut frame = request(CLIENT, Frame::single(7), format!("{verb} {key}\r\n").as_bytes());
+        changes.iter().for_each(|(at, byte)| _ = frame.get_mut(*at).map(|place| *place = *byte));
+        frame.truncate(frame.len() - cut);
+        frame
+    })
+}
+
 #[test]
 fn root_the_kernel_redirects_only_what_a_worker_redirects() {
     let (mut rig, mut kernel) = both(pool(3, false));
     kernel.update(&rig);
     let redirected = OnceLock::new();
-    let changes = vec((0_usize..90, any::<u8>()), 0..3);
-    let requests =
-        ("[a-z0-9:]{1,140}", prop::sample::select(vec!["get", "gets", "ge ", "delete"]), changes, 0_usize..4);
-    let handles = |(key, verb, changes, cut): (String, &str, Vec<(usize, u8)>, usize)| {
-        let mut frame = request(CLIENT, Frame::single(7), format!("{verb} {key}\r\n").as_bytes());
-        changes.iter().for_each(|(at, byte)| _ = frame.get_mut(*at).map(|place| *place = *byte));
-        frame.truncate(frame.len() - cut);
+    let handles = |frame: Vec<u8>| {
         // A test takes longer than the program trusts what it knows of stations.
         kernel.update_stations();
         let (verdict, after) = kernel.run(&frame);
@@ -150,7 +177,35 @@ fn root_the_kernel_redirects_only_what_a_worker_redirects() {
     };
     let handles = std::cell::RefCell::new(handles);
     let config = ProptestConfig::with_cases(3000);
-    TestRunner::new(config).run(&requests, |request| handles.borrow_mut()(request)).unwrap();
+    TestRunner::new(config).run(&requests(), |request| handles.borrow_mut()(request)).unwrap();
+    assert!(redirected.get().is_some(), "the kernel redirected nothing");
+}
+
+/// The TC program gets only frames for the node's MAC address, and sends each back out with that address as its source.
+#[test]
+fn root_the_kernel_redirects_at_the_tc_hook_only_what_a_worker_redirects() {
+    let (mut rig, mut kernel) = both(pool(3, false));
+    kernel.update(&rig);
+    let redirected = OnceLock::new();
+    let handles = |mut frame: Vec<u8>| {
+        ethernet::set_source(&mut frame, CLIENT_MAC);
+        ethernet::set_destination(&mut frame, NODE_MAC);
+        let (verdict, after) = kernel.run_tc(&frame);
+        if verdict == TC_UNSPEC {
+            prop_assert_eq!(after, frame);
+            return Ok(());
+        }
+        prop_assert_eq!(verdict, TC_REDIRECT);
+        _ = redirected.set(());
+        rig.arrive(CLIENTS, &frame);
+        let mut sent: Vec<Vec<u8>> = (0..3).flat_map(|server| rig.sent_raw(server_port(server))).collect();
+        sent.iter_mut().for_each(|frame| ethernet::set_source(frame, NODE_MAC));
+        prop_assert_eq!(sent, [after]);
+        Ok(())
+    };
+    let handles = std::cell::RefCell::new(handles);
+    let config = ProptestConfig::with_cases(3000);
+    TestRunner::new(config).run(&requests(), |request| handles.borrow_mut()(request)).unwrap();
     assert!(redirected.get().is_some(), "the kernel redirected nothing");
 }
 
@@ -173,6 +228,9 @@ fn root_the_kernel_sends_a_get_back_out_as_a_worker_does() {
         rig.arrive(server_port(0), &frame);
         let of_worker = rig.sent_raw(server_port(0)).pop();
         assert_eq!(of_worker.is_some(), is_sent_back, "{destination}");
+        if let Some(of_worker) = &of_worker {
+            assert_eq!(&kernel.run_tc(&frame).1, of_worker);
+        }
         assert_eq!(sent_back, of_worker.map(|frame| (XDP_TX, frame)), "{destination}");
     }
     assert_eq!(kernel.run(&reply_from(server_mac(0), SERVICE)).0, XDP_PASS, "a reply never goes back out");
@@ -180,12 +238,14 @@ fn root_the_kernel_sends_a_get_back_out_as_a_worker_does() {
 
 #[test]
 fn root_the_kernel_passes_on_samples_of_a_hot_key_and_no_cold_key() {
-    check_samples(8, 8);
-    check_samples(100, 8);
-    check_samples(3, 3);
+    for run in [Kernel::run, Kernel::run_tc] {
+        check_samples(run, 8, 8);
+        check_samples(run, 100, 8);
+        check_samples(run, 3, 3);
+    }
 }
 
-fn check_samples(hot_threshold: u16, gets_per_sample: usize) {
+fn check_samples(run: fn(&mut Kernel, &[u8]) -> (u32, Vec<u8>), hot_threshold: u16, gets_per_sample: usize) {
     const ROUNDS: usize = 800;
     let mut pool = pool(1, true);
     pool.cache.as_mut().unwrap().hot_threshold = hot_threshold;
@@ -193,7 +253,8 @@ fn check_samples(hot_threshold: u16, gets_per_sample: usize) {
     kernel.update(&rig);
     let mut is_sampled = |key: &str| {
         kernel.update_stations();
-        let (_, after) = kernel.run(&request(CLIENT, Frame::single(7), format!("get {key}\r\n").as_bytes()));
+        let (_, after) =
+            run(&mut kernel, &request(CLIENT, Frame::single(7), format!("get {key}\r\n").as_bytes()));
         after[HEADERS_LEN + 6..].starts_with(&SAMPLE)
     };
     let mut samples = 0;
@@ -230,12 +291,14 @@ fn root_the_kernel_answers_as_a_worker_does() {
         }
         let (verdict, after) = ran;
         assert_eq!(verdict, XDP_TX, "{len:?}");
+        assert_eq!(kernel.run_tc(&frame), (TC_REDIRECT, after.clone()), "{len:?}");
         rig.sent_raw(CLIENTS);
         rig.arrive(CLIENTS, &frame);
         assert_eq!(rig.sent_raw(CLIENTS), [after], "{len:?}");
         // A write voids the value before it leaves.
         rig.ask(8, &format!("set {key} 0 0 1\r\nx\r\n"));
         kernel.update(&rig);
+        assert_eq!(kernel.run_tc(&frame), (TC_UNSPEC, frame.clone()));
         assert_eq!(kernel.run(&frame), (XDP_PASS, frame));
     }
 }
@@ -253,6 +316,7 @@ fn root_the_kernel_follows_a_reload() {
         rig.state.apply_members(rig.now);
         kernel.update(&rig);
         assert_eq!(kernel.redirects(&get(&rig, 0)), None);
+        assert_eq!(kernel.run_tc(&get(&rig, 0)).0, TC_UNSPEC);
         rig.pass(RELOAD_PAUSE);
         rig.state.apply_members(rig.now);
         kernel.update(&rig);
@@ -278,4 +342,23 @@ fn root_the_kernel_forwards_a_servers_first_reply_of_a_second() {
     let [interface, heard, pools] = stations.get(&server, 0).unwrap();
     stations.insert(server, [interface, heard - 1, pools], 0).unwrap();
     assert_eq!(kernel.run(&reply_from(server_mac(0), SERVICE)).0, XDP_REDIRECT);
+}
+
+#[test]
+fn root_the_kernel_has_slots_for_the_keys_of_a_large_cache() {
+    const KEYS: usize = 2000;
+    let mut pool = pool(1, true);
+    pool.cache.as_mut().unwrap().capacity_bytes = 16 << 20;
+    let (mut rig, mut kernel) = both(pool);
+    (0..KEYS).for_each(|number| rig.heat(&format!("{number}-key"), "value", 1, -1));
+    kernel.update(&rig);
+    let is_answered = |number: &usize| {
+        // The worker's clock stands still, and so must that of the program.
+        kernel.set_clock(&rig);
+        let frame = request(CLIENT, Frame::single(7), format!("get {number}-key\r\n").as_bytes());
+        kernel.run_tc(&frame).1.ends_with(b"value\r\nEND\r\n")
+    };
+    let answered = (0..KEYS).filter(is_answered).count();
+    // A key has two possible slots, so a few keys displace each other.
+    assert!(answered > KEYS * 9 / 10, "{answered}");
 }

@@ -78,9 +78,9 @@ fn packet_path(
         let has_machines = switch.ports.iter().any(|port| port.device.starts_with("net_vhost"));
         let is_used = ["filter", "origin", "hdfs"].iter().any(|section| document.has(section))
             || config.pools.iter().any(Pool::is_intercepted);
-        if !is_used && switch.bridge.is_some() {
+        if !is_used && switch.beside.is_some() {
             let remedy = "add [[pool]] with `vip`, or [[filter]]";
-            document.warn(&switch.places.section, "the worker beside the bridge has nothing to do", remedy);
+            document.warn(&switch.places.section, "the worker has nothing to do", remedy);
         } else if !is_used && switch.functions.is_empty() && !has_machines {
             let remedy = "add [[pool]] with `vip`, if the switch should also serve memcached";
             document.warn(&switch.places.section, "[dataplane] without a [[pool]] is a plain switch", remedy);

@@ -134,9 +134,9 @@ fn pool_tcp(table: &mut Reader<'_, '_>, intercept: Option<Span>) -> (Option<Pool
 /// Reads the VLAN of a pool. The default is the VLAN of the node's own address.
 pub(super) fn vlan(table: &mut Reader<'_, '_>, switch: Option<&fabric_switch::Config>) -> Option<u16> {
     let Some(vlan) = table.integer("vlan", 1..=4094) else { return switch?.vlan };
-    if switch.is_some_and(|switch| switch.bridge.is_some()) {
-        let remedy = "remove `vlan`, and make that VLAN the bridge's untagged one";
-        table.error(&vlan.span, "`bridge` and `vlan` in [[pool]] exclude one another", remedy);
+    if let Some(beside) = switch.and_then(|switch| switch.beside.as_ref()) {
+        let message = format!("`{}` and `vlan` in [[pool]] exclude one another", beside.key());
+        table.error(&vlan.span, message, beside.vlan_remedy());
         return None;
     }
     Some(vlan.value as u16)

@@ -30,9 +30,9 @@ pub(super) fn read(
     }
     let address = address(&mut table, pool, name.as_ref());
     let port = table.text("port").and_then(|port| {
-        if switch.is_some_and(|switch| switch.bridge.is_some()) {
-            let remedy = "remove `port`: the bridge finds the server";
-            table.error(&port.span, "a server has no `port` beside a bridge", remedy);
+        if let Some(beside) = switch.and_then(|switch| switch.beside.as_ref()) {
+            let message = format!("a server has no `port` on a node with `{}`", beside.key());
+            table.error(&port.span, message, "remove `port`: the network finds the server by its `mac`");
             return None;
         }
         let ports = switch.map_or(&[][..], |switch| &switch.ports);

@@ -14,10 +14,11 @@ use fabric_dataplane::io::PortId;
 use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::time::Nanos;
 use fabric_switch::config::KernelPath;
-use fabric_switch::{Clock, Functions, KernelError, KernelProgram, Packet, Station, processors};
+use fabric_switch::{Clock, Functions, Hook, KernelError, KernelProgram, Packet, Station, processors};
 use ipnet::{IpNet, Ipv4Net};
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
+use memcached_bridge::hot::kernel::{MAX_SLOTS, MIN_SLOTS};
 use memcached_bridge::members::Change;
 use memcached_packet::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState};
 use memcached_packet::kernel::{self, KernelPool, Memory, Plan};
@@ -175,7 +176,7 @@ impl Functions for PathPools {
         for pool in self.pools.iter().map(|state| state.pool()) {
             flows.push(NamedFlow::To(SocketAddrV4::new(pool.vip, pool.service_port)));
             flows.push(NamedFlow::FragmentsTo(pool.vip));
-            // The servers' replies to the node's own requests. Beside a bridge there is one worker, and so one such port.
+            // The servers' replies to the node's own requests. Beside the kernel there is one worker, and so one such port.
             flows.push(NamedFlow::Between(pool.vip, SocketAddrV4::new(pool.node.ip, pool.upstream_port)));
         }
         // The built-in server gets its fragments at its socket.
@@ -191,6 +192,15 @@ impl Functions for PathPools {
 
     fn held_packets(&self) -> usize {
         self.pools.len() * HELD_PACKETS
+    }
+
+    /// The old process may have forwarded writes over UDP that their servers have not executed yet.
+    fn take_over(&self, now: Nanos) {
+        for state in &self.pools {
+            if let Some(cache) = &state.pool().cache {
+                state.coherence().close(now, now + cache.lease);
+            }
+        }
     }
 
     /// Builds a new ring if a server has died or come back, and tells the workers the time of the calendar and the kernel that of the workers.
@@ -227,14 +237,17 @@ type InKernel = (KernelProgram, Memory, Vec<Option<KernelPool>>);
 fn load(pools: &[Pool], switch: &fabric_switch::Config) -> Result<Option<InKernel>, KernelError> {
     let wanted = switch.kernel_path;
     let can_run = switch.ports.iter().any(|port| port.device.trim_start().starts_with("net_af_xdp"));
-    let mut plan = Plan::new(switch.cores.len(), processors());
+    let hook = if switch.beside.is_some() { Hook::Tc } else { Hook::Xdp };
+    // Each worker has its own slots, and ports of DPDK may have many workers.
+    let max_slots = if hook == Hook::Tc { MAX_SLOTS } else { MIN_SLOTS };
+    let mut plan = Plan::new(switch.cores.len(), processors(), max_slots);
     let planned: Vec<_> = pools.iter().map(|pool| plan.add(pool, pools)).collect();
     let is_wanted = wanted == KernelPath::Require || (wanted == KernelPath::Auto && can_run);
     if !is_wanted || planned.iter().all(Option::is_none) {
         return Ok(None);
     }
     let load = || {
-        let program = KernelProgram::load(kernel::PROGRAM, &plan.sizes())?;
+        let program = KernelProgram::load(kernel::PROGRAM, &plan.sizes(), hook)?;
         let memory = Memory {
             words: program.memory("words")?,
             values: program.memory("values")?,

@@ -89,8 +89,8 @@ pub fn has_begun() -> bool {
     HAS_BEGUN.load(Ordering::Acquire)
 }
 
-/// Returns whether an older or a newer process of the node has the same listeners.
-pub(super) fn is_shared() -> bool {
+/// Returns whether an older or a newer process of the node has the same listeners and addresses.
+pub fn is_shared() -> bool {
     has_begun() || !systemd::is_main()
 }
 

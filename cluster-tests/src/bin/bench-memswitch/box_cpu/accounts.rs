@@ -118,7 +118,7 @@ impl Interfaces {
             hosts.iter().map(|host| Interface::new(&host.namespace, LINK)).collect();
         let of_box = match arm {
             Arm::Node(Form::Switch | Form::BesideBridge) => ports_in(&switch.namespace),
-            Arm::Node(Form::OnePort) => {
+            Arm::Node(Form::OnePort | Form::Interface) => {
                 // The names of a rack's namespaces differ only in the host's name at their end.
                 let bridge = format!("{}bridge", switch.namespace.trim_end_matches(&switch.name));
                 of_others.extend(ports_in(&bridge));

@@ -41,6 +41,7 @@ impl Arm {
             Arm::Node(Form::Switch) => "the node as the switch",
             Arm::Node(Form::OnePort) => "the node on one port",
             Arm::Node(Form::BesideBridge) => "the node beside a bridge",
+            Arm::Node(Form::Interface) => "the node at an interface",
         }
     }
 

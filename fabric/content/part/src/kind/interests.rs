@@ -29,7 +29,7 @@ pub(crate) fn open(
     Interests::new(
         Node { vlan: switch.vlan.unwrap_or(0), mac: switch.mac, address, clients },
         switch.cores.len(),
-        switch.bridge.is_none(),
+        switch.beside.is_none(),
     )
     .map(|interests| Some(Arc::new(interests)))
 }

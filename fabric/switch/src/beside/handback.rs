@@ -1,13 +1,13 @@
-//! The last function of a worker beside a bridge.
+//! The last function of a worker beside the kernel.
 
 use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict};
-use fabric_dpdk::bridge::BridgeState;
+use fabric_dpdk::beside::DiversionState;
 
 use crate::Packet;
 
-/// Sends the packets that no function has claimed back to the kernel, because the bridge switches them. Its ticks are the worker's
+/// Sends the packets that no function has claimed back to the kernel, which switches or receives them. Its ticks are the worker's
 /// heartbeat.
-pub(crate) struct Handback(pub(crate) BridgeState);
+pub(crate) struct Handback(pub(crate) DiversionState);
 
 impl NetworkFunction<Packet> for Handback {
     fn process(&mut self, burst: &mut Burst<Packet>, _: &mut dyn Context<Packet>) {

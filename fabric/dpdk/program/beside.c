@@ -1,12 +1,15 @@
-// The TC programs of a node beside a Linux bridge. They send the worker the few datagrams that it wants, and leave all else to the bridge.
+// The TC programs of a node beside the kernel. They send the worker the few datagrams that it wants, and leave all else to the kernel.
 //
 //   port ──► from_port ──► the bridge ──► to_host ──► the host's sockets
 //              │   ▲          ▲              │
-//     datagrams│   │ those    │ the node's   │ named datagrams
-//   of a filter▼   │ that pass│ own frames   ▼
+//     datagrams│   │ those    │ the node's   │ named datagrams that the
+//   of a filter▼   │ that pass│ own frames   ▼ fast path does not handle
 //              the worker, behind a veth (from_worker)
 //
-// The node writes the maps: see `src/bridge.rs`, which has the same layouts.
+// Without a bridge, `from_port` and `to_host` run on the same interface. During an upgrade, the programs of two processes run side by side.
+// Those of a process that is not active leave each frame alone.
+//
+// The node writes the maps: see `src/beside.rs`, which has the same layouts.
 
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
@@ -21,8 +24,6 @@
 
 // A worker that has been silent for this long gets no more datagrams.
 #define HEARTBEAT_TIMEOUT_NS 1000000000ull
-// The mark of a datagram that has passed the filters, and enters its port for the second time.
-#define FILTERED 0x53570001
 // In `receivers`: the filters of this port apply to all receivers.
 #define ANY_RECEIVER (~0ull)
 // The flag "more fragments" and the fragment offset of an IPv4 header.
@@ -37,16 +38,19 @@ struct state {
 	__u64 heartbeat;
 	// The index of the interface that leads to the worker. 0 while the worker's port is closed.
 	__u64 veth;
-	__u64 is_stopping;
-	// The index of the bridge's interface.
-	__u64 bridge;
+	// Whether this process serves. It does not before an old one has handed over, or after its own stop.
+	__u64 is_active;
+	// The index of the interface that has the node's address.
+	__u64 interface;
 	// The length of the longest frame that the worker takes.
 	__u64 max_len;
-	// The worker has a fixed MAC address, and that of the bridge may change. So the programs translate between the two.
+	// The worker has a fixed MAC address, and that of the interface may change. So the programs translate between the two.
 	unsigned char worker_mac[8];
-	unsigned char bridge_mac[8];
+	unsigned char interface_mac[8];
 	// A random number that only tickets have. It never leaves the host.
 	__u64 secret;
+	// The mark of a datagram that has passed the filters, and enters its port for the second time. Two processes have different marks.
+	__u64 mark;
 	// Counters.
 	__u64 unfiltered;
 	__u64 unserved;
@@ -94,6 +98,14 @@ struct {
 	__type(value, __u64);
 } receivers SEC(".maps");
 
+// The program that handles named datagrams without the worker, if there is one. It calls `to_worker` for the others.
+struct {
+	__uint(type, BPF_MAP_TYPE_PROG_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u32);
+} fast_path SEC(".maps");
+
 static __always_inline struct state *read_state(void)
 {
 	__u32 zero = 0;
@@ -130,7 +142,7 @@ static __always_inline bool worker_runs(const struct state *state)
 {
 	// The heartbeat is read before the clock, so that it is never the later of the two.
 	__u64 heartbeat = *(volatile __u64 *)&state->heartbeat;
-	return state->veth && !state->is_stopping && bpf_ktime_get_coarse_ns() - heartbeat < HEARTBEAT_TIMEOUT_NS;
+	return state->veth && bpf_ktime_get_coarse_ns() - heartbeat < HEARTBEAT_TIMEOUT_NS;
 }
 
 // Returns whether the bridge, its firewall or a qdisc may need more of a frame than comes back from the worker. Only the frame's bytes
@@ -159,19 +171,19 @@ static __always_inline bool append_ticket(struct __sk_buff *skb, __u64 secret)
 	return true;
 }
 
-// Runs at the ingress of each port of the bridge.
+// Runs at the ingress of each port of the bridge, or of the node's interface, while the node has a filter.
 SEC("classifier") int from_port(struct __sk_buff *skb)
 {
-	if (skb->mark == FILTERED) {
+	struct state *state = read_state();
+	if (!state)
+		return TC_ACT_UNSPEC;
+	if (skb->mark == state->mark) {
 		skb->mark = 0;
 		return TC_ACT_UNSPEC;
 	}
 	struct flow flow;
 	// The worker would forward a named datagram with its ticket.
-	if (!read_flow(skb, &flow) || !is_filtered(&flow) || is_named(&flow))
-		return TC_ACT_UNSPEC;
-	struct state *state = read_state();
-	if (!state)
+	if (!state->is_active || !read_flow(skb, &flow) || !is_filtered(&flow) || is_named(&flow))
 		return TC_ACT_UNSPEC;
 	// A packet with `gso_size` holds several datagrams.
 	bool fits = !skb->gso_size && skb->len <= state->max_len;
@@ -182,25 +194,45 @@ SEC("classifier") int from_port(struct __sk_buff *skb)
 	return bpf_redirect(state->veth, 0);
 }
 
-// Runs at the ingress of the bridge's own interface, which gets the frames for the host.
+static __always_inline int leave_unserved(struct state *state)
+{
+	__sync_fetch_and_add(&state->unserved, 1);
+	return TC_ACT_UNSPEC;
+}
+
+static __always_inline int divert_named(struct __sk_buff *skb, struct state *state)
+{
+	if (bpf_skb_store_bytes(skb, 0, state->worker_mac, ETH_ALEN, 0))
+		return leave_unserved(state);
+	return bpf_redirect(state->veth, 0);
+}
+
+// Runs at the ingress of the interface that has the node's address.
 SEC("classifier") int to_host(struct __sk_buff *skb)
 {
-	// A bridge in promiscuous mode also hands up copies of other hosts' frames. Tagged frames belong to the bridge's VLAN interfaces.
+	// An interface also gets flooded frames of other hosts. Tagged frames belong to its VLAN interfaces.
 	if (skb->pkt_type != PACKET_HOST || (skb->vlan_present && skb->vlan_tci & VLAN_BITS))
 		return TC_ACT_UNSPEC;
 	struct flow flow;
 	if (!read_flow(skb, &flow) || !is_named(&flow))
 		return TC_ACT_UNSPEC;
 	struct state *state = read_state();
-	if (!state)
+	if (!state || !state->is_active)
 		return TC_ACT_UNSPEC;
 	// The kernel splits a packet with `gso_size` into its datagrams on the way to the worker.
 	bool fits = skb->gso_size || skb->len <= state->max_len;
-	if (!worker_runs(state) || !fits || bpf_skb_store_bytes(skb, 0, state->worker_mac, ETH_ALEN, 0)) {
-		__sync_fetch_and_add(&state->unserved, 1);
-		return TC_ACT_UNSPEC;
-	}
-	return bpf_redirect(state->veth, 0);
+	if (!worker_runs(state) || !fits)
+		return leave_unserved(state);
+	// This returns only if there is no fast path.
+	bpf_tail_call(skb, &fast_path, 0);
+	return divert_named(skb, state);
+}
+
+// Gets the named datagrams that the fast path leaves to the worker.
+SEC("classifier") int to_worker(struct __sk_buff *skb)
+{
+	struct state *state = read_state();
+	return state ? divert_named(skb, state) : TC_ACT_UNSPEC;
 }
 
 static __always_inline int drop(struct state *state)
@@ -209,14 +241,14 @@ static __always_inline int drop(struct state *state)
 	return TC_ACT_SHOT;
 }
 
-// Sends a frame of the node through the bridge, as the host's own.
+// Sends a frame of the node through its interface, as the host's own.
 static __always_inline int send_own(struct __sk_buff *skb, struct state *state)
 {
-	if (!state->bridge || bpf_skb_store_bytes(skb, ETH_ALEN, state->bridge_mac, ETH_ALEN, 0))
+	if (!state->interface || bpf_skb_store_bytes(skb, ETH_ALEN, state->interface_mac, ETH_ALEN, 0))
 		return drop(state);
-	if (skb->protocol == bpf_htons(ETH_P_ARP) && bpf_skb_store_bytes(skb, ARP_SENDER_OFFSET, state->bridge_mac, ETH_ALEN, 0))
+	if (skb->protocol == bpf_htons(ETH_P_ARP) && bpf_skb_store_bytes(skb, ARP_SENDER_OFFSET, state->interface_mac, ETH_ALEN, 0))
 		return drop(state);
-	return bpf_redirect(state->bridge, 0);
+	return bpf_redirect(state->interface, 0);
 }
 
 // Lets a datagram that has passed the filters enter its port again. So the bridge applies STP, VLANs and its firewall.
@@ -224,7 +256,7 @@ static __always_inline int return_to_port(struct __sk_buff *skb, struct state *s
 {
 	if (bpf_skb_change_tail(skb, skb->len - sizeof(struct ticket), 0))
 		return drop(state);
-	skb->mark = FILTERED;
+	skb->mark = state->mark;
 	return bpf_redirect(port, BPF_F_INGRESS);
 }
 

@@ -6,9 +6,10 @@ use cluster_tests::rack::{Driver, Form, LINK, NODE_ADDRESS, Rack};
 use cluster_tests::wait;
 use cluster_tests::wire::{Capture, Datagram, Ethernet, FrameSender, Mac, ethertype};
 
-use super::{Flow, PLAIN, SYSLOG, counter, rack};
+use super::{Flow, PLAIN, SYSLOG, counter, edit_config, rack};
 use crate::guests::smartswitch;
 use crate::intercept::ip;
+use crate::support::tc::has_program;
 use crate::support::{IN_TIME, smart};
 
 /// The longest payload of a datagram at an MTU of 1500.
@@ -21,7 +22,7 @@ fn error_of_len(len: usize) -> String {
 #[test]
 fn datagrams_of_any_length_pass_with_and_without_checksum_offload() {
     let rack = rack();
-    let to_host = Flow::new(rack.client(0), rack.switch_host(), SocketAddrV4::new(NODE_ADDRESS, SYSLOG));
+    let to_host = Flow::to_host(&rack, SYSLOG);
     let across = Flow::across(&rack, SYSLOG);
     for state in ["off", "on"] {
         rack.client(0).exec("ethtool", &["-K", LINK, "tx", state]).unwrap();
@@ -163,10 +164,25 @@ fn the_bridge_applies_the_state_of_the_datagrams_port() {
 #[test]
 fn a_reload_moves_the_filter_to_another_port() {
     let rack = rack();
-    let file = rack.directory().join("smartswitch.toml");
-    let text = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(&file, text.replace(&format!("port = {SYSLOG}"), &format!("port = {PLAIN}"))).unwrap();
+    edit_config(&rack, &format!("port = {SYSLOG}"), &format!("port = {PLAIN}"));
     smartswitch(&rack, "reload");
     assert!(Flow::across(&rack, PLAIN).is_filtered());
     assert!(!Flow::across(&rack, SYSLOG).is_filtered());
+}
+
+#[test]
+fn the_ports_have_a_program_only_while_there_is_a_filter() {
+    let rack = smart(Driver::AfXdp, 1).form(Form::BesideBridge).build().unwrap();
+    let runs_on = |interface| has_program(rack.switch_host(), rack.switch_process_id().unwrap(), interface);
+    assert!(runs_on("br0") && !runs_on("sw1"));
+
+    let filter = format!("[[filter]]\nname = 'a'\nport = {SYSLOG}\ncontains = 'error'\n[node]");
+    edit_config(&rack, "[node]", &filter);
+    smartswitch(&rack, "reload");
+    assert!(runs_on("sw1"));
+    assert!(Flow::across(&rack, SYSLOG).is_filtered());
+
+    edit_config(&rack, &filter, "[node]");
+    smartswitch(&rack, "reload");
+    wait::until_true("the end of the program", IN_TIME, || !runs_on("sw1")).unwrap();
 }

@@ -7,16 +7,12 @@ use cluster_tests::wait;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Flow, PLAIN, SYSLOG, counter, rack, wait_functions};
+use super::{Flow, PLAIN, SYSLOG, counter, has_vip, rack, wait_functions};
 use crate::intercept::ip;
 use crate::support::IN_TIME;
 
 fn signal(rack: &Rack, signal: Signal) {
     kill(Pid::from_raw(rack.switch_process_id().unwrap() as i32), signal).unwrap();
-}
-
-fn has_vip(rack: &Rack) -> bool {
-    rack.switch_host().exec("ip", &["address"]).unwrap().contains(&VIP.to_string())
 }
 
 /// Waits until lines arrive that the filter does not want.

@@ -4,7 +4,7 @@ use cluster_tests::rack::{LINK, NODE_ADDRESS, Rack, VIP, smartswitch_binary};
 use cluster_tests::wait;
 use cluster_tests::wire::Mac;
 
-use super::{Flow, SYSLOG, builder, counter, rack, wait_functions};
+use super::{Flow, SYSLOG, counter, rack, wait_functions};
 use crate::intercept::ip;
 use crate::interfaces::{troubles, wait_ping, wait_trouble};
 use crate::support::IN_TIME;
@@ -83,13 +83,12 @@ fn the_veth_and_the_vip_return() {
 
 #[test]
 fn the_offloads_and_the_xdp_program_of_the_veth_return() {
-    // With `kernel_path = "never"`, the worker's veth runs DPDK's default XDP program, which `ip link` can remove.
-    let rack = builder().configure(|config| config.dataplane.kernel_path = "never").build().unwrap();
+    let rack = rack();
     let host = rack.switch_host();
-    host.exec("ethtool", &["-K", "ssk-br0", "gro", "off"]).unwrap();
-    let has_gro =
-        || host.exec("ethtool", &["-k", "ssk-br0"]).unwrap().contains("generic-receive-offload: on");
-    wait::until_true("GRO", IN_TIME, has_gro).unwrap();
+    host.exec("ethtool", &["-K", "ssk-br0", "tx", "on"]).unwrap();
+    let finishes_checksums =
+        || host.exec("ethtool", &["-k", "ssk-br0"]).unwrap().contains("tx-checksumming: off");
+    wait::until_true("the offload", IN_TIME, finishes_checksums).unwrap();
 
     ip(host, "link set ssw-br0 xdp off");
     wait_functions(&rack);

@@ -1,4 +1,4 @@
-//! Reads the IPv4 addresses of the bridge, and keeps the VIPs among them, so that the kernel answers their ARP and TCP.
+//! Reads the IPv4 addresses of an interface, and keeps the VIPs among them, so that the kernel answers their ARP and TCP.
 //!
 //! The node adds each VIP with a short lifetime, and renews it. So the VIPs of a killed node vanish by themselves.
 

@@ -1,15 +1,14 @@
-//! The `veth` pair between the kernel and the worker. It is no port of the bridge, whose MTU, MAC address and spanning tree it would affect.
+//! The `veth` pair between the kernel and the worker. It is no port of a bridge, whose MTU, MAC address and spanning tree it would affect.
 
 use std::io;
 
-use fabric_dpdk::InterfaceLock;
-use fabric_dpdk::bridge::{TICKET_LEN, WORKER_END_PREFIX, set_veth_offloads};
+use fabric_dpdk::beside::{Generation, TICKET_LEN, WORKER_END_PREFIX, set_veth_offloads};
 
 use super::interfaces::Interface;
 use crate::programs::{IpError, ip};
 
 /// The beginning of the name of the end in the kernel.
-const KERNEL_END_PREFIX: &str = "ssk-";
+const KERNEL_END_PREFIX: &str = "ssk";
 /// Maximum length of an interface's name, in bytes.
 const MAX_NAME_LEN: usize = 15;
 
@@ -17,7 +16,9 @@ const MAX_NAME_LEN: usize = 15;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum VethError {
-    #[error("another node has the interface {0} for this bridge; stop that node first")]
+    #[error(
+        "another node has the interface {0}, and so works at the same bridge or interface; stop that node first"
+    )]
     InUse(String),
     #[error(transparent)]
     Ip(#[from] IpError),
@@ -25,15 +26,29 @@ pub enum VethError {
     Io(#[from] io::Error),
 }
 
-/// Returns the DPDK device of the worker's port beside `bridge`.
-pub(crate) fn device(bridge: &str) -> String {
-    format!("net_af_xdp0,iface={}", end_name(WORKER_END_PREFIX, bridge))
+/// Returns the DPDK device of the worker's port at `interface`.
+pub(crate) fn device(interface: &str, generation: Generation) -> String {
+    format!("net_af_xdp0,iface={}", worker_end(interface, generation))
 }
 
-/// Returns `prefix` and as much of the end of the bridge's name as fits.
-fn end_name(prefix: &str, bridge: &str) -> String {
-    let excess = (prefix.len() + bridge.len()).saturating_sub(MAX_NAME_LEN);
-    format!("{prefix}{}", &bridge[bridge.ceil_char_boundary(excess)..])
+/// Returns the name of the worker's end of the pair at `interface`.
+pub(super) fn worker_end(interface: &str, generation: Generation) -> String {
+    end_name(WORKER_END_PREFIX, interface, generation)
+}
+
+/// Returns `prefix`, a separator that shows the generation, and as much of the end of the interface's name as fits.
+fn end_name(prefix: &str, interface: &str, generation: Generation) -> String {
+    let separator = match generation {
+        Generation::First => '-',
+        Generation::Second => '_',
+    };
+    let excess = (prefix.len() + 1 + interface.len()).saturating_sub(MAX_NAME_LEN);
+    format!("{prefix}{separator}{}", &interface[interface.ceil_char_boundary(excess)..])
+}
+
+/// Deletes the pair that has this end.
+pub(super) fn delete(end: &str) -> Result<(), IpError> {
+    ip(&format!("link delete dev {end}"))
 }
 
 /// The pair. Dropping this deletes it.
@@ -43,20 +58,17 @@ pub(super) struct Veth {
     mtu: u16,
     /// Whether the worker's end had an XDP program at the last check.
     has_xdp_program: bool,
-    _lock: InterfaceLock,
 }
 
 impl Veth {
-    /// Creates the pair for payloads of `mtu` bytes. It replaces the pair that a killed node has left.
-    pub(super) fn create(bridge: &str, mtu: u16) -> Result<Self, VethError> {
-        let worker_end = end_name(WORKER_END_PREFIX, bridge);
-        let Some(lock) = InterfaceLock::take(&worker_end)? else { return Err(VethError::InUse(worker_end)) };
-        let kernel_end = end_name(KERNEL_END_PREFIX, bridge);
-        let mut veth =
-            Self { worker_end, kernel_end, mtu: mtu + TICKET_LEN, has_xdp_program: false, _lock: lock };
-        if Interface::find(&veth.worker_end)?.is_some() {
-            veth.delete()?;
-        }
+    /// Creates the pair for payloads of `mtu` bytes.
+    pub(super) fn create(interface: &str, generation: Generation, mtu: u16) -> Result<Self, VethError> {
+        let mut veth = Self {
+            worker_end: worker_end(interface, generation),
+            kernel_end: end_name(KERNEL_END_PREFIX, interface, generation),
+            mtu: mtu + TICKET_LEN,
+            has_xdp_program: false,
+        };
         veth.restore()?;
         Ok(veth)
     }
@@ -70,7 +82,7 @@ impl Veth {
         self.has_xdp_program = worker.as_ref().is_some_and(|worker| worker.has_xdp_program);
         match (worker, kernel) {
             (Some(_), Some(_)) if had_xdp_program && !self.has_xdp_program => {
-                self.delete()?;
+                delete(&self.worker_end)?;
                 self.add()?;
             }
             (Some(worker), Some(kernel)) if worker.is_up && kernel.is_up => {}
@@ -95,16 +107,12 @@ impl Veth {
         }
         Ok(())
     }
-
-    fn delete(&self) -> Result<(), IpError> {
-        ip(&format!("link delete dev {}", self.worker_end))
-    }
 }
 
 impl Drop for Veth {
     fn drop(&mut self) {
         // A pair that stays carries nothing, and the next start replaces it.
-        _ = self.delete();
+        _ = delete(&self.worker_end);
     }
 }
 
@@ -113,8 +121,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_an_end_fits_for_any_bridge() {
-        assert_eq!(end_name("ssw-", "br0"), "ssw-br0");
-        assert_eq!(end_name("ssw-", "br-0123456789ab"), "ssw-123456789ab");
+    fn the_name_of_an_end_fits_for_any_interface() {
+        assert_eq!(worker_end("br0", Generation::First), "ssw-br0");
+        assert_eq!(worker_end("br0", Generation::Second), "ssw_br0");
+        assert_eq!(worker_end("br-0123456789ab", Generation::First), "ssw-123456789ab");
     }
 }

@@ -1,14 +1,19 @@
-//! A Linux bridge switches, and the node's worker gets only named and filtered datagrams.
+//! The node works at a Linux bridge or at its host's interface, and its worker gets only named and filtered datagrams.
 
 mod changes;
+mod failover;
 mod filters;
+mod interface;
 mod outages;
+mod upgrades;
 
 use std::net::{SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
 use cluster_tests::memcached::{Command, Encoding, Outcome, TcpClient};
-use cluster_tests::rack::{Driver, Form, Host, MEMCACHED_PORT, NODE_ADDRESS, Rack, RackBuilder, VIP};
+use cluster_tests::rack::{
+    Driver, Form, Host, LINK, MEMCACHED_PORT, NODE_ADDRESS, RACK_LINK, Rack, RackBuilder, VIP,
+};
 use cluster_tests::wait;
 
 use crate::intercept::ip;
@@ -22,13 +27,16 @@ const PLAIN: u16 = 7000;
 /// Time after which a request is sent again while the node recovers.
 const RESEND_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns a rack with two clients, a pool of two servers over UDP and TCP, and a filter.
+const FORMS: [Form; 2] = [Form::BesideBridge, Form::Interface];
+
+/// Returns the rack of [`builder`] with a bridge.
 fn rack() -> Rack {
-    builder().build().unwrap()
+    builder(Form::BesideBridge).build().unwrap()
 }
 
-fn builder() -> RackBuilder {
-    smart(Driver::AfXdp, 2).form(Form::BesideBridge).configure(|config| {
+/// Describes a rack with two clients, a pool of two servers over UDP and TCP, and a filter.
+fn builder(form: Form) -> RackBuilder {
+    smart(Driver::AfXdp, 2).form(form).configure(|config| {
         config.pool[0].listen = Some(format!("{VIP}:{MEMCACHED_PORT}"));
         config.more =
             format!("[[filter]]\nname = 'errors'\nport = {SYSLOG}\ncontains = 'error'").parse().unwrap();
@@ -37,6 +45,18 @@ fn builder() -> RackBuilder {
 
 fn counter(rack: &Rack, name: &str) -> f64 {
     rack.admin().metrics().unwrap().sum(name)
+}
+
+fn has_vip(rack: &Rack) -> bool {
+    rack.switch_host().exec("ip", &["address"]).unwrap().contains(&VIP.to_string())
+}
+
+/// Replaces text in the node's configuration file.
+fn edit_config(rack: &Rack, old: &str, new: &str) {
+    let file = rack.directory().join("smartswitch.toml");
+    let text = std::fs::read_to_string(&file).unwrap();
+    assert!(text.contains(old), "{text}");
+    std::fs::write(&file, text.replace(old, new)).unwrap();
 }
 
 /// Datagrams from one host to a port of another.
@@ -57,6 +77,11 @@ impl Flow {
     /// Returns the flow from the rack's first client to its second.
     fn across(rack: &Rack, port: u16) -> Self {
         Self::new(rack.client(0), rack.client(1), SocketAddrV4::new(rack.client(1).address, port))
+    }
+
+    /// Returns the flow from the rack's first client to the node's host.
+    fn to_host(rack: &Rack, port: u16) -> Self {
+        Self::new(rack.client(0), rack.switch_host(), SocketAddrV4::new(NODE_ADDRESS, port))
     }
 
     fn send(&self, line: &str) {
@@ -86,7 +111,8 @@ impl Flow {
 fn wait_functions(rack: &Rack) {
     let mut udp = rack.client(0).run(|| pool_client(rack));
     udp.set_deadline(RESEND_INTERVAL);
-    let answers = || udp.ask(b"get key\r\n", |_| true).is_ok_and(|reply| reply.is_some());
+    // Only the worker can forward a write.
+    let answers = || udp.ask(b"delete key\r\n", |_| true).is_ok_and(|reply| reply.is_some());
     wait::until_true("the pool", IN_TIME, answers).unwrap();
     let flow = Flow::across(rack, SYSLOG);
     wait::until_true("the filter", IN_TIME, || flow.is_filtered()).unwrap();
@@ -94,7 +120,11 @@ fn wait_functions(rack: &Rack) {
 
 #[test]
 fn the_pool_serves_udp_and_tcp_at_its_vip() {
-    let rack = rack();
+    FORMS.into_iter().for_each(serve_udp_and_tcp);
+}
+
+fn serve_udp_and_tcp(form: Form) {
+    let rack = builder(form).build().unwrap();
     rack.client(0).run(|| {
         let mut udp = pool_client(&rack);
         let keys: Vec<String> = (0..20).map(|number| format!("{number}-key")).collect();
@@ -115,7 +145,12 @@ fn the_pool_serves_udp_and_tcp_at_its_vip() {
 
 #[test]
 fn the_kernel_answers_a_hot_key() {
-    let rack = smart(Driver::AfXdp, 1).form(Form::BesideBridge);
+    FORMS.into_iter().for_each(answer_hot_keys);
+}
+
+/// The client's kernel checks each checksum, unless the client has left that of its request to the NIC.
+fn answer_hot_keys(form: Form) {
+    let rack = smart(Driver::AfXdp, 1).form(form);
     let rack = rack.configure(|config| config.dataplane.kernel_path = "require").build().unwrap();
     let hits_in_kernel = || {
         let metrics = rack.admin().get("/metrics").unwrap();
@@ -124,13 +159,23 @@ fn the_kernel_answers_a_hot_key() {
     };
     rack.client(0).run(|| {
         let mut udp = pool_client(&rack);
-        set(&mut udp, "hot", b"value");
-        heat(&rack, &mut udp, "hot");
-        wait::until_true("hits in the kernel", IN_TIME, || {
-            (0..20).for_each(|_| assert_eq!(get(&mut udp, "hot").as_deref(), Some(&b"value"[..])));
-            hits_in_kernel() > 0
-        })
-        .unwrap();
+        for (client_offload, port_offload) in [("off", "on"), ("on", "on"), ("on", "off")] {
+            rack.client(0).exec("ethtool", &["-K", LINK, "tx", client_offload, "rx", "off"]).unwrap();
+            // The last of these settings has the kernel finish the checksum of a reply.
+            let port = if form == Form::Interface { RACK_LINK } else { "sw1" };
+            rack.switch_host().exec("ethtool", &["-K", port, "tx", port_offload]).unwrap();
+            for value in [vec![b's'; 5], vec![b'l'; 1300]] {
+                let key = format!("{client_offload}-{port_offload}-{}", value.len());
+                set(&mut udp, &key, &value);
+                heat(&rack, &mut udp, &key);
+                let before = hits_in_kernel();
+                wait::until_true("hits in the kernel", IN_TIME, || {
+                    (0..20).for_each(|_| assert_eq!(get(&mut udp, &key).as_ref(), Some(&value)));
+                    hits_in_kernel() > before
+                })
+                .unwrap();
+            }
+        }
     });
 }
 

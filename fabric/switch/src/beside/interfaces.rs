@@ -5,12 +5,14 @@ use std::io;
 use fabric_dataplane::packet::MacAddr;
 use fabric_netlink::{Netlink, attribute, encode, u32_at};
 use nix::libc::{
-    IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_XDP, NETLINK_ROUTE,
-    RTM_GETLINK, RTM_NEWLINK,
+    ARPHRD_ETHER, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_XDP,
+    NETLINK_ROUTE, RTM_GETLINK, RTM_NEWLINK,
 };
 
 /// The size of `struct ifinfomsg`, which precedes the attributes.
 const HEADER_LEN: usize = 16;
+/// The offset of the interface's link type in the header.
+const TYPE_OFFSET: usize = 2;
 /// The offset of the interface's index in the header.
 const INDEX_OFFSET: usize = 4;
 /// The offset of the interface's flags in the header.
@@ -26,6 +28,7 @@ pub(super) struct Interface {
     pub(super) mac: MacAddr,
     /// Whether the interface is set up. It may have no carrier.
     pub(super) is_up: bool,
+    pub(super) is_ethernet: bool,
     pub(super) is_bridge: bool,
     pub(super) has_xdp_program: bool,
 }
@@ -57,6 +60,7 @@ impl Interface {
             index: u32_at(reply, INDEX_OFFSET)?,
             mac: mac.map(MacAddr).unwrap_or_default(),
             is_up: u32_at(reply, FLAGS_OFFSET)? & IFF_UP as u32 != 0,
+            is_ethernet: reply.get(TYPE_OFFSET..)?.starts_with(&ARPHRD_ETHER.to_ne_bytes()),
             is_bridge: kind == Some(b"bridge\0"),
             has_xdp_program: xdp_mode.is_some_and(|mode| mode != [0]),
         })

@@ -1,0 +1,42 @@
+//! With `manage_vips = false`, another program moves the VIP, and the node serves it only while its host has it.
+
+use cluster_tests::memcached::{Command, Encoding, Outcome, TcpClient};
+use cluster_tests::rack::{Form, LINK, NODE_ADDRESS, RACK_LINK, VIP};
+use cluster_tests::wait;
+use cluster_tests::wire::Capture;
+
+use super::{RESEND_INTERVAL, builder, has_vip};
+use crate::intercept::ip;
+use crate::interfaces::{troubles, wait_ping};
+use crate::support::{IN_TIME, pool_client};
+
+#[test]
+fn the_node_serves_a_vip_only_while_its_host_has_it() {
+    let rack = builder(Form::Interface).configure(|config| config.dataplane.manage_vips = Some(false));
+    let rack = rack.build().unwrap();
+    let host = rack.switch_host();
+    let client = rack.client(0);
+    let announcements = Capture::open(client, &format!("arp src host {VIP}")).unwrap();
+    rack.stop_switch().unwrap();
+    rack.start_switch().unwrap();
+    // The client has an outdated entry, as after a failover.
+    wait_ping(client, NODE_ADDRESS);
+    let mac = client.neighbour(NODE_ADDRESS).unwrap();
+    ip(client, &format!("neighbour replace {VIP} dev {LINK} lladdr {mac}"));
+    let mut udp = client.run(|| pool_client(&rack));
+    udp.set_deadline(RESEND_INTERVAL);
+    let mut answers = || udp.ask(b"get key\r\n", |_| true).is_ok_and(|reply| reply.is_some());
+    assert!(!answers() && !has_vip(&rack));
+    assert_eq!(troubles(&rack), "[]");
+    assert_eq!(announcements.frames().len(), 0);
+
+    for _ in 0..2 {
+        ip(host, &format!("address add {VIP}/24 dev {RACK_LINK}"));
+        wait::until_true("a reply", IN_TIME, &mut answers).unwrap();
+        let mut tcp = client.run(|| TcpClient::connect(rack.vip())).unwrap();
+        assert_eq!(tcp.execute(Encoding::Text, b"key", &Command::Get).unwrap(), Outcome::Absent);
+        ip(host, &format!("address delete {VIP}/24 dev {RACK_LINK}"));
+        wait::until_true("silence", IN_TIME, || !answers()).unwrap();
+        assert!(!has_vip(&rack));
+    }
+}

@@ -1,0 +1,38 @@
+//! The node beside the kernel: at a Linux bridge, or at any other interface of its host. The worker gets only named and filtered
+//! datagrams, through one `veth`. So the host keeps its network while the node is down.
+//!
+//! The worker is a node on one port. The host's kernel has all ARP and TCP. `fabric_dpdk::beside` has the TC programs between them.
+//!
+//! | module | what it has |
+//! |---|---|
+//! | `filtered` | the ports whose datagrams the filters get |
+//! | `diversion` | follows the interface, and keeps the programs on it (feature `dpdk`) |
+//! | `generation` | lets two processes use one interface, but only for an upgrade (feature `dpdk`) |
+//! | `veth` | the interface pair that leads to the worker (feature `dpdk`) |
+//! | `handback` | the worker's last function (feature `dpdk`) |
+//! | `addresses` | the addresses of the interface, and the VIPs among them (feature `dpdk`) |
+//! | `interfaces` | the kernel's description of an interface and of a bridge's ports (feature `dpdk`) |
+
+#[cfg(feature = "dpdk")]
+mod addresses;
+#[cfg(feature = "dpdk")]
+mod diversion;
+mod filtered;
+#[cfg(feature = "dpdk")]
+mod generation;
+#[cfg(feature = "dpdk")]
+mod handback;
+#[cfg(feature = "dpdk")]
+mod interfaces;
+#[cfg(feature = "dpdk")]
+mod veth;
+
+pub use filtered::FilteredPorts;
+#[cfg(feature = "dpdk")]
+pub use veth::VethError;
+#[cfg(feature = "dpdk")]
+pub(crate) use {
+    diversion::{Diversion, probe},
+    handback::Handback,
+    veth::device,
+};

@@ -1,0 +1,54 @@
+//! `interface` and `bridge` in `[dataplane]`.
+
+use super::problems;
+
+const ADDRESS: &str = "address = \"10.0.0.254/24\"\n";
+const VIP: &str = "vip = \"10.0.0.100\"\n";
+const FILTER: &str = "[[filter]]\nname = \"errors\"\nport = 514\ncontains = \"error\"\n";
+
+#[test]
+fn what_does_not_go_with_a_bridge_is_named() {
+    check_conflicts("bridge");
+}
+
+#[test]
+fn what_does_not_go_with_an_interface_is_named() {
+    check_conflicts("interface");
+}
+
+/// `KEY` in the expected messages stands for `key`.
+fn check_conflicts(key: &str) {
+    let place = format!("{key} = \"br0\"\n");
+    let idle = format!("[node]\n{ADDRESS}[dataplane]\ncores = [1]\n{place}");
+    let good = format!(
+        "{idle}[[pool]]\nname = \"web\"\n{VIP}clients = [\"10.0.0.0/24\"]\n\
+         [[pool.server]]\nname = \"mc1\"\nmac = \"02:00:00:00:00:01\"\n"
+    );
+    let after = |line: &str, added: &str| good.replace(line, &format!("{line}{added}\n"));
+    assert_eq!(problems(&good), [""; 0]);
+    assert_eq!(problems(&after(&place, "manage_vips = false")), [""; 0]);
+    let port = "port = [{ name = \"a\", device = \"net_null0\" }]";
+    for (text, expected) in [
+        (after(&place, port), "`KEY` and [[dataplane.port]] exclude"),
+        (after(&place, "host_interface = \"ss0\""), "`KEY` and `host_interface` exclude"),
+        (good.replace(&place, "bridge = \"a\"\ninterface = \"b\"\n"), "`bridge` and `interface` exclude"),
+        (good.replace(&place, &format!("{port}\nmanage_vips = true\n")), "`manage_vips` needs `interface`"),
+        (after(ADDRESS, "vlan = 7"), "`KEY` and `vlan` in [node] exclude"),
+        (after(VIP, "vlan = 7"), "`KEY` and `vlan` in [[pool]] exclude"),
+        (
+            format!("{good}[[function]]\nname = \"f\"\nsocket = \"/f\"\nmatch = [{{}}]\n"),
+            "`KEY` and [[function]] exclude",
+        ),
+        (format!("{good}port = \"sw1\"\n"), "a server has no `port` on a node with `KEY`"),
+        (good.replace("[1]", "[0, 1]"), "has only one worker"),
+        (good.replace("br0", "br 0"), "is no name for an interface"),
+        (idle.replace(ADDRESS, "") + FILTER, "`KEY` needs the node's own address"),
+        (after(ADDRESS, "gateway = \"10.0.0.1\""), "warning: `gateway` has no effect with `KEY`"),
+        (after(ADDRESS, "mac = \"02:00:00:00:00:fe\""), "warning: `mac` has no effect with `KEY`"),
+        (idle.clone(), "warning: the worker has nothing to do"),
+    ] {
+        let found = problems(&text);
+        let expected = expected.replace("KEY", key);
+        assert!(matches!(&found[..], [one] if one.contains(&expected)), "{expected}: {found:#?}");
+    }
+}
