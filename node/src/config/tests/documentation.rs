@@ -8,8 +8,9 @@ use crate::config::Config;
 use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
-const GUIDES: [(&str, &str); 16] = [
+const GUIDES: [(&str, &str); 17] = [
     ("docs/bridge.md", include_str!("../../../../docs/bridge.md")),
+    ("docs/interface.md", include_str!("../../../../docs/interface.md")),
     ("docs/certificates.md", include_str!("../../../../docs/certificates.md")),
     ("docs/shared-configuration.md", include_str!("../../../../docs/shared-configuration.md")),
     ("docs/intercept.md", include_str!("../../../../docs/intercept.md")),
