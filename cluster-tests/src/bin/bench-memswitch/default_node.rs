@@ -8,7 +8,7 @@ const FILTER: &str = "[[filter]]\nname = \"errors\"\nport = 514\ncontains = \"er
 /// Gives a rack a node in this `form`. The node has a filter, and a pool with both `vip` and `listen`.
 pub(crate) fn add_to(rack: RackBuilder, form: Form) -> RackBuilder {
     rack.form(form).configure(move |config| {
-        if form != Form::BesideBridge {
+        if form.interface().is_none() {
             config.dataplane.host_interface = Some("ss0".to_owned());
         }
         config.pool[0].listen = Some(format!("0.0.0.0:{MEMCACHED_PORT}"));

@@ -2,11 +2,11 @@
 //!
 //! | section | what it measures | from the paper |
 //! |---|---|---|
-//! | `box-cpu` | all CPU time of the middle box for a get: each form of the node, beside twemproxy | Figure 3 |
+//! | `box-cpu` | all CPU time of the middle box for a get: each form of the node over UDP and TCP, beside twemproxy and a bridge alone | Figure 3 |
 //! | `capacity` | the time of one core for a redirect, a reply and a hit, beside a bare C loop and testpmd | "10 M requests/s" |
 //! | `defaults` | nanoseconds above testpmd of a node with default settings: redirects, and other traffic beside pools | |
 //! | `flood` | gets each second that one core redirects and answers in the kernel | |
-//! | `forms` | outages, the cost of plain TCP and memcached's latency: a Linux bridge alone, the switch, and a node beside a bridge | |
+//! | `forms` | outages, the cost of plain TCP and memcached's latency: a Linux bridge alone, the switch, and a node beside the kernel | |
 //! | `guests` | packets to a virtual machine and through a function, beside Open vSwitch | |
 //! | `rack` | throughput and latency in a rack of namespaces | Figure 3, Table 1 |
 //! | `sizes` | latency by value size at light load, in the same rack | Figure 4 |
@@ -49,6 +49,9 @@ struct Arguments {
     /// Only this section; may be repeated.
     #[arg(long, value_enum)]
     only: Vec<Section>,
+    /// In `box-cpu`, only the arms with this text in their name, such as "interface, UDP", and their twemproxy; may be repeated.
+    #[arg(long)]
+    arm: Vec<String>,
     /// Rounds.
     #[arg(long)]
     rounds: Option<usize>,
@@ -93,7 +96,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut failures = Vec::new();
     let report = Report {
         run: Run::begin(plan.rounds),
-        box_cpu: keep(&mut failures, "box-cpu", wanted(Section::BoxCpu).then(|| box_cpu::measure(&plan))),
+        box_cpu: keep(
+            &mut failures,
+            "box-cpu",
+            wanted(Section::BoxCpu).then(|| box_cpu::measure(&plan, &arguments.arm)),
+        ),
         capacity: keep(
             &mut failures,
             "capacity",

@@ -4,6 +4,9 @@
 //! sender. With threaded NAPI, the sender only queues the frame, and a kernel thread of the receiving interface does the rest. So this
 //! module turns on threaded NAPI at both ends of each link. The box's time is then that of its process and of its interfaces' threads.
 //!
+//! A TC program runs in the thread that has received its frame, also at the bridge's own interface. A redirect only queues the frame for
+//! the next host. The box's inner interfaces, such as the worker's veth, need no threads: their softirqs run in the thread that sends to them.
+//!
 //! The whole rack runs on one core, and the NAPI threads do not preempt the thread that wakes them. So the box gets its frames in batches,
 //! as a saturated box does from a NIC, however fast the client is. It also pays for no interrupt that wakes another host's core.
 
@@ -13,21 +16,20 @@ use std::{io, process};
 
 use cluster_tests::RackError;
 use cluster_tests::bench::cpu_time;
-use cluster_tests::rack::{Form, Host, LINK, Rack, Server, command, run};
+use cluster_tests::rack::{Form, Host, LINK, RACK_LINK, Rack, Server, command, run};
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 
-use super::arms::Arm;
+use super::arms::MiddleBox;
 use crate::twemproxy;
 
 /// The core that runs the whole rack. The rack's configuration gives the node's worker the same one.
 const CORE: usize = 1;
-/// The node's interface in [`Form::OnePort`].
-const ONE_PORT: &str = "rack";
 
 /// The process ids whose CPU time is counted.
 pub(super) struct Accounts {
-    box_process: u32,
+    /// `None` for a bridge alone.
+    box_process: Option<u32>,
     /// The NAPI threads of the box's interfaces, and the core's ksoftirqd.
     box_receiving: Vec<u32>,
     /// The client, the servers, and the NAPI threads of all other interfaces.
@@ -47,8 +49,12 @@ pub(super) struct CpuTimes {
 
 impl Accounts {
     /// Turns on threaded NAPI in the whole rack, and moves the box and the servers to [`CORE`].
-    pub(super) fn open(rack: &Rack, arm: Arm, box_process: u32) -> Result<Self, Box<dyn Error>> {
-        let interfaces = Interfaces::of(rack, arm);
+    pub(super) fn open(
+        rack: &Rack,
+        middle_box: MiddleBox,
+        box_process: Option<u32>,
+    ) -> Result<Self, Box<dyn Error>> {
+        let interfaces = Interfaces::of(rack, middle_box);
         // Only the box's own virtual interfaces still use softirqs, and ksoftirqd may take those over.
         let mut box_receiving = cpu_time::kernel_threads(&format!("ksoftirqd/{CORE}\n"))?;
         for interface in &interfaces.of_box {
@@ -62,14 +68,16 @@ impl Accounts {
             pin(server)?;
             others.push(server);
         }
-        pin(box_process)?;
+        if let Some(process) = box_process {
+            pin(process)?;
+        }
         Ok(Self { box_process, box_receiving, others })
     }
 
     /// Returns the CPU times so far.
     pub(super) fn read(&self) -> io::Result<CpuTimes> {
         Ok(CpuTimes {
-            box_process: cpu_time::of_all(&[self.box_process])?,
+            box_process: cpu_time::of_all(self.box_process.as_slice())?,
             box_receiving: cpu_time::of_all(&self.box_receiving)?,
             others: cpu_time::of_all(&self.others)?,
         })
@@ -107,7 +115,7 @@ struct Interfaces {
 }
 
 impl Interfaces {
-    fn of(rack: &Rack, arm: Arm) -> Self {
+    fn of(rack: &Rack, middle_box: MiddleBox) -> Self {
         let hosts: Vec<&Host> =
             rack.clients().iter().chain(rack.servers().iter().map(|server| &server.host)).collect();
         let ports_in = |namespace: &str| -> Vec<Interface> {
@@ -116,16 +124,18 @@ impl Interfaces {
         let switch = rack.switch_host();
         let mut of_others: Vec<Interface> =
             hosts.iter().map(|host| Interface::new(&host.namespace, LINK)).collect();
-        let of_box = match arm {
-            Arm::Node(Form::Switch | Form::BesideBridge) => ports_in(&switch.namespace),
-            Arm::Node(Form::OnePort | Form::Interface) => {
+        let of_box = match middle_box {
+            MiddleBox::BridgeAlone
+            | MiddleBox::TwemproxyBesideBridge
+            | MiddleBox::Node(Form::Switch | Form::BesideBridge) => ports_in(&switch.namespace),
+            MiddleBox::Node(Form::OnePort | Form::Interface) => {
                 // The names of a rack's namespaces differ only in the host's name at their end.
                 let bridge = format!("{}bridge", switch.namespace.trim_end_matches(&switch.name));
                 of_others.extend(ports_in(&bridge));
                 of_others.push(Interface::new(&bridge, LINK));
-                vec![Interface::new(&switch.namespace, ONE_PORT)]
+                vec![Interface::new(&switch.namespace, RACK_LINK)]
             }
-            Arm::Twemproxy | Arm::TwemproxyPipelined => {
+            MiddleBox::TwemproxyOnOwnHost => {
                 let proxy = rack.host(twemproxy::HOST);
                 of_others.extend(ports_in(&switch.namespace));
                 of_others.push(Interface::new(&switch.namespace, &proxy.port));
@@ -151,7 +161,9 @@ impl Interface {
     fn start_napi_threads(&self) -> Result<Vec<u32>, Box<dyn Error>> {
         let Self { namespace, name } = self;
         // A veth receives through NAPI only if it has GRO, and if its peer has no TSO. `tx off` turns off TSO too.
-        run(command(Some(namespace), "ethtool")?.args(["-K", name, "tx", "off", "gro", "on"]), "")?;
+        // The forms of a rack differ in the other two offloads, which must be the same for all boxes.
+        let offloads = ["tx", "off", "gro", "on", "rx", "off", "gso", "off"];
+        run(command(Some(namespace), "ethtool")?.args(["-K", name]).args(offloads), "")?;
 
         // Interfaces in other namespaces have the same name, so only the new threads are this interface's.
         let prefix = format!("napi/{name}-");

@@ -1,4 +1,4 @@
-//! The CPU time that the middle box spends on a get: the node in each of its forms, and twemproxy.
+//! The CPU time that the middle box spends on a get: the node in each of its forms, twemproxy, and a bridge alone.
 //!
 //! The time includes all work of the box's kernel, and no work of another host. [`accounts`] explains how the two are told apart,
 //! and [`control`] checks that in each round.
@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use cluster_tests::RackError;
 use cluster_tests::bench::progress::Progress;
-use cluster_tests::load::{Closed, Keys, Order};
-use cluster_tests::rack::Rack;
+use cluster_tests::load::{Closed, Keys, Order, Transport};
+use cluster_tests::rack::{Process, Rack};
 
+use crate::Plan;
 use crate::rack::fill;
-use crate::{Plan, twemproxy};
 use accounts::Accounts;
 use arms::{Arm, IN_FLIGHT};
 use results::{Cost, Samples};
@@ -33,20 +33,20 @@ const ZIPF_SEED: u64 = 7;
 /// The warm-up in which a node's cache finds the hot keys.
 const CACHE_WARM_UP: Duration = Duration::from_millis(1200);
 
-/// Measures each arm in each round, on a new rack.
+/// Measures each arm in each round, on a new rack. If there are `patterns`, they select arms by name.
 ///
 /// # Errors
 /// The first failure, with the name of its arm.
-pub(crate) fn measure(plan: &Plan) -> Result<BoxCpu, Box<dyn Error>> {
+pub(crate) fn measure(plan: &Plan, patterns: &[String]) -> Result<BoxCpu, Box<dyn Error>> {
+    let arms = Arm::select(patterns)?;
     let workloads =
         Workloads { cold: Order::cycle(COLD_KEYS), zipf: Order::zipf(ZIPF_KEYS, ZIPF_EXPONENT, ZIPF_SEED) };
-    let bar = Progress.bar("box-cpu", (plan.rounds * Arm::ALL.len()) as u64);
-    let mut samples = Arm::ALL.map(|arm| (arm, Samples::default()));
+    let bar = Progress.bar("box-cpu", (plan.rounds * arms.len()) as u64);
+    let mut samples: Vec<_> = arms.into_iter().map(|arm| (arm, Samples::default())).collect();
     for round in 0..plan.rounds {
         for (arm, samples) in &mut samples {
-            bar.set_message(arm.name());
-            measure_arm(*arm, &workloads, plan, round, samples)
-                .map_err(|error| format!("{}: {error}", arm.name()))?;
+            bar.set_message(arm.to_string());
+            measure_arm(*arm, &workloads, plan, round, samples).map_err(|error| format!("{arm}: {error}"))?;
             bar.inc(1);
         }
     }
@@ -67,14 +67,11 @@ fn measure_arm(
     round: usize,
     samples: &mut Samples,
 ) -> Result<(), Box<dyn Error>> {
-    let rack = arm.build_rack()?;
+    let rack = arm.middle_box.build_rack()?;
     fill(&rack, &[COLD_KEYS])?;
-    let twemproxy = if arm.is_twemproxy() { Some(twemproxy::start(&rack)?) } else { None };
-    let box_process = match &twemproxy {
-        Some(twemproxy) => twemproxy.id(),
-        None => rack.switch_process_id().ok_or("the rack has no node")?,
-    };
-    let accounts = Accounts::open(&rack, arm, box_process)?;
+    let twemproxy = arm.middle_box.start_twemproxy(&rack)?;
+    let node = rack.switch_process_id();
+    let accounts = Accounts::open(&rack, arm.middle_box, node.or(twemproxy.as_ref().map(Process::id)))?;
     let bench = Bench { rack: &rack, arm, accounts, duration: plan.times.throughput };
 
     let warm_up = plan.times.warm_up;
@@ -82,7 +79,7 @@ fn measure_arm(
     control::slow_down_other_hosts(&rack)?;
     samples.control.insert(round, bench.cost(&workloads.cold, warm_up)?);
     control::restore_other_hosts(&rack)?;
-    let zipf_warm_up = if arm.is_twemproxy() { warm_up } else { CACHE_WARM_UP };
+    let zipf_warm_up = if node.is_some() { CACHE_WARM_UP } else { warm_up };
     samples.zipf.insert(round, bench.cost(&workloads.zipf, zipf_warm_up)?);
     Ok(())
 }
@@ -135,27 +132,34 @@ impl Bench<'_> {
         })
     }
 
-    /// Returns the node's counters, or `None` if the box is twemproxy.
+    /// Returns the node's counters for the client's transport, or `None` if the box is no node.
     fn node_counts(&self) -> Result<Option<NodeCounts>, RackError> {
-        if self.arm.is_twemproxy() {
+        if self.rack.switch_process_id().is_none() {
             return Ok(None);
         }
         let metrics = self.rack.admin().metrics()?;
-        Ok(Some(NodeCounts { hits: metrics.sum("pool_hits"), redirected: metrics.sum("pool_redirected") }))
+        let counts = match self.arm.client.transport() {
+            Transport::Udp => {
+                let hits = metrics.sum("pool_hits");
+                NodeCounts { hits, gets: hits + metrics.sum("pool_redirected") }
+            }
+            Transport::Tcp => {
+                NodeCounts { hits: metrics.sum("proxy_hits"), gets: metrics.sum("proxy_requests") }
+            }
+        };
+        Ok(Some(counts))
     }
 }
 
-/// The gets that a node has answered from its cache, and those that it has sent on to a server.
+/// The gets that a node has answered from its cache, and all gets that it has handled.
 #[derive(Clone, Copy)]
 struct NodeCounts {
     hits: f64,
-    redirected: f64,
+    gets: f64,
 }
 
 impl NodeCounts {
     fn hit_percent_since(self, earlier: Self) -> f64 {
-        let hits = self.hits - earlier.hits;
-        let redirected = self.redirected - earlier.redirected;
-        100.0 * hits / (hits + redirected).max(1.0)
+        100.0 * (self.hits - earlier.hits) / (self.gets - earlier.gets).max(1.0)
     }
 }

@@ -6,12 +6,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cluster_tests::load::{Keys, Transport, ping};
-use cluster_tests::rack::{MEMCACHED_PORT, NODE_ADDRESS, Rack};
+use cluster_tests::rack::{MEMCACHED_PORT, Rack};
 
 use super::bulk;
+use crate::twemproxy;
 
 /// The address at which the node or twemproxy serves the pool over TCP.
-pub(super) const PROXY: SocketAddrV4 = SocketAddrV4::new(NODE_ADDRESS, MEMCACHED_PORT);
+const PROXY: SocketAddrV4 = twemproxy::BESIDE_BRIDGE;
 
 /// The keys of the gets over TCP. There are so many that none becomes hot.
 pub(super) const COLD_KEYS: Keys = Keys { count: 2000, value_bytes: 100 };

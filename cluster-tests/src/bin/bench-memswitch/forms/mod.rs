@@ -1,12 +1,13 @@
-//! Compares a Linux bridge alone, the node as the switch, and the node beside a bridge.
+//! Compares a Linux bridge alone, the node as the switch, and the node beside the kernel.
 //!
 //! *Plain* traffic is traffic that the node neither routes by name nor filters. It flows from the client to a host without a server.
+//! It does not pass a node at an interface, so that arm has no figures for it.
 //!
 //! | module | what it measures |
 //! |---|---|
 //! | [`bulk`] | the CPU time of a plain TCP transfer |
 //! | [`latency`] | the latency of memcached's gets, with and without such a transfer |
-//! | [`outage`] | the plain traffic that is lost while the node restarts |
+//! | [`outage`] | the plain traffic and the gets that are lost while the node is restarted or upgraded |
 
 mod bulk;
 mod latency;
@@ -19,7 +20,7 @@ use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::rounds::Rounds;
 use cluster_tests::bench::spread::Spread;
-use cluster_tests::rack::{Form, NODE_ADDRESS, Rack, SwitchProgram};
+use cluster_tests::rack::{Form, Rack, SwitchProgram};
 
 use crate::rack::fill;
 use crate::{Plan, default_node, twemproxy};
@@ -28,18 +29,21 @@ use crate::{Plan, default_node, twemproxy};
 const RECEIVER: &str = "receiver";
 
 /// The name of each arm, and the form of its node. The first arm has no node, and the others are compared with it.
-const ARMS: [(&str, Option<Form>); 3] = [
+const ARMS: [(&str, Option<Form>); 4] = [
     ("a Linux bridge alone", None),
     ("the node as the switch", Some(Form::Switch)),
     ("the node beside a bridge", Some(Form::BesideBridge)),
+    ("the node at an interface", Some(Form::Interface)),
 ];
 
-const SHEET: Sheet<7> = Sheet {
+const SHEET: Sheet<9> = Sheet {
     title: "Plain traffic and memcached in each form of a rack (default settings; CPU time includes both ends)",
     arm: ("form", "form"),
     figures: [
         ("lost_at_restart_s", "lost at a restart, s", 2),
         ("lost_at_kill_s", "lost at a kill, s", 2),
+        ("gets_lost_at_restart_s", "gets lost at a restart, s", 2),
+        ("gets_lost_at_upgrade_s", "gets lost at an upgrade, s", 2),
         ("tcp_cpu_s_per_gb", "plain TCP, CPU s/GB", 2),
         ("tcp_cpu_of_bridge", "of the bridge alone", 2),
         ("tcp_get_p99_ms", "p99 of a TCP get beside 100 MB/s, ms", 2),
@@ -52,9 +56,15 @@ const SHEET: Sheet<7> = Sheet {
 struct Sample {
     /// `None` if the arm has no node.
     outages: Option<outage::Outages>,
+    /// `None` if plain traffic does not pass the host of the node.
+    plain: Option<PlainTraffic>,
+    hot_get_us: f64,
+}
+
+/// The figures of a plain TCP transfer.
+struct PlainTraffic {
     tcp_cpu_s_per_gb: f64,
     beside_bulk: latency::BesideBulk,
-    hot_get_us: f64,
 }
 
 /// Measures each arm in each round, on a new rack.
@@ -83,37 +93,43 @@ fn sample(form: Option<Form>) -> Result<Sample, Box<dyn Error>> {
     // Without a node, twemproxy serves the pool over TCP, on the same host and at the same address.
     let _twemproxy = match form {
         Some(_) => None,
-        None => Some(twemproxy::start_on(&rack, rack.switch_host(), latency::PROXY)?),
+        None => Some(twemproxy::start_beside_bridge(&rack)?),
     };
     let hot_get_us = latency::hot_get_us(&rack)?;
-    let tcp_cpu_s_per_gb = bulk::cpu_s_per_gb(&rack)?;
-    let beside_bulk = latency::beside_bulk(&rack)?;
+    let plain = if form == Some(Form::Interface) {
+        None
+    } else {
+        let tcp_cpu_s_per_gb = bulk::cpu_s_per_gb(&rack)?;
+        Some(PlainTraffic { tcp_cpu_s_per_gb, beside_bulk: latency::beside_bulk(&rack)? })
+    };
     let outages = match form {
-        Some(_) => Some(outage::measure(&rack)?),
+        Some(form) => Some(outage::measure(&rack, form)?),
         None => None,
     };
-    Ok(Sample { outages, tcp_cpu_s_per_gb, beside_bulk, hot_get_us })
+    Ok(Sample { outages, plain, hot_get_us })
 }
 
 fn build_rack(form: Option<Form>) -> Result<Rack, RackError> {
     let builder = Rack::builder("forms").clients(1).servers(2).host(RECEIVER);
-    if let Some(form) = form {
-        return default_node::add_to(builder, form).build();
+    match form {
+        Some(form) => default_node::add_to(builder, form).build(),
+        None => builder.switch(SwitchProgram::Bridge).build(),
     }
-    let rack = builder.switch(SwitchProgram::Bridge).build()?;
-    rack.switch_host().exec("ip", &["address", "add", &format!("{NODE_ADDRESS}/24"), "dev", "br0"])?;
-    Ok(rack)
 }
 
 /// Returns the figures of one arm, in the order of the columns of [`SHEET`].
-fn figures(rounds: &Rounds<Sample>, bridge: &Rounds<Sample>) -> [Option<Spread>; 7] {
+fn figures(rounds: &Rounds<Sample>, bridge: &Rounds<Sample>) -> [Option<Spread>; 9] {
+    let plain_outages = |sample: &Sample| sample.plain.as_ref().and(sample.outages);
+    let tcp_cpu_s_per_gb = |sample: &Sample| Some(sample.plain.as_ref()?.tcp_cpu_s_per_gb);
     [
-        rounds.spread(|sample| sample.outages.map(|outages| outages.at_restart.as_secs_f64())),
-        rounds.spread(|sample| sample.outages.map(|outages| outages.at_kill.as_secs_f64())),
-        rounds.spread(|sample| sample.tcp_cpu_s_per_gb),
-        rounds.relative(bridge, |sample| sample.tcp_cpu_s_per_gb),
-        rounds.spread(|sample| sample.beside_bulk.p99_ms),
-        rounds.spread(|sample| sample.beside_bulk.bulk_mb_per_s),
+        rounds.spread(|sample| Some(plain_outages(sample)?.at_restart.plain.as_secs_f64())),
+        rounds.spread(|sample| Some(plain_outages(sample)?.at_kill.plain.as_secs_f64())),
+        rounds.spread(|sample| Some(sample.outages?.at_restart.gets.as_secs_f64())),
+        rounds.spread(|sample| Some(sample.outages?.at_upgrade?.gets.as_secs_f64())),
+        rounds.spread(tcp_cpu_s_per_gb),
+        rounds.relative(bridge, tcp_cpu_s_per_gb),
+        rounds.spread(|sample| Some(sample.plain.as_ref()?.beside_bulk.p99_ms)),
+        rounds.spread(|sample| Some(sample.plain.as_ref()?.beside_bulk.bulk_mb_per_s)),
         rounds.spread(|sample| sample.hot_get_us),
     ]
 }
