@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .results import Table
+from .results import Table, has_table
 
 PAPER_GAIN = 8
+FORMS = ["at an interface", "beside a bridge", "on one port", "as the switch"]
 
 
 @dataclass
@@ -23,20 +24,31 @@ class Group:
 
 
 def groups() -> list[Group]:
-    return [memcached_over_udp(), hot_keys(), hadoop(), kafka(), files()]
+    # The results of 0.7.0 have neither gets over TCP nor a node at an interface.
+    if has_table("memswitch-box-cpu", "cold key over TCP"):
+        cold_keys = [memcached_over_udp(FORMS), memcached_over_tcp()]
+    else:
+        cold_keys = [memcached_over_udp(["on one port", "as the switch", "beside a bridge"])]
+    return [*cold_keys, hot_keys(), hadoop(), kafka(), files()]
 
 
-def memcached_over_udp() -> Group:
+def memcached_over_udp(forms: list[str]) -> Group:
     cold = Table("memswitch-box-cpu", "cold key")
-    gain = "gain without pipelining"
     bars = [
         Bar("the paper's switch, as throughput", PAPER_GAIN, is_paper=True),
-        Bar("a node on one port", cold.figure(gain, "the node on one port")),
-        Bar("a node as the switch", cold.figure(gain, "the node as the switch")),
-        Bar("a node beside a bridge", cold.figure(gain, "the node beside a bridge")),
+        *gains(cold, forms),
         Bar("beside a bridge, if twemproxy's clients pipeline", cold.figure("gain with pipelining", "the node beside a bridge")),
     ]
     return Group("Cold memcached keys over UDP: gets for the same CPU time, against twemproxy", bars)
+
+
+def memcached_over_tcp() -> Group:
+    cold = Table("memswitch-box-cpu", "cold key over TCP")
+    return Group("Cold memcached keys over TCP: gets for the same CPU time, against twemproxy", gains(cold, FORMS))
+
+
+def gains(table: Table, forms: list[str]) -> list[Bar]:
+    return [Bar(f"a node {form}", table.figure("gain without pipelining", f"the node {form}")) for form in forms]
 
 
 def hot_keys() -> Group:
