@@ -89,6 +89,10 @@ impl Metadata {
 
     /// Returns whether `topic` may be newer than the topic of that name here: it has another id, more partitions or a higher leader epoch.
     pub fn is_outdated_by(&self, topic: &MetadataResponseTopic) -> bool {
+        // A topic with an error, such as one that a client may not see, has no id.
+        if topic.error_code != 0 {
+            return false;
+        }
         let own = topic.name.as_ref().and_then(|name| self.topics.get(name.as_str()));
         own.is_some_and(|own| own.topic_id != topic.topic_id) || self.has_older(topic)
     }

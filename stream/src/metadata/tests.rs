@@ -342,3 +342,13 @@ fn a_lookup_fails_only_when_all_brokers_have() {
     node.set(&[B], &view(&[2], 1, 6));
     assert_eq!(node.refresh(), (1, 6));
 }
+
+#[test]
+fn a_topic_that_a_broker_refuses_a_client_outdates_nothing() {
+    let known = view(&[1], 1, 5);
+    let refused = MetadataResponseTopic::default()
+        .with_name(Some(TopicName("orders".into())))
+        .with_error_code(ResponseError::TopicAuthorizationFailed.code());
+    assert!(!known.is_outdated_by(&refused));
+    assert!(known.is_outdated_by(&view(&[1], 2, 0).topics["orders"]));
+}
