@@ -22,6 +22,18 @@ pub enum Step {
 struct Response {
     address: String,
     metadata: Metadata,
+    /// The index of the first response with exactly these topics. It spares a large cluster the comparison of each pair of brokers.
+    first_equal: usize,
+}
+
+impl Response {
+    fn is_behind(&self, other: &Self) -> bool {
+        self.first_equal != other.first_equal && self.metadata.is_behind(&other.metadata)
+    }
+
+    fn has_same_topics(&self, other: &Self) -> bool {
+        self.first_equal == other.first_equal || self.metadata.has_same_topics(&other.metadata)
+    }
 }
 
 /// One refresh of the metadata.
@@ -47,7 +59,9 @@ impl Lookup {
     pub fn handle_outcome(&mut self, address: &str, metadata: Option<Metadata>) {
         self.pending.retain(|(pending, _)| pending != address);
         if let Some(metadata) = metadata {
-            self.responses.push(Response { address: address.to_owned(), metadata });
+            let equal = self.responses.iter().position(|other| other.metadata.topics == metadata.topics);
+            let first_equal = equal.unwrap_or(self.responses.len());
+            self.responses.push(Response { address: address.to_owned(), metadata, first_equal });
         }
     }
 
@@ -60,7 +74,7 @@ impl Lookup {
         }
         let best = self.best(roster);
         if let Some(best) = best {
-            let Response { address, metadata } = &self.responses[best];
+            let Response { address, metadata, .. } = &self.responses[best];
             let undoes_known = metadata.is_behind(known) || !metadata.has_topics_of(known);
             self.asks_all |= undoes_known || !roster.standing(address).is_trusted();
         }
@@ -117,18 +131,20 @@ impl Lookup {
     fn best(&self, roster: &Roster) -> Option<usize> {
         let candidates = self.candidates(roster);
         let ranked = roster.ranked();
+        let mut distinct: Vec<&Response> = candidates.iter().map(|index| &self.responses[*index]).collect();
+        distinct.sort_by_key(|response| response.first_equal);
+        distinct.dedup_by_key(|response| response.first_equal);
         candidates.iter().copied().min_by_key(|index| {
-            let Response { address, metadata } = &self.responses[*index];
-            let is_behind =
-                candidates.iter().any(|other| metadata.is_behind(&self.responses[*other].metadata));
-            let rank = ranked.iter().position(|other| other == address);
-            (is_behind, Reverse(self.votes(metadata, &candidates)), rank)
+            let response = &self.responses[*index];
+            let is_behind = distinct.iter().any(|other| response.is_behind(other));
+            let rank = ranked.iter().position(|address| *address == response.address);
+            (is_behind, Reverse(self.votes(response, &candidates)), rank)
         })
     }
 
-    /// Counts the candidates that have the same topics as `metadata`.
-    fn votes(&self, metadata: &Metadata, candidates: &[usize]) -> usize {
-        candidates.iter().filter(|index| self.responses[**index].metadata.has_same_topics(metadata)).count()
+    /// Counts the candidates that have the same topics as `response`.
+    fn votes(&self, response: &Response, candidates: &[usize]) -> usize {
+        candidates.iter().filter(|index| self.responses[**index].has_same_topics(response)).count()
     }
 
     /// Returns whether the best response is so doubtful that a late broker is worth the wait.
@@ -144,7 +160,7 @@ impl Lookup {
     fn conclude(&self, best: usize, roster: &mut Roster, known: &Metadata) -> Metadata {
         let candidates = self.candidates(roster);
         let votes: Vec<usize> =
-            self.responses.iter().map(|response| self.votes(&response.metadata, &candidates)).collect();
+            self.responses.iter().map(|response| self.votes(response, &candidates)).collect();
         let mut believed = self.responses[best].metadata.clone();
         // Epochs fall if a cluster is restored from a backup. That takes the word of two brokers, or of the only one.
         let is_broker = |index: &&usize| roster.standing(&self.responses[**index].address) != Standing::Alias;
@@ -152,7 +168,7 @@ impl Lookup {
             believed.keep_newer_topics(known);
         }
         believed.keep_missing_brokers(known);
-        for (Response { address, metadata }, own_votes) in self.responses.iter().zip(&votes) {
+        for (Response { address, metadata, .. }, own_votes) in self.responses.iter().zip(&votes) {
             if metadata.is_behind(&believed) || *own_votes < votes[best] {
                 roster.set_behind(address, true);
             } else if metadata.has_same_topics(&believed) {
