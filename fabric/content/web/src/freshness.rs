@@ -34,6 +34,9 @@ pub struct Freshness {
     /// The time since a node last had a response of the origin.
     #[prost(uint64, tag = "5")]
     unconfirmed_ms: u64,
+    /// Whether `ignore_no_store` may have removed a `Cache-Control` that forbids this lifetime. Versions up to 0.7.0 do not set it.
+    #[prost(bool, tag = "6")]
+    needs_ignore_no_store: bool,
 }
 
 impl Freshness {
@@ -81,6 +84,8 @@ impl Freshness {
             ttl_ms: ttl.as_millis() as u64,
             stale_ms: (lifetime - ttl).as_millis() as u64,
             unconfirmed_ms: 0,
+            needs_ignore_no_store: request.rules.ignore_no_store
+                && !control.contains_key(header::CACHE_CONTROL),
         };
         freshness.at(sent)
     }
@@ -100,6 +105,7 @@ impl Freshness {
             ttl_ms: self.ttl_ms.saturating_sub(passed),
             stale_ms: self.stale_ms.min(self.lifetime_ms() - passed),
             unconfirmed_ms: self.unconfirmed_ms.saturating_add(passed),
+            ..self
         })
     }
 
@@ -110,6 +116,9 @@ impl Freshness {
 
     /// Whether the lifetime holds for a request. A peer or an earlier configuration may have computed it with other settings.
     pub(crate) fn holds_for(self, request: &Request, record: &Record) -> bool {
+        if self.needs_ignore_no_store && !request.rules.ignore_no_store {
+            return false;
+        }
         if immutable::is_immutable(request) {
             Duration::from_millis(self.unconfirmed_ms) < request.rules.immutable_lifetime
         } else {
@@ -137,7 +146,7 @@ impl Freshness {
         Duration::from_millis(self.unconfirmed_ms)
     }
 
-    /// Whether this value may stay in place of a `newer` one: it ends no later, and at least half as much is left.
+    /// Whether this value may stay in place of a `newer` one: it ends no later, at least half as much is left, and it needs no further setting.
     pub(crate) fn can_stand_for(self, newer: Self) -> bool {
         /// `Age` counts whole seconds, so the same expiry varies by so much.
         const ROUNDING_MS: u64 = 1000;
@@ -145,7 +154,9 @@ impl Freshness {
             let left = self.at_ms.saturating_add(own_ms).saturating_sub(newer.at_ms);
             (newer_ms / 2..=newer_ms.saturating_add(ROUNDING_MS)).contains(&left)
         };
-        is_close(self.ttl_ms, newer.ttl_ms) && is_close(self.lifetime_ms(), newer.lifetime_ms())
+        is_close(self.ttl_ms, newer.ttl_ms)
+            && is_close(self.lifetime_ms(), newer.lifetime_ms())
+            && (!self.needs_ignore_no_store || newer.needs_ignore_no_store)
     }
 }
 

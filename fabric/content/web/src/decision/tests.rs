@@ -135,6 +135,35 @@ fn a_path_that_is_no_longer_immutable_keeps_only_the_lifetime_that_the_origin_ha
 }
 
 #[test]
+fn a_lifetime_that_may_rest_on_ignore_no_store_ends_with_that_setting() {
+    let configured = |ignore_no_store| {
+        let mut request = request("packages", "/a-1.0.whl", &[]);
+        let rules = Arc::make_mut(&mut request.rules);
+        rules.honor_max_age = true;
+        rules.immutable_lifetime = Duration::from_secs(86_400);
+        rules.ignore_no_store = ignore_no_store;
+        request
+    };
+    let ignoring = configured(true);
+    let strict = configured(false);
+    let cases: &[(Fields, bool)] =
+        &[(&[], false), (&[PUBLIC], true), (&[("cache-control", "max-age=60")], true)];
+    for (stored, stays_hit) in cases {
+        let mut cached = cached(&ignoring, stored, Coverage::Complete);
+        let record = Arc::clone(&cached.selection.record);
+        let freshness = |request| Freshness::of(request, &record, &headers(stored), SystemTime::UNIX_EPOCH);
+        cached.freshness = freshness(&ignoring);
+        assert_eq!(plan(&ignoring, &cached), Plan::Hit);
+        assert_eq!(plan(&strict, &cached) == Plan::Hit, *stays_hit, "{stored:?}");
+
+        // One revalidation without `no-store` restores the hits.
+        let before = Arc::clone(&record).with_access(crate::Access::Public(cached.freshness));
+        cached.freshness = before.with_access(crate::Access::Public(freshness(&strict))).freshness;
+        assert_eq!(plan(&strict, &cached), Plan::Hit, "{stored:?}");
+    }
+}
+
+#[test]
 fn only_the_same_version_for_the_same_audience_is_confirmed() {
     use {Probe::*, Verdict::*};
     let (confirmed, own) = (None, ("if-none-match", "\"b\""));
