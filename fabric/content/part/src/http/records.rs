@@ -2,25 +2,27 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `load` | reads and decodes the records of a key |
 //! | `repair` | brings the records of a drive up to date after it was out of use |
 //! | `missed` | the table of the invalidations that such a drive has missed |
 //! | `purges` | the recent purges, after which nothing older is stored |
 
+mod load;
 mod missed;
 pub(super) mod purges;
 mod repair;
+#[cfg(test)]
+mod tests;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::http::HeaderMap;
 use fabric_content::tracked::Tracked;
-use fabric_content::{Object, Store, chunk};
-use fabric_store::{Chunk, Keep, Stored};
-use fabric_web::record::{self, DecodeError};
-use fabric_web::{Access, Record, Request, Sha256};
+use fabric_content::{Store, chunk};
+use fabric_store::{Chunk, Keep};
+use fabric_web::{Access, Record, Request, Sha256, record};
 use naming::Name;
 use naming::component::ComponentType;
 use node_budget::{limit, unix_time};
@@ -47,8 +49,6 @@ pub(crate) const RECORD_BYTES: u64 = KNOWN_BYTES + 2 * HINT_BYTES + WRITTEN_BYTE
 const ENTRY_BYTES: usize = 160;
 /// Variants of one URL, such as those of different users. A further one replaces the oldest.
 const MAX_VARIANTS: usize = 64;
-/// Maximum number of names in the first listing of a key. It has all records of most keys, because they come before the bytes.
-const FIRST_LISTING: usize = 4;
 
 /// The records of one key, the newest last. Each has the name of its chunk.
 type Variants = Arc<[(Name, Arc<Record>)]>;
@@ -182,126 +182,6 @@ impl Records {
                 && decoded_at.elapsed() < LISTING_LIFETIME
                 && variants.iter().all(|(_, listed)| listed.object == record.object)
                 && has_listed_body.swap(false, Ordering::Relaxed)
-        })
-    }
-
-    /// Returns the records of a key as they are stored. They lack its [noted invalidation](Self::missed).
-    async fn variants(&self, key: &Name) -> Variants {
-        let known = self.decoded(key).await;
-        known.note_use();
-        let Decoded { variants, keep, refreshed, .. } = &known.value;
-        if !variants.is_empty()
-            && *keep == Keep::Disk
-            && refreshed.load(Ordering::Relaxed) != self.store.epoch()
-        {
-            self.refresh(key);
-        }
-        Arc::clone(variants)
-    }
-
-    /// Returns the entry of a key, with the records of all drives that are in use.
-    async fn decoded(&self, key: &Name) -> Known {
-        loop {
-            let load = async { Ok::<_, Infallible>(Box::pin(self.load(key)).await.tracked()) };
-            let Ok(known) = self.known.get_or_insert_async(key, load).await;
-            if self.is_purged(key, &known.value) {
-                self.known.remove_if(key, |current| Arc::ptr_eq(current, &known));
-                continue;
-            }
-            if known.value.partial_in.is_none_or(|changes| changes == self.store.drive_state().changes) {
-                return known;
-            }
-            Box::pin(self.reload(key, &known)).await;
-        }
-    }
-
-    /// Whether a purge of a key has ended since its entry was loaded. Each purge costs an entry one search of the notes.
-    fn is_purged(&self, key: &Name, decoded: &Decoded) -> bool {
-        let epoch = self.purges.epoch();
-        if decoded.purge_epoch() == epoch {
-            return false;
-        }
-        if self.purges.has_ended_since(key, decoded.purge_epoch()) {
-            return true;
-        }
-        decoded.purge_epoch.store(epoch, Ordering::Relaxed);
-        false
-    }
-
-    /// Whether the records of an entry may be written again. A purge may have removed them from the store.
-    fn may_rewrite(&self, key: &Name, decoded: &Decoded) -> bool {
-        !self.purges.has_run_since(key, decoded.purge_epoch())
-    }
-
-    /// Keeps the stored records of a key that is in use on the disk.
-    ///
-    /// The store itself keeps a record as long as the bytes below its key. A redirect has no bytes, and those of a digest may be below
-    /// another key, so these records are made hot.
-    fn refresh(&self, key: &Name) {
-        let _writing = self.writing.lock();
-        let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };
-        let may_restore = epoch > 0 && self.may_rewrite(key, &known.value);
-        for (name, record) in &*known.value.variants {
-            let Object { name: object, length } = &record.object;
-            if *length == 0 || record.body.digest().is_some() || !object.as_name().starts_with(key.as_name())
-            {
-                self.store.make_hot(name.as_name());
-            }
-            if may_restore {
-                self.store.restore(name, chunk_of(record));
-            }
-        }
-        known.value.refreshed.store(epoch, Ordering::Relaxed);
-    }
-
-    /// Reads the records of a key from the drives that are in use.
-    async fn load(&self, key: &Name) -> Decoded {
-        let drives = self.store.drive_state();
-        let purge_epoch = self.purges.epoch();
-        match self.read(key, purge_epoch).await {
-            Some(decoded) if !self.may_have_missed_drive(drives) => decoded,
-            partial => {
-                let variants = partial.map(|decoded| decoded.variants).unwrap_or_default();
-                Decoded::new(variants, Keep::Disk, Some(drives.changes), purge_epoch)
-            }
-        }
-    }
-
-    /// Reads the records of a key, and removes those that are damaged, unsafe or replaced. `None` if no drive answers.
-    async fn read(&self, key: &Name, purge_epoch: u64) -> Option<Decoded> {
-        let prefix = record::prefix(key).ok()?;
-        let is_record = |stored: &Stored| stored.name.as_name().starts_with(prefix.as_name());
-        let mut listed = self.store.list(key.as_name(), FIRST_LISTING).await?;
-        let is_new = listed.is_empty();
-        if listed.len() == FIRST_LISTING
-            && listed.last().is_some_and(|last| last.name < prefix || is_record(last))
-        {
-            listed = self.store.list(prefix.as_name(), usize::MAX).await?;
-        }
-        let mut variants = Vec::new();
-        let (records, bodies): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_record);
-        for stored in records {
-            let Some((chunk, _)) = self.store.get(stored.name.as_name()).await else { continue };
-            match chunk::data(&chunk.bytes).map_or(Err(DecodeError::Damaged), |data| Record::decode(&data)) {
-                Ok(record) => variants.push((stored.name, Arc::new(record))),
-                Err(error) => {
-                    tracing::warn!(%error, "a record of the HTTP cache is removed");
-                    if let DecodeError::Unsafe(object) = error {
-                        self.store.remove_below(object.as_name()).await?;
-                    }
-                    self.store.remove(stored.name.as_name());
-                }
-            }
-        }
-        self.remove_replaced(&mut variants);
-        let has_listed_body = AtomicBool::new(match &variants[..] {
-            [(_, record)] => is_whole_body(&record.object, &bodies),
-            _ => false,
-        });
-        Some(Decoded {
-            is_new,
-            has_listed_body,
-            ..Decoded::new(variants.into(), Keep::Disk, None, purge_epoch)
         })
     }
 
@@ -589,11 +469,6 @@ fn invalidated((name, record): &(Name, Arc<Record>), missed: Option<Invalidation
     }
 }
 
-/// Whether an object is a single chunk, which is among the `listed` ones.
-fn is_whole_body(object: &Object, listed: &[Stored]) -> bool {
-    object.chunks() == 1 && object.chunk(0).is_ok_and(|name| listed.iter().any(|stored| stored.name == name))
-}
-
 fn chunk_of(record: &Record) -> Chunk {
     let encoded = record.encode();
     let mut bytes = chunk::empty(encoded.len());
@@ -605,76 +480,4 @@ fn keys(request: &Request, record: &Record) -> impl Iterator<Item = Name> + use<
     [request.key.clone()]
         .into_iter()
         .chain(record.body.digest().and_then(|digest| request.key_by_digest(digest)))
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::http::{Method, StatusCode, header};
-    use fabric_store::{DiskSettings, Settings, Store};
-    use fabric_web::Part;
-    use naming::Digest;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_key_is_new_only_while_the_disk_has_nothing_below_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let disks = vec![DiskSettings::new(folder.path().to_owned(), 1 << 30)];
-        let store = Store::open(Settings { memory: 1 << 20, disks }).await.unwrap();
-        let bytes = "/old/v=1/seg=0".parse::<Name>().unwrap();
-        store.put(bytes.clone(), Chunk::of("bytes"), Keep::Disk);
-        while !store.persist(&bytes).await {
-            tokio::task::yield_now().await;
-        }
-        let records = Records::new(Arc::new(store), WallClock::SYSTEM);
-        for (key, is_new) in [("/old", false), ("/new", true)] {
-            let key = key.parse::<Name>().unwrap();
-            assert!(!records.is_new(&key));
-            assert_eq!(records.all(&key).await.count(), 0);
-            assert_eq!(records.is_new(&key), is_new, "{key}");
-            records.replace(&key, None, |_| false).await;
-            assert!(!records.is_new(&key));
-        }
-    }
-
-    #[tokio::test]
-    async fn a_node_without_a_disk_finds_a_record_and_its_body_in_memory() {
-        let store = Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap();
-        let request = Request {
-            method: Method::GET,
-            path: "/a".to_owned(),
-            query: None,
-            headers: HeaderMap::new(),
-            node: String::new(),
-            front: String::new(),
-            key: fabric_web::name::of_url(&Digest::of(b"origin"), None, "/a", "").unwrap(),
-            rules: Arc::default(),
-        };
-        let headers = [(header::ETAG, "\"1\""), (header::CONTENT_LENGTH, "4")];
-        let headers = headers.map(|(name, value)| (name, value.parse().unwrap())).into_iter().collect();
-        let body = Part::of(StatusCode::OK, &headers).unwrap().body;
-        let record = Arc::new(Record::new(&request, body, StatusCode::OK, &headers).unwrap());
-        let records = Records::new(Arc::new(store.clone()), WallClock::SYSTEM);
-        records.insert(&request, &record, Instant::now()).await;
-        for has_body in [false, true] {
-            records.forget_all();
-            assert_eq!(records.lookup(&request).await.unwrap().object, record.object);
-            let taken = [(); 2].map(|()| records.take_listed_body(&request.key, &record));
-            assert_eq!(taken, [has_body, false]);
-            store.put(record.object.chunk(0).unwrap(), Chunk::of("body"), Keep::Disk);
-        }
-    }
-
-    #[tokio::test]
-    async fn a_sweep_drops_only_idle_keys() {
-        let store = Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap();
-        let records = Records::new(Arc::new(store), WallClock::SYSTEM);
-        let [idle, used] = ["/idle", "/used"].map(|key| key.parse::<Name>().unwrap());
-        records.variants(&idle).await;
-        for is_idle_kept in [true, false] {
-            records.variants(&used).await;
-            records.sweep();
-            assert_eq!([&idle, &used].map(|key| records.known.contains_key(key)), [is_idle_kept, true]);
-        }
-    }
 }

@@ -1,0 +1,143 @@
+//! Loads the records of a key from the store, and keeps the stored ones on the disk while the key is in use.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use fabric_content::{Object, chunk};
+use fabric_store::{Keep, Stored};
+use fabric_web::Record;
+use fabric_web::record::{self, DecodeError};
+use naming::Name;
+
+use super::{Decoded, Known, Records, Variants, chunk_of};
+
+/// Maximum number of names in the first listing of a key. It has all records of most keys, because they come before the bytes.
+const FIRST_LISTING: usize = 4;
+
+impl Records {
+    /// Returns the records of a key as they are stored. They lack its [noted invalidation](Self::missed).
+    pub(super) async fn variants(&self, key: &Name) -> Variants {
+        let known = self.decoded(key).await;
+        known.note_use();
+        let Decoded { variants, keep, refreshed, .. } = &known.value;
+        if !variants.is_empty()
+            && *keep == Keep::Disk
+            && refreshed.load(Ordering::Relaxed) != self.store.epoch()
+        {
+            self.refresh(key);
+        }
+        Arc::clone(variants)
+    }
+
+    /// Returns the entry of a key, with the records of all drives that are in use.
+    pub(super) async fn decoded(&self, key: &Name) -> Known {
+        loop {
+            let load = async { Ok::<_, Infallible>(Box::pin(self.load(key)).await.tracked()) };
+            let Ok(known) = self.known.get_or_insert_async(key, load).await;
+            if self.is_purged(key, &known.value) {
+                self.known.remove_if(key, |current| Arc::ptr_eq(current, &known));
+                continue;
+            }
+            if known.value.partial_in.is_none_or(|changes| changes == self.store.drive_state().changes) {
+                return known;
+            }
+            Box::pin(self.reload(key, &known)).await;
+        }
+    }
+
+    /// Whether a purge of a key has ended since its entry was loaded. Each purge costs an entry one search of the notes.
+    fn is_purged(&self, key: &Name, decoded: &Decoded) -> bool {
+        let epoch = self.purges.epoch();
+        if decoded.purge_epoch() == epoch {
+            return false;
+        }
+        if self.purges.has_ended_since(key, decoded.purge_epoch()) {
+            return true;
+        }
+        decoded.purge_epoch.store(epoch, Ordering::Relaxed);
+        false
+    }
+
+    /// Whether the records of an entry may be written again. A purge may have removed them from the store.
+    pub(super) fn may_rewrite(&self, key: &Name, decoded: &Decoded) -> bool {
+        !self.purges.has_run_since(key, decoded.purge_epoch())
+    }
+
+    /// Keeps the stored records of a key that is in use on the disk.
+    ///
+    /// The store itself keeps a record as long as the bytes below its key. A redirect has no bytes, and those of a digest may be below
+    /// another key, so these records are made hot.
+    fn refresh(&self, key: &Name) {
+        let _writing = self.writing.lock();
+        let (Some(known), epoch) = (self.known.peek(key), self.store.epoch()) else { return };
+        let may_restore = epoch > 0 && self.may_rewrite(key, &known.value);
+        for (name, record) in &*known.value.variants {
+            let Object { name: object, length } = &record.object;
+            if *length == 0 || record.body.digest().is_some() || !object.as_name().starts_with(key.as_name())
+            {
+                self.store.make_hot(name.as_name());
+            }
+            if may_restore {
+                self.store.restore(name, chunk_of(record));
+            }
+        }
+        known.value.refreshed.store(epoch, Ordering::Relaxed);
+    }
+
+    /// Reads the records of a key from the drives that are in use.
+    pub(super) async fn load(&self, key: &Name) -> Decoded {
+        let drives = self.store.drive_state();
+        let purge_epoch = self.purges.epoch();
+        match self.read(key, purge_epoch).await {
+            Some(decoded) if !self.may_have_missed_drive(drives) => decoded,
+            partial => {
+                let variants = partial.map(|decoded| decoded.variants).unwrap_or_default();
+                Decoded::new(variants, Keep::Disk, Some(drives.changes), purge_epoch)
+            }
+        }
+    }
+
+    /// Reads the records of a key, and removes those that are damaged, unsafe or replaced. `None` if no drive answers.
+    async fn read(&self, key: &Name, purge_epoch: u64) -> Option<Decoded> {
+        let prefix = record::prefix(key).ok()?;
+        let is_record = |stored: &Stored| stored.name.as_name().starts_with(prefix.as_name());
+        let mut listed = self.store.list(key.as_name(), FIRST_LISTING).await?;
+        let is_new = listed.is_empty();
+        if listed.len() == FIRST_LISTING
+            && listed.last().is_some_and(|last| last.name < prefix || is_record(last))
+        {
+            listed = self.store.list(prefix.as_name(), usize::MAX).await?;
+        }
+        let mut variants = Vec::new();
+        let (records, bodies): (Vec<_>, Vec<_>) = listed.into_iter().partition(is_record);
+        for stored in records {
+            let Some((chunk, _)) = self.store.get(stored.name.as_name()).await else { continue };
+            match chunk::data(&chunk.bytes).map_or(Err(DecodeError::Damaged), |data| Record::decode(&data)) {
+                Ok(record) => variants.push((stored.name, Arc::new(record))),
+                Err(error) => {
+                    tracing::warn!(%error, "a record of the HTTP cache is removed");
+                    if let DecodeError::Unsafe(object) = error {
+                        self.store.remove_below(object.as_name()).await?;
+                    }
+                    self.store.remove(stored.name.as_name());
+                }
+            }
+        }
+        self.remove_replaced(&mut variants);
+        let has_listed_body = AtomicBool::new(match &variants[..] {
+            [(_, record)] => is_whole_body(&record.object, &bodies),
+            _ => false,
+        });
+        Some(Decoded {
+            is_new,
+            has_listed_body,
+            ..Decoded::new(variants.into(), Keep::Disk, None, purge_epoch)
+        })
+    }
+}
+
+/// Whether an object is a single chunk, which is among the `listed` ones.
+fn is_whole_body(object: &Object, listed: &[Stored]) -> bool {
+    object.chunks() == 1 && object.chunk(0).is_ok_and(|name| listed.iter().any(|stored| stored.name == name))
+}

@@ -1,0 +1,70 @@
+//! The records in front of a real store.
+
+use axum::http::{Method, StatusCode, header};
+use fabric_store::{DiskSettings, Settings, Store};
+use fabric_web::Part;
+use naming::Digest;
+
+use super::*;
+
+#[tokio::test]
+async fn a_key_is_new_only_while_the_disk_has_nothing_below_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let disks = vec![DiskSettings::new(folder.path().to_owned(), 1 << 30)];
+    let store = Store::open(Settings { memory: 1 << 20, disks }).await.unwrap();
+    let bytes = "/old/v=1/seg=0".parse::<Name>().unwrap();
+    store.put(bytes.clone(), Chunk::of("bytes"), Keep::Disk);
+    while !store.persist(&bytes).await {
+        tokio::task::yield_now().await;
+    }
+    let records = Records::new(Arc::new(store), WallClock::SYSTEM);
+    for (key, is_new) in [("/old", false), ("/new", true)] {
+        let key = key.parse::<Name>().unwrap();
+        assert!(!records.is_new(&key));
+        assert_eq!(records.all(&key).await.count(), 0);
+        assert_eq!(records.is_new(&key), is_new, "{key}");
+        records.replace(&key, None, |_| false).await;
+        assert!(!records.is_new(&key));
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_a_disk_finds_a_record_and_its_body_in_memory() {
+    let store = Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap();
+    let request = Request {
+        method: Method::GET,
+        path: "/a".to_owned(),
+        query: None,
+        headers: HeaderMap::new(),
+        node: String::new(),
+        front: String::new(),
+        key: fabric_web::name::of_url(&Digest::of(b"origin"), None, "/a", "").unwrap(),
+        rules: Arc::default(),
+    };
+    let headers = [(header::ETAG, "\"1\""), (header::CONTENT_LENGTH, "4")];
+    let headers = headers.map(|(name, value)| (name, value.parse().unwrap())).into_iter().collect();
+    let body = Part::of(StatusCode::OK, &headers).unwrap().body;
+    let record = Arc::new(Record::new(&request, body, StatusCode::OK, &headers).unwrap());
+    let records = Records::new(Arc::new(store.clone()), WallClock::SYSTEM);
+    records.insert(&request, &record, Instant::now()).await;
+    for has_body in [false, true] {
+        records.forget_all();
+        assert_eq!(records.lookup(&request).await.unwrap().object, record.object);
+        let taken = [(); 2].map(|()| records.take_listed_body(&request.key, &record));
+        assert_eq!(taken, [has_body, false]);
+        store.put(record.object.chunk(0).unwrap(), Chunk::of("body"), Keep::Disk);
+    }
+}
+
+#[tokio::test]
+async fn a_sweep_drops_only_idle_keys() {
+    let store = Store::open(Settings { memory: 1 << 20, disks: Vec::new() }).await.unwrap();
+    let records = Records::new(Arc::new(store), WallClock::SYSTEM);
+    let [idle, used] = ["/idle", "/used"].map(|key| key.parse::<Name>().unwrap());
+    records.variants(&idle).await;
+    for is_idle_kept in [true, false] {
+        records.variants(&used).await;
+        records.sweep();
+        assert_eq!([&idle, &used].map(|key| records.known.contains_key(key)), [is_idle_kept, true]);
+    }
+}
