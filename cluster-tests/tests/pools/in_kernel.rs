@@ -372,6 +372,35 @@ fn limited_and_local_clients_stay_with_the_node() {
     }
 }
 
+#[test]
+fn a_connection_is_tracked_only_once_the_kernel_can_answer_most_of_its_requests() {
+    let setup = Setup::start("auto", None);
+    let long = "x".repeat(800);
+    let long_reply = format!("VALUE long 0 800\r\n{long}\r\n").repeat(2) + "END\r\n";
+    let mut tracked = Vec::new();
+    for port in [POOL, EMBEDDED] {
+        let mut client = setup.connect(port);
+        client.set("long", &long);
+        tracked.push(setup.hot_client(POOL, port));
+        let assert_untracked = |requests: &str| {
+            let connections = &setup.hosts.kernel_path(POOL).unwrap()["connections"];
+            assert_eq!(*connections, tracked.len(), "{requests} on port {port}");
+        };
+        for round in 0..200 {
+            client.expect(GET, VALUE);
+            client.expect(&format!("get cold:{round}\r\n"), "END\r\n");
+            client.set("written", "1");
+        }
+        assert_untracked("few hot gets");
+        (0..200).for_each(|_| client.expect("get long long\r\n", &long_reply));
+        assert_untracked("long replies");
+        (0..200).for_each(|_| client.expect("get a absent\r\n", VALUE));
+        assert_untracked("gets with a miss");
+        setup.heat(POOL, &mut client, GET, VALUE);
+        tracked.push(client);
+    }
+}
+
 /// Sends random requests over the link. Each reply must be that of a connection from the node's own host, which passes no program.
 fn compare([mut client, mut local]: [Client; 2], seed: u64, requests: usize) {
     let (mut random, keys) = (Random::new(seed), [0, 1, 2].map(|key| format!("{seed}-{key}")));

@@ -55,6 +55,8 @@ pub struct InterfaceStatus {
 pub struct KernelPath {
     state: Mutex<State>,
     memory: OnceLock<Memory>,
+    /// Why the kernel answers on no interface. It is outside of `state`, because each new connection reads it.
+    off: OnceLock<String>,
     first_refusal: Once,
 }
 
@@ -81,7 +83,12 @@ pub(crate) enum Untracked {
 impl KernelPath {
     /// Returns a path that answers nothing before its [`start`](Self::start).
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { state: Mutex::default(), memory: OnceLock::new(), first_refusal: Once::new() })
+        Arc::new(Self {
+            state: Mutex::default(),
+            memory: OnceLock::new(),
+            off: OnceLock::new(),
+            first_refusal: Once::new(),
+        })
     }
 
     /// Starts the threads. `data` is the node's data folder. If the kernel cannot answer, log and status say why.
@@ -105,7 +112,7 @@ impl KernelPath {
             let run = move || {
                 if let Err(reason) = Keeper::run(&path, settings, prober, at_once, &wanted) {
                     tracing::warn!(%reason, "the kernel does not answer hot keys over TCP");
-                    path.state().status.off = Some(reason.to_string());
+                    _ = path.off.set(reason.to_string());
                 }
             };
             Ok((sender, thread::Builder::new().name("kernel-path".to_owned()).spawn(run)?))
@@ -121,7 +128,7 @@ impl KernelPath {
         }
         match spawned {
             Ok(keeper) => self.state().keeper = Some(keeper),
-            Err(reason) => self.state().status.off = Some(reason.to_string()),
+            Err(reason) => _ = self.off.set(reason.to_string()),
         }
     }
 
@@ -169,6 +176,7 @@ impl KernelPath {
         let events = self.memory().map(Memory::events).unwrap_or_default();
         let [in_driver, at_hook, ..] = events;
         Status {
+            off: self.off.get().cloned(),
             connections: state.connections.as_ref().map_or(0, Connections::len),
             resets: state.connections.as_ref().map_or(0, Connections::resets),
             answered: in_driver + at_hook,
@@ -182,6 +190,10 @@ impl KernelPath {
         self.memory().map(|memory| &*memory.offers)
     }
 
+    pub(crate) fn is_off(&self) -> bool {
+        self.off.get().is_some()
+    }
+
     pub(crate) fn memory(&self) -> Option<&Memory> {
         self.memory.get()
     }
@@ -190,7 +202,7 @@ impl KernelPath {
     pub(crate) fn track(&self, socket: &Socket) -> Result<usize, Untracked> {
         // Under the lock, so that a socket that was reset cannot replace the entry of a newer one with its addresses.
         let mut state = self.state();
-        let id = SocketId::of(socket).filter(|_| state.status.off.is_none()).ok_or(Untracked::Never)?;
+        let id = SocketId::of(socket).filter(|_| !self.is_off()).ok_or(Untracked::Never)?;
         let SocketId { client, server, .. } = id;
         let Some(interface) = state.addresses.get(server.ip()) else {
             state.keeper.iter().for_each(|(wanted, _)| _ = wanted.send(*server.ip()));

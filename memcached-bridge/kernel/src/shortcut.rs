@@ -4,14 +4,15 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use memcached_bridge::offers::{Scope, Shelf};
+use memcached_bridge::offers::{MAX_REPLY_BYTES, Scope, Shelf};
 use socket2::{SockRef, Socket};
 
 use crate::machine;
 use crate::path::{KernelPath, Untracked};
 
-/// Gets of hot keys after which a connection is worth tracking.
-const FIRST_HITS: u8 = 16;
+/// The score at which a connection is tracked. A request that the kernel could have answered adds one, and any other request subtracts one.
+/// Tracking makes those other requests about a fifth dearer, so a connection gains only if they are the minority.
+const TRACKING_SCORE: u8 = 16;
 /// Younger connections are not tracked. Clients that connect for each job would gain little, and fill the table.
 const MIN_AGE: Duration = Duration::from_millis(200);
 
@@ -22,11 +23,13 @@ pub struct Shortcut {
     accepted: Instant,
     received: u32,
     sent: u32,
+    /// The value of `sent` when the latest request was read.
+    reply_start: u32,
     phase: Phase,
 }
 
 enum Phase {
-    Counting { hits: u8 },
+    Counting { score: u8 },
     Tracked { seat: usize },
     Never,
 }
@@ -34,13 +37,14 @@ enum Phase {
 impl Shortcut {
     /// Begins with a connection that was just accepted. The kernel never answers on one that `is_encrypted`.
     pub fn new(path: &Arc<KernelPath>, is_encrypted: bool) -> Self {
-        let phase = if is_encrypted { Phase::Never } else { Phase::Counting { hits: 0 } };
-        Self { path: Arc::clone(path), accepted: Instant::now(), received: 0, sent: 0, phase }
+        let phase = if is_encrypted || path.is_off() { Phase::Never } else { Phase::Counting { score: 0 } };
+        Self { path: Arc::clone(path), accepted: Instant::now(), received: 0, sent: 0, reply_start: 0, phase }
     }
 
     /// Counts bytes that were read.
     pub fn received(&mut self, len: usize) {
         self.received = self.received.wrapping_add(len as u32);
+        self.reply_start = self.sent;
     }
 
     /// Counts bytes that were written.
@@ -53,24 +57,37 @@ impl Shortcut {
         !matches!(self.phase, Phase::Never)
     }
 
-    /// Notes a get of hot keys that the node has answered. Returns the place for their values, if the kernel answers on this connection.
-    pub fn hit(&mut self, socket: &impl AsFd, scope: Scope) -> Option<Shelf<'_>> {
+    /// Notes a get that the node has answered with a hot value for each key. `unsent` bytes of the reply are not written yet.
+    /// Returns the place for the values, if the kernel answers on this connection and the reply is short enough for it.
+    pub fn hit(&mut self, socket: &impl AsFd, scope: Scope, unsent: usize) -> Option<Shelf<'_>> {
+        let reply_len = self.sent.wrapping_sub(self.reply_start) as usize + unsent;
+        if reply_len > MAX_REPLY_BYTES {
+            self.miss();
+            return None;
+        }
         match &mut self.phase {
             Phase::Tracked { .. } => {
                 return Some(Shelf { offers: &self.path.memory()?.offers, scope, now: machine::now() });
             }
-            Phase::Counting { hits: FIRST_HITS } if self.accepted.elapsed() < MIN_AGE => {}
-            Phase::Counting { hits: FIRST_HITS } => self.phase = self.track(&SockRef::from(socket)),
-            Phase::Counting { hits } => *hits += 1,
+            Phase::Counting { score: TRACKING_SCORE } if self.accepted.elapsed() < MIN_AGE => {}
+            Phase::Counting { score: TRACKING_SCORE } => self.phase = self.track(&SockRef::from(socket)),
+            Phase::Counting { score } => *score += 1,
             Phase::Never => {}
         }
         None
     }
 
+    /// Notes a request that the kernel could not have answered.
+    pub fn miss(&mut self) {
+        if let Phase::Counting { score } = &mut self.phase {
+            *score = score.saturating_sub(1);
+        }
+    }
+
     fn track(&self, socket: &Socket) -> Phase {
         match self.path.track(socket) {
             Ok(seat) => Phase::Tracked { seat },
-            Err(Untracked::NotYet) => Phase::Counting { hits: 0 },
+            Err(Untracked::NotYet) => Phase::Counting { score: 0 },
             Err(Untracked::Never) => Phase::Never,
         }
     }

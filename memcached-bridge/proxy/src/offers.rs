@@ -27,6 +27,12 @@ impl Proxy {
         })
     }
 
+    /// Whether each key of a client's request belongs to a single pool. The kernel answers for no other key.
+    pub fn may_offer(&self, id: ClientId, get: &Get<'_>) -> bool {
+        let Some(client) = self.clients.get(id) else { return false };
+        get.keys().all(|key| matches!(self.routes.lead_of(&self.servers, client, &key), Lead::One(_)))
+    }
+
     /// Offers the cached values of a client's request to the kernel.
     pub fn offer(&mut self, id: ClientId, get: &Get<'_>, shelf: Shelf<'_>, now: Nanos) {
         for key in get.keys() {

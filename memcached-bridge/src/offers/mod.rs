@@ -22,10 +22,11 @@ pub use guards::{GUARDS, Guards, Marks};
 pub const SLOTS: usize = 4096;
 /// Counters of hits that each processor has.
 pub const HIT_COUNTERS: usize = 1024;
+/// Maximum length of a reply that the kernel sends.
+pub const MAX_REPLY_BYTES: usize = 1408;
 
 /// Slots in which a name can be.
 const WAYS: usize = 4;
-const MAX_REPLY_BYTES: usize = 1408;
 /// Longest life of an offer. Then hotter names can take its slot.
 const MAX_LIFE: Duration = Duration::from_secs(1);
 /// The requests that the kernel answers, by their numbers there.

@@ -410,8 +410,13 @@ impl Connection {
             Needs::Output => self.turn.end(),
             _ => self.turn.count(progress.consumed + out.len()),
         }
-        if self.shortcut.is_possible() && progress.consumed == input.len() && progress.needs == Needs::Input {
-            self.leave_to_kernel(input, out.len());
+        if self.shortcut.is_possible() {
+            let is_done = progress.consumed == input.len() && progress.needs == Needs::Input;
+            if is_done && self.session.may_be_bypassed(&self.shared.server) {
+                self.leave_to_kernel(input, out.len());
+            } else {
+                self.shortcut.miss();
+            }
         }
         self.send(out)?;
         Ok(progress.consumed)
@@ -419,16 +424,19 @@ impl Connection {
 
     /// Lets the kernel answer the next request. `input` is the last input, wholly consumed. Its reply of `reply_len` bytes is not sent yet.
     fn leave_to_kernel(&mut self, input: &[u8], reply_len: usize) {
-        let server = &self.shared.server;
-        if !self.session.may_be_bypassed(server) {
-            return;
-        }
-        if let Some(get) = Get::parse(input).filter(|get| server.store.is_hot(get))
-            && let Some(shelf) = self.shortcut.hit(self.stream.tcp(), Scope::EMBEDDED)
+        let store = &self.shared.server.store;
+        let unsent = self.unsent.len() + reply_len;
+        match Get::parse(input)
+            .filter(|get| store.is_hot(get) && store.may_offer(get, self.shared.clock.now()))
         {
-            server.store.offer(&get, shelf, self.shared.clock.now());
+            Some(get) => {
+                if let Some(shelf) = self.shortcut.hit(self.stream.tcp(), Scope::EMBEDDED, unsent) {
+                    store.offer(&get, shelf, self.shared.clock.now());
+                }
+            }
+            None => self.shortcut.miss(),
         }
-        self.shortcut.will_send(self.unsent.len() + reply_len, Scope::EMBEDDED);
+        self.shortcut.will_send(unsent, Scope::EMBEDDED);
     }
 
     /// Sends `out` as far as it goes at once; the rest waits in `unsent`. Fails if the budget has no room for that.

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::offers::Get;
-use memcached_proxy::ClientId;
+use memcached_proxy::{ClientId, Proxy};
 use node_part::limits::{Share, TokenBucket};
 use node_part::listen::{InUse, Listener};
 use node_part::tls::Stream;
@@ -202,17 +202,27 @@ fn poll(
         } else {
             let hits = proxy.cache_hits();
             proxy.client_received(id, bytes.filled(), shell.now(), &mut *sockets);
-            if proxy.cache_hits() != hits
-                && let Some(socket) = sockets.client(id).filter(|socket| socket.has_shortcut())
-                && proxy.may_be_bypassed(id)
-                && let Some(get) = Get::parse(bytes.filled())
-                && let Some(shelf) = socket.hit()
-            {
-                proxy.offer(id, &get, shelf, shell.now());
+            if let Some(socket) = sockets.client(id).filter(|socket| socket.has_shortcut()) {
+                match answerable_get(&proxy, id, bytes.filled(), proxy.cache_hits() - hits) {
+                    Some(get) => {
+                        if let Some(shelf) = socket.hit(proxy.client_output(id).len()) {
+                            proxy.offer(id, &get, shelf, shell.now());
+                        }
+                    }
+                    None => socket.miss(),
+                }
             }
         }
         shell.schedule_flush();
     }
     context.waker().wake_by_ref();
     Poll::Pending
+}
+
+/// Returns the get in `input`, if the kernel could answer it. `hits` is the number of values with which the proxy's caches have just answered it.
+fn answerable_get<'a>(proxy: &Proxy, id: ClientId, input: &'a [u8], hits: u64) -> Option<Get<'a>> {
+    if hits == 0 || !proxy.may_be_bypassed(id) {
+        return None;
+    }
+    Get::parse(input).filter(|get| get.keys().count() as u64 == hits && proxy.may_offer(id, get))
 }

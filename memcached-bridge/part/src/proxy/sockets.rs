@@ -73,9 +73,14 @@ impl Socket {
     }
 
     /// See [`Shortcut::hit`].
-    pub(super) fn hit(&mut self) -> Option<Shelf<'_>> {
+    pub(super) fn hit(&mut self, unsent: usize) -> Option<Shelf<'_>> {
         let (shortcut, scope) = self.shortcut.as_mut()?;
-        shortcut.hit(self.stream.tcp(), *scope)
+        shortcut.hit(self.stream.tcp(), *scope, unsent)
+    }
+
+    /// See [`Shortcut::miss`].
+    pub(super) fn miss(&mut self) {
+        self.shortcut.iter_mut().for_each(|(shortcut, _)| shortcut.miss());
     }
 
     /// See [`Shortcut::will_send`].

@@ -7,7 +7,7 @@ use std::time::Duration;
 use memcached_bridge::offers::{Account, Get, Guards, SLOTS, Shelf, Terms};
 use memcached_bridge::protocol::render::Stored;
 
-use super::{Now, Store, StoreCounters};
+use super::{Item, Now, Store, StoreCounters};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
@@ -68,6 +68,15 @@ impl Store {
         get.keys().filter(|key| is_new(key)).count() == 0
     }
 
+    /// Whether each key of a get has an item that the kernel may answer with.
+    pub fn may_offer(&self, get: &Get<'_>, now: Now) -> bool {
+        let has_plain_item = |key: &[u8]| {
+            let mut entry = self.entry(key, now);
+            entry.find().is_some_and(|slot| is_plain(entry.shard.table.item(slot)))
+        };
+        !self.prefixes.is_enabled() && get.keys().all(|key| has_plain_item(&key))
+    }
+
     /// Offers the items of a request that was just answered to the kernel.
     pub fn offer(&self, get: &Get<'_>, shelf: Shelf<'_>, now: Now) {
         let guards = self.offered.guards.get_or_init(|| Guards::new(shelf.offers));
@@ -84,11 +93,15 @@ impl Store {
             }
             let Some(slot) = entry.find() else { return };
             let item = entry.shard.table.item(slot);
-            // The kernel cannot mark an item as fetched, and its replies to `mg` lack the flags `W`, `X`, `Z` and `b`.
-            if item.fetched && !(item.stale || item.token_sent || item.binary_key) {
+            if is_plain(item) {
                 let stored = Stored { key: &key, flags: item.flags, cas: item.cas(), value: item.value() };
                 shelf.offer(get, stored, Terms { marks, life, account: Account::EMBEDDED });
             }
         }
     }
+}
+
+/// Whether the kernel may answer with an item. It cannot mark an item as fetched, and its replies to `mg` lack the flags `W`, `X`, `Z` and `b`.
+fn is_plain(item: &Item) -> bool {
+    item.fetched && !(item.stale || item.token_sent || item.binary_key)
 }
