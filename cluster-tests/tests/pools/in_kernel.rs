@@ -401,6 +401,33 @@ fn a_connection_is_tracked_only_once_the_kernel_can_answer_most_of_its_requests(
     }
 }
 
+#[test]
+fn the_status_says_why_the_kernel_answers_nothing_until_it_does() {
+    let setup = Setup::start("auto", None);
+    let has_note = || {
+        let status = setup.hosts.admin(POOL).status().unwrap().to_string();
+        status.contains("the kernel answers hardly any hits")
+    };
+    assert!(!has_note());
+    for port in [POOL, EMBEDDED] {
+        setup.connect(port).set("a", "1");
+        let noted = wait::until_true("the note", DEADLINE, || {
+            for _ in 0..50 {
+                let mut client = setup.connect(port);
+                (0..10).for_each(|_| client.expect(GET, VALUE));
+            }
+            has_note()
+        });
+        noted.unwrap();
+        let mut client = setup.hot_client(POOL, port);
+        let ended = wait::until_true("the end of the note", DEADLINE, || {
+            (0..500).for_each(|_| client.expect(GET, VALUE));
+            !has_note()
+        });
+        ended.unwrap();
+    }
+}
+
 /// Sends random requests over the link. Each reply must be that of a connection from the node's own host, which passes no program.
 fn compare([mut client, mut local]: [Client; 2], seed: u64, requests: usize) {
     let (mut random, keys) = (Random::new(seed), [0, 1, 2].map(|key| format!("{seed}-{key}")));

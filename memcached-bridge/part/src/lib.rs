@@ -91,6 +91,7 @@ pub struct Memcached {
     starting_pools: Mutex<BTreeSet<String>>,
     discovery: Discovery,
     kernel: Arc<KernelPath>,
+    kernel_share: Mutex<kernel::HitShare>,
     clock: Clock,
 }
 
@@ -152,8 +153,21 @@ impl Memcached {
             neighbours,
             discovery,
             kernel,
+            kernel_share: Mutex::default(),
             clock,
         })
+    }
+
+    /// Says why the kernel answers no hot keys over TCP, if it is configured to.
+    fn idle_kernel_note(&self) -> Option<String> {
+        if !self.started.uses_kernel_path() {
+            return None;
+        }
+        let mut share = self.kernel_share.lock();
+        let pools = self.proxies.get().map(Proxies::pools).unwrap_or_default();
+        let pool_hits: u64 = pools.iter().filter_map(|pool| pool.counters.get("hits")).sum();
+        let embedded_hits = self.embedded.as_ref().map_or(0, |embedded| embedded.describe().hits);
+        kernel::idle_note(&self.kernel, &mut share, pool_hits + embedded_hits)
     }
 
     /// Returns the state of each pool, however it is served.
@@ -245,7 +259,8 @@ impl Part for Memcached {
     fn notes(&self) -> Vec<String> {
         let pools = self.pools();
         let servers = pools.iter().filter_map(PoolStatus::note);
-        servers.chain(self.neighbours.note()).chain(self.kernel.fault()).chain(self.kernel.note()).collect()
+        let kernel = [self.kernel.fault(), self.kernel.note(), self.idle_kernel_note()];
+        servers.chain(self.neighbours.note()).chain(kernel.into_iter().flatten()).collect()
     }
 
     fn details(&self) -> Vec<String> {
