@@ -10,6 +10,7 @@ smartswitch_config:
     - name: web
       listen: "{{ ansible_host }}:11211"
       clients: [10.0.0.0/8]
+      hash: one_at_a_time
       server:
         - {name: 10.0.0.11:11211}
         - {name: 10.0.0.12:11211}

@@ -51,6 +51,7 @@ smartswitch_config:
     - name: web
       listen: 0.0.0.0:11211
       clients: ["{{ rack_network }}.0/24"]
+      hash: one_at_a_time
       server:
         - {name: cache1, address: 10.0.1.11:11211}
         - {name: cache2, address: 10.0.1.12:11211}
