@@ -4,6 +4,7 @@ use crate::busy_poll;
 use crate::congestion::{CopySocket, PacketSocket};
 use crate::errno::Errno;
 use crate::events::{is_unbound, packet_files};
+use crate::files::CloseOnExec;
 use crate::guest::{self, Guest};
 use crate::interface::Interface;
 use crate::lock::InterfaceLock;
@@ -72,6 +73,7 @@ impl Device {
     pub(crate) fn open(spec: &PortSpec, config: &PortsConfig) -> Result<Self, PortProblem> {
         probe::device(spec, config.workers)?;
         let mut open = open_ports();
+        let _files = CloseOnExec::begin();
         // These libraries warn of much that does no harm. Their warnings are shown only if the port cannot be opened.
         // SAFETY: `OPEN` is locked, and the libraries run only while a device is opened or closed.
         unsafe { sys::fabric_bpf_collect_warnings() };

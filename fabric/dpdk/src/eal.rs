@@ -1,6 +1,7 @@
 //! The environment abstraction layer: DPDK's memory, devices and cores, started once per process.
 
 use crate::errno::Errno;
+use crate::files::CloseOnExec;
 use crate::huge_pages::free_huge_pages_mib;
 use crate::mempool::PoolConfig;
 use crate::spec::PortSpec;
@@ -151,6 +152,7 @@ impl Eal {
         if STARTED.swap(true, Ordering::SeqCst) {
             return Err(EalError::AlreadyStarted);
         }
+        let _files = CloseOnExec::begin();
         start(&arguments).map_err(|errno| EalError::Init { errno, command_line: arguments.join(" ") })?;
         Ok(Self(()))
     }

@@ -13,6 +13,7 @@ use nix::libc;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
+use crate::files::open_files;
 use crate::spec::PortSpec;
 
 /// Protocol families of sockets that bring packets: `AF_PACKET` and `AF_XDP` of Linux.
@@ -30,9 +31,7 @@ pub(crate) fn packet_files(device: &PortSpec) -> BTreeSet<RawFd> {
     }
     let is_tap =
         |fd: &RawFd| fs::read_link(format!("/proc/self/fd/{fd}")).is_ok_and(|link| link.as_os_str() == TAP);
-    let files = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
-    let files = files.filter_map(|file| file.file_name().to_str()?.parse().ok());
-    files
+    open_files()
         .filter(|fd| is_tap(fd) || family(*fd).is_some_and(|family| PACKET_FAMILIES.contains(&family)))
         .collect()
 }

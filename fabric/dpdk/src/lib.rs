@@ -37,6 +37,7 @@
 //! | `congestion` | keeps the drivers of kernel interfaces from waiting for a slow link |
 //! | `busy_poll` | lets the sockets of `net_af_xdp` wake drivers that transmit apart from receiving |
 //! | `xdp_socket` | frees the buffers and sockets of `net_af_xdp` whose interface is gone, and reads their losses |
+//! | `files` | lists the open files, and keeps those of DPDK from child processes |
 //! | [`events`] | sleep until a packet comes |
 //! | [`kernel`] | programs that the kernel runs for packets before a worker gets them |
 //! | [`egress`] | the TC program that sends the host's TCP straight to a port |
@@ -59,6 +60,7 @@ pub mod eal;
 pub mod egress;
 mod errno;
 pub mod events;
+mod files;
 mod guest;
 mod huge_pages;
 mod interface;

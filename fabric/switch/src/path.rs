@@ -247,7 +247,6 @@ impl Switch {
     pub(crate) fn release(&self) {
         let supervisor = self.supervisor.lock().take();
         drop(supervisor);
-        self.ports.ids().for_each(|port| self.ports.close(port));
     }
 
     fn start_workers(

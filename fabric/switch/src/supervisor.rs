@@ -132,8 +132,16 @@ struct Watched {
     troubles: Vec<String>,
     /// The faults that the last check of the interfaces has found.
     faults: Vec<String>,
-    /// Dropped after `ports`, because it deletes the interface of the worker's port.
     diversion: Option<Arc<Mutex<Diversion>>>,
+}
+
+impl Drop for Watched {
+    /// Closes the worker's port before the diversion deletes its interface.
+    fn drop(&mut self) {
+        if self.diversion.is_some() {
+            self.ports.ids().for_each(|port| self.ports.close(port));
+        }
+    }
 }
 
 impl Watched {

@@ -25,6 +25,13 @@ fn veths(rack: &Rack) -> usize {
     rack.switch_host().exec("ip", &["link"]).unwrap().matches(": ssw").count()
 }
 
+/// Returns the number of files with DPDK's memory that a process has open.
+fn memory_files(process: i32) -> usize {
+    let files = std::fs::read_dir(format!("/proc/{process}/fd")).unwrap().flatten();
+    let targets = files.filter_map(|file| std::fs::read_link(file.path()).ok());
+    targets.filter(|target| target.to_string_lossy().contains("memfd:")).count()
+}
+
 /// Writes a key by UDP and TCP in turn, and reads it by UDP, until `is_done`. A request may be lost, but no reply may be stale.
 fn write_and_read(rack: &Rack, rounds: &AtomicU64, is_done: impl Fn() -> bool) {
     let mut udp = pool_client(rack);
@@ -72,6 +79,7 @@ fn upgrade_under_load(form: Form) {
         rack.client(0).run(|| write_and_read(rack, rounds, || upgrades.is_finished()));
         upgrades.join().unwrap()[1]
     });
+    assert_eq!(memory_files(last), 1);
     assert!(!addresses.output().contains("Deleted"), "{}", addresses.output());
     rack.client(0).run(|| set(&mut pool_client(rack), "after", b"value"));
     assert!(flow.is_filtered());
