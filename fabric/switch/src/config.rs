@@ -217,6 +217,15 @@ impl Config {
         self.host_interface.is_some() || self.beside.is_some()
     }
 
+    /// Returns whether the configuration requires more huge pages than are free now.
+    pub fn lacks_huge_pages(&self) -> bool {
+        #[cfg(feature = "dpdk")]
+        if let (HugePages::Require, Ok((options, _))) = (self.huge_pages, self.memory(0)) {
+            return fabric_dpdk::free_huge_pages_mib() < options.wanted_mib(true).into();
+        }
+        false
+    }
+
     /// Returns the MTU of the ports. Beside the kernel, a datagram of a filter arrives with a ticket.
     #[cfg(feature = "dpdk")]
     pub(crate) fn port_mtu(&self) -> u16 {

@@ -131,7 +131,8 @@ pub trait Functions: Send + Sync {
         None
     }
 
-    /// Tells the functions that an old process has served until `now`. Called before the first packet, and only at an upgrade.
+    /// Tells the functions that another process may have served their clients until `now`. Called before the first packet after an
+    /// upgrade, and after the failover of a VIP.
     fn take_over(&self, _now: Nanos) {}
 
     /// Does work that may block or allocate, such as a new hash ring after a server has died. Called every 10 ms by a thread of

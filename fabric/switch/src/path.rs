@@ -4,8 +4,8 @@
 //! start: veth ─► DPDK ─► packet buffers ─► ports ─► pinned stations ─► eBPF programs ─► workers ─► maintenance thread ─► supervisor
 //! ```
 //!
-//! At an upgrade, the old process serves until all before the workers is ready. The two never serve at the same time, because neither
-//! would learn of the other's writes.
+//! At an upgrade, the old process serves until the new one is about to start its workers. The two never serve at the same time, because
+//! neither would learn of the other's writes.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -33,6 +33,7 @@ use nix::net::if_::if_nametoindex;
 use node_part::BoxError;
 use node_part::kind::Wiring;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::beside::{Diversion, Handback, VethError};
 use crate::egress::{self, Egress};
@@ -103,6 +104,8 @@ pub struct Switch {
     pub(crate) is_announcement_due: Arc<AtomicBool>,
     /// Empty once the workers have stopped.
     pub(crate) workers: Mutex<Vec<RunningWorker>>,
+    /// Notified when the workers have stopped for an upgrade.
+    pub(crate) handed_over: Notify,
     functions: Vec<Arc<dyn Functions>>,
     chain: Option<Arc<Chain<Packet>>>,
     kernel_rules: Vec<RuleMap>,
@@ -133,7 +136,8 @@ impl Switch {
         wiring: &mut Wiring,
     ) -> Result<Self, StartError> {
         let predecessor = wiring.shared.slot::<Offer>().predecessor.take();
-        let diversion = Diversion::open(&config, &functions, predecessor.as_deref())?;
+        let clock = fabric_dpdk::Clock::start();
+        let diversion = Diversion::open(&config, &functions, clock, predecessor.as_deref())?;
         if let Some(diversion) = &diversion {
             config.ports[0].device = diversion.lock().device();
         }
@@ -144,7 +148,6 @@ impl Switch {
         let (options, buffers) = config.memory(held_packets)?;
         let eal = Eal::init(&options)?;
         let pool = create_pool(eal, &buffers, &specs)?;
-        let clock = fabric_dpdk::Clock::start();
         let mut opening = PortsConfig::new(specs, config.cores.len() as u16, pool);
         opening.mtu = Some(config.port_mtu());
         let (ports, ios) = Ports::open(eal, &opening)?;
@@ -185,6 +188,7 @@ impl Switch {
             stations,
             is_announcement_due: Arc::default(),
             workers: Mutex::default(),
+            handed_over: Notify::new(),
             functions: functions.clone(),
             chain,
             kernel_rules: kernel.iter().map(|kernel| kernel.rules.clone()).collect(),

@@ -71,6 +71,7 @@ mod of_switch {
     use futures_util::future::BoxFuture;
     use nix::errno::Errno;
     use nix::unistd::{AccessFlags, eaccess};
+    use node_part::listen::handover;
     use node_part::metrics::Metrics;
     use node_part::status::Status;
     use node_part::{BoxError, Draining, Part};
@@ -164,15 +165,19 @@ mod of_switch {
                 let switch = Arc::clone(&self);
                 // A panic has said why.
                 _ = spawn_blocking(move || switch.stop_workers()).await;
-                spawn_blocking(move || self.release());
+                self.handed_over.notify_one();
             };
             Some(stop.boxed())
         }
 
-        /// The workers run until the switch is dropped, so that clients can finish.
+        /// At a stop, the workers run until the switch is dropped, so that clients can finish.
         fn run(self: Arc<Self>, mut draining: Draining) -> BoxFuture<'static, Result<(), BoxError>> {
             async move {
                 _ = draining.wait_for(|draining| *draining).await;
+                if handover::has_begun() {
+                    self.handed_over.notified().await;
+                    spawn_blocking(move || self.release()).await?;
+                }
                 Ok(())
             }
             .boxed()

@@ -125,6 +125,7 @@ impl Kind for Memcached {
         let config = config(document);
         let has_disk = config.embedded.as_ref().is_some_and(|embedded| embedded.disk.is_some());
         if has_disk && !config.embedded_pools.is_empty() {
+            // The workers need the store, whose disk the old process of an upgrade still has locked.
             wiring.take_over()?;
         }
         let store = if config.embedded_pools.is_empty() { Ok(None) } else { store(&config) };

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UdpSocket, UnixListener};
 
 pub use address::{Address, AddressError, unix_path};
 pub use backlog::{Accepted, Backlog, InUse};
@@ -206,12 +206,26 @@ fn listen(address: SocketAddr, shares: bool) -> io::Result<Socket> {
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(shares)?;
     socket.set_nonblocking(true)?;
+    bind_socket(&socket, address)?;
+    socket.listen(BACKLOG)?;
+    Ok(socket)
+}
+
+/// Opens a UDP socket on `address`.
+///
+/// # Errors
+/// If the system refuses the address.
+pub fn open_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM.nonblocking(), Some(Protocol::UDP))?;
+    bind_socket(&socket, address)?;
+    UdpSocket::from_std(socket.into())
+}
+
+fn bind_socket(socket: &Socket, address: SocketAddr) -> io::Result<()> {
     if EXPECTED.lock().contains(&address.ip()) {
         socket.set_freebind_v4(true)?;
     }
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket)
+    socket.bind(&address.into())
 }
 
 /// Accepts the next connection. Tries again after a failure; the log has the first failure and the end of all.

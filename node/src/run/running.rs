@@ -77,12 +77,17 @@ impl Running {
 
     /// Has the parts stop accepting, and waits until they have freed what a new process needs.
     pub(crate) async fn hand_over(&self) {
-        for group in [&self.first, &self.last] {
-            let released = join_all(group.iter().map(Member::hand_over));
-            self.tell_to_stop(group);
-            if released.await.contains(&false) {
-                tracing::warn!("a part did not free its files and ports in time");
-            }
+        let releases = join_all(self.first.iter().map(Member::hand_over));
+        self.tell_to_stop(&self.first);
+        let mut is_in_time = !releases.await.contains(&false);
+        let releases: Vec<_> = self.last.iter().map(Member::hand_over).collect();
+        self.tell_to_stop(&self.last);
+        // The packet path is the last of these, and serves until it is awaited.
+        for release in releases {
+            is_in_time &= release.await;
+        }
+        if !is_in_time {
+            tracing::warn!("a part did not free its files and ports in time");
         }
     }
 

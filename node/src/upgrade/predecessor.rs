@@ -86,6 +86,10 @@ impl Predecessor {
         if has_dpdk_ports(&file.document()) {
             return Err(UpgradeError::NeedsRestart(DPDK_PORTS.to_owned()).into());
         }
+        if fabric_switch::Config::read(&file.document()).is_some_and(|switch| switch.lacks_huge_pages()) {
+            let cause = "too few huge pages are free for a second process with `huge_pages = \"require\"`";
+            return Err(UpgradeError::NeedsRestart(cause.to_owned()).into());
+        }
         if self.offer.lacks_ebpf && capabilities::needs_ebpf(&file.document()) {
             let cause = "the configuration now loads eBPF programs, and the node has dropped the capabilities for them";
             return Err(UpgradeError::NeedsRestart(cause.to_owned()).into());

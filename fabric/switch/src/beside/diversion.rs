@@ -10,7 +10,7 @@ use std::sync::Arc;
 use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dpdk::beside::{DiversionPrograms, DiversionState, Role};
-use fabric_dpdk::{KernelError, KernelProgram};
+use fabric_dpdk::{Clock, KernelError, KernelProgram};
 use fabric_tc::{Attachment, Removals};
 use node_part::listen::{self, handover};
 use parking_lot::Mutex;
@@ -72,8 +72,14 @@ pub(crate) struct Diversion {
     beside: Beside,
     address: Ipv4Addr,
     vips: Vec<Ipv4Addr>,
+    /// The VIPs that another program manages, and that the interface lacked at the last check.
+    absent_vips: Vec<Ipv4Addr>,
     named: Vec<NamedFlow>,
+    functions: Vec<Arc<dyn Functions>>,
+    clock: Clock,
     has_filters: bool,
+    /// Whether there was a filter at the last check. Its datagrams may still return from the worker, with a mark that must be cleared.
+    had_filters: bool,
     /// The programs that run, by their role and the index of their interface.
     attachments: BTreeMap<(Role, u32), Attachment>,
     programs: DiversionPrograms,
@@ -94,6 +100,7 @@ impl Diversion {
     pub(crate) fn open(
         config: &Config,
         functions: &[Arc<dyn Functions>],
+        clock: Clock,
         predecessor: Option<&str>,
     ) -> Result<Option<Arc<Mutex<Self>>>, StartError> {
         let Some((beside, address)) = config.beside.clone().zip(config.address) else { return Ok(None) };
@@ -112,8 +119,12 @@ impl Diversion {
             beside,
             address: address.addr(),
             vips,
+            absent_vips: Vec::new(),
             named,
+            functions: functions.to_vec(),
+            clock,
             has_filters: false,
+            had_filters: false,
             attachments: BTreeMap::new(),
             programs,
             removals: Removals::default(),
@@ -147,10 +158,10 @@ impl Diversion {
         self.programs.set_fast_path(program)
     }
 
-    /// The first filter applies at once. After the last one, the program stays until the next check, for the datagrams that still return.
+    /// Attaches the program for the first filter at once.
     fn set_has_filters(&mut self, has_filters: bool) {
-        let had_filters = std::mem::replace(&mut self.has_filters, has_filters);
-        if has_filters && !had_filters {
+        self.has_filters = has_filters;
+        if has_filters && !self.had_filters {
             // The supervisor's next check reports the troubles.
             self.maintain();
         }
@@ -173,6 +184,7 @@ impl Diversion {
             Err(error) => troubles.push(error.to_string()),
         }
         troubles.extend(self.attach_all(&wanted));
+        self.had_filters = self.has_filters;
         troubles
     }
 
@@ -201,7 +213,7 @@ impl Diversion {
 
     /// Returns the interfaces whose datagrams the filters get.
     fn filtered_at(&self, interface: &Interface) -> io::Result<Vec<Interface>> {
-        if !self.has_filters {
+        if !self.has_filters && !self.had_filters {
             return Ok(Vec::new());
         }
         if self.beside.is_bridge { interface.ports() } else { Ok(vec![interface.clone()]) }
@@ -213,10 +225,11 @@ impl Diversion {
         self.has_new_mac |= self.mac != interface.mac;
         self.mac = interface.mac;
         let addresses = Addresses::read(interface.index)?;
+        if !self.beside.manages_vips {
+            self.find_absent_vips(&addresses);
+        }
         for &flow in &self.named {
-            let is_vip = self.vips.contains(&flow.destination());
-            let is_elsewhere = is_vip && !self.beside.manages_vips && !addresses.contains(flow.destination());
-            self.programs.set_named(flow, !is_elsewhere)?;
+            self.programs.set_named(flow, !self.absent_vips.contains(&flow.destination()))?;
         }
         for &vip in self.managed_vips() {
             addresses.renew(vip).map_err(|error| InterfaceError::Vip(vip, error))?;
@@ -225,6 +238,14 @@ impl Diversion {
             return Err(InterfaceError::NoAddress(self.beside.clone(), self.address));
         }
         if interface.is_up { Ok(()) } else { Err(InterfaceError::Down(self.beside.clone())) }
+    }
+
+    /// Notes which VIPs the interface lacks, and tells the functions if one has arrived.
+    fn find_absent_vips(&mut self, addresses: &Addresses) {
+        if self.absent_vips.iter().any(|vip| addresses.contains(*vip)) {
+            self.functions.iter().for_each(|functions| functions.take_over(self.clock.now()));
+        }
+        self.absent_vips = self.vips.iter().copied().filter(|vip| !addresses.contains(*vip)).collect();
     }
 
     fn managed_vips(&self) -> &[Ipv4Addr] {

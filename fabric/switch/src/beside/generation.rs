@@ -1,4 +1,4 @@
-//! Lets one node use an interface, and both of its processes during an upgrade.
+//! Keeps a second node from an interface. The old and the new process of an upgrade may share it, each with its own generation.
 
 use fabric_dpdk::InterfaceLock;
 use fabric_dpdk::beside::Generation;
@@ -25,7 +25,10 @@ impl Claim {
                 None => in_use.push(worker_end),
             }
         }
-        if in_use.len() > usize::from(is_successor) {
+        if is_successor && free.is_empty() {
+            return Err(VethError::NotFreed);
+        }
+        if !is_successor && !in_use.is_empty() {
             return Err(VethError::InUse(in_use.swap_remove(0)));
         }
         for claim in &free {

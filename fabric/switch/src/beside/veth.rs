@@ -20,6 +20,8 @@ pub enum VethError {
         "another node has the interface {0}, and so works at the same bridge or interface; stop that node first"
     )]
     InUse(String),
+    #[error("the process before the last upgrade has not freed its veth yet; try again")]
+    NotFreed,
     #[error(transparent)]
     Ip(#[from] IpError),
     #[error("the worker's veth cannot be set up: {0}; the node needs CAP_NET_ADMIN")]

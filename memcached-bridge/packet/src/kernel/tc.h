@@ -39,9 +39,9 @@ static __always_inline int answer_at_interface(struct __sk_buff *skb, const stru
 		return TC_ACT_SHOT;
 	sum += sum_of_headers(udp, len);
 	__u16 pseudo_header = fold(turn_around(data, data + ETH_HLEN, len));
-	// A sender on a veth or a tap leaves its checksum to the NIC, and the reply inherits that state. The field must then have the sum of the
-	// pseudo header, and the helper leaves it so. In any other state, the helper adds its argument to the field's complement. That cancels
-	// one of the two pseudo headers in the argument, and gives the finished checksum.
+	// A sender on a veth or a tap leaves its checksum to the NIC (CHECKSUM_PARTIAL), and the reply inherits that state. The field must then
+	// have the sum of the pseudo header, and the helper leaves it so. In any other state, the helper writes ~(~field + argument). That is
+	// ~(-pseudo_header + sum + 2 * pseudo_header), which is the finished checksum.
 	udp->check = pseudo_header;
 	if (bpf_l4_csum_replace(skb, UDP_OFFSET + __builtin_offsetof(struct udphdr, check), 0, fold(sum + 2 * pseudo_header),
 				BPF_F_MARK_MANGLED_0))

@@ -208,7 +208,7 @@ impl Opened {
         let tcp = listen::open(config.listen).map_err(failed("tcp", config.listen))?;
         let listen = tcp.local_addr().map_err(failed("tcp", config.listen))?;
         let udp = match config.udp {
-            true => Some(UdpSocket::bind(listen).await.map_err(failed("udp", listen))?),
+            true => Some(listen::open_udp(listen).map_err(failed("udp", listen))?),
             false => None,
         };
         server.facts.listen.get_or_init(|| Listen { address: listen, udp: udp.is_some() });

@@ -194,7 +194,7 @@ impl Functions for PathPools {
         self.pools.len() * HELD_PACKETS
     }
 
-    /// The old process may have forwarded writes over UDP that their servers have not executed yet.
+    /// The other process may have forwarded writes that their servers have not executed yet.
     fn take_over(&self, now: Nanos) {
         for state in &self.pools {
             if let Some(cache) = &state.pool().cache {
