@@ -21,21 +21,28 @@ from .guide import DEADLINE_S, ROOT, blocks, wait
 ADDRESS, PORT = "10.0.0.250", 9340
 # The guide allows an upgrade to delay requests for this long.
 UPGRADE_PAUSE_S = 15
-(CONFIGURATION,) = blocks("deployment.md", "keepalived")["Two nodes in a rack"]
+CONFIGURATION, VIP_SCRIPT = blocks("deployment.md", "keepalived")["Two nodes in a rack"]
+VIP_CONFIGURATION = re.sub(r"  script .*\n", VIP_SCRIPT, CONFIGURATION)
 
 
 class Server(Machine):
     """A machine with a node and keepalived."""
 
-    def __init__(self, number: int, binary: Path, folder: Path) -> None:
+    def __init__(self, number: int, binary: Path, folder: Path, configuration: str = CONFIGURATION) -> None:
         super().__init__(number, folder)
         self.binary, self.log = binary, folder / f"machine{number}.log"
-        (self.home / "node.toml").write_text(
+        (self.home / "node.toml").write_text(self.node_configuration())
+        (self.home / "keepalived.conf").write_text(configuration.replace("10.0.1.250", ADDRESS))
+        self.start_keepalived()
+
+    def node_configuration(self) -> str:
+        return (
             f'[node]\ndata = "{self.home}/data"\n[content]\nlisten = "0.0.0.0:{PORT}"\nclients = ["10.0.0.0/24"]\n'
             f'disk = "{self.home}/cache"\ncapacity = "1GiB"\n[[origin]]\nname = "web"\nurl = "http://{HOST}/"\n'
         )
-        (self.home / "keepalived.conf").write_text(CONFIGURATION.replace("10.0.1.250", ADDRESS))
-        self.spawn("keepalived", "--dont-fork", "--log-console", "--no-syslog", "--vrrp", *self.keepalived_files())
+
+    def start_keepalived(self) -> None:
+        self.keepalived_pid = self.spawn("keepalived", "--dont-fork", "--log-console", "--no-syslog", "--vrrp", *self.keepalived_files())
 
     def keepalived_files(self) -> list[str]:
         return [f"--use-file={self.home}/keepalived.conf", f"--pid={self.home}/main.pid", f"--vrrp_pid={self.home}/vrrp.pid"]
@@ -44,9 +51,15 @@ class Server(Machine):
         with self.log.open("a") as log:
             return subprocess.Popen([*self.inside, *command], stdout=log, stderr=log, env={"PATH": os.environ["PATH"]}).pid
 
-    def start(self) -> None:
+    def spawn_node(self) -> None:
         self.pid = self.spawn(self.binary, "run", "--config", self.home / "node.toml")
+
+    def start(self) -> None:
+        self.spawn_node()
         self.wait_eligible()
+
+    def upgrade(self) -> None:
+        self.pid = json.loads(run(*self.inside, self.binary, "upgrade", "--json"))["pid"]
 
     def wait_eligible(self) -> None:
         wait("keepalived to accept the node", lambda: self.states()[-1:] in (["BACKUP"], ["MASTER"]))
@@ -73,7 +86,7 @@ def upgrades_keep_the_address(active: Server, standby: Server) -> None:
         beginning = response.read(MIB)
         # Together these last for several health checks.
         for server in (active, active, active, standby):
-            server.pid = json.loads(run(*server.inside, server.binary, "upgrade", "--json"))["pid"]
+            server.upgrade()
         assert beginning + response.read() == content(name, 0, MAX_LENGTH), "the download has wrong bytes"
     assert (active.states(), standby.states()) == before and active.has_address(), "an upgrade has moved the address"
     print("upgrades: the address stayed")
@@ -91,8 +104,10 @@ def fails_over(title: str, standby: Server, fault: Callable[[], object]) -> floa
 
 def the_playbook_writes_the_same() -> None:
     template = (ROOT / "ops/ansible/roles/node/templates/keepalived.conf.j2").read_text().split("\n", 1)[1]
-    pattern = r"\S+".join(map(re.escape, re.split(r"{{.*?}}", template)))
-    assert re.fullmatch(pattern, CONFIGURATION), "the playbook's keepalived.conf differs from the guide's"
+    vip_options = r"{{ '(.*?)' if node_shares_vip else '' }}"
+    for configuration, options in (CONFIGURATION, ""), (VIP_CONFIGURATION, r"\1"):
+        pattern = r"\S+".join(map(re.escape, re.split(r"{{.*?}}", re.sub(vip_options, options, template))))
+        assert re.fullmatch(pattern, configuration), "the playbook's keepalived.conf differs from the guide's"
 
 
 def test(binary: Path, folder: Path) -> None:

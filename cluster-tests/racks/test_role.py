@@ -227,6 +227,66 @@ class Bridge(unittest.TestCase):
             self.assertFalse(bridge.problems_of_switch(host, "10.0.2.254/24", ["net_af_xdp0,iface=eth2"]))
 
 
+def at_interface(**dataplane: object) -> dict:
+    return {"dataplane": {"cores": [1], "interface": "eth0", **dataplane}, "pool": [{"vip": "10.0.1.100"}, {}]}
+
+
+def links(*addresses: str) -> list[dict]:
+    """Returns the output of `ip -json address` for a host whose eth0 has these addresses."""
+    entries = [{"family": "inet6" if ":" in address else "inet", "local": address, "prefixlen": 24} for address in addresses]
+    return [{"ifname": "lo", "addr_info": []}, {"ifname": "eth0", "addr_info": entries}]
+
+
+class Interface(unittest.TestCase):
+    def test_an_interface_is_a_dataplane(self) -> None:
+        self.assertFalse(inventory.loses_dataplane(at_interface(), "[dataplane]"))
+        self.assertTrue(inventory.loses_dataplane(at_interface(interface=""), "[dataplane]"))
+
+    def test_the_default_address_stays_with_the_host(self) -> None:
+        host = links("fd00::1", "10.0.1.100", "10.0.1.250", "10.0.1.7", "10.0.1.8")
+        self.assertEqual(inventory.interface_address(at_interface(), host, "10.0.1.250/24"), "10.0.1.7/24")
+        for address in "10.0.1.8/24", "${ADDRESS}":
+            self.assertEqual(inventory.interface_address(at_interface() | {"node": {"address": address}}, host, ""), address)
+
+    def test_a_missing_interface_or_address_is_named(self) -> None:
+        for sections, host, message in (
+            (at_interface(interface="eth9"), links("10.0.1.7"), "no interface eth9"),
+            (at_interface(), links("fd00::1", "10.0.1.100"), "eth0 has no IPv4 address"),
+            (at_interface() | {"node": {"address": "10.0.1.70/24"}}, links("10.0.1.7"), "10.0.1.70/24 is no address of eth0"),
+        ):
+            with self.assertRaisesRegex(inventory.InventoryError, message):
+                inventory.interface_address(sections, host, "")
+
+    def test_peers_use_the_address_that_the_inventory_gives(self) -> None:
+        host = {"ansible_host": "10.77.0.1", "smartswitch_config": at_interface()}
+        self.assertEqual(inventory.fabric_address(host, ""), "10.77.0.1:6364")
+        host["smartswitch_config_host"] = {"node": {"address": "10.0.1.7/24"}}
+        self.assertEqual(inventory.fabric_address(host, ""), "10.0.1.7:6364")
+        self.assertEqual(inventory.fabric_address(host, 'listen = "10.77.0.1:6364"'), "10.77.0.1:6364")
+
+    def test_a_vip_has_one_owner(self) -> None:
+        vip = "10.0.1.100/24"
+        for sections in at_interface(), at_interface(manage_vips=True), at_interface(interface="", bridge="br0"):
+            self.assertIn("`manage_vips: false`", inventory.vip_conflict(sections, vip, ""))
+            for other in "", "10.0.1.10/24":
+                self.assertEqual(inventory.vip_conflict(sections, other, ""), "")
+        self.assertIn(
+            "Only a node with `interface`", inventory.vip_conflict(at_interface() | {"dataplane": switch()["dataplane"]}, vip, "")
+        )
+        self.assertIn("only at eth0", inventory.vip_conflict(at_interface(manage_vips=False), vip, "eth1"))
+        for interface in "", "eth0":
+            self.assertEqual(inventory.vip_conflict(at_interface(manage_vips=False), vip, interface), "")
+
+    def test_the_health_check_covers_the_parts_behind_the_address(self) -> None:
+        for sections, address, path in (
+            (at_interface(), "10.0.1.250/24", "/healthz"),
+            ({"content": {}}, "10.0.1.250/24", "/healthz/content"),
+            (at_interface(), "10.0.1.100/24", "/healthz/{dataplane,memcached}"),
+            (at_interface() | {"content": {}}, "10.0.1.100/24", "/healthz/{content,dataplane,memcached}"),
+        ):
+            self.assertEqual(inventory.health_url(sections, address), f"http://127.0.0.1:9311{path}")
+
+
 class Files(unittest.TestCase):
     def test_git_and_docker_ignore_the_keys_of_an_inventory(self) -> None:
         with tempfile.TemporaryDirectory() as folder:

@@ -103,6 +103,14 @@ class Slips(unittest.TestCase):
         sections = "smartswitch_config:\n  dataplane: {cores: [1], bridge: no-such-bridge}\nsmartswitch_bridge_ports:\n"
         self.assert_refused(self.play(sections), "The host has no bridge no-such-bridge")
 
+    def test_a_node_does_not_get_an_interface_that_its_host_lacks(self) -> None:
+        sections = "smartswitch_config:\n  dataplane: {cores: [1], interface: no-such-nic}\n"
+        self.assert_refused(self.play(sections), "The host has no interface no-such-nic")
+
+    def test_a_vip_does_not_get_two_owners(self) -> None:
+        sections = "smartswitch_config:\n  dataplane: {cores: [1], interface: lo}\n  pool: [{name: web, vip: 10.0.1.100}]\n"
+        self.assert_refused(self.play(sections + "smartswitch_virtual_address: 10.0.1.100/24\n"), "Set `manage_vips: false`")
+
     def test_an_empty_value_is_named(self) -> None:
         output = self.play("smartswitch_config_rack:\n  pool:\n    - name: web\n      vip:\n")
         self.assert_refused(output, "smartswitch_config_rack.pool[web].vip has no value")

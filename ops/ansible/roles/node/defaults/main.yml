@@ -20,4 +20,4 @@ smartswitch_timeout_s: 90
 smartswitch_virtual_address: ""
 smartswitch_virtual_interface: ""
 smartswitch_virtual_router_id: "{{ (smartswitch_virtual_address or '').split('/')[0].split('.')[-1] }}"
-smartswitch_virtual_check: "http://127.0.0.1:9311/healthz{{ '/content' if smartswitch_sections.content is defined else '' }}"
+smartswitch_virtual_check: "{{ smartswitch_sections | smartswitch_health_url(smartswitch_virtual_address) }}"

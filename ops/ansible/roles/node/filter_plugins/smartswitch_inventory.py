@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 Sections = Mapping[str, Any]
 
 FABRIC_PORT = 6364
+HEALTH_URL = "http://127.0.0.1:9311/healthz"
 # systemd makes these folders, and lets the service write to them.
 SERVICE_FOLDERS = ("/var/lib/smartswitch", "/run/smartswitch")
 # The variables with a node's sections. Later ones win.
@@ -181,15 +182,76 @@ def empty_variables(values: Mapping[str, Any], options: Mapping[str, Mapping[str
 
 
 def loses_dataplane(sections: Sections, installed: str) -> bool:
-    """Returns whether the `installed` TOML has [dataplane], and `sections` have none with a port or a bridge."""
+    """Returns whether the `installed` TOML has [dataplane], and `sections` have none with an interface, a bridge or a port."""
     had_dataplane = re.search(r"""^[ \t\[]*["']?dataplane["']?[ \t]*[\].=]""", installed, re.MULTILINE) is not None
-    dataplane = sections.get("dataplane", {})
-    return had_dataplane and not dataplane.get("port") and not dataplane.get("bridge")
+    return had_dataplane and not kernel_interface(sections) and not sections.get("dataplane", {}).get("port")
 
 
 def ends_dataplane(changes: Sequence[Mapping[str, Any]]) -> bool:
     """Returns whether the `changes` of `smartswitch reload --json` remove [dataplane], whose key `cores` is required."""
     return any(change["path"] == "dataplane.cores" and change["after"] is None for change in changes)
+
+
+def kernel_interface(sections: Sections) -> str:
+    """Returns the `interface` or the `bridge` of a node that works beside the kernel, or an empty text."""
+    dataplane = sections.get("dataplane", {})
+    return str(dataplane.get("interface") or dataplane.get("bridge") or "")
+
+
+def vips(sections: Sections) -> list[str]:
+    return [str(pool["vip"]) for pool in sections.get("pool", []) if "vip" in pool]
+
+
+def without_prefix_length(address: object) -> str:
+    return str(address).split("/")[0]
+
+
+def interface_address(sections: Sections, links: Sequence[Mapping[str, Any]], virtual_address: str) -> str:
+    """Returns the `address` of a node with `interface`, and checks that the host has it. `links` is the output of `ip -json address`.
+
+    The default is the interface's first IPv4 address that cannot move to another host.
+    """
+    name = kernel_interface(sections)
+    link = next((link for link in links if name in (link["ifname"], *link.get("altnames", []))), None)
+    if link is None:
+        raise InventoryError(f"The host has no interface {name}. Correct dataplane.interface.")
+    movable = [*vips(sections), without_prefix_length(virtual_address)]
+    entries = [entry for entry in link["addr_info"] if entry["family"] == "inet" and entry["local"] not in movable]
+    if not entries:
+        raise InventoryError(f"{name} has no IPv4 address of its own. Give it one, or correct dataplane.interface.")
+    address = str(sections.get("node", {}).get("address", f"{entries[0]['local']}/{entries[0]['prefixlen']}"))
+    # Only the node can resolve a variable.
+    if "${" not in address and all(entry["local"] != without_prefix_length(address) for entry in entries):
+        raise InventoryError(f"{address} is no address of {name} that stays with the host. Correct node.address, or remove it.")
+    return address
+
+
+def shares_vip(sections: Sections, virtual_address: str) -> bool:
+    """Returns whether keepalived moves the `vip` of a pool."""
+    return without_prefix_length(virtual_address) in vips(sections)
+
+
+def vip_conflict(sections: Sections, virtual_address: str, virtual_interface: str) -> str:
+    """Returns the reason why keepalived cannot move a pool's `vip`, or an empty text."""
+    if not shares_vip(sections, virtual_address):
+        return ""
+    interface = kernel_interface(sections)
+    both_own = f"Both keepalived and the node would own the VIP {without_prefix_length(virtual_address)}."
+    if not interface:
+        return f"{both_own} Only a node with `interface` or `bridge` can leave it to keepalived. Change smartswitch_virtual_address."
+    if sections["dataplane"].get("manage_vips") is not False:
+        return f"{both_own} Set `manage_vips: false` in `dataplane`."
+    if virtual_interface not in ("", interface):
+        return f"The node serves its VIP only at {interface}. Remove smartswitch_virtual_interface."
+    return ""
+
+
+def health_url(sections: Sections, virtual_address: str) -> str:
+    """Returns the URL for keepalived's health check. curl requests each of several parts in braces."""
+    parts = ["content"] if "content" in sections else []
+    if shares_vip(sections, virtual_address):
+        return f"{HEALTH_URL}/{{{','.join([*parts, 'dataplane', 'memcached'])}}}"
+    return "/".join([HEALTH_URL, *parts])
 
 
 def bridge_settings(sections: Sections, ports: Sequence[str] | None, gateway: str, stp: bool, mtu: int) -> dict[str, str]:
@@ -241,10 +303,10 @@ def routed_sources(sections: Sections, address: IPv4Interface) -> list[str]:
     The whole network is needed, because the node relays an intercepted connection from the address of its client.
     """
     try:
-        vips = {IPv4Address(pool["vip"]) for pool in sections.get("pool", []) if "vip" in pool}
+        addresses = {IPv4Address(vip) for vip in vips(sections)}
     except ValueError as error:
         raise InventoryError(f"The bridge needs an IPv4 address in each pool.vip: {error}.") from error
-    return [str(address.network), *(str(vip) for vip in sorted(vips) if vip not in address.network)]
+    return [str(address.network), *(str(vip) for vip in sorted(addresses) if vip not in address.network)]
 
 
 def without_bridge_keys(sections: Sections) -> Sections:
@@ -267,16 +329,16 @@ def host_text(host: Mapping[str, Any], name: str, value: object) -> str:
 def fabric_address(host: Mapping[str, Any], deployed: str) -> str:
     """Returns the address at which other nodes reach the node with the variables `host`.
 
-    A node with a host interface or a bridge uses its address in the rack, unless the `deployed` configurations have its management
-    address. A rolling update could not change that, because the first node to restart would look for its peers at addresses that they do
-    not have yet.
+    A node with `interface`, `bridge` or `host_interface` uses the `address` that the inventory gives it in the rack, unless the `deployed`
+    configurations have its management address. A rolling update could not change that, because the first node to restart would look for
+    its peers at addresses that they do not have yet.
     """
     if "smartswitch_address" in host:
         return host_variable(host, "smartswitch_address")
     management = f"{host_variable(host, 'ansible_host')}:{FABRIC_PORT}"
     in_rack = setting(host, "node", "address")
-    interface = setting(host, "dataplane", "host_interface") or setting(host, "dataplane", "bridge")
-    if in_rack and interface and f'"{management}"' not in deployed:
+    has_interface = any(setting(host, "dataplane", key) for key in ("interface", "bridge", "host_interface"))
+    if in_rack and has_interface and f'"{management}"' not in deployed:
         return f"{in_rack.split('/')[0]}:{FABRIC_PORT}"
     return management
 
@@ -326,6 +388,11 @@ class FilterModule:
             "smartswitch_empty_variables": empty_variables,
             "smartswitch_loses_dataplane": loses_dataplane,
             "smartswitch_ends_dataplane": ends_dataplane,
+            "smartswitch_kernel_interface": kernel_interface,
+            "smartswitch_interface_address": interface_address,
+            "smartswitch_shares_vip": shares_vip,
+            "smartswitch_vip_conflict": vip_conflict,
+            "smartswitch_health_url": health_url,
             "smartswitch_bridge_settings": bridge_settings,
             "smartswitch_without_bridge_keys": without_bridge_keys,
             "smartswitch_host_variable": host_variable,

@@ -23,7 +23,7 @@ argument_specs:
         description: MTU of the ports of that bridge, in bytes. 0 leaves it as it is.
         type: int
       smartswitch_address:
-        description: Address and port of the node for other nodes. It defaults to the address in the rack for a switch or a bridge, else to ansible_host.
+        description: Address and port of the node for other nodes. It defaults to the `address` of a node with a packet path, else to ansible_host.
         type: str
       smartswitch_open_port:
         description: Whether that port is opened for UDP and TCP in firewalld or ufw.
@@ -59,7 +59,7 @@ argument_specs:
         description: Maximum time of each wait for a node, or for the quorum.
         type: int
       smartswitch_virtual_address:
-        description: An IPv4 address with its prefix length, which keepalived moves between the nodes of a rack. Empty for none.
+        description: An IPv4 address with its prefix length, which keepalived moves between the nodes of a rack. It may be a pool's `vip`. Empty for none.
         type: str
       smartswitch_virtual_interface:
         description: The interface for the virtual address. Empty for the one that has an address in the same subnet.

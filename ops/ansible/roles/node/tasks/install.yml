@@ -11,9 +11,18 @@
   when: smartswitch_sections | smartswitch_loses_dataplane(node_installed.stdout) and not smartswitch_remove_dataplane | bool
   # The other hosts would get a wrong address for this node, because that of a switch follows from `dataplane`.
   any_errors_fatal: true
+- name: Refuse a VIP that keepalived cannot move
+  ansible.builtin.fail:
+    msg: "{{ node_vip_conflict }}"
+  vars:
+    node_vip_conflict: "{{ smartswitch_sections | smartswitch_vip_conflict(smartswitch_virtual_address, smartswitch_virtual_interface) }}"
+  when: node_vip_conflict | length > 0
+- name: Check the interface
+  ansible.builtin.include_tasks: check_interface.yml
+  when: smartswitch_sections.dataplane.interface is defined
 - name: Check the bridge
   ansible.builtin.import_tasks: check_bridge.yml
-  when: smartswitch_sections.dataplane is defined
+  when: smartswitch_sections.dataplane is defined and smartswitch_sections.dataplane.interface is not defined
 - name: Copy the package
   ansible.builtin.copy:
     src: "{{ smartswitch_package }}"

@@ -21,7 +21,8 @@
 - name: Share the virtual address
   when: smartswitch_virtual_address | length > 0
   vars:
-    node_interface: "{{ smartswitch_virtual_interface or node_subnet.stdout.split()[1] | default('') }}"
+    node_interface: >-
+      {{ node_kernel_interface if node_shares_vip else smartswitch_virtual_interface or node_subnet.stdout.split()[1] | default('') }}
     node_listeners: >-
       {{ ([smartswitch_sections.content | default({})] + smartswitch_sections.pool | default([]) + smartswitch_sections.route | default([]))
          | map(attribute='listen', default=[]) | flatten }}
@@ -41,8 +42,8 @@
           remedy: This host has its own keepalived.conf. Unset smartswitch_virtual_address, and add the address to that file.
         - holds: "{{ node_interface | length > 0 }}"
           remedy: No interface is in the subnet of the virtual address. Correct its prefix length, or set smartswitch_virtual_interface.
-        - holds: "{{ node_listeners | select('match', '(0.0.0.0|.::.):') | list | length > 0 }}"
-          remedy: Nothing would answer at the virtual address. Let `content`, a pool or a route listen on 0.0.0.0.
+        - holds: "{{ node_shares_vip or node_listeners | select('match', '(0.0.0.0|.::.):') | list | length > 0 }}"
+          remedy: Nothing would answer at the virtual address. Let `content`, a pool or a route listen on 0.0.0.0, or make it the `vip` of a pool.
         - holds: "{{ 1 <= smartswitch_virtual_router_id | int <= 255 }}"
           remedy: Set smartswitch_virtual_router_id to a number from 1 to 255.
       loop_control:

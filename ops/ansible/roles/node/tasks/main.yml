@@ -11,7 +11,7 @@
     name: packet_path
   vars:
     packet_path_devices: "{{ node_devices }}"
-    packet_path_beside_bridge: "{{ smartswitch_sections.dataplane.bridge is defined }}"
+    packet_path_beside_bridge: "{{ node_kernel_interface | length > 0 }}"
     packet_path_workers: "{{ smartswitch_sections.dataplane.cores | length }}"
   when: smartswitch_sections.dataplane is defined
 - name: Make the rack's bridge

@@ -20,7 +20,7 @@
 - name: Start a new process
   when: node_quorum.problems | length == 0
   block:
-    # The status is 2 if the installed release lacks the command, and 3 if the running node cannot hand over, such as one with [dataplane].
+    # The status is 2 if the installed release lacks the command, and 3 if the running node cannot hand over, such as one with ports of DPDK.
     - name: Hand over to a new process
       ansible.builtin.command: smartswitch upgrade
       register: node_upgrade

@@ -6,7 +6,7 @@ argument_specs:
         description: DPDK devices of the ports and of the members of bonds. The role `node` takes them from [dataplane].
         type: list
       packet_path_beside_bridge:
-        description: Whether the node works beside a Linux bridge, with AF_XDP and no huge pages. The role `node` takes it from [dataplane].
+        description: Whether the node has `interface` or `bridge`, and so needs AF_XDP and no huge pages. The role `node` takes it from [dataplane].
         type: bool
       packet_path_workers:
         description: Number of workers. Each has a queue on each port. The role `node` takes it from [dataplane].

@@ -5,7 +5,7 @@ packet_path_members: "{{ packet_path_devices | select('match', 'net_bonding') | 
 packet_path_cards: >-
   {{ ((packet_path_devices or []) + packet_path_members) | reject('match', 'net_') | map('split', ',') | map('first') | map('lower')
      | map('regex_replace', '^(?=[0-9a-f]{2}:)', '0000:') | list }}
-# A node beside a bridge makes an AF_XDP port of its own.
+# A node with `interface` or `bridge` makes an AF_XDP port of its own.
 packet_path_has_af_xdp: "{{ packet_path_beside_bridge | bool or packet_path_devices | select('match', 'net_af_xdp') | list | length > 0 }}"
 # The size of the pool of 2 MiB pages. `vm.nr_hugepages` counts pages of the default size, which may be 1 GiB.
 packet_path_pool: /sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages
