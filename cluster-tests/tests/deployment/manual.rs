@@ -18,6 +18,11 @@ fn long_keepalived_moves_the_address_for_a_failure_but_not_for_an_upgrade() {
 }
 
 #[test]
+fn long_keepalived_moves_a_vip_of_the_packet_path_in_both_directions() {
+    passes(&mut Command::new("python3"), "keepalived_vip");
+}
+
+#[test]
 fn long_the_recovery_procedures_work_as_written() {
     passes(Command::new(ops().join("lab/hosts")).args(["4", "python3"]), "recovery");
 }
