@@ -20,6 +20,8 @@ class Hadoop:
         start("hadoop", COMMAND, "namenode")
         start("hadoop", COMMAND, "datanode")
         self.levels: Counter[str] = Counter()
+        # The NameNode proxy of each rack whose node cannot intercept.
+        self.proxies: dict[int, str] = {}
         folder = SCRATCH / "logs"
         folder.mkdir()
         numbers = random.Random(1)
@@ -33,8 +35,9 @@ class Hadoop:
     def run_job(self, rack: int) -> None:
         """Runs the job on the client of a rack, and checks its result."""
         output = SCRATCH / "levels"
+        logs = f"hdfs://{self.proxies[rack]}/logs" if rack in self.proxies else "/logs"
         # The example exits with 0 even if its first stage fails.
-        log = on(f"client{rack}", f"'{COMMAND}' example grep /logs 'file://{output}' 'level=[a-z]+' 2>&1")
+        log = on(f"client{rack}", f"'{COMMAND}' example grep {logs} 'file://{output}' 'level=[a-z]+' 2>&1")
         counted = {level: int(count) for count, level in map(str.split, (output / "part-r-00000").read_text().splitlines())}
         shutil.rmtree(output)
         expect(counted == self.levels, f"{log}\nthe job has counted {counted} in place of {self.levels}")

@@ -21,8 +21,12 @@ READ_INTERVAL_S = 0.02
 
 def start_servers() -> None:
     for machine, address in CACHES.items():
-        # If memcached changed its user, it would outlive this program.
-        start(machine, "memcached", "--user=root", f"--udp-port={PORT}", f"--listen={VIP},{address}")
+        start_server(machine, address, VIP, PORT)
+
+
+def start_server(machine: str, address: str, vip: str, port: int) -> None:
+    # If memcached changed its user, it would outlive this program.
+    start(machine, "memcached", "--user=root", f"--port={port}", f"--udp-port={port}", f"--listen={vip},{address}")
 
 
 def connect(address: str) -> Client:

@@ -7,6 +7,9 @@ from .machines import namespace, on, run
 
 VIP = "10.0.1.100"
 CACHES = {"cache1": "10.0.1.11", "cache2": "10.0.1.12"}
+# The virtual address and the memcached server of rack 4, if that rack has a switch of its own.
+PLAIN_RACK_VIP = "10.0.4.100"
+PLAIN_RACK_CACHE = "10.0.4.11"
 HADOOP = "10.0.100.1"
 COLLECTOR = "10.0.101.1"
 
@@ -21,8 +24,26 @@ def build(racks: int) -> None:
         cable_rack(rack)
     for (machine, address), port in zip(CACHES.items(), ["eth3", "eth4"], strict=True):
         plug(machine, address, "tor1", port)
-        # Direct server return: each server has the virtual address, and none answers ARP for it.
-        on(machine, f"ip address add {VIP}/32 dev lo; sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2")
+        prepare_server(machine, VIP)
+
+
+def build_plain_rack() -> None:
+    """Builds rack 4 around a switch without a node. tor4 is one of its servers, and has configured its interface eth1 itself."""
+    add_machine("switch4")
+    name_namespace("tor4")
+    on("router", f"ip link add rack4 up type veth peer name router netns {namespace('switch4')}")
+    on("router", "ip address add 10.0.4.253/24 dev rack4")
+    on("switch4", f"ip link add tor4 type veth peer name eth1 netns {namespace('tor4')}")
+    on("tor4", "ip link set eth1 up; ip address add 10.0.4.254/24 dev eth1; ip route add 10.0.0.0/16 via 10.0.4.253")
+    plug("client4", "10.0.4.1", "switch4", "client4")
+    plug("cache4", PLAIN_RACK_CACHE, "switch4", "cache4")
+    prepare_server("cache4", PLAIN_RACK_VIP)
+    on("switch4", "ip link add br0 up type bridge; for port in router tor4 client4 cache4; do ip link set $port master br0 up; done")
+
+
+def prepare_server(machine: str, vip: str) -> None:
+    """Direct server return: each server has the virtual address, and none answers ARP for it."""
+    on(machine, f"ip address add {vip}/32 dev lo; sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2")
 
 
 def cable_rack(rack: int) -> None:

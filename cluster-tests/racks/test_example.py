@@ -1,6 +1,7 @@
 """Deploys `ops/ansible/switches.example`, uses it with stock clients, and changes it while they run.
 
-Racks 1 and 4 have a Linux bridge, as the example says. The nodes of racks 2 and 3 are their switches.
+Rack 1 has a Linux bridge, as the example says. The nodes of racks 2 and 3 are their switches. Rack 4 has a switch of its own, and its node
+has `interface`.
 
 ops/lab/hosts 4 /usr/bin/python3 -m cluster-tests.racks.test_example BINARY LAST_RELEASE
 """
@@ -11,7 +12,7 @@ import sys
 from pathlib import Path
 
 from ..rig.expectations import expect, wait
-from . import datagrams, inventory, memcached, network, outages
+from . import datagrams, inventory, memcached, network, outages, upgrades
 from .hadoop import LOG_BYTES, Hadoop
 from .inventory import play
 from .machines import SCRATCH, on, processes, run
@@ -19,6 +20,27 @@ from .stream import Stream
 
 NODES = ("tor1", "tor2", "tor3")
 NEW_RACK = '    tor4: {ansible_host: 10.77.0.4, smartswitch_id: "4", smartswitch_rack: row1/rack4, rack_network: 10.0.4}\n'
+# The pool `web` has the usual port at all addresses.
+PLAIN_RACK_POOL = (network.PLAIN_RACK_VIP, 11212)
+# The variables of tor4. keepalived owns its VIP.
+PLAIN_RACK = {
+    "rack_form": "interface",
+    "rack_dataplanes": {"interface": {"cores": [1], "interface": "eth1", "manage_vips": False}},
+    "smartswitch_virtual_address": f"{network.PLAIN_RACK_VIP}/24",
+    "smartswitch_config_rack": {
+        "hdfs": {"intercept": False, "listen": "10.0.4.254:8020"},
+        "pool": [
+            {
+                "name": "local",
+                "vip": network.PLAIN_RACK_VIP,
+                "port": PLAIN_RACK_POOL[1],
+                "listen": f"{network.PLAIN_RACK_VIP}:{PLAIN_RACK_POOL[1]}",
+                "clients": ["10.0.4.0/24"],
+                "server": [{"name": f"{network.PLAIN_RACK_CACHE}:{PLAIN_RACK_POOL[1]}", "mac": "02:00:00:00:04:0b"}],
+            }
+        ],
+    },
+}
 # Maximum share of the log's size that headers, RPCs, the directory and the other clients add to a link during a job.
 OVERHEAD = 0.15
 
@@ -78,11 +100,22 @@ def expect_version(host: str, binary: Path) -> None:
     expect(running == version, f"{host} runs {running} in place of {version}")
 
 
+def a_rack_with_an_interface_is_added(hadoop: Hadoop) -> None:
+    read_network = "ip rule; ip -4 route; ip -oneline link show eth1; ethtool --show-offload eth1"
+    before = on("tor4", read_network)
+    inventory.append("hosts.yml", NEW_RACK)
+    inventory.write("host_vars/tor4.json", PLAIN_RACK)
+    hadoop.proxies[4] = PLAIN_RACK["smartswitch_config_rack"]["hdfs"]["listen"]
+    play()
+    expect(on("tor4", read_network) == before, "the playbook has changed the host's network")
+    on("tor4", "test ! -e /sys/class/net/br0; test ! -e /etc/systemd/system/smartswitch.service.d/huge-pages.conf")
+    network.wait_for_reply("client4", network.PLAIN_RACK_VIP)
+
+
 def changes_restart_no_node(hadoop: Hadoop, stream: Stream) -> None:
     before = processes(*NODES)
     with stream.filtered_by("error"):
-        inventory.append("hosts.yml", NEW_RACK)
-        play()
+        a_rack_with_an_interface_is_added(hadoop)
     with stream.filtered_by("error", "fatal"):
         inventory.edit("group_vars/smartswitch.yml", "contains: error", "contains: fatal")
         play("-e", "smartswitch_restart=false")
@@ -91,26 +124,41 @@ def changes_restart_no_node(hadoop: Hadoop, stream: Stream) -> None:
     expect(processes(*NODES) == before, "a node has restarted")
 
 
-def a_switch_is_rolled_back(hadoop: Hadoop, release: Path) -> None:
-    """Rolls tor3 back to the last release, and lets that fill its cache. The next run of the playbook for tor3 upgrades it."""
+def a_bridge_and_a_switch_are_rolled_back(hadoop: Hadoop, release: Path) -> None:
+    """Rolls tor1 and tor3 back to the last release, and lets tor3 fill its cache. The next run of the playbook upgrades them."""
     package = SCRATCH / "release.deb"
     inventory.pack(release, package)
-    play("--limit", "tor3", "-e", f"smartswitch_package={package}")
-    expect_version("tor3", release)
+    play("--limit", "tor1,tor3", "-e", f"smartswitch_package={package}")
+    for host in "tor1", "tor3":
+        expect_version(host, release)
     hadoop.run_job(3)
 
 
-def both_forms_are_upgraded(hadoop: Hadoop, binary: Path) -> None:
-    """Upgrades the switch tor3 from the last release. tor1, which has a bridge, gets another build of its own version."""
+def both_are_upgraded_from_the_last_release(hadoop: Hadoop, binary: Path) -> None:
+    """In that release no node with a packet path can hand over, so the playbook restarts them."""
+    with outages.during_job(hadoop):
+        play("--limit", "tor1,tor3")
+    for host in "tor1", "tor3":
+        expect_version(host, binary)
+    job_moves(hadoop, 3, into_rack=0, from_hdfs=0)
+
+
+def nodes_beside_the_kernel_hand_over(binary: Path) -> None:
+    """Gives tor1 and tor4 another build of their version, first with the playbook, and then once more with the package alone."""
     build = SCRATCH / "next"
     package = SCRATCH / "next.deb"
     run("objcopy", "--strip-all", f"--add-section=.next={__file__}", binary, build)
     inventory.pack(build, package)
     inventory.append("host_vars/tor1.yml", f"smartswitch_package: {package}\n")
-    with outages.during_job(hadoop):
-        play("--limit", "tor1,tor3")
-    expect_version("tor3", binary)
-    job_moves(hadoop, 3, into_rack=0, from_hdfs=0)
+    inventory.write("host_vars/tor4.json", PLAIN_RACK | {"smartswitch_package": str(package)})
+    upgrades.write_file()
+    with upgrades.handed_over(1, (network.VIP, memcached.PORT)), upgrades.handed_over(4, PLAIN_RACK_POOL):
+        play("--limit", "tor1,tor4")
+        for host in "tor1", "tor4":
+            (process,) = processes(host)
+            on(host, f"cmp /proc/{process.strip()}/exe /usr/bin/smartswitch")
+            output = on(host, "dpkg --install /var/cache/smartswitch.deb 2>&1")
+            expect(processes(host) != [process], f"{output}\nthe package has not upgraded {host}")
 
 
 def a_rack_is_removed_and_a_switch_gets_a_bridge() -> None:
@@ -122,16 +170,18 @@ def a_rack_is_removed_and_a_switch_gets_a_bridge() -> None:
     expect(tuple(node["name"] for node in fleet()["nodes"]) == NODES, "the fleet still lists the rack")
     expect(processes("tor1", "tor2") == before, "another node has restarted")
     on("tor3", "test -e /sys/class/net/br0/brif/eth2; test ! -e /sys/class/net/ss0")
-    for rack in 3, 4:
-        network.wait_for_reply(f"client{rack}", network.COLLECTOR)
+    network.wait_for_reply("client3", network.COLLECTOR)
 
 
 def main() -> None:
     binary, release = map(Path, sys.argv[1:])
-    network.build(racks=4)
+    network.build(racks=3)
+    network.build_plain_rack()
     memcached.start_servers()
+    memcached.start_server("cache4", network.PLAIN_RACK_CACHE, *PLAIN_RACK_POOL)
     hadoop = Hadoop()
     inventory.copy_example(binary)
+    inventory.edit("host_vars/tor1.yml", "  bridge:\n", f"  bridge:\n    origin: [{{name: files, path: {upgrades.FOLDER}}}]\n")
     for host in "tor2", "tor3":
         inventory.write(f"host_vars/{host}.json", {"rack_form": "switch"})
     a_dry_run_shows_the_new_configurations()
@@ -148,11 +198,12 @@ def main() -> None:
         the_commands_show_the_nearest_copy()
         changes_restart_no_node(hadoop, stream)
         counter.check()
-        a_switch_is_rolled_back(hadoop, release)
         with datagrams.without_loss():
+            nodes_beside_the_kernel_hand_over(binary)
             outages.signal_during_job(hadoop, "KILL")
             outages.signal_during_job(hadoop, "STOP")
-            both_forms_are_upgraded(hadoop, binary)
+            a_bridge_and_a_switch_are_rolled_back(hadoop, release)
+            both_are_upgraded_from_the_last_release(hadoop, binary)
         counter.check(after_restarts=True)
         with stream.filtered_by("fatal"):
             a_rack_is_removed_and_a_switch_gets_a_bridge()
