@@ -3,11 +3,11 @@
 use memcached_bridge::protocol::ProtocolError;
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE, Status};
 
-use crate::in_flight::Tag;
+use crate::in_flight::BinaryTag;
 use crate::quiet::KEY_NOT_FOUND;
 
 /// Appends a reply with `status` and `value`.
-pub(crate) fn push_reply(out: &mut Vec<u8>, tag: Tag, status: u16, key: &[u8], value: &[u8]) {
+pub(crate) fn push_reply(out: &mut Vec<u8>, tag: BinaryTag, status: u16, key: &[u8], value: &[u8]) {
     let header = Header {
         magic: MAGIC_RESPONSE,
         opcode: tag.opcode,
@@ -25,7 +25,7 @@ pub(crate) fn push_reply(out: &mut Vec<u8>, tag: Tag, status: u16, key: &[u8], v
 }
 
 /// Appends memcached's reply to a get of a missing key. `key` is given if the opcode returns it.
-pub(crate) fn push_miss(out: &mut Vec<u8>, tag: Tag, key: Option<&[u8]>) {
+pub(crate) fn push_miss(out: &mut Vec<u8>, tag: BinaryTag, key: Option<&[u8]>) {
     match key {
         Some(key) => push_reply(out, tag, KEY_NOT_FOUND, key, b""),
         None => push_reply(out, tag, KEY_NOT_FOUND, b"", b"Not found"),
@@ -35,6 +35,6 @@ pub(crate) fn push_miss(out: &mut Vec<u8>, tag: Tag, key: Option<&[u8]>) {
 /// Appends the reply to `request`, which is none. Nothing if it has not even a header.
 pub(crate) fn push_error(out: &mut Vec<u8>, request: &[u8], error: ProtocolError) {
     let (Some(header), Some(status)) = (Header::parse(request), Status::of(error)) else { return };
-    let tag = Tag { opcode: header.opcode, opaque: header.opaque };
+    let tag = BinaryTag { opcode: header.opcode, opaque: header.opaque };
     push_reply(out, tag, status.code(), b"", status.text().as_bytes());
 }

@@ -1,20 +1,20 @@
 //! Bytes that wait to be sent, in memory that connections take turns with.
 
 /// Buffers that are kept for reuse, at most, and the largest that is.
-const KEPT: usize = 64;
-const KEPT_BYTES: usize = 256 * 1024;
+const MAX_SPARES: usize = 64;
+const MAX_SPARE_BYTES: usize = 256 * 1024;
 
 /// Empty buffers. An idle connection owns none.
 #[derive(Debug, Default)]
-pub(crate) struct Spares(Vec<Vec<u8>>);
+pub(crate) struct BufferPool(Vec<Vec<u8>>);
 
-impl Spares {
+impl BufferPool {
     pub(crate) fn take(&mut self) -> Vec<u8> {
         self.0.pop().unwrap_or_default()
     }
 
     pub(crate) fn put(&mut self, mut bytes: Vec<u8>) {
-        if self.0.len() < KEPT && (1..=KEPT_BYTES).contains(&bytes.capacity()) {
+        if self.0.len() < MAX_SPARES && (1..=MAX_SPARE_BYTES).contains(&bytes.capacity()) {
             bytes.clear();
             self.0.push(bytes);
         }
@@ -56,8 +56,8 @@ impl Buffer {
         self.len() == 0
     }
 
-    pub(crate) fn push(&mut self, bytes: &[u8], spares: &mut Spares) {
-        if self.sent > KEPT_BYTES && self.sent > self.bytes.len() / 2 {
+    pub(crate) fn push(&mut self, bytes: &[u8], spares: &mut BufferPool) {
+        if self.sent > MAX_SPARE_BYTES && self.sent > self.bytes.len() / 2 {
             self.bytes.drain(..self.sent);
             self.sent = 0;
         }
@@ -65,7 +65,7 @@ impl Buffer {
     }
 
     /// Appends `bytes` and takes their memory over if that saves a copy.
-    pub(crate) fn push_whole(&mut self, bytes: Vec<u8>, spares: &mut Spares) {
+    pub(crate) fn push_whole(&mut self, bytes: Vec<u8>, spares: &mut BufferPool) {
         if self.is_empty() {
             spares.put(std::mem::replace(&mut self.bytes, bytes));
             self.sent = 0;
@@ -81,7 +81,7 @@ impl Buffer {
     }
 
     /// `len` bytes were sent.
-    pub(crate) fn advance(&mut self, len: usize, spares: &mut Spares) {
+    pub(crate) fn advance(&mut self, len: usize, spares: &mut BufferPool) {
         self.sent += len;
         debug_assert!(self.sent <= self.bytes.len(), "more was sent than there was");
         if self.is_empty() {
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn bytes_come_out_in_order_and_the_memory_goes_round() {
-        let (mut buffer, mut spares) = (Buffer::default(), Spares::default());
+        let (mut buffer, mut spares) = (Buffer::default(), BufferPool::default());
         let mut expected: Vec<u8> = Vec::new();
         for round in 0..5000usize {
             let bytes: Vec<u8> = (0..round % 97).map(|index| (round + index) as u8).collect();

@@ -17,14 +17,14 @@ use memcached_bridge::protocol::delimit::{Piece, Shape};
 use memcached_bridge::protocol::reply::parse_meta_get_reply;
 use memcached_bridge::protocol::{Class, Dialect, Keys, MetaFlags, Protocol, Verb, render};
 
-use crate::asked::Asked;
-use crate::buffer::Spares;
-use crate::clients::client::MAX_PARTS;
+use crate::buffer::BufferPool;
+use crate::client_request::ClientRequest;
+use crate::clients::client::MAX_SLICES;
 use crate::counters::Outcome;
-use crate::in_flight::{InFlight, Owner, Tag};
-use crate::servers::backend::{Arriving, BackendId};
-use crate::servers::server::PoolPart;
-use crate::servers::{Home, Servers};
+use crate::in_flight::{BinaryTag, InFlight, Owner};
+use crate::servers::backend::{BackendId, PendingFill};
+use crate::servers::server::LocalPool;
+use crate::servers::{PoolLane, Servers};
 use crate::{LARGE_REPLY, binary, token};
 
 /// The longest reply to a fill that is kept, in bytes: the hot table takes no larger ones.
@@ -40,7 +40,7 @@ pub(crate) struct Caches {
     by_pool: Vec<Option<Cache>>,
     /// Keys of the current request that are worth a fill.
     wanted: Vec<HotKey>,
-    spares: Spares,
+    spares: BufferPool,
     /// Keys that were answered with a value, in all pools.
     pub(crate) hits: u64,
 }
@@ -48,7 +48,7 @@ pub(crate) struct Caches {
 /// A read of one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lookup<'a> {
-    pub(crate) home: Home,
+    pub(crate) pool_lane: PoolLane,
     pub(crate) verb: Verb,
     pub(crate) key: &'a [u8],
     pub(crate) hash: u64,
@@ -69,7 +69,7 @@ struct Cache {
 /// A key that is worth asking for.
 #[derive(Debug)]
 struct HotKey {
-    home: Home,
+    pool_lane: PoolLane,
     key: KeyBytes,
     hash: u64,
 }
@@ -84,13 +84,13 @@ pub(crate) struct Items {
 }
 
 /// Items that are passed on together, at most; and bytes of them from which on they are.
-const MAX_ITEMS: usize = MAX_PARTS - 1;
+const MAX_ITEMS: usize = MAX_SLICES - 1;
 const MUCH: usize = 1 << 20;
 
 impl Items {
     /// They are to be passed on before there are some of this pool.
-    pub(crate) fn are_of_another(&self, home: Home) -> bool {
-        self.pool != home.pool && !self.places.is_empty()
+    pub(crate) fn are_of_another(&self, pool_lane: PoolLane) -> bool {
+        self.pool != pool_lane.pool && !self.places.is_empty()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -117,7 +117,7 @@ pub(crate) enum Form<'a> {
     /// To `mg` with these flags, all of which the node can answer.
     Meta(MetaFlags<'a>),
     Binary {
-        tag: Tag,
+        tag: BinaryTag,
         key: bool,
         is_quiet: bool,
     },
@@ -135,16 +135,16 @@ pub(crate) enum Looked<'a> {
 
 impl Cache {
     /// Returns `None` if the pool caches nothing.
-    fn new(part: &PoolPart) -> Option<Self> {
-        let limits = part.cache?;
-        part.shared.tracking().cache.resize(limits.capacity_bytes);
+    fn new(local_pool: &LocalPool) -> Option<Self> {
+        let limits = local_pool.cache?;
+        local_pool.shared.tracking().cache.resize(limits.capacity_bytes);
         if limits.capacity_bytes == 0 {
             return None;
         }
         Some(Self {
             table: HotTable::new(limits.capacity_bytes),
             recent: Recent::new(limits.lease),
-            sources: part
+            sources: local_pool
                 .shared
                 .pool()
                 .servers
@@ -157,14 +157,14 @@ impl Cache {
     }
 
     /// Returns a key's server, and the key as the node's cache knows it.
-    fn locate(&self, part: &PoolPart, key: KeyBytes, hash: u64) -> (MemberIndex, Wanted) {
-        let server = part.ring.locate(&key);
+    fn locate(&self, local_pool: &LocalPool, key: KeyBytes, hash: u64) -> (MemberIndex, Wanted) {
+        let server = local_pool.ring.locate(&key);
         (server, Wanted { key, hash, source: self.sources[usize::from(server.0)] })
     }
 
     /// Copies the node's value of a key into this thread's table, if it lasts beyond `beyond`.
-    fn adopt(&mut self, part: &PoolPart, wanted: &Wanted, beyond: Nanos, now: Nanos) -> bool {
-        let is_adopted = part.shared.tracking().adopt(wanted, beyond, &mut self.table, now);
+    fn adopt(&mut self, local_pool: &LocalPool, wanted: &Wanted, beyond: Nanos, now: Nanos) -> bool {
+        let is_adopted = local_pool.shared.tracking().adopt(wanted, beyond, &mut self.table, now);
         if is_adopted {
             self.recent.insert(wanted.hash);
         }
@@ -173,28 +173,28 @@ impl Cache {
 }
 
 impl Caches {
-    pub(crate) fn new(pools: &[PoolPart]) -> Self {
+    pub(crate) fn new(pools: &[LocalPool]) -> Self {
         let by_pool = pools.iter().map(Cache::new).collect();
-        Self { by_pool, wanted: Vec::new(), spares: Spares::default(), hits: 0 }
+        Self { by_pool, wanted: Vec::new(), spares: BufferPool::default(), hits: 0 }
     }
 
     /// Ages a pool's filter and its writes in flight, and publishes its hottest keys.
-    pub(crate) fn tick(&mut self, pool: usize, part: &mut PoolPart, now: Nanos) {
-        part.top.tick(&part.view.status, now);
-        if part.cache.is_some() {
-            part.shared.coherence().sweep(now, SWEPT_WRITES);
+    pub(crate) fn tick(&mut self, pool: usize, local_pool: &mut LocalPool, now: Nanos) {
+        local_pool.top.tick(&local_pool.view.status, now);
+        if local_pool.cache.is_some() {
+            local_pool.shared.coherence().sweep(now, SWEPT_WRITES);
         }
         let Some(cache) = &mut self.by_pool[pool] else { return };
         cache.recent.tick(now);
-        part.view.status.publish_cache(&cache.table);
+        local_pool.view.status.publish_cache(&cache.table);
     }
 
-    pub(crate) fn table(&mut self, home: Home) -> Option<&mut HotTable> {
-        self.by_pool[home.index()].as_mut().map(|cache| &mut cache.table)
+    pub(crate) fn table(&mut self, pool_lane: PoolLane) -> Option<&mut HotTable> {
+        self.by_pool[pool_lane.pool_index()].as_mut().map(|cache| &mut cache.table)
     }
 
     /// Returns the values in `items`.
-    pub(crate) fn values(&self, items: &Items) -> ArrayVec<&[u8], MAX_PARTS> {
+    pub(crate) fn values(&self, items: &Items) -> ArrayVec<&[u8], MAX_SLICES> {
         let cache = self.by_pool[usize::from(items.pool)].as_ref();
         items.places.iter().filter_map(|place| Some(cache?.table.item(*place))).collect()
     }
@@ -204,16 +204,16 @@ impl Caches {
     pub(crate) fn look(
         &mut self,
         servers: &mut Servers,
-        asked: &Asked<'_>,
-        home: Home,
+        request: &ClientRequest<'_>,
+        pool_lane: PoolLane,
         key: &[u8],
         is_miss_final: bool,
     ) -> Looked<'_> {
-        let Some(form) = self.by_pool[home.index()].as_ref().and_then(|_| form(asked)) else {
+        let Some(form) = self.by_pool[pool_lane.pool_index()].as_ref().and_then(|_| form(request)) else {
             return Looked::NotCacheable;
         };
-        let hash = servers.pools[home.index()].shared.hash(key);
-        let lookup = Lookup { home, verb: asked.request.verb, key, hash, is_miss_final };
+        let hash = servers.pools[pool_lane.pool_index()].shared.hash(key);
+        let lookup = Lookup { pool_lane, verb: request.parsed.verb, key, hash, is_miss_final };
         self.value(servers, lookup, form).map_or(Looked::Missed(hash), Looked::Hit)
     }
 
@@ -230,15 +230,15 @@ impl Caches {
             }
             place => place,
         };
-        let Cache { table, scratch, .. } = self.by_pool[lookup.home.index()].as_mut()?;
+        let Cache { table, scratch, .. } = self.by_pool[lookup.pool_lane.pool_index()].as_mut()?;
         Some(rendered(&table.at(place?)?, form, scratch))
     }
 
     /// Notes in `items` where a current value of this thread is, to be passed on with others. `false` if there is none.
     pub(crate) fn note_hit(&mut self, servers: &mut Servers, lookup: Lookup<'_>, items: &mut Items) -> bool {
         let Some(place) = self.hit(servers, lookup) else { return false };
-        items.pool = lookup.home.pool;
-        items.bytes += self.table(lookup.home).map_or(0, |table| table.item(place).len());
+        items.pool = lookup.pool_lane.pool;
+        items.bytes += self.table(lookup.pool_lane).map_or(0, |table| table.item(place).len());
         items.places.push(place);
         true
     }
@@ -246,17 +246,21 @@ impl Caches {
     /// Whether another thread or node may have brought the key's value to this node.
     #[inline]
     pub(crate) fn is_on_node(&self, servers: &Servers, lookup: Lookup<'_>) -> bool {
-        servers.pools[lookup.home.index()].shared.tracking().cache.counts().is_cached(lookup.hash)
+        servers.pools[lookup.pool_lane.pool_index()].shared.tracking().cache.counts().is_cached(lookup.hash)
     }
 
     /// Copies the node's value of a key into this thread's table. That moves other values, so no [`Items`] may wait.
-    pub(crate) fn adopt(&mut self, servers: &Servers, Lookup { home, key, hash, .. }: Lookup<'_>) -> bool {
+    pub(crate) fn adopt(
+        &mut self,
+        servers: &Servers,
+        Lookup { pool_lane, key, hash, .. }: Lookup<'_>,
+    ) -> bool {
         let now = servers.now;
-        let part = &servers.pools[home.index()];
-        let Some(cache) = &mut self.by_pool[home.index()] else { return false };
+        let local_pool = &servers.pools[pool_lane.pool_index()];
+        let Some(cache) = &mut self.by_pool[pool_lane.pool_index()] else { return false };
         let Ok(key) = key.try_into() else { return false };
-        let (_, wanted) = cache.locate(part, key, hash);
-        cache.adopt(part, &wanted, now, now)
+        let (_, wanted) = cache.locate(local_pool, key, hash);
+        cache.adopt(local_pool, &wanted, now, now)
     }
 
     /// Finds a current value, and counts it as an answer. Its key is wanted if the value will soon run out.
@@ -264,12 +268,13 @@ impl Caches {
     fn hit(
         &mut self,
         servers: &mut Servers,
-        Lookup { home, verb, key, hash, is_miss_final }: Lookup<'_>,
+        Lookup { pool_lane, verb, key, hash, is_miss_final }: Lookup<'_>,
     ) -> Option<ItemPlace> {
         let now = servers.now;
-        let part = &mut servers.pools[home.index()];
-        let cache = self.by_pool[home.index()].as_mut().filter(|cache| cache.recent.may_contain(hash))?;
-        let coherence = part.shared.coherence();
+        let local_pool = &mut servers.pools[pool_lane.pool_index()];
+        let cache =
+            self.by_pool[pool_lane.pool_index()].as_mut().filter(|cache| cache.recent.may_contain(hash))?;
+        let coherence = local_pool.shared.coherence();
         let (hit, place) = cache.table.find_item(hash, key)?;
         if !coherence.may_answer(&coherence.snapshot(now), hash, &hit, now) {
             return None;
@@ -278,13 +283,13 @@ impl Caches {
             return None;
         }
         if hit.is_due(cache.limits.lease, now) {
-            want(&mut self.wanted, home, key, hash);
+            want(&mut self.wanted, pool_lane, key, hash);
         }
         coherence.add_hits(hash, 1);
-        part.top.count(key, AnsweredBy::Cache, || hash);
-        part.counters.hits += 1;
+        local_pool.top.count(key, AnsweredBy::Cache, || hash);
+        local_pool.counters.hits += 1;
         self.hits += u64::from(!hit.is_absent());
-        part.view.requests.count(verb, Outcome::Cached);
+        local_pool.view.requests.count(verb, Outcome::Cached);
         let len = hit.get_entry().len();
         if len >= LARGE_REPLY {
             servers.note_large_key(key, len);
@@ -293,65 +298,66 @@ impl Caches {
     }
 
     /// Counts a get that a server answers. Notes its key as `wanted` if it is hot now.
-    pub(crate) fn observe(&mut self, servers: &Servers, home: Home, key: &[u8], hash: u64) {
-        let Some(cache) = &mut self.by_pool[home.index()] else { return };
-        let counts = servers.pools[home.index()].shared.tracking().cache.counts();
+    pub(crate) fn observe(&mut self, servers: &Servers, pool_lane: PoolLane, key: &[u8], hash: u64) {
+        let Some(cache) = &mut self.by_pool[pool_lane.pool_index()] else { return };
+        let counts = servers.pools[pool_lane.pool_index()].shared.tracking().cache.counts();
         if counts.add(hash, 1, servers.now) >= cache.limits.hot_threshold {
-            want(&mut self.wanted, home, key, hash);
+            want(&mut self.wanted, pool_lane, key, hash);
         }
     }
 
     /// Gets the values of the wanted keys. To be called after each request that has used the cache.
     #[inline]
     pub(crate) fn fill_wanted(&mut self, servers: &mut Servers) {
-        for HotKey { home, key, hash } in std::mem::take(&mut self.wanted) {
-            self.fill(servers, home, key, hash);
+        for HotKey { pool_lane, key, hash } in std::mem::take(&mut self.wanted) {
+            self.fill(servers, pool_lane, key, hash);
         }
     }
 
-    fn fill(&mut self, servers: &mut Servers, home: Home, key: KeyBytes, hash: u64) {
+    fn fill(&mut self, servers: &mut Servers, pool_lane: PoolLane, key: KeyBytes, hash: u64) {
         let now = servers.now;
-        let part = &servers.pools[home.index()];
-        let Some(cache) = &mut self.by_pool[home.index()] else { return };
+        let local_pool = &servers.pools[pool_lane.pool_index()];
+        let Some(cache) = &mut self.by_pool[pool_lane.pool_index()] else { return };
         let lease = cache.limits.lease;
-        let (server, wanted) = cache.locate(part, key, hash);
-        if cache.adopt(part, &wanted, now + refresh_window(lease), now) {
+        let (server, wanted) = cache.locate(local_pool, key, hash);
+        if cache.adopt(local_pool, &wanted, now + refresh_window(lease), now) {
             return;
         }
         cache.table.note_refresh(hash, &wanted.key, now + lease / 64);
-        if let Some(fill) = part.shared.tracking().begin_fill(wanted, lease, now) {
-            self.send_fill(servers, home, server, fill);
+        if let Some(fill) = local_pool.shared.tracking().begin_fill(wanted, lease, now) {
+            self.send_fill(servers, pool_lane, server, fill);
         }
     }
 
     /// Fetches the keys that their homes have told this node to fetch.
     pub(crate) fn fill_ordered(&mut self, servers: &mut Servers) {
         for pool in 0..self.by_pool.len() {
-            while let (Some(cache), part) = (&self.by_pool[pool], &servers.pools[pool])
-                && let Some(fill) = part.shared.tracking().next_fill(false, cache.limits.lease, servers.now)
+            while let (Some(cache), local_pool) = (&self.by_pool[pool], &servers.pools[pool])
+                && let Some(fill) =
+                    local_pool.shared.tracking().next_fill(false, cache.limits.lease, servers.now)
             {
-                let server = part.ring.locate(&fill.key);
+                let server = local_pool.ring.locate(&fill.key);
                 if cache.sources[usize::from(server.0)] == fill.source {
-                    self.send_fill(servers, Home { pool: pool as u16, lane: 0 }, server, fill);
+                    self.send_fill(servers, PoolLane { pool: pool as u16, lane: 0 }, server, fill);
                 }
             }
         }
     }
 
-    fn send_fill(&mut self, servers: &mut Servers, home: Home, server: MemberIndex, fill: Fill) {
-        let Ok(backend) = servers.lane(home, server, Protocol::Text) else { return };
-        servers.check_marker(home, backend);
-        let Some(to) = servers.backends.get_mut(backend) else { return };
-        render::meta_get(to.outgoing.tail(), &fill.key);
-        to.fills.push_back(Arriving { fill, reply: self.spares.take() });
+    fn send_fill(&mut self, servers: &mut Servers, pool_lane: PoolLane, server: MemberIndex, fill: Fill) {
+        let Ok(backend) = servers.connection(pool_lane, server, Protocol::Text) else { return };
+        servers.check_marker(pool_lane, backend);
+        let Some(connection) = servers.backends.get_mut(backend) else { return };
+        render::meta_get(connection.outgoing.tail(), &fill.key);
+        connection.fills.push_back(PendingFill { fill, reply: self.spares.take() });
         servers.post(backend, InFlight::new(Owner::Fill, Verb::MetaGet, Shape::Meta, servers.now));
-        servers.pools[home.index()].counters.fills_sent += 1;
+        servers.pools[pool_lane.pool_index()].counters.fills_sent += 1;
     }
 
     /// Takes a piece of the reply to a fill.
     pub(crate) fn fill_arrived(&mut self, servers: &mut Servers, id: BackendId, piece: &Piece, bytes: &[u8]) {
-        let Some(from) = servers.backends.get_mut(id) else { return };
-        let Some(Arriving { reply, .. }) = from.fills.front_mut() else { return };
+        let Some(connection) = servers.backends.get_mut(id) else { return };
+        let Some(PendingFill { reply, .. }) = connection.fills.front_mut() else { return };
         if reply.len() + bytes.len() <= MAX_FILL {
             reply.extend_from_slice(bytes);
         } else {
@@ -362,29 +368,29 @@ impl Caches {
         if !piece.last {
             return;
         }
-        let Some(Arriving { fill, reply }) = from.fills.pop_front() else { return };
-        let pool = usize::from(from.server.pool);
+        let Some(PendingFill { fill, reply }) = connection.fills.pop_front() else { return };
+        let pool = usize::from(connection.server.pool);
         let parsed = parse_meta_get_reply(&reply);
-        let part = &mut servers.pools[pool];
+        let local_pool = &mut servers.pools[pool];
         if let Some(cache) = &mut self.by_pool[pool] {
             match fill.install(
                 parsed,
-                part.shared.tracking(),
+                local_pool.shared.tracking(),
                 &mut cache.table,
                 cache.limits.lease,
                 servers.now,
             ) {
                 Filled::Installed => {
                     cache.recent.insert(fill.hash);
-                    part.counters.fills_installed += 1;
+                    local_pool.counters.fills_installed += 1;
                 }
                 Filled::Absent => {
                     cache.recent.insert(fill.hash);
-                    part.counters.fills_missed += 1;
+                    local_pool.counters.fills_missed += 1;
                 }
-                Filled::Stale => part.counters.fills_missed += 1,
-                Filled::Unfit => part.counters.fills_unfit += 1,
-                Filled::Overtaken => part.counters.fills_overtaken += 1,
+                Filled::Stale => local_pool.counters.fills_missed += 1,
+                Filled::Unfit => local_pool.counters.fills_unfit += 1,
+                Filled::Overtaken => local_pool.counters.fills_overtaken += 1,
             }
         }
         token::give_back(servers, pool, &fill.key, parsed);
@@ -392,11 +398,11 @@ impl Caches {
     }
 }
 
-fn want(wanted: &mut Vec<HotKey>, home: Home, key: &[u8], hash: u64) {
+fn want(wanted: &mut Vec<HotKey>, pool_lane: PoolLane, key: &[u8], hash: u64) {
     if wanted.len() < MAX_WANTED
         && let Ok(key) = KeyBytes::try_from(key)
     {
-        wanted.push(HotKey { home, key, hash });
+        wanted.push(HotKey { pool_lane, key, hash });
     }
 }
 
@@ -424,7 +430,7 @@ fn rendered<'b>(hit: &Hit<'b>, form: Form<'_>, scratch: &'b mut Vec<u8>) -> &'b 
     scratch
 }
 
-fn push_binary(out: &mut Vec<u8>, hit: &Hit<'_>, tag: Tag, with_key: bool) {
+fn push_binary(out: &mut Vec<u8>, hit: &Hit<'_>, tag: BinaryTag, with_key: bool) {
     let key = if with_key { hit.key() } else { b"" };
     let flags = hit.flags().to_be_bytes();
     let header = Header {
@@ -438,26 +444,28 @@ fn push_binary(out: &mut Vec<u8>, hit: &Hit<'_>, tag: Tag, with_key: bool) {
         opaque: tag.opaque,
         cas: hit.cas(),
     };
-    [&header.to_bytes()[..], &flags, key, hit.value()].iter().for_each(|part| out.extend_from_slice(part));
+    [&header.to_bytes()[..], &flags, key, hit.value()]
+        .iter()
+        .for_each(|local_pool| out.extend_from_slice(local_pool));
 }
 
 /// How `asked` is answered from the cache, if it can be.
-fn form<'a>(asked: &Asked<'a>) -> Option<Form<'a>> {
-    let request = &asked.request;
-    if request.class() != Class::Read {
+fn form<'a>(request: &ClientRequest<'a>) -> Option<Form<'a>> {
+    let parsed = &request.parsed;
+    if parsed.class() != Class::Read {
         return None;
     }
-    match request.dialect {
-        Dialect::Ascii => Some(Form::Reply { cas: request.verb == Verb::Gets }),
-        Dialect::Meta(flags) if request.verb == Verb::MetaGet => {
-            let plain = !matches!(request.keys, Keys::Base64(_));
+    match parsed.dialect {
+        Dialect::Ascii => Some(Form::Reply { cas: parsed.verb == Verb::Gets }),
+        Dialect::Meta(flags) if parsed.verb == Verb::MetaGet => {
+            let plain = !matches!(parsed.keys, Keys::Base64(_));
             let known = flags.iter().all(|(flag, _)| b"vfcskOq".contains(&flag));
             (plain && known).then_some(Form::Meta(flags))
         }
-        Dialect::Binary { opcode, .. } if request.verb == Verb::Get => {
+        Dialect::Binary { opcode, .. } if parsed.verb == Verb::Get => {
             let key = memcached_bridge::protocol::binary::command(opcode)
                 .is_some_and(|command| command.returns_key);
-            asked.tag().map(|tag| Form::Binary { tag, key, is_quiet: request.quiet })
+            request.tag().map(|tag| Form::Binary { tag, key, is_quiet: parsed.quiet })
         }
         _ => None,
     }

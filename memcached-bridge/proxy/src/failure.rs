@@ -2,7 +2,7 @@
 
 use crate::binary;
 use crate::counters::Outcome;
-use crate::in_flight::Tag;
+use crate::in_flight::BinaryTag;
 
 /// Why a request has no reply of a server. Displays as the text behind `SERVER_ERROR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -55,7 +55,7 @@ impl Failure {
     }
 
     /// The reply in the client's protocol. Binary requests have a `tag`.
-    pub(crate) fn reply(self, tag: Option<Tag>) -> Vec<u8> {
+    pub(crate) fn reply(self, tag: Option<BinaryTag>) -> Vec<u8> {
         let Some(tag) = tag else { return self.line() };
         let mut reply = Vec::new();
         binary::push_reply(&mut reply, tag, self.status(), b"", self.to_string().as_bytes());

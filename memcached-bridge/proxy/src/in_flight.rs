@@ -17,7 +17,7 @@ pub(crate) const MAX_REPEATS: u8 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     /// The reply at this place of a client's queue.
-    Client { client: ClientId, place: Place },
+    Client { client: ClientId, slot: ReplySlot },
     /// One part of a reply that several servers give.
     Part(PartId),
     /// Whoever made a request that may be asked elsewhere.
@@ -36,26 +36,26 @@ pub(crate) enum Owner {
 
 /// A place in a client's queue of replies: a count of its requests, which wraps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place(pub(crate) u32);
+pub(crate) struct ReplySlot(pub(crate) u32);
 
-impl Place {
-    pub(crate) fn next(self) -> Place {
-        Place(self.0.wrapping_add(1))
+impl ReplySlot {
+    pub(crate) fn next(self) -> ReplySlot {
+        ReplySlot(self.0.wrapping_add(1))
     }
 
     /// How far behind `front` it is.
-    pub(crate) fn behind(self, front: Place) -> usize {
+    pub(crate) fn behind(self, front: ReplySlot) -> usize {
         self.0.wrapping_sub(front.0) as usize
     }
 
-    pub(crate) fn is_before(self, other: Place) -> bool {
+    pub(crate) fn is_before(self, other: ReplySlot) -> bool {
         (self.0.wrapping_sub(other.0) as i32) < 0
     }
 }
 
 /// What tells a binary reply from others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Tag {
+pub(crate) struct BinaryTag {
     /// As the client sent it.
     pub(crate) opcode: u8,
     pub(crate) opaque: u32,
@@ -63,7 +63,7 @@ pub(crate) struct Tag {
 
 /// The writes that a request stands for: so many in a row, by the thread's count of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Writes {
+pub(crate) struct WriteRange {
     pub(crate) first: u64,
     pub(crate) count: u32,
     /// The key's hash if it is one write of one key.
@@ -77,8 +77,8 @@ pub(crate) struct InFlight {
     pub(crate) verb: Verb,
     pub(crate) shape: Shape,
     pub(crate) quiet: Quiet,
-    pub(crate) tag: Option<Tag>,
-    pub(crate) writes: Option<Writes>,
+    pub(crate) tag: Option<BinaryTag>,
+    pub(crate) writes: Option<WriteRange>,
     /// It changes nothing: it may be asked again if the connection breaks before any of its reply has come.
     pub(crate) repeatable: bool,
     /// How many keys it asks for; 0 if they are not counted.
@@ -130,7 +130,7 @@ impl InFlight {
 
 /// The header of a binary reply with the opcode that the client sent, if it is not the one that the server got, and what
 /// is behind it.
-pub(crate) fn renamed<'b>(front: &InFlight, bytes: &'b [u8]) -> Option<([u8; HEADER_LEN], &'b [u8])> {
+pub(crate) fn restore_opcode<'b>(front: &InFlight, bytes: &'b [u8]) -> Option<([u8; HEADER_LEN], &'b [u8])> {
     let tag = front.tag.filter(|tag| loud_opcode(tag.opcode) != tag.opcode)?;
     let (header, rest) = bytes.split_first_chunk::<HEADER_LEN>()?;
     let mut header = *header;

@@ -100,10 +100,10 @@
 //! A connection that was given up with writes on it stays open, unused, until they are answered or the server
 //! closes it: as long as one of them may still be carried out its key is not cached.
 
-mod asked;
 mod binary;
 mod buffer;
 mod cache;
+mod client_request;
 mod clients;
 mod counters;
 mod failure;
@@ -136,17 +136,17 @@ use memcached_bridge::protocol::Protocol;
 use node_part::limits::TokenBucket;
 
 use cache::Caches;
-use clients::client::{Client, Reading, Wait};
-use clients::{Clients, Cut, Departed};
-use reply::apart::Apart;
+use clients::client::{Client, InputState, Wait};
+use clients::{Clients, CloseReason, ClosedClient};
+use reply::flow_control::FlowControl;
 use request::announced::Announcements;
 use request::retrieval::Lines;
-use route::{RoutePart, Router, Routes};
+use route::{LocalRoute, Router, Routes};
 use servers::Servers;
 use servers::backend::Phase;
 
-pub use clients::client::{ClientId, MAX_PARTS, Transmit};
-pub use clients::hold::MIN_CLIENT_TIMEOUT;
+pub use clients::client::{ClientId, MAX_SLICES, Transmit};
+pub use clients::late_writes::MIN_CLIENT_TIMEOUT;
 pub use counters::{Outcome, ProxyCounters, RequestCounts};
 pub use frontend::FrontendId;
 pub use latency::{Latencies, Latency};
@@ -272,22 +272,22 @@ impl Proxy {
             }
         };
         let frontend = Arc::clone(frontend);
-        let part = &mut self.servers.pools[usize::from(pool)];
-        part.counters.clients_opened += 1;
+        let local_pool = &mut self.servers.pools[usize::from(pool)];
+        local_pool.counters.clients_opened += 1;
         // A route's other pools may have more connections, or fewer.
-        let lanes = if route.is_some() { MAX_LANES } else { part.shared.pool().lanes };
-        let lane = (part.clients % u32::from(lanes)) as u8;
-        part.clients = part.clients.wrapping_add(1);
+        let lanes = if route.is_some() { MAX_LANES } else { local_pool.shared.pool().lanes };
+        let lane = (local_pool.clients % u32::from(lanes)) as u8;
+        local_pool.clients = local_pool.clients.wrapping_add(1);
         self.clients.table.insert(Client::new(pool, route, frontend, lane, now))
     }
 
     /// How many bytes to read from the client at most; 0 if none before [`Action::ReadClient`].
     pub fn client_wants(&self, id: ClientId) -> usize {
         match self.clients.get(id) {
-            Some(client) if client.ending || self.clients.leaves_requests(client.reading) => 0,
+            Some(client) if client.ending || self.clients.leaves_requests(client.input_state) => 0,
             Some(client) if client.wait != Wait::No => client.read_ahead().min(READ_VALUE_BYTES),
-            Some(client) => match client.reading {
-                Reading::Requests if client.awaited == 0 => READ_BYTES,
+            Some(client) => match client.input_state {
+                InputState::Requests if client.needed_len == 0 => READ_BYTES,
                 _ => READ_VALUE_BYTES,
             },
             None => 0,
@@ -299,21 +299,21 @@ impl Proxy {
         self.set_time(now);
         let Some(client) = self.clients.get_mut(id) else { return };
         client.received(bytes.len(), now);
-        let part = &mut self.servers.pools[usize::from(client.pool)];
-        part.counters.bytes_from_clients += bytes.len() as u64;
+        let local_pool = &mut self.servers.pools[usize::from(client.pool)];
+        local_pool.counters.bytes_from_clients += bytes.len() as u64;
         match client.route {
-            None => part.adopt_ring(),
+            None => local_pool.adopt_ring(),
             Some(route) => self.routes.table[usize::from(route)].adopt_rings(&mut self.servers.pools),
         }
         if client.input.is_empty() {
             let done = self.read_requests(id, bytes, sink);
-            self.clients.keep_input(id, &bytes[done..]);
+            self.clients.buffer_input(id, &bytes[done..]);
         } else {
             client.input.extend_from_slice(bytes);
-            self.read_kept(id, sink);
+            self.read_buffered(id, sink);
         }
-        if self.clients.commons.retired {
-            self.clients.commons.finished.push(id);
+        if self.clients.context.retired {
+            self.clients.context.finished.push(id);
         }
         self.settle(sink);
     }
@@ -322,34 +322,34 @@ impl Proxy {
     /// The shell must then ignore the result, and read again after [`Action::ReadClient`].
     pub fn postpone_end(&mut self, id: ClientId, now: Nanos) -> bool {
         let Some(client) = self.clients.get_mut(id) else { return false };
-        client.hold.note_end(now);
+        client.write_timer.note_end(now);
         client.wait != Wait::No
     }
 
     /// Notes that a new client gave up before it was accepted: it closed at least [`MIN_CLIENT_TIMEOUT`] after its last request.
     pub fn client_gave_up(&mut self, id: ClientId) {
         if let Some(client) = self.clients.get_mut(id) {
-            client.hold.has_given_up = true;
+            client.write_timer.has_given_up = true;
         }
     }
 
     /// The client will send nothing more. What it asked for is answered, then its connection is closed.
     pub fn client_ended(&mut self, id: ClientId, now: Nanos) {
         self.set_time(now);
-        match self.clients.get(id).map(|client| client.reading) {
+        match self.clients.get(id).map(|client| client.input_state) {
             // What it was sending has no end.
-            Some(Reading::Value { .. }) => self.clients.cut(id, None),
+            Some(InputState::Value { .. }) => self.clients.disconnect(id, None),
             _ => self.clients.end(id),
         }
         self.clients.close_finished();
-        self.count_departed();
+        self.count_closed();
     }
 
     /// The client's connection is gone.
     pub fn client_closed(&mut self, id: ClientId, now: Nanos) {
         self.set_time(now);
         self.clients.remove(id, None);
-        self.count_departed();
+        self.count_closed();
     }
 
     /// What is to be sent to the client.
@@ -361,7 +361,7 @@ impl Proxy {
     pub fn client_sent(&mut self, id: ClientId, len: usize, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
         let Some(client) = self.clients.table.get_mut(id) else { return };
-        client.sent(id, len, now, &mut self.clients.commons);
+        client.sent(id, len, now, &mut self.clients.context);
         self.settle(sink);
     }
 
@@ -388,8 +388,8 @@ impl Proxy {
     /// Other nodes have given keys up, or may have: clients that waited for that go on. Also fetches the keys that other nodes wait for.
     pub fn leases_returned(&mut self, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
-        self.clients.try_announced();
-        if !self.clients.commons.retired {
+        self.clients.wake_lease_waiters();
+        if !self.clients.context.retired {
             self.caches.fill_ordered(&mut self.servers);
         }
         self.settle(sink);
@@ -398,9 +398,9 @@ impl Proxy {
     /// No more clients will come: those that are idle are closed, others when what they have begun is done.
     pub fn drain(&mut self, now: Nanos) {
         self.set_time(now);
-        self.clients.commons.draining = true;
+        self.clients.context.draining = true;
         self.clients.close_idle();
-        self.count_departed();
+        self.count_closed();
     }
 
     /// Requests that servers have not answered yet.
@@ -418,34 +418,34 @@ impl Proxy {
         self.set_time(now);
         debug_assert_eq!(
             self.servers.in_flight,
-            self.servers.backends.values().map(|to| to.in_flight.len()).sum::<usize>()
+            self.servers.backends.values().map(|connection| connection.in_flight.len()).sum::<usize>()
         );
         // A stall of the thread does not count against its clients, so at most one tick has elapsed.
-        self.clients.cut_still(TICK.saturating_sub(self.next_tick.since(now)));
+        self.clients.disconnect_non_readers(TICK.saturating_sub(self.next_tick.since(now)));
         if self.clients.has_ample_memory() {
             self.servers.large_keys.clear();
         }
         self.check_backends(sink);
-        self.clients.cut_stalled();
-        if self.clients.commons.draining {
+        self.clients.disconnect_stalled();
+        if self.clients.context.draining {
             self.clients.close_idle();
         }
-        self.count_departed();
-        self.clients.try_announced();
+        self.count_closed();
+        self.clients.wake_lease_waiters();
         for pool in 0..self.servers.pools.len() {
-            if !self.clients.commons.retired {
+            if !self.clients.context.retired {
                 self.servers.watch(pool);
                 self.servers.renew_marker(pool);
                 token::give_back_unclaimed(&mut self.servers, pool);
             }
-            let part = &mut self.servers.pools[pool];
-            part.adopt_ring();
-            self.caches.tick(pool, part, now);
-            part.counters.misses_on_error = self.clients.commons.misses_on_error[pool];
-            part.view.counters.publish(&part.counters);
+            let local_pool = &mut self.servers.pools[pool];
+            local_pool.adopt_ring();
+            self.caches.tick(pool, local_pool, now);
+            local_pool.counters.misses_on_error = self.clients.context.misses_on_error[pool];
+            local_pool.view.counters.publish(&local_pool.counters);
         }
         self.routes.settle_doubts(&mut self.servers);
-        self.routes.table.iter().for_each(RoutePart::publish);
+        self.routes.table.iter().for_each(LocalRoute::publish);
         self.settle(sink);
     }
 
@@ -453,12 +453,12 @@ impl Proxy {
     fn settle(&mut self, sink: &mut dyn Transmit) {
         self.clients.limit_held();
         loop {
-            self.count_departed();
+            self.count_closed();
             if let Some(id) = self.servers.woken.pop_front() {
-                self.clients.wake(id, Wait::Room);
-            } else if let Some(id) = self.clients.commons.released.pop() {
-                self.go_on_reading(id, sink);
-            } else if let Some(id) = self.clients.commons.resumable.pop_front() {
+                self.clients.wake(id, Wait::Capacity);
+            } else if let Some(id) = self.clients.context.released.pop() {
+                self.resume_backend(id, sink);
+            } else if let Some(id) = self.clients.context.resumable.pop_front() {
                 self.resume_client(id, sink);
             } else if self.routes.refills.is_due(self.servers.now) {
                 self.router(sink).begin_refill();
@@ -466,11 +466,11 @@ impl Proxy {
                 break;
             }
         }
-        if !self.clients.commons.tracer.is_idle() {
-            self.clients.commons.tracer.settle(self.servers.now);
+        if !self.clients.context.tracer.is_idle() {
+            self.clients.context.tracer.settle(self.servers.now);
         }
         self.clients.close_finished();
-        self.count_departed();
+        self.count_closed();
     }
 
     /// The shell begins a step of a connection, such as the TLS handshake. The server has the whole connect timeout for each step.
@@ -508,8 +508,8 @@ impl Proxy {
         let leads_nowhere =
             |route: &Arc<SharedRoute>| route.all().iter().any(|pool| usize::from(*pool) >= pools);
         assert!(!routes.iter().any(leads_nowhere), "a route leads to a pool that is not there");
-        let part = |shared| RoutePart::new(shared, self.servers.thread, &self.servers.pools);
-        self.routes.table = routes.into_iter().map(part).collect();
+        let local_route = |shared| LocalRoute::new(shared, self.servers.thread, &self.servers.pools);
+        self.routes.table = routes.into_iter().map(local_route).collect();
         self
     }
 
@@ -522,14 +522,14 @@ impl Proxy {
 
     /// Counts the clients that are gone, and closes the connections of their unfinished values.
     #[inline]
-    fn count_departed(&mut self) {
-        while let Some(Departed { pool, cut, uploads }) = self.clients.departed.pop() {
+    fn count_closed(&mut self) {
+        while let Some(ClosedClient { pool, reason, uploads }) = self.clients.closed.pop() {
             let counters = &mut self.servers.pools[usize::from(pool)].counters;
             counters.clients_closed += 1;
-            match cut {
-                Some(Cut::Slow) => counters.cut_slow += 1,
-                Some(Cut::Stalled) => counters.cut_stalled += 1,
-                Some(Cut::HalfReply) => counters.cut_half_reply += 1,
+            match reason {
+                Some(CloseReason::Slow) => counters.cut_slow += 1,
+                Some(CloseReason::Stalled) => counters.cut_stalled += 1,
+                Some(CloseReason::HalfReply) => counters.cut_half_reply += 1,
                 None => {}
             }
             uploads.into_iter().for_each(|backend| self.servers.abandon(backend));
@@ -540,8 +540,8 @@ impl Proxy {
         (self.servers.now, self.clients.now) = (now, now);
     }
 
-    fn apart(&mut self) -> Apart<'_> {
-        Apart { routes: &mut self.routes, servers: &mut self.servers, clients: &mut self.clients }
+    fn flow_control(&mut self) -> FlowControl<'_> {
+        FlowControl { routes: &mut self.routes, servers: &mut self.servers, clients: &mut self.clients }
     }
 
     fn router<'a>(&'a mut self, sink: &'a mut dyn Transmit) -> Router<'a> {

@@ -5,7 +5,7 @@ use memcached_bridge::hot::refresh_window;
 use memcached_bridge::offers::{Account, Get, Offers, Shelf, Terms};
 use memcached_bridge::protocol::Protocol;
 
-use crate::route::Lead;
+use crate::route::Target;
 use crate::{ClientId, Outcome, Proxy};
 
 impl Proxy {
@@ -30,7 +30,7 @@ impl Proxy {
     /// Whether each key of a client's request belongs to a single pool. The kernel answers for no other key.
     pub fn may_offer(&self, id: ClientId, get: &Get<'_>) -> bool {
         let Some(client) = self.clients.get(id) else { return false };
-        get.keys().all(|key| matches!(self.routes.lead_of(&self.servers, client, &key), Lead::One(_)))
+        get.keys().all(|key| matches!(self.routes.target_of(&self.servers, client, &key), Target::Pool(_)))
     }
 
     /// Offers the cached values of a client's request to the kernel.
@@ -48,18 +48,19 @@ impl Proxy {
         shelf: Shelf<'_>,
         now: Nanos,
     ) -> Option<()> {
-        let Lead::One(home) = self.routes.lead_of(&self.servers, self.clients.get(id)?, key) else {
+        let Target::Pool(pool_lane) = self.routes.target_of(&self.servers, self.clients.get(id)?, key) else {
             return None;
         };
-        let pool = &mut self.servers.pools[home.index()];
-        let (table, hash) = (self.caches.table(home)?, pool.shared.hash(key));
+        let pool = &mut self.servers.pools[pool_lane.pool_index()];
+        let (table, hash) = (self.caches.table(pool_lane)?, pool.shared.hash(key));
         let hit = table.peek(hash, key)?;
         // The kernel's program sends only values.
         let item = hit.stored()?;
         let (marks, open_until) = pool.shared.coherence().guard(shelf.offers, hash, hit.stamp(), now)?;
         // The last gets of a value's life come to the node, which then fetches the value again.
         let until = open_until.min(hit.expires() - refresh_window(pool.cache?.lease));
-        let terms = Terms { marks, life: until.since(now), account: Account::of_pool(home.index())? };
+        let terms =
+            Terms { marks, life: until.since(now), account: Account::of_pool(pool_lane.pool_index())? };
         let hits = shelf.offer(get, item, terms);
         pool.top.add_hits(hash, key, hits);
         pool.shared.coherence().add_hits(hash, hits);
@@ -68,7 +69,7 @@ impl Proxy {
 
     /// Adds the kernel's hits to the counters of the pools. Only the first thread does.
     pub fn count_kernel_hits(&mut self, offers: &Offers) {
-        if self.servers.thread != 0 || self.clients.commons.retired {
+        if self.servers.thread != 0 || self.clients.context.retired {
             return;
         }
         for (account, pool) in (0..).map_while(Account::of_pool).zip(&mut self.servers.pools) {

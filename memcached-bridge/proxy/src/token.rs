@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::backend::BackendId;
-use crate::servers::{Home, Servers};
+use crate::servers::{PoolLane, Servers};
 
 /// How long the node keeps a token for its own clients.
 pub(crate) const MAX_HELD: Duration = Duration::from_secs(10);
@@ -126,7 +126,8 @@ fn request_of(servers: &Servers, id: BackendId, front: &InFlight) -> Option<(usi
 
 /// Marks the item with this CAS value stale again. That is no write for caches, because they hold no stale item.
 fn mark_stale(servers: &mut Servers, pool: usize, key: &[u8], cas: u64, keeps_cas: bool) {
-    let Ok(backend) = servers.lane_of(Home { pool: pool as u16, lane: 0 }, key, Protocol::Text) else {
+    let Ok(backend) = servers.connection_for(PoolLane { pool: pool as u16, lane: 0 }, key, Protocol::Text)
+    else {
         return;
     };
     let owner = if keeps_cas { Owner::Token } else { Owner::Nobody };

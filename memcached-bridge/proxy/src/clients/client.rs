@@ -10,14 +10,14 @@ use memcached_bridge::login::sasl::SaslState;
 use memcached_bridge::protocol::Protocol;
 use node_part::limits::TokenBucket;
 
-use super::hold::Hold;
+use super::late_writes::WriteTimer;
 use super::long_get::LongGet;
 use super::lookahead::Lookahead;
 use super::queue::Queue;
-use crate::buffer::{Buffer, Spares};
+use crate::buffer::{Buffer, BufferPool};
 use crate::failure::Failure;
 use crate::frontend::Frontend;
-use crate::in_flight::Place;
+use crate::in_flight::ReplySlot;
 use crate::limits::{FIRST_REQUEST, Progress};
 use crate::servers::backend::BackendId;
 use crate::trace::Tracer;
@@ -29,23 +29,23 @@ slotmap::new_key_type! {
 }
 
 /// Parts of a reply that are sent together, at most.
-pub const MAX_PARTS: usize = 64;
+pub const MAX_SLICES: usize = 64;
 
 /// Where bytes can be sent to a client at once, without a copy.
 pub trait Transmit {
-    /// Sends as much of `parts`, one after the other, as goes without waiting. They are [`MAX_PARTS`] and one at most.
+    /// Sends as much of `parts`, one after the other, as goes without waiting. They are [`MAX_SLICES`] and one at most.
     /// Returns how many bytes that was, 0 if the client is gone.
-    fn transmit(&mut self, client: ClientId, parts: &[&[u8]]) -> usize;
+    fn transmit(&mut self, client: ClientId, slices: &[&[u8]]) -> usize;
 }
 
 /// Bytes of a part from which on a copy costs more than to send it from where it is.
-const DIRECT: usize = 8 * 1024;
+const MIN_DIRECT_BYTES: usize = 8 * 1024;
 /// Bytes that are gathered for one system call at most: what fits the processor's cache.
-const GATHERED: usize = 128 * 1024;
+const MAX_BATCH_BYTES: usize = 128 * 1024;
 
 /// What the next bytes of a client are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum InputState {
     /// Requests.
     Requests,
     /// More keys of a [long get](crate::request::long_get).
@@ -53,7 +53,7 @@ pub(crate) enum Reading {
     /// `left` bytes of a value for a server.
     Value { backend: BackendId, left: usize },
     /// So many bytes that nobody wants.
-    Swallow(usize),
+    Discard(usize),
 }
 
 /// Why no more of a client's requests are read for now.
@@ -62,17 +62,17 @@ pub(crate) enum Wait {
     /// They are.
     No,
     /// A connection has no room for more, or a server for more values.
-    Room,
+    Capacity,
     /// The next request is a get, and the thread has no [memory](super::memory) for its reply.
     Memory,
     /// The client has too much to take, or too many requests without a reply.
     Replies,
     /// The next request may be carried out only when all before it are done.
-    Turn,
+    Barrier,
     /// The next request is a write of a key that other nodes have in their caches.
     Leases,
     /// The next request is a streamed value or a `flush_all`, and an older pool has to be [cleared](Clearing) first.
-    Older,
+    OlderPool,
 }
 
 /// The deletes or flushes in older pools that precede a request.
@@ -96,15 +96,15 @@ pub(crate) struct Reply {
 /// Whether a server's connection may go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
-    Go,
+    Continue,
     /// The client takes no more now.
-    Full,
+    ClientFull,
     /// It is not the reply's turn, and much of it is held.
-    EarlyAndMuch,
+    ReplyBacklog,
     /// It is not the turn of this part's values, and much of them is held.
-    BehindAnItem,
+    PartBacklog,
     /// There is no such client any more.
-    Gone,
+    ClientGone,
 }
 
 #[derive(Debug)]
@@ -118,50 +118,50 @@ pub(crate) struct Client {
     /// Which of each server's connections it uses; with a route that many, counted round.
     pub(crate) lane: u8,
     pub(crate) protocol: Option<Protocol>,
-    pub(crate) reading: Reading,
+    pub(crate) input_state: InputState,
     /// Where the value that is being read goes besides.
-    pub(crate) copies: Vec<BackendId>,
+    pub(crate) replica_uploads: Vec<BackendId>,
     pub(crate) wait: Wait,
     /// Nothing more is read: what was asked is answered, then the connection is closed.
     pub(crate) ending: bool,
     /// An action to send is under way.
-    pub(crate) announced: bool,
+    pub(crate) is_send_queued: bool,
     /// What is not read yet. Holds no whole request before it is `awaited` bytes long.
     pub(crate) input: Vec<u8>,
-    pub(crate) awaited: usize,
+    pub(crate) needed_len: usize,
     /// The number of bytes at the front of `input` that have been executed. It is never all of them.
     pub(crate) input_start: usize,
     /// The reservations of its writes, if one of them has had to wait for other nodes.
     pub(crate) lookahead: Option<Box<Lookahead>>,
-    pub(crate) hold: Hold,
+    pub(crate) write_timer: WriteTimer,
     queue: Queue<Reply>,
     /// The place of its last conditional write to replicas, by the hash of the key. Empty while `queue` is empty.
-    pub(crate) conditional_writes: BTreeMap<u64, Place>,
+    pub(crate) conditional_writes: BTreeMap<u64, ReplySlot>,
     /// The permit to hold the large value of a conditional write until all replicas have it.
     pub(crate) value_permit: Option<Arc<()>>,
     /// Keys of all replies in the queue.
     keys: u32,
     /// As many keys it may wait for: few until it has taken some replies.
     window: u32,
-    front: Place,
+    front: ReplySlot,
     /// Bytes that came of the foremost reply so far.
     front_bytes: usize,
     out: Buffer,
     /// Bytes of its replies that are held: in `out`, in `queue` and in gathers.
-    pub(crate) owed: usize,
-    /// A server's connection was [set apart](crate::reply::apart) with requests of this client on it. The next request
+    pub(crate) held_bytes: usize,
+    /// A server's connection was [set apart](crate::reply::flow_control) with requests of this client on it. The next request
     /// goes over another connection, so all replies must have come before.
-    pub(crate) is_apart: bool,
+    pub(crate) needs_barrier: bool,
     /// The last bytes did not all go: no use trying before the shell says that some did.
     blocked: bool,
     /// Connections that are not read until the client takes more, and the place they wait for.
-    pub(crate) holding_up: Vec<(BackendId, Place)>,
+    pub(crate) paused_backends: Vec<(BackendId, ReplySlot)>,
     /// When it last got on with what it had to take or send.
     pub(crate) progress: Progress,
     /// How long it has taken nothing while the thread was short of memory.
     pub(super) still_for: Duration,
     /// Bytes that are reserved for the get that has waited for memory, until its reply comes.
-    pub(super) reserved: usize,
+    pub(super) reserved_bytes: usize,
     /// Its share of requests, if that is limited.
     pub(crate) bucket: Option<Arc<TokenBucket>>,
     /// How far it has authenticated itself.
@@ -171,32 +171,32 @@ pub(crate) struct Client {
     /// Present once older pools have been sent their part of the request at the front of its input.
     pub(crate) clearing: Option<Clearing>,
     /// Bytes that it gets instead of the reply at this place, when that reply is complete.
-    pub(crate) substitute: Option<Box<(Place, Vec<u8>)>>,
+    pub(crate) substitute: Option<Box<(ReplySlot, Vec<u8>)>>,
     /// The get whose keys are asked for part by part.
     pub(crate) long_get: Option<Box<LongGet>>,
 }
 
 /// What all clients of a thread share.
 #[derive(Debug, Default)]
-pub(crate) struct Commons {
-    pub(crate) spares: Spares,
+pub(crate) struct ClientContext {
+    pub(crate) spares: BufferPool,
     pub(crate) actions: VecDeque<Action>,
     /// Clients that may be read again.
     pub(crate) resumable: VecDeque<ClientId>,
     /// Clients whose next request waits for other nodes.
-    pub(crate) announcing: Vec<ClientId>,
+    pub(crate) lease_waiters: Vec<ClientId>,
     /// Counts the clients with a long read-ahead: see [`Lookahead::request_permit`].
     pub(crate) read_ahead_permits: Arc<()>,
     /// Connections that may be read again.
     pub(crate) released: Vec<BackendId>,
     /// Bytes of replies that are held for clients.
-    pub(crate) held: usize,
+    pub(crate) held_bytes: usize,
     /// The limit of `held`.
-    pub(super) max_held: usize,
+    pub(super) max_held_bytes: usize,
     /// The part of `held` that clients can take now.
-    pub(super) unsent: usize,
+    pub(super) unsent_bytes: usize,
     /// The sum of the clients' reservations.
-    pub(super) reserved: usize,
+    pub(super) reserved_bytes: usize,
     /// Clients that may be done.
     pub(crate) finished: Vec<ClientId>,
     /// Clients are closed as soon as they are idle.
@@ -217,31 +217,31 @@ impl Client {
             route,
             lane,
             protocol: None,
-            reading: Reading::Requests,
-            copies: Vec::new(),
+            input_state: InputState::Requests,
+            replica_uploads: Vec::new(),
             wait: Wait::No,
             ending: false,
-            announced: false,
+            is_send_queued: false,
             input: Vec::new(),
-            awaited: 0,
+            needed_len: 0,
             input_start: 0,
             lookahead: None,
-            hold: Hold::default(),
+            write_timer: WriteTimer::default(),
             queue: Queue::default(),
             conditional_writes: BTreeMap::new(),
             value_permit: None,
             keys: 0,
             window: FIRST_KEYS,
-            front: Place::default(),
+            front: ReplySlot::default(),
             front_bytes: 0,
             out: Buffer::default(),
-            owed: 0,
-            is_apart: false,
+            held_bytes: 0,
+            needs_barrier: false,
             blocked: false,
-            holding_up: Vec::new(),
+            paused_backends: Vec::new(),
             progress: Progress::new(now),
             still_for: Duration::ZERO,
-            reserved: 0,
+            reserved_bytes: 0,
             bucket: None,
             sasl: SaslState::default(),
             is_counted: false,
@@ -253,8 +253,8 @@ impl Client {
 
     /// `len` bytes came: of what it had begun, or of something new.
     pub(crate) fn received(&mut self, len: usize, now: Nanos) {
-        self.hold.note_input(now);
-        if self.input.is_empty() && self.reading == Reading::Requests {
+        self.write_timer.note_input(now);
+        if self.input.is_empty() && self.input_state == InputState::Requests {
             self.progress = Progress::new(now);
         } else {
             self.progress.moved(len, now);
@@ -264,7 +264,7 @@ impl Client {
     /// Returns how many more bytes to read while the client waits. The node reads on, so that it sees the client give up.
     pub(crate) fn read_ahead(&self) -> usize {
         let limit = match &self.lookahead {
-            _ if self.hold.is_at_end => 0,
+            _ if self.write_timer.is_at_end => 0,
             Some(ahead) if self.wait == Wait::Leases => ahead.max_buffered(),
             // A client that closes with unread replies resets its connection, which the next send finds.
             _ if self.is_full() => 0,
@@ -274,40 +274,40 @@ impl Client {
     }
 
     /// The next `len` bytes are the data block of a request that was refused.
-    pub(crate) fn swallow(&mut self, len: usize) {
-        self.awaited = 0;
-        self.reading = if len > 0 { Reading::Swallow(len) } else { Reading::Requests };
+    pub(crate) fn discard_input(&mut self, len: usize) {
+        self.needed_len = 0;
+        self.input_state = if len > 0 { InputState::Discard(len) } else { InputState::Requests };
     }
 
     /// The request at the front of its input is done with.
-    pub(crate) fn is_through_with_request(&mut self, now: Nanos) {
+    pub(crate) fn finish_request(&mut self, now: Nanos) {
         self.is_counted = false;
         self.clearing = None;
         self.progress = Progress::new(now);
     }
 
     /// Replies that are not all passed on.
-    pub(crate) fn waiting(&self) -> usize {
+    pub(crate) fn pending_replies(&self) -> usize {
         self.queue.len()
     }
 
     /// Whether the reply at `place` is still in the queue.
-    pub(crate) fn awaits(&self, place: Place) -> bool {
-        place.behind(self.front) < self.queue.len()
+    pub(crate) fn awaits(&self, slot: ReplySlot) -> bool {
+        slot.behind(self.front) < self.queue.len()
     }
 
     /// Whether the reply at `place` is the next one, and the client can take more.
-    pub(super) fn is_ready_for(&self, place: Place) -> bool {
-        place == self.front && !self.is_full()
+    pub(super) fn is_ready_for(&self, slot: ReplySlot) -> bool {
+        slot == self.front && !self.is_full()
     }
 
     /// It has as many requests without a reply as it may, or as many bytes to take.
-    pub(crate) fn has_enough(&self) -> bool {
+    pub(crate) fn is_saturated(&self) -> bool {
         self.queue.len() >= MAX_PIPELINE || self.keys >= self.window || self.is_full()
     }
 
     /// Servers were asked for the values of `keys` keys, for the last reply in the queue.
-    pub(crate) fn fetches(&mut self, keys: u32) {
+    pub(crate) fn add_pending_keys(&mut self, keys: u32) {
         if let Some(reply) = self.queue.back_mut() {
             reply.keys += keys;
             self.keys += keys;
@@ -315,36 +315,36 @@ impl Client {
     }
 
     /// Whether its next request has to wait until all before it are answered.
-    pub(crate) fn waits_its_turn(&mut self) -> bool {
-        self.is_apart &= !self.queue.is_empty();
-        if self.is_apart {
-            self.wait = Wait::Turn;
+    pub(crate) fn waits_at_barrier(&mut self) -> bool {
+        self.needs_barrier &= !self.queue.is_empty();
+        if self.needs_barrier {
+            self.wait = Wait::Barrier;
         }
-        self.is_apart
+        self.needs_barrier
     }
 
     /// Whether its next request has to wait for replies of older pools.
     pub(crate) fn waits_for_older(&mut self) -> bool {
         let waits = self.clearing.is_some_and(|clearing| clearing.pending > 0);
         if waits {
-            self.wait = Wait::Older;
+            self.wait = Wait::OlderPool;
         }
         waits
     }
 
     /// `bytes` more are held for the client.
-    pub(crate) fn owe(&mut self, bytes: usize, commons: &mut Commons) {
-        self.owed += bytes;
-        commons.held += bytes;
+    pub(crate) fn hold_bytes(&mut self, bytes: usize, context: &mut ClientContext) {
+        self.held_bytes += bytes;
+        context.held_bytes += bytes;
         if self.has_backlog() {
-            self.end_reservation(commons);
+            self.end_reservation(context);
         }
     }
 
     /// `bytes` fewer are held for the client.
-    pub(crate) fn paid(&mut self, bytes: usize, commons: &mut Commons) {
-        self.owed -= bytes;
-        commons.held -= bytes;
+    pub(crate) fn release_bytes(&mut self, bytes: usize, context: &mut ClientContext) {
+        self.held_bytes -= bytes;
+        context.held_bytes -= bytes;
     }
 
     /// It has as much to take as it may have.
@@ -368,40 +368,43 @@ impl Client {
 
     /// All that it has sent has a reply, which may still be unsent.
     pub(crate) fn is_answered(&self) -> bool {
-        self.queue.is_empty() && self.input.is_empty() && self.reading == Reading::Requests
+        self.queue.is_empty() && self.input.is_empty() && self.input_state == InputState::Requests
     }
 
     /// Returns whether a node that stops may disconnect the client. A new client first gets some time for its first request.
-    pub(crate) fn is_through(&self, now: Nanos) -> bool {
+    pub(crate) fn may_disconnect(&self, now: Nanos) -> bool {
         self.is_idle() && (self.protocol.is_some() || self.progress.age(now) >= FIRST_REQUEST)
     }
 
     /// Everything it asked is answered, and it may go on with another proxy.
-    pub(crate) fn may_leave(&self) -> bool {
-        self.queue.is_empty() && self.out.is_empty() && self.reading == Reading::Requests && !self.ending
+    pub(crate) fn may_hand_over(&self) -> bool {
+        self.queue.is_empty()
+            && self.out.is_empty()
+            && self.input_state == InputState::Requests
+            && !self.ending
     }
 
     /// A place for the reply to one more request.
-    pub(crate) fn ask(&mut self) -> Place {
-        let place = self.next_place();
+    pub(crate) fn reserve_slot(&mut self) -> ReplySlot {
+        let slot = self.next_slot();
         self.queue.push_back(Reply::default());
-        place
+        slot
     }
 
     /// The place that the reply to the next request will have.
-    pub(crate) fn next_place(&self) -> Place {
-        Place(self.front.0.wrapping_add(self.queue.len() as u32))
+    pub(crate) fn next_slot(&self) -> ReplySlot {
+        ReplySlot(self.front.0.wrapping_add(self.queue.len() as u32))
     }
 
     /// Takes back the last `len` bytes of the reply at `place`, or all of it if it is shorter. Returns `false` if some of them have left.
     pub(crate) fn take_back(
         &mut self,
         id: ClientId,
-        place: Place,
+        slot: ReplySlot,
         len: usize,
-        commons: &mut Commons,
+        context: &mut ClientContext,
     ) -> bool {
-        let behind = place.behind(self.front);
+        let behind = slot.behind(self.front);
         let Some(reply) = self.queue.get_mut(behind) else { return false };
         let len = len.min(if behind > 0 { reply.held.len() } else { self.front_bytes });
         if behind > 0 {
@@ -411,11 +414,11 @@ impl Client {
             let Some(before) = self.out.len().checked_sub(len) else { return false };
             self.out.truncate(before);
             self.front_bytes -= len;
-            commons.unsent -= len;
+            context.unsent_bytes -= len;
         }
-        self.paid(len, commons);
-        commons.tracer.took_back(id, place, len);
-        self.may_go_on(id, commons);
+        self.release_bytes(len, context);
+        context.tracer.took_back(id, slot, len);
+        self.wake_waiters(id, context);
         true
     }
 
@@ -423,104 +426,104 @@ impl Client {
     pub(crate) fn deliver(
         &mut self,
         id: ClientId,
-        place: Place,
-        parts: &[&[u8]],
+        slot: ReplySlot,
+        slices: &[&[u8]],
         done: bool,
-        commons: &mut Commons,
+        context: &mut ClientContext,
         sink: &mut dyn Transmit,
     ) -> Flow {
-        let behind = place.behind(self.front);
-        if self.substitute.as_ref().is_some_and(|substitute| substitute.0 == place) {
-            let Some(substitute) = self.substitute.take_if(|_| done) else { return Flow::Go };
-            return self.deliver(id, place, &[&substitute.1], true, commons, sink);
+        let behind = slot.behind(self.front);
+        if self.substitute.as_ref().is_some_and(|substitute| substitute.0 == slot) {
+            let Some(substitute) = self.substitute.take_if(|_| done) else { return Flow::Continue };
+            return self.deliver(id, slot, &[&substitute.1], true, context, sink);
         }
-        let Some(reply) = self.queue.get_mut(behind) else { return Flow::Gone };
+        let Some(reply) = self.queue.get_mut(behind) else { return Flow::ClientGone };
         reply.done |= done;
-        commons.tracer.delivered(id, place, parts, done);
+        context.tracer.delivered(id, slot, slices, done);
         if behind > 0 {
             let before = reply.held.len();
-            for bytes in parts {
-                commons.spares.append(&mut reply.held, bytes);
+            for bytes in slices {
+                context.spares.append(&mut reply.held, bytes);
             }
             let held = reply.held.len();
-            self.owe(held - before, commons);
-            return if held < MAX_UNSENT { Flow::Go } else { Flow::EarlyAndMuch };
+            self.hold_bytes(held - before, context);
+            return if held < MAX_UNSENT { Flow::Continue } else { Flow::ReplyBacklog };
         }
         let before = self.out.len();
-        self.send(id, parts, done, commons, sink);
-        commons.unsent = commons.unsent + self.out.len() - before;
+        self.send(id, slices, done, context, sink);
+        context.unsent_bytes = context.unsent_bytes + self.out.len() - before;
         match self.out.len() {
-            more if more > before => self.owe(more - before, commons),
-            less => self.paid(before - less, commons),
+            more if more > before => self.hold_bytes(more - before, context),
+            less => self.release_bytes(before - less, context),
         }
         if done {
-            self.advance(id, commons);
-        } else if !self.holding_up.is_empty() {
+            self.advance(id, context);
+        } else if !self.paused_backends.is_empty() {
             // It may have taken at once what others wait for.
-            self.may_go_on(id, commons);
+            self.wake_waiters(id, context);
         }
         if !self.is_full() {
-            return Flow::Go;
+            return Flow::Continue;
         }
         self.window = FIRST_KEYS;
         if self.wait == Wait::No {
             self.wait = Wait::Replies;
         }
-        Flow::Full
+        Flow::ClientFull
     }
 
     fn send(
         &mut self,
         id: ClientId,
-        parts: &[&[u8]],
+        slices: &[&[u8]],
         done: bool,
-        commons: &mut Commons,
+        context: &mut ClientContext,
         sink: &mut dyn Transmit,
     ) {
-        let len = parts.iter().map(|part| part.len()).sum::<usize>();
+        let len = slices.iter().map(|slice| slice.len()).sum::<usize>();
         self.front_bytes += len;
-        let is_long = parts.iter().any(|part| part.len() >= DIRECT);
+        let is_long = slices.iter().any(|slice| slice.len() >= MIN_DIRECT_BYTES);
         // In the midst of a reply more follows, and a copy costs less than a system call.
-        if is_long && (done || self.out.len() + len >= GATHERED) {
-            self.push(id, parts, commons, sink);
+        if is_long && (done || self.out.len() + len >= MAX_BATCH_BYTES) {
+            self.push(id, slices, context, sink);
         } else {
-            for part in parts {
-                self.out.push(part, &mut commons.spares);
-                if self.out.len() >= GATHERED {
-                    self.push(id, &[], commons, sink);
+            for slice in slices {
+                self.out.push(slice, &mut context.spares);
+                if self.out.len() >= MAX_BATCH_BYTES {
+                    self.push(id, &[], context, sink);
                 }
             }
         }
         // A little that more is to follow is worth no packet of its own.
-        if self.out.len() >= DIRECT {
-            self.announce(id, commons);
+        if self.out.len() >= MIN_DIRECT_BYTES {
+            self.queue_send(id, context);
         }
     }
 
     /// Sends what waits and `parts` as far as that goes at once. The rest of them waits then.
-    fn push(&mut self, id: ClientId, parts: &[&[u8]], commons: &mut Commons, sink: &mut dyn Transmit) {
+    fn push(&mut self, id: ClientId, slices: &[&[u8]], context: &mut ClientContext, sink: &mut dyn Transmit) {
         let mut sent = 0;
         if !self.blocked {
-            let all = std::iter::once(self.out.as_slice()).chain(parts.iter().copied());
-            let all: ArrayVec<&[u8], { MAX_PARTS + 1 }> = all.filter(|part| !part.is_empty()).collect();
-            let len = all.iter().map(|part| part.len()).sum::<usize>();
+            let all = std::iter::once(self.out.as_slice()).chain(slices.iter().copied());
+            let all: ArrayVec<&[u8], { MAX_SLICES + 1 }> = all.filter(|slice| !slice.is_empty()).collect();
+            let len = all.iter().map(|slice| slice.len()).sum::<usize>();
             sent = sink.transmit(id, &all);
             drop(all);
             self.blocked = sent < len;
             let old = sent.min(self.out.len());
-            self.out.advance(old, &mut commons.spares);
+            self.out.advance(old, &mut context.spares);
             sent -= old;
         }
-        for part in parts {
-            let gone = sent.min(part.len());
+        for slice in slices {
+            let gone = sent.min(slice.len());
             sent -= gone;
-            self.out.push(&part[gone..], &mut commons.spares);
+            self.out.push(&slice[gone..], &mut context.spares);
         }
     }
 
     /// Takes what is done from the front of the queue. What is then at the front goes out as far as it came.
-    fn advance(&mut self, id: ClientId, commons: &mut Commons) {
-        self.end_reservation(commons);
+    fn advance(&mut self, id: ClientId, context: &mut ClientContext) {
+        self.end_reservation(context);
         while let Some(done) = self.queue.pop_front_if(|reply| reply.done) {
             self.keys -= done.keys;
             self.window = MAX_KEYS.min(self.window + u32::from(done.keys > 0));
@@ -529,83 +532,86 @@ impl Client {
             let Some(next) = self.queue.get_mut(0) else { break };
             let held = std::mem::take(&mut next.held);
             self.front_bytes = held.len();
-            commons.unsent += held.len();
+            context.unsent_bytes += held.len();
             if held.capacity() > 0 {
-                self.out.push_whole(held, &mut commons.spares);
+                self.out.push_whole(held, &mut context.spares);
             }
         }
         if !self.conditional_writes.is_empty() && self.queue.is_empty() {
             self.conditional_writes.clear();
         }
-        if self.value_permit.is_some() && self.queue.is_empty() && self.awaited == 0 && self.wait == Wait::No
+        if self.value_permit.is_some()
+            && self.queue.is_empty()
+            && self.needed_len == 0
+            && self.wait == Wait::No
         {
             self.value_permit = None;
         }
-        self.announce(id, commons);
-        self.may_go_on(id, commons);
+        self.queue_send(id, context);
+        self.wake_waiters(id, context);
     }
 
     /// Tells the shell that there are bytes to send.
-    pub(super) fn announce(&mut self, id: ClientId, commons: &mut Commons) {
-        if !self.announced && !self.out.is_empty() {
-            self.announced = true;
-            commons.actions.push_back(Action::SendToClient(id));
+    pub(super) fn queue_send(&mut self, id: ClientId, context: &mut ClientContext) {
+        if !self.is_send_queued && !self.out.is_empty() {
+            self.is_send_queued = true;
+            context.actions.push_back(Action::SendToClient(id));
         }
     }
 
     /// `len` bytes were sent.
-    pub(crate) fn sent(&mut self, id: ClientId, len: usize, now: Nanos, commons: &mut Commons) {
+    pub(crate) fn sent(&mut self, id: ClientId, len: usize, now: Nanos, context: &mut ClientContext) {
         if self.is_full() {
             // The client has not been read meanwhile.
-            self.hold.note_input(now);
+            self.write_timer.note_input(now);
         }
-        self.out.advance(len, &mut commons.spares);
-        self.paid(len, commons);
-        commons.unsent -= len;
+        self.out.advance(len, &mut context.spares);
+        self.release_bytes(len, context);
+        context.unsent_bytes -= len;
         self.blocked = false;
         self.still_for = Duration::ZERO;
         self.progress.moved(len, now);
-        self.may_go_on(id, commons);
+        self.wake_waiters(id, context);
     }
 
     /// Frees what waited for the client to take or get its replies.
-    pub(crate) fn may_go_on(&mut self, id: ClientId, commons: &mut Commons) {
+    pub(crate) fn wake_waiters(&mut self, id: ClientId, context: &mut ClientContext) {
         let room = self.out.len() < MAX_UNSENT / 2;
         let ready = match self.wait {
             Wait::Replies => room && self.queue.len() < MAX_PIPELINE / 2 && self.keys <= self.window / 2,
-            Wait::Turn => self.queue.is_empty(),
-            Wait::No | Wait::Room | Wait::Memory | Wait::Leases | Wait::Older => false,
+            Wait::Barrier => self.queue.is_empty(),
+            Wait::No | Wait::Capacity | Wait::Memory | Wait::Leases | Wait::OlderPool => false,
         };
         if ready {
             self.wait = Wait::No;
-            commons.resumable.push_back(id);
+            context.resumable.push_back(id);
         }
-        if room && !self.holding_up.is_empty() {
+        if room && !self.paused_backends.is_empty() {
             let front = self.front;
             let waiting = self.queue.len();
-            self.holding_up.retain(|(backend, place)| {
-                let early = (1..waiting).contains(&place.behind(front));
+            self.paused_backends.retain(|(backend, slot)| {
+                let early = (1..waiting).contains(&slot.behind(front));
                 if !early {
-                    commons.released.push(*backend);
+                    context.released.push(*backend);
                 }
                 early
             });
         }
         if self.queue.is_empty()
             && self.out.is_empty()
-            && (self.ending || commons.draining || commons.retired)
+            && (self.ending || context.draining || context.retired)
         {
-            commons.finished.push(id);
+            context.finished.push(id);
         }
     }
 
     /// Gives back what it held. Returns the connections that waited for it.
-    pub(crate) fn dismantle(mut self, commons: &mut Commons) -> Vec<(BackendId, Place)> {
-        commons.held -= self.owed;
-        commons.unsent -= self.out.len();
-        self.end_reservation(commons);
-        self.queue.into_entries().for_each(|reply| commons.spares.put(reply.held));
-        commons.spares.put(std::mem::take(&mut self.input));
-        self.holding_up
+    pub(crate) fn release_buffers(mut self, context: &mut ClientContext) -> Vec<(BackendId, ReplySlot)> {
+        context.held_bytes -= self.held_bytes;
+        context.unsent_bytes -= self.out.len();
+        self.end_reservation(context);
+        self.queue.into_entries().for_each(|reply| context.spares.put(reply.held));
+        context.spares.put(std::mem::take(&mut self.input));
+        self.paused_backends
     }
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use memcached_bridge::protocol::Verb;
 
-use super::client::{Client, Commons};
+use super::client::{Client, ClientContext};
 
 pub(crate) const END: &[u8] = b"END\r\n";
 
@@ -14,7 +14,7 @@ pub(crate) struct LongGet {
     pub(crate) verb: Verb,
     pub(crate) exptime: i64,
     /// Bytes of keys that are asked for at a time.
-    pub(crate) part_len: usize,
+    pub(crate) batch_len: usize,
     /// What is said in place of `END`.
     pub(crate) failure: Option<Vec<u8>>,
     /// The other keys are not asked for.
@@ -35,9 +35,9 @@ impl Client {
     pub(crate) fn end_of_items(
         &mut self,
         end: Cow<'static, [u8]>,
-        commons: &mut Commons,
+        context: &mut ClientContext,
     ) -> Cow<'static, [u8]> {
-        let end = if self.hides_error(&end, commons) { Cow::Borrowed(END) } else { end };
+        let end = if self.hides_error(&end, context) { Cow::Borrowed(END) } else { end };
         let Some(long) = &mut self.long_get else { return end };
         if *end != *END {
             long.failure.get_or_insert(end.into_owned());

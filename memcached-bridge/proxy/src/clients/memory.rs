@@ -24,8 +24,8 @@ use std::time::Duration;
 use memcached_bridge::protocol::binary::HEADER_LEN;
 use memcached_bridge::protocol::delimit::Piece;
 
-use super::client::{Client, ClientId, Commons, Transmit, Wait};
-use super::{Clients, Cut};
+use super::client::{Client, ClientContext, ClientId, Transmit, Wait};
+use super::{Clients, CloseReason};
 use crate::in_flight::{InFlight, Owner};
 use crate::limits::Progress;
 use crate::servers::backend::BackendId;
@@ -69,36 +69,36 @@ impl DeferredReply {
     }
 }
 
-impl Commons {
+impl ClientContext {
     #[inline]
     fn is_half_full(&self) -> bool {
-        self.held > self.max_held / 2
+        self.held_bytes > self.max_held_bytes / 2
     }
 
     /// Like [`Self::is_half_full`], but reservations count too.
     #[inline]
     fn is_half_taken(&self) -> bool {
-        self.held + self.reserved > self.max_held / 2
+        self.held_bytes + self.reserved_bytes > self.max_held_bytes / 2
     }
 
     #[inline]
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.held > self.max_held / 4 * 3
+        self.held_bytes > self.max_held_bytes / 4 * 3
     }
 
     /// Whether clients have so much to take that waiting for them frees memory.
     fn has_much_unsent(&self) -> bool {
-        self.unsent > self.max_held / 8
+        self.unsent_bytes > self.max_held_bytes / 8
     }
 }
 
 impl Client {
     pub(crate) fn has_backlog(&self) -> bool {
-        self.owed >= LARGE_REPLY
+        self.held_bytes >= LARGE_REPLY
     }
 
-    pub(super) fn end_reservation(&mut self, commons: &mut Commons) {
-        commons.reserved -= std::mem::take(&mut self.reserved);
+    pub(super) fn end_reservation(&mut self, context: &mut ClientContext) {
+        context.reserved_bytes -= std::mem::take(&mut self.reserved_bytes);
     }
 }
 
@@ -106,14 +106,14 @@ impl Clients {
     /// Whether a client's get may have to wait. Its own reservation does not count.
     #[inline]
     pub(crate) fn is_short_of_memory(&self, id: ClientId) -> bool {
-        self.commons.is_half_taken() && (self.table[id].reserved == 0 || self.commons.is_half_full())
+        self.context.is_half_taken() && (self.table[id].reserved_bytes == 0 || self.context.is_half_full())
     }
 
     /// Stops reading a client until the thread holds less. Its reply is expected to have `reply_len` bytes.
     pub(crate) fn wait_for_memory(&mut self, id: ClientId, reply_len: usize) {
         let client = &mut self.table[id];
         client.wait = Wait::Memory;
-        client.end_reservation(&mut self.commons);
+        client.end_reservation(&mut self.context);
         self.memory_waiters.clients.push_back((id, reply_len));
     }
 
@@ -128,7 +128,7 @@ impl Clients {
 
     #[inline]
     pub(crate) fn must_pause_servers(&self) -> bool {
-        self.commons.is_nearly_full() && self.commons.has_much_unsent()
+        self.context.is_nearly_full() && self.context.has_much_unsent()
     }
 
     /// Defers a piece of the reply to a joined get, if it has to wait. Returns `false` if the caller must pass it on.
@@ -141,7 +141,7 @@ impl Clients {
             reply.rest.push((*piece, bytes.to_vec()));
             return true;
         }
-        if bytes.len() < LARGE_REPLY || !self.commons.is_half_full() {
+        if bytes.len() < LARGE_REPLY || !self.context.is_half_full() {
             return false;
         }
         let client = match request.owner {
@@ -169,7 +169,7 @@ impl Clients {
         }
         let shared = Arc::from(value);
         self.memory_waiters.values.insert(Arc::clone(&shared));
-        self.commons.held += value.len();
+        self.context.held_bytes += value.len();
         shared
     }
 
@@ -180,10 +180,10 @@ impl Clients {
             return false;
         }
         if !self.memory_waiters.backends.is_empty() && !self.must_pause_servers() {
-            self.commons.released.append(&mut self.memory_waiters.backends);
+            self.context.released.append(&mut self.memory_waiters.backends);
             return true;
         }
-        if self.commons.is_half_full() && self.commons.has_much_unsent() {
+        if self.context.is_half_full() && self.context.has_much_unsent() {
             return false;
         }
         let due = self.memory_waiters.replies.iter().position(|reply| self.is_due(reply));
@@ -191,13 +191,13 @@ impl Clients {
             self.pass_deferred(reply, sink);
             return true;
         }
-        if self.commons.is_half_taken() {
+        if self.context.is_half_taken() {
             return false;
         }
         let Some((id, reply_len)) = self.memory_waiters.clients.pop_front() else { return false };
         if let Some(client) = self.table.get_mut(id) {
-            client.reserved += reply_len;
-            self.commons.reserved += reply_len;
+            client.reserved_bytes += reply_len;
+            self.context.reserved_bytes += reply_len;
         }
         self.wake(id, Wait::Memory);
         true
@@ -207,11 +207,11 @@ impl Clients {
     fn is_due(&self, reply: &DeferredReply) -> bool {
         let Some(client) = self.get(reply.client) else { return true };
         match reply.request.owner {
-            Owner::Client { place, .. } => client.is_ready_for(place),
+            Owner::Client { slot, .. } => client.is_ready_for(slot),
             Owner::Part(part) => self
                 .gathers
                 .get(part.gather)
-                .is_none_or(|gather| client.is_ready_for(gather.place) && gather.is_ready_for(part.part)),
+                .is_none_or(|gather| client.is_ready_for(gather.slot) && gather.is_ready_for(part.part)),
             _ => true,
         }
     }
@@ -220,7 +220,7 @@ impl Clients {
         // The set has the other reference.
         if Arc::strong_count(&reply.value) == 2 {
             self.memory_waiters.values.remove(&reply.value);
-            self.commons.held -= reply.value.len();
+            self.context.held_bytes -= reply.value.len();
         }
         let mut bytes = Vec::new();
         if let Some(client) = self.table.get_mut(reply.client) {
@@ -238,33 +238,33 @@ impl Clients {
 
     /// Whether the thread holds so little that no get is about to wait.
     pub(crate) fn has_ample_memory(&self) -> bool {
-        self.memory_waiters.is_empty() && self.commons.held <= self.commons.max_held / 4
+        self.memory_waiters.is_empty() && self.context.held_bytes <= self.context.max_held_bytes / 4
     }
 
     /// Closes the clients that have taken nothing for [`MAX_STILL`], if others wait mostly because of them. `elapsed` is the time since
     /// the last call, without stalls of the thread.
     ///
     /// On a crowded link, a client that reads may also seem to stand still for a while. It is spared as long as enough others move.
-    pub(crate) fn cut_still(&mut self, elapsed: Duration) {
-        if !self.commons.is_half_full() {
+    pub(crate) fn disconnect_non_readers(&mut self, elapsed: Duration) {
+        if !self.context.is_half_full() {
             return;
         }
         let mut still = Vec::new();
         let mut still_bytes = 0;
         for (id, client) in self.table.iter_mut().filter(|(_, client)| !client.unsent().is_empty()) {
             // The short beginning of a reply may not have been offered to the client yet.
-            client.announce(id, &mut self.commons);
+            client.queue_send(id, &mut self.context);
             client.still_for += elapsed;
             if client.still_for >= MAX_STILL {
                 still.push(id);
-                still_bytes += client.owed;
+                still_bytes += client.held_bytes;
             }
         }
-        if self.memory_waiters.is_empty() || still_bytes <= self.commons.unsent / 4 * 3 {
+        if self.memory_waiters.is_empty() || still_bytes <= self.context.unsent_bytes / 4 * 3 {
             return;
         }
         for id in still {
-            self.cut(id, Some(Cut::Slow));
+            self.disconnect(id, Some(CloseReason::Slow));
         }
     }
 }

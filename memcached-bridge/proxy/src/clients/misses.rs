@@ -8,11 +8,11 @@ use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Dialect, Head, Keys, Protocol, Request, base64};
 
 use super::Clients;
-use super::client::{Client, Commons};
+use super::client::{Client, ClientContext};
 use super::long_get::END;
 use crate::binary;
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, Tag};
+use crate::in_flight::{BinaryTag, InFlight, Owner};
 use crate::quiet::Quiet;
 
 /// The reads that get a miss instead of an error when they fail.
@@ -44,7 +44,7 @@ impl Clients {
     pub(crate) fn miss_for_error(&mut self, entry: &InFlight, head: &[u8]) -> Option<Vec<u8>> {
         let Owner::Client { client, .. } = entry.owner else { return None };
         let client = self.table.get(client).filter(|client| client.gets_miss(entry))?;
-        Some(client.count_miss(entry, head, &mut self.commons))
+        Some(client.count_miss(entry, head, &mut self.context))
     }
 }
 
@@ -55,11 +55,11 @@ impl Client {
         entry: &InFlight,
         head: &[u8],
         failure: Failure,
-        commons: &mut Commons,
+        context: &mut ClientContext,
     ) -> Vec<u8> {
         // The node is about to delete a key that is in doubt.
         if entry.verb.fetches() && (failure == Failure::InDoubt || self.gets_miss(entry)) {
-            return self.count_miss(entry, head, commons);
+            return self.count_miss(entry, head, context);
         }
         if entry.quiet == Quiet::Always { Vec::new() } else { failure.reply(entry.tag) }
     }
@@ -74,17 +74,17 @@ impl Client {
     }
 
     /// Counts a failed read as a miss, and returns its reply.
-    fn count_miss(&self, entry: &InFlight, head: &[u8], commons: &mut Commons) -> Vec<u8> {
-        commons.misses_on_error[usize::from(self.pool)] += 1;
+    fn count_miss(&self, entry: &InFlight, head: &[u8], context: &mut ClientContext) -> Vec<u8> {
+        context.misses_on_error[usize::from(self.pool)] += 1;
         if entry.is_quiet() { Vec::new() } else { miss(entry, head) }
     }
 
     /// Returns whether a multi-get that would end with `line` ends with `END` instead, and counts that.
-    pub(super) fn hides_error(&self, line: &[u8], commons: &mut Commons) -> bool {
+    pub(super) fn hides_error(&self, line: &[u8], context: &mut ClientContext) -> bool {
         let hides =
             line.starts_with(b"SERVER_ERROR") && self.frontend.limits.miss_on_error != MissOnError::Never;
         if hides {
-            commons.misses_on_error[usize::from(self.pool)] += 1;
+            context.misses_on_error[usize::from(self.pool)] += 1;
         }
         hides
     }
@@ -104,7 +104,7 @@ fn miss(entry: &InFlight, head: &[u8]) -> Vec<u8> {
     }
 }
 
-fn binary_miss(tag: Tag, request: Option<&Request<'_>>) -> Vec<u8> {
+fn binary_miss(tag: BinaryTag, request: Option<&Request<'_>>) -> Vec<u8> {
     let returns_key =
         memcached_bridge::protocol::binary::command(tag.opcode).is_some_and(|command| command.returns_key);
     let mut reply = Vec::new();

@@ -4,7 +4,7 @@
 
 pub(crate) mod client;
 pub(crate) mod gather;
-pub(crate) mod hold;
+pub(crate) mod late_writes;
 pub(crate) mod long_get;
 pub(crate) mod lookahead;
 pub(crate) mod memory;
@@ -21,18 +21,18 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::delimit::{Kind, Piece};
 use slotmap::SlotMap;
 
-use crate::asked::{Asked, Taken};
+use crate::client_request::{ClientRequest, Dispatch};
 use crate::counters::{Outcome, RequestCounts};
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, Place};
+use crate::in_flight::{InFlight, Owner, ReplySlot};
 use crate::servers::backend::BackendId;
 use crate::{Action, max_held_replies};
-use client::{Client, ClientId, Commons, Flow, Reading, Transmit, Wait};
+use client::{Client, ClientContext, ClientId, Flow, InputState, Transmit, Wait};
 use gather::{Gathers, HalfItem};
 use memory::MemoryWaiters;
 
 /// How often clients that stand still are looked for.
-const STALL_CHECK: Duration = Duration::from_secs(1);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The clients of a thread.
 #[derive(Debug, Default)]
@@ -40,8 +40,8 @@ pub(crate) struct Clients {
     pub(crate) now: Nanos,
     pub(crate) table: SlotMap<ClientId, Client>,
     pub(crate) gathers: Gathers,
-    pub(crate) commons: Commons,
-    pub(crate) departed: Vec<Departed>,
+    pub(crate) context: ClientContext,
+    pub(crate) closed: Vec<ClosedClient>,
     memory_waiters: MemoryWaiters,
     /// Counts of requests, by pool.
     requests: Vec<Arc<RequestCounts>>,
@@ -50,16 +50,16 @@ pub(crate) struct Clients {
 
 /// A client that is gone.
 #[derive(Debug)]
-pub(crate) struct Departed {
+pub(crate) struct ClosedClient {
     pub(crate) pool: u16,
-    pub(crate) cut: Option<Cut>,
+    pub(crate) reason: Option<CloseReason>,
     /// Connections to servers that got only a part of a value before its client left.
     pub(crate) uploads: Vec<BackendId>,
 }
 
 /// Why the node closed a client's connection early. [`ProxyCounters`](crate::ProxyCounters) describes each reason.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Cut {
+pub(crate) enum CloseReason {
     Slow,
     Stalled,
     HalfReply,
@@ -82,8 +82,9 @@ impl IndexMut<ClientId> for Clients {
 impl Clients {
     pub(crate) fn new(requests: Vec<Arc<RequestCounts>>) -> Self {
         let misses_on_error = vec![0; requests.len()];
-        let commons = Commons { misses_on_error, max_held: max_held_replies(), ..Commons::default() };
-        Self { requests, commons, ..Self::default() }
+        let context =
+            ClientContext { misses_on_error, max_held_bytes: max_held_replies(), ..ClientContext::default() };
+        Self { requests, context, ..Self::default() }
     }
 
     pub(crate) fn get(&self, id: ClientId) -> Option<&Client> {
@@ -96,54 +97,56 @@ impl Clients {
 
     /// Returns the next task of the shell.
     pub(crate) fn next_action(&mut self) -> Option<Action> {
-        let action = self.commons.actions.pop_front()?;
+        let action = self.context.actions.pop_front()?;
         if let Action::SendToClient(id) = action
             && let Some(client) = self.table.get_mut(id)
         {
-            client.announced = false;
+            client.is_send_queued = false;
         }
         Some(action)
     }
 
-    pub(crate) fn keep_input(&mut self, id: ClientId, rest: &[u8]) {
+    pub(crate) fn buffer_input(&mut self, id: ClientId, rest: &[u8]) {
         if let Some(client) = self.table.get_mut(id) {
-            self.commons.spares.append(&mut client.input, rest);
+            self.context.spares.append(&mut client.input, rest);
         }
     }
 
     /// Whether the client's next request is left to a successor.
-    pub(crate) fn leaves_requests(&self, reading: Reading) -> bool {
-        self.commons.retired && reading == Reading::Requests
+    pub(crate) fn leaves_requests(&self, input_state: InputState) -> bool {
+        self.context.retired && input_state == InputState::Requests
     }
 
     /// A request was carried out or refused. Before the next one the client has to take some of its replies, if there are
     /// many.
-    pub(crate) fn is_through_with_request(&mut self, id: ClientId) {
+    pub(crate) fn finish_request(&mut self, id: ClientId) {
         let Some(client) = self.table.get_mut(id) else { return };
-        client.is_through_with_request(self.now);
-        if client.wait == Wait::No && !matches!(client.reading, Reading::Value { .. }) && client.has_enough()
+        client.finish_request(self.now);
+        if client.wait == Wait::No
+            && !matches!(client.input_state, InputState::Value { .. })
+            && client.is_saturated()
         {
             client.wait = Wait::Replies;
         }
     }
 
     /// Stops reading a client until a server has room for its request.
-    pub(crate) fn wait_for_room(&mut self, id: ClientId) -> Taken {
-        self.table[id].wait = Wait::Room;
-        Taken::NotYet
+    pub(crate) fn wait_for_room(&mut self, id: ClientId) -> Dispatch {
+        self.table[id].wait = Wait::Capacity;
+        Dispatch::Blocked
     }
 
     /// Lets a client go on if it waits for this reason.
     pub(crate) fn wake(&mut self, id: ClientId, reason: Wait) {
         if let Some(client) = self.table.get_mut(id).filter(|client| client.wait == reason) {
             client.wait = Wait::No;
-            self.commons.resumable.push_back(id);
+            self.context.resumable.push_back(id);
         }
     }
 
     /// Lets the clients try again whose writes wait for other nodes.
-    pub(crate) fn try_announced(&mut self) {
-        for id in std::mem::take(&mut self.commons.announcing) {
+    pub(crate) fn wake_lease_waiters(&mut self) {
+        for id in std::mem::take(&mut self.context.lease_waiters) {
             self.wake(id, Wait::Leases);
         }
     }
@@ -153,13 +156,13 @@ impl Clients {
     pub(crate) fn deliver(
         &mut self,
         id: ClientId,
-        place: Place,
-        parts: &[&[u8]],
+        slot: ReplySlot,
+        slices: &[&[u8]],
         done: bool,
         sink: &mut dyn Transmit,
     ) -> Flow {
-        let Some(client) = self.table.get_mut(id) else { return Flow::Gone };
-        client.deliver(id, place, parts, done, &mut self.commons, sink)
+        let Some(client) = self.table.get_mut(id) else { return Flow::ClientGone };
+        client.deliver(id, slot, slices, done, &mut self.context, sink)
     }
 
     /// Passes a piece of a server's reply on to the client that waits for it, if one does. The reply to a joined get may be deferred.
@@ -172,7 +175,7 @@ impl Clients {
         sink: &mut dyn Transmit,
     ) -> Flow {
         if front.is_joined && self.defer(front, piece, bytes) {
-            return Flow::Go;
+            return Flow::Continue;
         }
         self.pass_piece_now(front, piece, bytes, sink)
     }
@@ -188,70 +191,76 @@ impl Clients {
         let is_marker = piece.kind == Kind::End && front.shape.ends_with_marker();
         let bytes = if is_marker { &[][..] } else { bytes };
         match front.owner {
-            Owner::Client { client, place } => {
+            Owner::Client { client, slot } => {
                 let bytes = if front.hidden { &[][..] } else { bytes };
-                self.deliver(client, place, &[bytes], piece.last, sink)
+                self.deliver(client, slot, &[bytes], piece.last, sink)
             }
             Owner::Part(part) => {
                 let client =
                     self.gathers.get(part.gather).and_then(|gather| self.table.get_mut(gather.client));
-                self.gathers.arrived(part, piece, bytes, client, &mut self.commons, sink)
+                self.gathers.arrived(part, piece, bytes, client, &mut self.context, sink)
             }
-            _ => Flow::Go,
+            _ => Flow::Continue,
         }
     }
 
     /// Answers the client's next request, in its turn.
     pub(crate) fn reply(&mut self, id: ClientId, bytes: &[u8], sink: &mut dyn Transmit) {
-        let place = self.table[id].ask();
-        self.deliver(id, place, &[bytes], true, sink);
+        let slot = self.table[id].reserve_slot();
+        self.deliver(id, slot, &[bytes], true, sink);
     }
 
     /// Answers the client's next request with a value of the cache.
     #[inline]
     pub(crate) fn reply_cached(&mut self, id: ClientId, bytes: &[u8], sink: &mut dyn Transmit) {
         let client = &mut self.table[id];
-        let place = client.ask();
-        self.commons.tracer.hits(id, place, 1);
-        client.deliver(id, place, &[bytes], true, &mut self.commons, sink);
+        let slot = client.reserve_slot();
+        self.context.tracer.hits(id, slot, 1);
+        client.deliver(id, slot, &[bytes], true, &mut self.context, sink);
     }
 
     /// Returns the last line of a reply with values in which nothing has failed.
     pub(crate) fn end_of_items(&mut self, id: ClientId) -> Cow<'static, [u8]> {
-        self.table[id].end_of_items(Cow::Borrowed(long_get::END), &mut self.commons)
+        self.table[id].end_of_items(Cow::Borrowed(long_get::END), &mut self.context)
     }
 
     /// Tells the client why `asked` has no reply of a server.
-    pub(crate) fn refuse(&mut self, asked: &Asked<'_>, failure: Failure, sink: &mut dyn Transmit) -> Taken {
-        self.count_failed(asked, self.table[asked.client].next_place(), failure.outcome());
-        let entry = asked.in_flight(Owner::Nobody, self.now);
-        let reply = self.table[asked.client].failure_reply(&entry, asked.head, failure, &mut self.commons);
-        self.reply(asked.client, &reply, sink);
-        Taken::Yes
+    pub(crate) fn refuse(
+        &mut self,
+        request: &ClientRequest<'_>,
+        failure: Failure,
+        sink: &mut dyn Transmit,
+    ) -> Dispatch {
+        self.count_failed(request, self.table[request.client].next_slot(), failure.outcome());
+        let entry = request.in_flight(Owner::Nobody, self.now);
+        let reply =
+            self.table[request.client].failure_reply(&entry, request.head, failure, &mut self.context);
+        self.reply(request.client, &reply, sink);
+        Dispatch::Consumed
     }
 
     /// Refuses a request, and skips its data block of `len` bytes. Returns the length of its head.
     pub(crate) fn refuse_value(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         len: usize,
         failure: Failure,
         sink: &mut dyn Transmit,
     ) -> usize {
-        self.table[asked.client].swallow(len);
-        self.refuse(asked, failure, sink);
-        asked.head.len()
+        self.table[request.client].discard_input(len);
+        self.refuse(request, failure, sink);
+        request.head.len()
     }
 
     /// Counts and traces a request that could not be sent to all of its servers.
-    pub(crate) fn count_failed(&mut self, asked: &Asked<'_>, place: Place, outcome: Outcome) {
-        self.commons.tracer.failed(asked.client, place, outcome);
-        self.requests[usize::from(self.table[asked.client].pool)].count(asked.request.verb, outcome);
+    pub(crate) fn count_failed(&mut self, request: &ClientRequest<'_>, slot: ReplySlot, outcome: Outcome) {
+        self.context.tracer.failed(request.client, slot, outcome);
+        self.requests[usize::from(self.table[request.client].pool)].count(request.parsed.verb, outcome);
     }
 
     /// Tells the client of a request why it is not answered, or that its key is missing. `head` is the beginning of the request, and may
     /// be empty for all but `mg` and binary gets.
-    pub(crate) fn tell_failure(
+    pub(crate) fn report_failure(
         &mut self,
         entry: &InFlight,
         head: &[u8],
@@ -259,29 +268,29 @@ impl Clients {
         sink: &mut dyn Transmit,
     ) {
         match entry.owner {
-            Owner::Client { client, place } => {
-                self.commons.tracer.failed(client, place, Outcome::Unavailable);
-                let Some(to) = self.table.get_mut(client) else { return };
+            Owner::Client { client, slot } => {
+                self.context.tracer.failed(client, slot, Outcome::Unavailable);
+                let Some(receiver) = self.table.get_mut(client) else { return };
                 // A multi-get keeps its whole items.
                 let len = if entry.keys > 0 { entry.item_len as usize } else { usize::MAX };
-                if entry.begun && !entry.hidden && !to.take_back(client, place, len, &mut self.commons) {
-                    return self.cut(client, Some(Cut::HalfReply));
+                if entry.begun && !entry.hidden && !receiver.take_back(client, slot, len, &mut self.context) {
+                    return self.disconnect(client, Some(CloseReason::HalfReply));
                 }
-                let reply = to.failure_reply(entry, head, failure, &mut self.commons);
-                self.deliver(client, place, &[&reply], true, sink);
+                let reply = receiver.failure_reply(entry, head, failure, &mut self.context);
+                self.deliver(client, slot, &[&reply], true, sink);
             }
             Owner::Part(part) => {
                 let reply = failure.reply(entry.tag);
                 let Some(gather) = self.gathers.get(part.gather) else { return };
                 let client = gather.client;
-                let place = gather.place;
-                if !gather.needs_acks() {
-                    self.commons.tracer.failed(client, place, Outcome::Unavailable);
+                let slot = gather.slot;
+                if !gather.is_replica_write() {
+                    self.context.tracer.failed(client, slot, Outcome::Unavailable);
                 }
-                let to = self.table.get_mut(client);
+                let receiver = self.table.get_mut(client);
                 let lost = (reply, entry.item_len as usize);
-                if let Err(HalfItem) = self.gathers.failed(part, lost, to, &mut self.commons, sink) {
-                    self.cut(client, Some(Cut::HalfReply));
+                if let Err(HalfItem) = self.gathers.failed(part, lost, receiver, &mut self.context, sink) {
+                    self.disconnect(client, Some(CloseReason::HalfReply));
                 }
             }
             _ => {}
@@ -291,13 +300,13 @@ impl Clients {
     /// The rest of the value that is on its way from `client` does not go to `backend`, and if that was the last one nowhere.
     pub(crate) fn leave_upload(&mut self, id: ClientId, lost: BackendId) {
         let Some(client) = self.table.get_mut(id) else { return };
-        client.copies.retain(|copy| *copy != lost);
-        if let Reading::Value { backend, left } = client.reading
+        client.replica_uploads.retain(|copy| *copy != lost);
+        if let InputState::Value { backend, left } = client.input_state
             && backend == lost
         {
-            client.reading = match client.copies.pop() {
-                Some(backend) => Reading::Value { backend, left },
-                None => Reading::Swallow(left),
+            client.input_state = match client.replica_uploads.pop() {
+                Some(backend) => InputState::Value { backend, left },
+                None => InputState::Discard(left),
             };
         }
     }
@@ -306,78 +315,78 @@ impl Clients {
     pub(crate) fn end(&mut self, id: ClientId) {
         let Some(client) = self.table.get_mut(id) else { return };
         client.ending = true;
-        client.may_go_on(id, &mut self.commons);
+        client.wake_waiters(id, &mut self.context);
     }
 
     /// Closes clients whose last byte was sent, and while the node drains those that are idle. Offers those that leave.
     pub(crate) fn close_finished(&mut self) {
-        while let Some(id) = self.commons.finished.pop() {
+        while let Some(id) = self.context.finished.pop() {
             let Some(client) = self.table.get(id) else { continue };
-            if client.is_done() || self.commons.draining && client.is_through(self.now) {
-                self.cut(id, None);
-            } else if self.commons.retired && client.may_leave() {
-                self.commons.actions.push_back(Action::HandOver(id));
+            if client.is_done() || self.context.draining && client.may_disconnect(self.now) {
+                self.disconnect(id, None);
+            } else if self.context.retired && client.may_hand_over() {
+                self.context.actions.push_back(Action::HandOver(id));
             }
         }
     }
 
     pub(crate) fn close_idle(&mut self) {
-        self.commons.finished.extend(self.table.keys());
+        self.context.finished.extend(self.table.keys());
         self.close_finished();
     }
 
     /// Closes clients that stand still for too long, and releases expired reservations.
-    pub(crate) fn cut_stalled(&mut self) {
+    pub(crate) fn disconnect_stalled(&mut self) {
         if self.now < self.next_stall_check {
             return;
         }
-        self.next_stall_check = self.now + STALL_CHECK;
+        self.next_stall_check = self.now + STALL_CHECK_INTERVAL;
         let now = self.now;
         for client in self.table.values_mut().filter(|client| client.wait != Wait::Leases) {
             client.lookahead.iter_mut().for_each(|ahead| ahead.expire(now));
         }
         let stalled = |client: &Client| {
-            let owes = client.reading != Reading::Requests || !client.input.is_empty();
+            let owes = client.input_state != InputState::Requests || !client.input.is_empty();
             let waits_for_it = !client.unsent().is_empty() || owes && client.wait == Wait::No;
             waits_for_it && client.progress.age(now) >= client.frontend.limits.stall
         };
         let stalled: Vec<ClientId> =
             self.table.iter().filter(|(_, client)| stalled(client)).map(|(id, _)| id).collect();
         for id in stalled {
-            self.cut(id, Some(Cut::Stalled));
+            self.disconnect(id, Some(CloseReason::Stalled));
         }
     }
 
     /// Closes clients while more is held for them than a thread may hold: first those with the most bytes for the longest
     /// time. This is the last resort, for the replies that cannot [wait](memory).
     pub(crate) fn limit_held(&mut self) {
-        while self.commons.held > self.commons.max_held {
+        while self.context.held_bytes > self.context.max_held_bytes {
             let cost =
-                |client: &Client| client.owed as u128 * (1 + client.progress.age(self.now).as_millis());
-            let holders = self.table.iter().filter(|(_, client)| client.owed > 0);
+                |client: &Client| client.held_bytes as u128 * (1 + client.progress.age(self.now).as_millis());
+            let holders = self.table.iter().filter(|(_, client)| client.held_bytes > 0);
             let worst = holders.max_by_key(|(_, client)| cost(client)).map(|(id, _)| id);
             let Some(worst) = worst else { return };
-            self.cut(worst, Some(Cut::Slow));
+            self.disconnect(worst, Some(CloseReason::Slow));
         }
     }
 
     /// Closes the client's connection now.
-    pub(crate) fn cut(&mut self, id: ClientId, why: Option<Cut>) {
+    pub(crate) fn disconnect(&mut self, id: ClientId, why: Option<CloseReason>) {
         if self.table.contains_key(id) {
-            self.commons.actions.push_back(Action::CloseClient(id));
+            self.context.actions.push_back(Action::CloseClient(id));
             self.remove(id, why);
         }
     }
 
-    pub(crate) fn remove(&mut self, id: ClientId, cut: Option<Cut>) {
+    pub(crate) fn remove(&mut self, id: ClientId, reason: Option<CloseReason>) {
         let Some(client) = self.table.remove(id) else { return };
-        let uploads = match client.reading {
-            Reading::Value { backend, .. } => [&[backend], &client.copies[..]].concat(),
+        let uploads = match client.input_state {
+            InputState::Value { backend, .. } => [&[backend], &client.replica_uploads[..]].concat(),
             _ => Vec::new(),
         };
-        self.departed.push(Departed { pool: client.pool, cut, uploads });
-        self.commons.tracer.left(id, self.now);
-        let held_up = client.dismantle(&mut self.commons);
-        self.commons.released.extend(held_up.into_iter().map(|(backend, _)| backend));
+        self.closed.push(ClosedClient { pool: client.pool, reason, uploads });
+        self.context.tracer.left(id, self.now);
+        let held_up = client.release_buffers(&mut self.context);
+        self.context.released.extend(held_up.into_iter().map(|(backend, _)| backend));
     }
 }

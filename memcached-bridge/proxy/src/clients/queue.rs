@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 /// A queue that becomes empty frees its heap buffer if the buffer has room for more entries than this.
-const KEPT: usize = 16;
+const MAX_IDLE_CAPACITY: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue<T> {
@@ -43,7 +43,7 @@ impl<T> Queue<T> {
     pub(super) fn pop_front_if(&mut self, is_due: impl FnOnce(&mut T) -> bool) -> Option<T> {
         let popped = self.first.take_if(is_due)?;
         self.first = self.rest.pop_front();
-        if self.is_empty() && self.rest.capacity() > KEPT {
+        if self.is_empty() && self.rest.capacity() > MAX_IDLE_CAPACITY {
             self.rest = VecDeque::new();
         }
         Some(popped)
@@ -86,6 +86,6 @@ mod tests {
         let mut queue = Queue::default();
         (0..1000).for_each(|number| queue.push_back(number));
         while queue.pop_front_if(|_| true).is_some() {}
-        assert!(queue.rest.capacity() <= KEPT);
+        assert!(queue.rest.capacity() <= MAX_IDLE_CAPACITY);
     }
 }

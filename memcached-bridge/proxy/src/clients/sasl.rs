@@ -11,7 +11,7 @@ use super::Clients;
 use super::client::{ClientId, Transmit};
 
 /// What becomes of the request at the front of a client's input.
-pub(crate) enum Checked {
+pub(crate) enum AuthCheck {
     /// It may be carried out.
     Pass,
     /// It was dealt with, and is so long; 0 if more of it has to come.
@@ -25,19 +25,19 @@ impl Clients {
         id: ClientId,
         rest: &[u8],
         sink: &mut dyn Transmit,
-    ) -> Checked {
+    ) -> AuthCheck {
         let credentials = self.table[id].frontend.credentials.clone();
-        let Some(credentials) = credentials.as_deref() else { return Checked::Pass };
+        let Some(credentials) = credentials.as_deref() else { return AuthCheck::Pass };
         let client = &mut self.table[id];
         if client.protocol == Some(Protocol::Text) {
             return self.check_text_login(id, rest, credentials, sink);
         }
         if rest[0] != MAGIC_REQUEST {
-            return Checked::Pass;
+            return AuthCheck::Pass;
         }
-        let Some(header) = Header::parse(rest) else { return Checked::Done(0) };
+        let Some(header) = Header::parse(rest) else { return AuthCheck::Done(0) };
         if rest.len() < HEADER_LEN + header.prefix_len() {
-            return Checked::Done(0);
+            return AuthCheck::Done(0);
         }
         let reply = Reply::to(header.opcode, header.opaque);
         let mut out = Vec::new();
@@ -45,29 +45,29 @@ impl Clients {
             reply.failed(Status::AuthFailure).render(&mut out);
             self.reply(id, &out, sink);
             self.end(id);
-            return Checked::Done(rest.len());
+            return AuthCheck::Done(rest.len());
         }
         let Head::Complete { request, consumed: head, block } = Protocol::Binary.parse_head(rest) else {
-            return Checked::Pass;
+            return AuthCheck::Pass;
         };
         if request.verb != Verb::Sasl {
-            return Checked::Pass;
+            return AuthCheck::Pass;
         }
         let len = block.map_or(0, |block| block.wire_len());
         if let Some(status) = block.and_then(|_| sasl::refuse(&header, len, Some(credentials))) {
-            client.swallow(len);
+            client.discard_input(len);
             reply.failed(status).render(&mut out);
             self.reply(id, &out, sink);
-            return Checked::Done(head);
+            return AuthCheck::Done(head);
         }
         let Some(message) = rest[head..].get(..len) else {
-            client.awaited = head + len;
-            return Checked::Done(0);
+            client.needed_len = head + len;
+            return AuthCheck::Done(0);
         };
-        client.awaited = 0;
+        client.needed_len = 0;
         client.sasl.answer(reply, &rest[HEADER_LEN..head], message, Some(credentials), &mut out);
         self.reply(id, &out, sink);
-        Checked::Done(head + len)
+        AuthCheck::Done(head + len)
     }
 
     fn check_text_login(
@@ -76,26 +76,26 @@ impl Clients {
         rest: &[u8],
         credentials: &Credentials,
         sink: &mut dyn Transmit,
-    ) -> Checked {
+    ) -> AuthCheck {
         let client = &mut self.table[id];
         if client.sasl.is_authenticated() {
-            return Checked::Pass;
+            return AuthCheck::Pass;
         }
         let mut out = Vec::new();
         match login::answer(rest, credentials, &mut out) {
             Attempt::Incomplete { least } => {
-                client.awaited = least;
-                Checked::Done(0)
+                client.needed_len = least;
+                AuthCheck::Done(0)
             }
             Attempt::Answered { len, accepted } => {
-                client.awaited = 0;
+                client.needed_len = 0;
                 client.sasl.logged_in(accepted);
                 self.reply(id, &out, sink);
-                Checked::Done(len)
+                AuthCheck::Done(len)
             }
             Attempt::Garbage => {
                 self.end(id);
-                Checked::Done(rest.len())
+                AuthCheck::Done(rest.len())
             }
         }
     }

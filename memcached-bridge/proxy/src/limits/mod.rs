@@ -59,7 +59,7 @@ impl ClientLimits {
 impl Client {
     /// Why the request that stands at the front of the client's input is not carried out, if it is beyond a limit. Asked
     /// again for the same request, it says the same and counts it once.
-    pub(crate) fn beyond_limit(
+    pub(crate) fn check_limits(
         &mut self,
         servers: &mut Servers,
         request: &Request<'_>,

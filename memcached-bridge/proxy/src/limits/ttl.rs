@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn text_requests_get_the_pools_life_if_theirs_is_longer() {
-        for (asked, expected) in [
+        for (request, expected) in [
             ("set a 5 0 1\r\n", "set a 5 3600 1\r\n"),
             ("set a 5 3600 1 noreply\r\n", "set a 5 3600 1 noreply\r\n"),
             ("set  a 5  3601 1 noreply\r\n", "set  a 5  3600 1 noreply\r\n"),
@@ -171,8 +171,8 @@ mod tests {
             ("mg a T4294967356\r\n", "mg a T4294967356\r\n"),
             ("me a\r\n", "me a\r\n"),
         ] {
-            let sent = sent(Protocol::Text, asked.as_bytes()).unwrap();
-            assert_eq!(String::from_utf8(sent).unwrap(), expected, "{asked}");
+            let sent = sent(Protocol::Text, request.as_bytes()).unwrap();
+            assert_eq!(String::from_utf8(sent).unwrap(), expected, "{request}");
         }
     }
 
@@ -186,7 +186,7 @@ mod tests {
         };
         let (never, hour, short) = ([0; 4], 3600u32.to_be_bytes(), 60u32.to_be_bytes());
         let counted = |expiry: [u8; 4]| [&[1; 16][..], &expiry].concat();
-        for (opcode, asked, expected) in [
+        for (opcode, request, expected) in [
             (0x01, [[7; 4], never].concat(), [[7; 4], hour].concat()),
             (0x12, [[7; 4], short].concat(), [[7; 4], short].concat()),
             (0x1c, never.to_vec(), hour.to_vec()),
@@ -195,7 +195,7 @@ mod tests {
             (0x05, counted([0xff; 4]), counted([0xff; 4])),
             (0x00, Vec::new(), Vec::new()),
         ] {
-            let sent = sent(Protocol::Binary, &head(opcode, &asked));
+            let sent = sent(Protocol::Binary, &head(opcode, &request));
             assert_eq!(sent, Some(head(opcode, &expected)), "{opcode:#x}");
         }
     }

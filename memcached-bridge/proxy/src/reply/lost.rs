@@ -3,13 +3,13 @@
 use fabric_dataplane::time::Nanos;
 
 use crate::clients::client::Transmit;
-use crate::clients::hold::{MIN_CLIENT_TIMEOUT, must_be_timely};
+use crate::clients::late_writes::{MIN_CLIENT_TIMEOUT, must_be_timely};
 use crate::counters::Outcome;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, MAX_REPEATS, Owner};
 use crate::servers::backend::{Backend, BackendId, Phase, Role};
 use crate::servers::ending::LoginRefusal;
-use crate::servers::health::Due;
+use crate::servers::health::Timeout;
 use crate::servers::stall::Stall;
 use crate::{Proxy, TICK};
 
@@ -86,7 +86,7 @@ impl Proxy {
         let mut start = 0;
         for (entry, again) in in_flight.iter().zip(again) {
             let begins = std::mem::replace(&mut start, entry.end);
-            let is_asked = again && self.servers.ask_again(&backend, entry, begins)
+            let is_asked = again && self.servers.retry(&backend, entry, begins)
                 || entry.splits && !entry.begun && self.split(&backend, entry, begins, failure, sink);
             if !is_asked {
                 self.routes.doubt_lost(&self.servers, &backend, entry, begins);
@@ -110,7 +110,7 @@ impl Proxy {
             .view
             .requests
             .count(entry.verb, Outcome::Unavailable);
-        self.router(sink).split_line(entry, line, from.server.pool, failure)
+        self.router(sink).split_fragment(entry, line, from.server.pool, failure)
     }
 
     /// A request will not be answered.
@@ -130,12 +130,12 @@ impl Proxy {
         let told = if self.servers.awaits_servers(backend.server) { Failure::NoServers } else { failure };
         let head = backend.outgoing.range(begins, entry.end).unwrap_or_default();
         match entry.owner {
-            Owner::Client { .. } | Owner::Part(_) => self.clients.tell_failure(entry, head, told, sink),
+            Owner::Client { .. } | Owner::Part(_) => self.clients.report_failure(entry, head, told, sink),
             Owner::Attempt(attempt) => {
                 // Like a request whose reply has begun, an abandoned write does not fail over.
                 let failed = InFlight { begun: entry.begun || self.is_abandoned(entry), ..*entry };
                 if let Err(owner) = self.router(sink).attempt_failed(attempt, &failed, failure) {
-                    self.clients.tell_failure(&InFlight { owner, ..*entry }, head, told, sink);
+                    self.clients.report_failure(&InFlight { owner, ..*entry }, head, told, sink);
                 }
             }
             Owner::Fill => {
@@ -146,7 +146,7 @@ impl Proxy {
         }
     }
 
-    /// Returns whether a request is a write that expects a reply, and whose client has [given up](crate::clients::hold).
+    /// Returns whether a request is a write that expects a reply, and whose client has [given up](crate::clients::late_writes).
     fn is_abandoned(&self, entry: &InFlight) -> bool {
         if entry.is_quiet() || !must_be_timely(entry.verb) {
             return false;
@@ -164,7 +164,7 @@ impl Proxy {
             _ => return false,
         };
         match self.clients.get(client) {
-            Some(client) => client.hold.has_given_up,
+            Some(client) => client.write_timer.has_given_up,
             // The client has reset its connection.
             None => self.servers.now.since(entry.sent) >= MIN_CLIENT_TIMEOUT,
         }
@@ -206,8 +206,8 @@ impl Proxy {
             let Some(backend) = self.servers.backends.get(id) else { continue };
             let pool = usize::from(backend.server.pool);
             match due {
-                Due::Nothing => self.servers.hold_long_writes(id),
-                Due::Unreachable => {
+                Timeout::None => self.servers.hold_long_writes(id),
+                Timeout::Unreachable => {
                     let (server, probes) = (backend.server, backend.role == Role::Probe);
                     self.servers.probe_refused(id, "takes no connection in time");
                     self.lose(id, Failure::Unreachable, sink);
@@ -215,7 +215,7 @@ impl Proxy {
                         self.servers.pools[pool].shared.health().probe_lost(usize::from(server.server), true);
                     }
                 }
-                Due::TimedOut => {
+                Timeout::TimedOut => {
                     self.servers.pools[pool].counters.replies_timed_out += backend.in_flight.len() as u64;
                     self.give_up(id, Failure::TimedOut, sink);
                 }
@@ -227,7 +227,8 @@ impl Proxy {
     fn leave_if_emptied(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let health = self.servers.pools[usize::from(backend.server.pool)].shared.health();
-        let serves_clients = !matches!(backend.role, Role::Probe | Role::Spent) && backend.phase == Phase::Up;
+        let serves_clients =
+            !matches!(backend.role, Role::Probe | Role::Lingering) && backend.phase == Phase::Up;
         if !serves_clients || !health.awaits_flush(usize::from(backend.server.server)) {
             return;
         }
@@ -237,7 +238,7 @@ impl Proxy {
         } else if backend.paused_for.is_some() {
             // A slow client does not hold the server up.
             self.give_up(id, Failure::Closed, sink);
-            self.go_on_reading(id, sink);
+            self.resume_backend(id, sink);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Replies of servers, on to whom they are for.
 
-pub(crate) mod apart;
+pub(crate) mod flow_control;
 mod lost;
 mod shared;
 
@@ -13,9 +13,9 @@ use crate::clients::client::{ClientId, Flow, Transmit};
 use crate::clients::misses::is_failed_read;
 use crate::counters::Outcome;
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, Place, renamed};
+use crate::in_flight::{InFlight, Owner, ReplySlot, restore_opcode};
 use crate::quiet::Quiet;
-use crate::route::{Arrived, Routes};
+use crate::route::{PieceAction, Routes};
 use crate::servers::backend::{Backend, BackendId};
 use crate::{Action, LARGE_REPLY, Proxy, token};
 
@@ -28,7 +28,7 @@ pub(crate) const MAX_WHOLE_ITEM: usize = 1 << 20;
 
 /// The result of reading one piece of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reading {
+enum PieceResult {
     /// The piece had so many bytes.
     Piece(usize),
     /// More bytes must arrive before anything can be returned.
@@ -52,7 +52,7 @@ impl Proxy {
         sink: &mut dyn Transmit,
     ) {
         self.set_time(now);
-        self.routes.heed_flushes(&self.servers);
+        self.routes.check_flushes(&self.servers);
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         backend.progress = now;
         let pool = usize::from(backend.server.pool);
@@ -67,16 +67,16 @@ impl Proxy {
     }
 
     /// Reads from a connection again that was paused.
-    pub(crate) fn go_on_reading(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+    pub(crate) fn resume_backend(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         if backend.paused_for.take().is_none() {
             return;
         }
         backend.progress = self.servers.now;
-        self.apart().close_if_unused(id);
+        self.flow_control().close_if_unused(id);
         self.read_replies(id, &[], sink);
         if self.backend_wants(id) {
-            self.clients.commons.actions.push_back(Action::ReadBackend(id));
+            self.clients.context.actions.push_back(Action::ReadBackend(id));
         }
     }
 
@@ -110,11 +110,11 @@ impl Proxy {
                 backend.input.extend_from_slice(&bytes[at..]);
                 return;
             }
-            self.clients.commons.spares.collect(&mut backend.input);
+            self.clients.context.spares.collect(&mut backend.input);
         }
         at += self.read_pieces(id, &bytes[at..], sink);
         if let Some(backend) = self.servers.backends.get_mut(id) {
-            self.clients.commons.spares.append(&mut backend.input, &bytes[at..]);
+            self.clients.context.spares.append(&mut backend.input, &bytes[at..]);
         }
     }
 
@@ -132,9 +132,9 @@ impl Proxy {
                 _ if rest.is_empty() => return at,
                 None => self.garbled(id, sink),
                 Some(front) => match self.read_piece(id, front, rest, sink) {
-                    Reading::Piece(len) => at += len,
-                    Reading::Incomplete => return at,
-                    Reading::Closed => return input.len(),
+                    PieceResult::Piece(len) => at += len,
+                    PieceResult::Incomplete => return at,
+                    PieceResult::Closed => return input.len(),
                 },
             }
         }
@@ -148,14 +148,14 @@ impl Proxy {
         front: InFlight,
         input: &[u8],
         sink: &mut dyn Transmit,
-    ) -> Reading {
-        let Some(backend) = self.servers.backends.get_mut(id) else { return Reading::Closed };
+    ) -> PieceResult {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return PieceResult::Closed };
         let piece = match backend.delimiter.next(front.shape, front.verb, input) {
-            Ok(None) => return Reading::Incomplete,
+            Ok(None) => return PieceResult::Incomplete,
             Ok(Some(piece)) if front.begun || answers(backend, &front, input) => piece,
             Ok(Some(_)) | Err(Garbled) => {
                 self.garbled(id, sink);
-                return Reading::Closed;
+                return PieceResult::Closed;
             }
         };
         if piece.within_item
@@ -164,7 +164,7 @@ impl Proxy {
             && needs_whole_items(&self.routes, &front, input)
         {
             backend.missing = Some(std::mem::take(&mut backend.delimiter).missing());
-            return Reading::Incomplete;
+            return PieceResult::Incomplete;
         }
         let piece = with_end(piece, &front, input);
         let bytes = &input[..piece.len];
@@ -183,9 +183,9 @@ impl Proxy {
         self.arrived(id, front, &piece, bytes, sink);
         if leaves_value(&front, &piece, input) {
             self.give_up_stream(id, sink);
-            return Reading::Closed;
+            return PieceResult::Closed;
         }
-        Reading::Piece(piece.len)
+        PieceResult::Piece(piece.len)
     }
 
     /// Closes a connection whose next replies may answer what was no request. Reads on it are asked again.
@@ -231,9 +231,9 @@ impl Proxy {
         }
         if let Owner::Attempt(attempt) = front.owner {
             match self.routes.attempt_arrived(&mut self.servers, attempt, &front, begins, piece, bytes) {
-                Arrived::Passes(owner) => front.owner = owner,
-                Arrived::Kept if piece.last => return self.router(sink).attempt_goes_on(attempt),
-                Arrived::Kept => return,
+                PieceAction::Forward(owner) => front.owner = owner,
+                PieceAction::Buffered if piece.last => return self.router(sink).advance_attempt(attempt),
+                PieceAction::Buffered => return,
             }
         }
         if let Some(miss) = failed.and_then(|head| self.clients.miss_for_error(&front, &head)) {
@@ -241,7 +241,7 @@ impl Proxy {
             return;
         }
         let mut bytes = bytes;
-        if begins && let Some((header, rest)) = renamed(&front, bytes) {
+        if begins && let Some((header, rest)) = restore_opcode(&front, bytes) {
             let head = Piece { len: header.len(), last: piece.last && rest.is_empty(), ..*piece };
             self.pass_on(id, &front, &head, &header, sink);
             bytes = rest;
@@ -250,12 +250,12 @@ impl Proxy {
             }
         }
         let flow = self.pass_on(id, &front, piece, bytes, sink);
-        if flow != Flow::Go {
-            self.apart().heed(id, &front, piece.len, flow);
+        if flow != Flow::Continue {
+            self.flow_control().apply(id, &front, piece.len, flow);
         }
         // The pieces of a deferred reply must follow each other.
         if self.clients.must_pause_servers() && (piece.last || !front.is_joined) {
-            self.apart().pause_for_memory(id, &front);
+            self.flow_control().pause_for_memory(id, &front);
         }
     }
 
@@ -324,16 +324,20 @@ impl Proxy {
             Owner::Marker => self.servers.marker_answered(id, bytes),
             _ => return self.clients.pass_piece(front, piece, bytes, sink),
         }
-        Flow::Go
+        Flow::Continue
     }
 }
 
 /// The client that a reply is for, and the reply's place in its queue.
-pub(crate) fn asker(routes: &Routes, clients: &Clients, owner: Owner) -> Option<(ClientId, Place)> {
+pub(crate) fn client_slot_of(
+    routes: &Routes,
+    clients: &Clients,
+    owner: Owner,
+) -> Option<(ClientId, ReplySlot)> {
     match owner {
-        Owner::Client { client, place } => Some((client, place)),
-        Owner::Part(part) => clients.gathers.get(part.gather).map(|gather| (gather.client, gather.place)),
-        Owner::Attempt(attempt) => asker(routes, clients, routes.attempt_owner(attempt)?),
+        Owner::Client { client, slot } => Some((client, slot)),
+        Owner::Part(part) => clients.gathers.get(part.gather).map(|gather| (gather.client, gather.slot)),
+        Owner::Attempt(attempt) => client_slot_of(routes, clients, routes.attempt_owner(attempt)?),
         Owner::Fill | Owner::Probe | Owner::Marker | Owner::Token | Owner::Nobody => None,
     }
 }

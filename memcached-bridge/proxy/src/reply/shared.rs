@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
 use memcached_bridge::protocol::{Dialect, Head, Protocol, Verb, ascii};
 
-use super::Reading;
+use super::PieceResult;
 use crate::Proxy;
 use crate::clients::client::Transmit;
 use crate::in_flight::InFlight;
@@ -18,7 +18,7 @@ impl Proxy {
         let shared = std::mem::take(&mut backend.shared_reply);
         let reply = own_reply(&shared, &front, backend.outgoing.range(0, front.end).unwrap_or_default());
         let rest = reply.get(backend.reply_len..).unwrap_or_default();
-        if self.read_piece(id, front, rest, sink) == Reading::Incomplete {
+        if self.read_piece(id, front, rest, sink) == PieceResult::Incomplete {
             // The server has answered before it had the whole request.
             return self.garbled(id, sink);
         }

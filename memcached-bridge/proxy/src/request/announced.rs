@@ -2,18 +2,18 @@
 
 use memcached_bridge::protocol::{Class, Request};
 
-use crate::asked::Asked;
+use crate::client_request::ClientRequest;
 use crate::clients::Clients;
 use crate::clients::client::{Client, Wait};
 use crate::failure::Failure;
 use crate::pool::SharedPool;
 use crate::route::Routes;
 use crate::servers::Servers;
-use crate::servers::server::PoolPart;
+use crate::servers::server::LocalPool;
 
 /// A write that is about to go to a pool.
 #[derive(Debug)]
-struct Announced {
+struct AnnouncedWrite {
     pool: u16,
     /// Hash of the key. `None` for all keys.
     hash: Option<u64>,
@@ -23,7 +23,7 @@ struct Announced {
 
 /// Why a write does not leave now.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Held {
+pub(super) enum WriteBlock {
     /// Its client waits for other nodes. The caller is to [reserve](super::lookahead) its keys.
     Waits,
     /// The caller is to refuse it.
@@ -35,42 +35,42 @@ pub(super) enum Held {
 pub(crate) struct Announcements {
     /// Whether other nodes serve one of the pools, too.
     shares_pools: bool,
-    writes: Vec<Announced>,
+    writes: Vec<AnnouncedWrite>,
 }
 
 impl Announcements {
     pub(crate) fn new(servers: &Servers) -> Self {
-        Self { shares_pools: servers.pools.iter().any(PoolPart::is_shared), writes: Vec::new() }
+        Self { shares_pools: servers.pools.iter().any(LocalPool::is_shared), writes: Vec::new() }
     }
 
     /// Announces what `asked` writes, until [`retract`](Self::retract). If other nodes have it in their caches, its client waits.
-    /// A write that has [waited too long](crate::clients::hold) is refused.
+    /// A write that has [waited too long](crate::clients::late_writes) is refused.
     pub(super) fn announce(
         &mut self,
         routes: &Routes,
         servers: &mut Servers,
         clients: &mut Clients,
-        asked: &Asked<'_>,
-    ) -> Result<(), Held> {
-        if !asked.writes() {
+        request: &ClientRequest<'_>,
+    ) -> Result<(), WriteBlock> {
+        if !request.writes() {
             return Ok(());
         }
-        let client = &clients[asked.client];
-        if let Some(failure) = client.hold.refusal(&asked.request) {
+        let client = &clients[request.client];
+        if let Some(failure) = client.write_timer.refusal(&request.parsed) {
             servers.pools[usize::from(client.pool)].counters.refused_late_writes += 1;
-            return Err(Held::Refused(failure));
+            return Err(WriteBlock::Refused(failure));
         }
         if !self.shares_pools {
             return Ok(());
         }
-        let followers = asked
-            .request
+        let followers = request
+            .parsed
             .key()
-            .map_or_else(Vec::new, |key| routes.followers(servers, client, &asked.request, &key));
+            .map_or_else(Vec::new, |key| routes.followers(servers, client, &request.parsed, &key));
         let mut announced = Vec::new();
         for (pool, shared) in shared_pools(routes, servers, client) {
             let follows = followers.contains(&pool);
-            announced.extend(written_hashes(&asked.request, shared).map(|hash| Announced {
+            announced.extend(written_hashes(&request.parsed, shared).map(|hash| AnnouncedWrite {
                 pool,
                 hash,
                 follows,
@@ -84,24 +84,24 @@ impl Announcements {
                 Ok(()) => self.writes.push(write),
                 Err(_) if coherence.refuses_writes(servers.now) => {
                     self.retract(servers, false);
-                    return Err(Held::Refused(Failure::CutOff));
+                    return Err(WriteBlock::Refused(Failure::CutOff));
                 }
                 Err(_) => max_hold = max_hold.max(Some(coherence.max_hold())),
             }
         }
         let Some(max_hold) = max_hold else { return Ok(()) };
         self.retract(servers, false);
-        let client = &mut clients[asked.client];
+        let client = &mut clients[request.client];
         client.wait = Wait::Leases;
-        client.hold.limit(servers.now + max_hold);
+        client.write_timer.limit(servers.now + max_hold);
         servers.pools[usize::from(client.pool)].counters.waits_for_nodes += 1;
-        clients.commons.announcing.push(asked.client);
-        Err(Held::Waits)
+        clients.context.lease_waiters.push(request.client);
+        Err(WriteBlock::Waits)
     }
 
     /// The request that was [announced](Self::announce) is on its way if it `left`, or else does not leave now.
     pub(super) fn retract(&mut self, servers: &Servers, left: bool) {
-        for Announced { pool, hash, follows } in self.writes.drain(..) {
+        for AnnouncedWrite { pool, hash, follows } in self.writes.drain(..) {
             let coherence = servers.pools[usize::from(pool)].shared.coherence();
             match hash.filter(|_| follows && left) {
                 // So that no other node has the key in its cache when this pool is written.

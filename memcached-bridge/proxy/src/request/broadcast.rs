@@ -8,14 +8,14 @@ use memcached_bridge::protocol::binary::{HEADER_LEN, MAGIC_REQUEST, NOOP};
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{FLUSH_MARGIN, MAX_TTL_SECONDS, Verb};
 
-use crate::asked::{Asked, Taken, push_head, shape};
 use crate::binary;
+use crate::client_request::{ClientRequest, Dispatch, push_head, shape};
 use crate::clients::Clients;
 use crate::clients::client::{ClientId, Transmit};
 use crate::clients::gather::{Merge, PartId};
 use crate::counters::Outcome;
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, Tag, Writes};
+use crate::in_flight::{BinaryTag, InFlight, Owner, WriteRange};
 use crate::quiet::Quiet;
 use crate::route::Routes;
 use crate::servers::Servers;
@@ -32,23 +32,23 @@ pub(super) struct Broadcast<'a> {
 }
 
 impl Broadcast<'_> {
-    pub(super) fn ask_all(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
-        let pools = self.routes.pools_of(&self.clients[asked.client]);
+    pub(super) fn send_to_all(&mut self, request: ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
+        let pools = self.routes.pools_of(&self.clients[request.client]);
         let caches = |pool: &u16| self.servers.pools[usize::from(*pool)].cache.is_some();
-        let flushes = asked.request.verb == Verb::FlushAll && pools.iter().any(caches);
+        let flushes = request.parsed.verb == Verb::FlushAll && pools.iter().any(caches);
         let mut reply = Vec::new();
-        match asked.tag() {
+        match request.tag() {
             Some(tag) => binary::push_reply(&mut reply, tag, 0, b"", b""),
             None => reply.extend_from_slice(b"OK\r\n"),
         }
-        let quiet = Quiet::of(&asked.request);
-        let mut servers = self.servers_of(asked.client);
-        let clearing = self.clients[asked.client].clearing;
+        let quiet = Quiet::of(&request.parsed);
+        let mut servers = self.servers_of(request.client);
+        let clearing = self.clients[request.client].clearing;
         if clearing.is_some() {
             // Older pools have been flushed already.
-            servers.retain(|server| !self.routes.is_only_older(&self.clients[asked.client], server.pool));
+            servers.retain(|server| !self.routes.is_only_older(&self.clients[request.client], server.pool));
         }
-        let (lanes, failure) = self.lanes_to(&asked, &servers);
+        let (lanes, failure) = self.lanes_to(&request, &servers);
         let mut failure = failure.or(clearing.and_then(|clearing| clearing.failure));
         let mut in_flight = Vec::with_capacity(lanes.len());
         for lane in lanes {
@@ -66,27 +66,27 @@ impl Broadcast<'_> {
                 .filter(|server| !is_sent(server))
                 .for_each(|server| self.routes.flush_missed(self.servers, *server));
         }
-        if let Some((from, until)) = self.flushed_later(&asked).filter(|_| flushes) {
+        if let Some((from, until)) = self.flushed_later(&request).filter(|_| flushes) {
             for pool in pools {
-                let is_earlier = self.routes.is_only_older(&self.clients[asked.client], pool);
+                let is_earlier = self.routes.is_only_older(&self.clients[request.client], pool);
                 let from = if is_earlier { from - FLUSH_MARGIN } else { from };
                 self.servers.pools[usize::from(pool)].shared.coherence().close_for_flush(from, until);
             }
         }
-        let shape = shape(&asked.request);
-        self.post_parts(&asked, shape, in_flight, failure, Merge::Done { reply, quiet }, sink);
-        Taken::Yes
+        let shape = shape(&request.parsed);
+        self.post_parts(&request, shape, in_flight, failure, Merge::Done { reply, quiet }, sink);
+        Dispatch::Consumed
     }
 
     /// The time around a delayed flush.
-    fn flushed_later(&self, asked: &Asked<'_>) -> Option<(Nanos, Nanos)> {
-        let delay = u64::try_from(asked.request.exptime).ok().filter(|delay| *delay > 0)?;
+    fn flushed_later(&self, request: &ClientRequest<'_>) -> Option<(Nanos, Nanos)> {
+        let delay = u64::try_from(request.parsed.exptime).ok().filter(|delay| *delay > 0)?;
         if delay <= u64::from(MAX_TTL_SECONDS) {
             let acts = self.servers.now + Duration::from_secs(delay);
             return Some((acts - FLUSH_MARGIN, acts + FLUSH_MARGIN));
         }
         // A time in the past is now.
-        let unix = self.clients[asked.client].frontend.limits.unix(self.servers.now);
+        let unix = self.clients[request.client].frontend.limits.unix(self.servers.now);
         let acts = self.servers.now + Duration::from_secs(delay.checked_sub(unix)?);
         Some((acts - CLOCK_MARGIN, acts + CLOCK_MARGIN))
     }
@@ -100,13 +100,13 @@ impl Broadcast<'_> {
     /// The client's connection to each of `servers`, and why there are not more.
     pub(super) fn lanes_to(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         servers: &[ServerId],
     ) -> (Vec<BackendId>, Option<Failure>) {
         let (mut lanes, mut failure) = (Vec::with_capacity(servers.len()), None);
         for server in servers {
-            let home = self.servers.home_in(server.pool, self.clients[asked.client].lane);
-            match self.servers.lane(home, MemberIndex(server.server), asked.protocol()) {
+            let pool_lane = self.servers.pool_lane(server.pool, self.clients[request.client].lane);
+            match self.servers.connection(pool_lane, MemberIndex(server.server), request.protocol()) {
                 Ok(backend) => lanes.push(backend),
                 Err(unreachable) => failure = Some(unreachable),
             }
@@ -117,47 +117,47 @@ impl Broadcast<'_> {
     /// Sends `asked` over each connection, to be merged into one reply. Each server's reply has this `shape`.
     pub(super) fn post_parts(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         shape: Shape,
-        parts: Vec<(BackendId, Option<Writes>)>,
+        parts: Vec<(BackendId, Option<WriteRange>)>,
         failure: Option<Failure>,
         merge: Merge,
         sink: &mut dyn Transmit,
     ) {
         if parts.is_empty() {
-            self.clients.refuse(asked, failure.unwrap_or(Failure::Unreachable), sink);
+            self.clients.refuse(request, failure.unwrap_or(Failure::Unreachable), sink);
             return;
         }
-        let place = self.clients[asked.client].ask();
+        let slot = self.clients[request.client].reserve_slot();
         if failure.is_some() {
-            self.clients.count_failed(asked, place, Outcome::Unavailable);
+            self.clients.count_failed(request, slot, Outcome::Unavailable);
         }
-        let failed = |failure: Failure| failure.reply(asked.tag());
+        let failed = |failure: Failure| failure.reply(request.tag());
         let is_whole = parts.len() == 1 && failure.is_none() && !matches!(merge, Merge::Done { .. });
         let gather = (!is_whole).then(|| {
-            self.clients.gathers.begin(asked.client, place, merge, parts.len(), failure.map(failed))
+            self.clients.gathers.begin(request.client, slot, merge, parts.len(), failure.map(failed))
         });
         for (part, (backend, writes)) in (0u16..).zip(parts) {
             let owner = match gather {
-                None => Owner::Client { client: asked.client, place },
+                None => Owner::Client { client: request.client, slot },
                 Some(gather) => Owner::Part(PartId { gather, part }),
             };
-            let mut in_flight = InFlight::new(owner, asked.request.verb, shape, self.servers.now);
-            (in_flight.tag, in_flight.writes) = (asked.tag(), writes);
+            let mut in_flight = InFlight::new(owner, request.parsed.verb, shape, self.servers.now);
+            (in_flight.tag, in_flight.writes) = (request.tag(), writes);
             self.servers.send(backend, in_flight, |out| {
-                push_head(out, asked);
-                out.extend_from_slice(asked.block);
-                push_marker(out, shape, asked.tag());
+                push_head(out, request);
+                out.extend_from_slice(request.block);
+                push_marker(out, shape, request.tag());
             });
         }
     }
 }
 
 /// Appends the command whose reply ends one of this `shape`, if there has to be one.
-fn push_marker(out: &mut Vec<u8>, shape: Shape, tag: Option<Tag>) {
+fn push_marker(out: &mut Vec<u8>, shape: Shape, tag: Option<BinaryTag>) {
     match (shape, tag) {
         (Shape::Text, _) => out.extend_from_slice(b"version\r\n"),
-        (Shape::BinaryListing, Some(Tag { opaque, .. })) => {
+        (Shape::BinaryListing, Some(BinaryTag { opaque, .. })) => {
             let mut noop = [0; HEADER_LEN];
             (noop[0], noop[1]) = (MAGIC_REQUEST, NOOP);
             noop[12..16].copy_from_slice(&opaque.to_be_bytes());

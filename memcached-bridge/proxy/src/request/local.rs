@@ -2,36 +2,36 @@
 
 use memcached_bridge::protocol::{COMPATIBLE_VERSION, Dialect, ProtocolError, Verb};
 
-use crate::asked::{Asked, Taken};
 use crate::binary;
+use crate::client_request::{ClientRequest, Dispatch};
 use crate::clients::Clients;
 use crate::clients::client::Transmit;
 
 impl Clients {
     /// Answers `version`, `quit`, `mn`, the binary no-op, and refuses SASL, where nobody has to authenticate.
-    pub(super) fn answer(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
-        let mut reply = self.commons.spares.take();
-        push_answer(&mut reply, &asked);
-        self.reply(asked.client, &reply, sink);
-        self.commons.spares.put(reply);
-        if asked.request.verb == Verb::Quit {
-            self.end(asked.client);
+    pub(super) fn answer(&mut self, request: ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
+        let mut reply = self.context.spares.take();
+        push_answer(&mut reply, &request);
+        self.reply(request.client, &reply, sink);
+        self.context.spares.put(reply);
+        if request.parsed.verb == Verb::Quit {
+            self.end(request.client);
         }
-        Taken::Yes
+        Dispatch::Consumed
     }
 }
 
-fn push_answer(out: &mut Vec<u8>, asked: &Asked<'_>) {
-    let request = &asked.request;
-    if let Some(tag) = asked.tag() {
-        return match request.verb {
-            Verb::Quit if request.quiet => {}
+fn push_answer(out: &mut Vec<u8>, request: &ClientRequest<'_>) {
+    let parsed = &request.parsed;
+    if let Some(tag) = request.tag() {
+        return match parsed.verb {
+            Verb::Quit if parsed.quiet => {}
             Verb::Version => binary::push_reply(out, tag, 0, b"", COMPATIBLE_VERSION.as_bytes()),
-            Verb::Sasl => binary::push_error(out, asked.head, ProtocolError::BinaryUnknown),
+            Verb::Sasl => binary::push_error(out, request.head, ProtocolError::BinaryUnknown),
             _ => binary::push_reply(out, tag, 0, b"", b""),
         };
     }
-    match (request.verb, request.dialect) {
+    match (parsed.verb, parsed.dialect) {
         (Verb::Version, _) => {
             out.extend_from_slice(b"VERSION ");
             out.extend_from_slice(COMPATIBLE_VERSION.as_bytes());

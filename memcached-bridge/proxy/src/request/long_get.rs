@@ -10,8 +10,8 @@ use memcached_bridge::protocol::{
     Dialect, Head, Keys, Protocol, ProtocolError, Request, Verb, ascii, render,
 };
 
-use crate::asked::{Asked, Taken};
-use crate::clients::client::{ClientId, Reading, Transmit, Wait};
+use crate::client_request::{ClientRequest, Dispatch};
+use crate::clients::client::{ClientId, InputState, Transmit, Wait};
 use crate::clients::long_get::LongGet;
 use crate::{MAX_HELD_LINE, Proxy};
 
@@ -23,8 +23,8 @@ impl Proxy {
     /// keys.
     pub(super) fn begin_long_get(&mut self, id: ClientId, rest: &[u8]) -> Option<usize> {
         let touches = rest.trim_ascii_start().starts_with(b"gat");
-        let part_len = if touches { MAX_HELD_GAT } else { MAX_HELD_LINE };
-        let beginning = rest.get(..part_len)?;
+        let batch_len = if touches { MAX_HELD_GAT } else { MAX_HELD_LINE };
+        let beginning = rest.get(..batch_len)?;
         if beginning.contains(&b'\n') {
             return None;
         }
@@ -41,38 +41,38 @@ impl Proxy {
             Head::Incomplete => return None,
         };
         let (verb, exptime) = (request.verb, request.exptime);
-        let mut long = LongGet { verb, exptime, part_len, failure: None, is_refused: false, is_last: false };
+        let mut long = LongGet { verb, exptime, batch_len, failure: None, is_refused: false, is_last: false };
         if let Some(error) = refusal {
             long.refuse(line(error));
         }
         let client = &mut self.clients[id];
-        (client.reading, client.long_get) = (Reading::Keys, Some(Box::new(long)));
+        (client.input_state, client.long_get) = (InputState::Keys, Some(Box::new(long)));
         Some(before.len())
     }
 
     /// Asks for the next keys of a long get. Returns how many bytes of `rest` are done with.
-    pub(super) fn go_on_with_keys(&mut self, id: ClientId, rest: &[u8], sink: &mut dyn Transmit) -> usize {
+    pub(super) fn continue_long_get(&mut self, id: ClientId, rest: &[u8], sink: &mut dyn Transmit) -> usize {
         let client = &mut self.clients[id];
-        if client.waiting() > 0 {
-            client.wait = Wait::Turn;
+        if client.pending_replies() > 0 {
+            client.wait = Wait::Barrier;
             return 0;
         }
         let Some(long) = &mut client.long_get else { return 0 };
-        let held = &rest[..rest.len().min(long.part_len)];
+        let held = &rest[..rest.len().min(long.batch_len)];
         let end = held.iter().position(|&byte| byte == b'\n');
         let space = held.iter().rposition(|&byte| byte == b' ').filter(|at| *at > 0);
         let len = match end {
             Some(end) => end + 1,
-            None if held.len() < long.part_len => return 0,
+            None if held.len() < long.batch_len => return 0,
             None => space.unwrap_or(held.len()),
         };
         long.is_last = end.is_some();
-        let part = held[..len].strip_suffix(b"\n").unwrap_or(&held[..len]);
-        let part = part.strip_suffix(b"\r").unwrap_or(part);
-        let list = part.split(|&byte| byte == 0).next().unwrap_or_default();
+        let batch = held[..len].strip_suffix(b"\n").unwrap_or(&held[..len]);
+        let batch = batch.strip_suffix(b"\r").unwrap_or(batch);
+        let list = batch.split(|&byte| byte == 0).next().unwrap_or_default();
         let keys = if long.is_refused { None } else { Some(ascii::keys_of(list)) };
         let refusal = match keys {
-            Some(Ok(keys)) if !self.ask_for_part(id, keys, sink) => return 0,
+            Some(Ok(keys)) if !self.send_batch(id, keys, sink) => return 0,
             Some(Err(error)) => Some(line(error)),
             _ => None,
         };
@@ -82,50 +82,50 @@ impl Proxy {
                 long.refuse(refusal);
             }
             // memcached reads a line up to its first NUL.
-            long.is_refused |= list.len() < part.len();
-            if long.is_refused && long.is_last && client.waiting() == 0 {
+            long.is_refused |= list.len() < batch.len();
+            if long.is_refused && long.is_last && client.pending_replies() == 0 {
                 let last = self.clients.end_of_items(id);
                 self.clients.reply(id, &last, sink);
             }
         }
         let client = &mut self.clients[id];
-        client.is_through_with_request(self.servers.now);
+        client.finish_request(self.servers.now);
         if end.is_some() {
-            client.reading = Reading::Requests;
-            if client.waiting() > 0 {
-                client.wait = Wait::Turn;
+            client.input_state = InputState::Requests;
+            if client.pending_replies() > 0 {
+                client.wait = Wait::Barrier;
             }
         }
         len
     }
 
     /// Asks servers for `keys`. `false` if that cannot be done yet.
-    fn ask_for_part(&mut self, id: ClientId, keys: Keys<'_>, sink: &mut dyn Transmit) -> bool {
+    fn send_batch(&mut self, id: ClientId, keys: Keys<'_>, sink: &mut dyn Transmit) -> bool {
         let Some(long) = &self.clients[id].long_get else { return true };
-        let request = Request { keys, exptime: long.exptime, ..Request::new(long.verb, Dialect::Ascii) };
-        if let Some(failure) = self.clients[id].beyond_limit(&mut self.servers, &request, 0) {
+        let parsed = Request { keys, exptime: long.exptime, ..Request::new(long.verb, Dialect::Ascii) };
+        if let Some(failure) = self.clients[id].check_limits(&mut self.servers, &parsed, 0) {
             if let Some(long) = &mut self.clients[id].long_get {
                 long.refuse(failure.line());
             }
             return true;
         }
-        let asked = Asked { client: id, request, head: &[], block: &[] };
-        if self.must_wait_for_memory(&asked) {
+        let request = ClientRequest { client: id, parsed, head: &[], block: &[] };
+        if self.must_wait_for_memory(&request) {
             return false;
         }
-        match self.announced.announce(&self.routes, &mut self.servers, &mut self.clients, &asked) {
+        match self.announced.announce(&self.routes, &mut self.servers, &mut self.clients, &request) {
             Ok(()) => {}
-            Err(super::announced::Held::Waits) => {
+            Err(super::announced::WriteBlock::Waits) => {
                 // The end of the line is not known, so no search begins there.
-                self.reserve_waiting(&asked, 0);
+                self.reserve_waiting(&request, 0);
                 return false;
             }
-            Err(super::announced::Held::Refused(failure)) => {
+            Err(super::announced::WriteBlock::Refused(failure)) => {
                 self.clients[id].long_get.iter_mut().for_each(|long| long.refuse(failure.line()));
                 return true;
             }
         }
-        let taken = self.retrieve(asked, sink) == Taken::Yes;
+        let taken = self.retrieve(request, sink) == Dispatch::Consumed;
         self.announced.retract(&self.servers, taken);
         taken
     }

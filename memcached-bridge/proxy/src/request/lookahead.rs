@@ -11,8 +11,8 @@ use std::time::Duration;
 use memcached_bridge::protocol::{Class, DataBlock, Head, Request};
 
 use super::announced::{shared_pools, written_hashes};
-use crate::asked::Asked;
-use crate::clients::client::{Client, ClientId, Reading, Wait};
+use crate::client_request::ClientRequest;
+use crate::clients::client::{Client, ClientId, InputState, Wait};
 use crate::clients::lookahead::{Lookahead, ReservedKey};
 use crate::{MAX_HELD_LINE, Proxy};
 
@@ -23,15 +23,15 @@ const RECALL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Proxy {
     /// Reserves the keys of a write that has to wait. The next request begins `len` bytes later.
-    pub(super) fn reserve_waiting(&mut self, asked: &Asked<'_>, len: usize) {
+    pub(super) fn reserve_waiting(&mut self, request: &ClientRequest<'_>, len: usize) {
         let now = self.servers.now;
-        let client = &mut self.clients[asked.client];
+        let client = &mut self.clients[request.client];
         let mut ahead = client.lookahead.take().unwrap_or_default();
         ahead.last_wait = now;
         ahead.searched = ahead.searched.max(ahead.executed + len as u64);
         if ahead.front.is_empty() {
             for (_, pool) in shared_pools(&self.routes, &self.servers, client) {
-                let hashes = written_hashes(&asked.request, pool);
+                let hashes = written_hashes(&request.parsed, pool);
                 ahead.front.extend(hashes.filter_map(|hash| pool.tracking().coherence.reserve(hash, now)));
             }
         }
@@ -46,9 +46,9 @@ impl Proxy {
         let client = &self.clients[id];
         if client.wait == Wait::Leases {
             self.repeat_recalls(&mut ahead);
-            if client.reading == Reading::Requests {
+            if client.input_state == InputState::Requests {
                 self.search(client, &mut ahead, input);
-                ahead.request_permit(input.len(), &self.clients.commons.read_ahead_permits);
+                ahead.request_permit(input.len(), &self.clients.context.read_ahead_permits);
             }
             shared_pools(&self.routes, &self.servers, client).for_each(|(_, pool)| pool.coherence().hurry());
         } else if client.ending || ahead.is_finished(input.len()) {

@@ -18,7 +18,7 @@ use memcached_bridge::protocol::{Dialect, Invalid, ProtocolError, Request, Verb}
 
 use super::broadcast::Broadcast;
 use super::spelling::{has_plain_words, words};
-use crate::asked::{Asked, Taken};
+use crate::client_request::{ClientRequest, Dispatch};
 use crate::clients::client::{ClientId, Transmit, Wait};
 use crate::clients::gather::{Listing, Merge};
 use crate::failure::Failure;
@@ -45,11 +45,11 @@ enum Form {
 }
 
 impl Form {
-    fn of(asked: &Asked<'_>) -> Self {
-        if asked.tag().is_some() {
-            return if asked.request.value == b"settings" { Form::Settings } else { Form::Numbers };
+    fn of(request: &ClientRequest<'_>) -> Self {
+        if request.tag().is_some() {
+            return if request.parsed.value == b"settings" { Form::Settings } else { Form::Numbers };
         }
-        let mut words = words(asked.head);
+        let mut words = words(request.head);
         match (words.next(), words.next().unwrap_or_default(), words.next().unwrap_or_default()) {
             (Some(b"lru_crawler"), ..) | (_, b"cachedump", _) => Form::Items,
             (Some(b"cache_memlimit"), ..) => Form::Action(b"OK\r\n"),
@@ -75,13 +75,13 @@ impl Form {
     }
 
     /// How replies of several servers become one.
-    fn merge(self, asked: &Asked<'_>, parts: usize) -> Merge {
+    fn merge(self, request: &ClientRequest<'_>, parts: usize) -> Merge {
         match self {
             Form::Action(reply) => Merge::Done { reply: reply.to_vec(), quiet: Quiet::No },
             Form::Connections | Form::Items => Merge::Lines { end: Vec::new(), has_begun: false },
             Form::Numbers | Form::Settings | Form::Prefixes | Form::Other => {
                 let word: &[u8] = if self == Form::Prefixes { b"PREFIX " } else { b"STAT " };
-                Merge::Statistics(Listing::new(parts, asked.tag(), word, self == Form::Settings))
+                Merge::Statistics(Listing::new(parts, request.tag(), word, self == Form::Settings))
             }
         }
     }
@@ -106,27 +106,31 @@ pub(crate) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'s
 }
 
 impl Broadcast<'_> {
-    pub(super) fn ask_statistics(&mut self, asked: Asked<'_>, sink: &mut dyn Transmit) -> Taken {
-        let form = Form::of(&asked);
-        let shape = form.shape(asked.tag().is_some());
-        let mut servers = self.servers_up(asked.client);
-        self.routes.count_servers_once(&self.clients[asked.client], &mut servers);
+    pub(super) fn send_statistics(
+        &mut self,
+        request: ClientRequest<'_>,
+        sink: &mut dyn Transmit,
+    ) -> Dispatch {
+        let form = Form::of(&request);
+        let shape = form.shape(request.tag().is_some());
+        let mut servers = self.servers_up(request.client);
+        self.routes.count_servers_once(&self.clients[request.client], &mut servers);
         let (backends, failure) = match shape {
-            Shape::Dump | Shape::Text => match self.connections_for(&asked, &servers) {
+            Shape::Dump | Shape::Text => match self.connections_for(&request, &servers) {
                 Some(connections) => connections,
-                None => return Taken::NotYet,
+                None => return Dispatch::Blocked,
             },
-            _ => self.lanes_to(&asked, &servers),
+            _ => self.lanes_to(&request, &servers),
         };
-        let merge = form.merge(&asked, backends.len());
+        let merge = form.merge(&request, backends.len());
         let parts = backends.into_iter().map(|backend| (backend, None)).collect();
-        self.post_parts(&asked, shape, parts, failure, merge, sink);
-        let client = &mut self.clients[asked.client];
-        if matches!(shape, Shape::Dump | Shape::Text) && client.waiting() > 0 {
+        self.post_parts(&request, shape, parts, failure, merge, sink);
+        let client = &mut self.clients[request.client];
+        if matches!(shape, Shape::Dump | Shape::Text) && client.pending_replies() > 0 {
             // What is asked for behind a long listing would have to be held.
-            client.wait = Wait::Turn;
+            client.wait = Wait::Barrier;
         }
-        Taken::Yes
+        Dispatch::Consumed
     }
 
     /// The servers that are not known to be down; all if none is up.
@@ -143,28 +147,28 @@ impl Broadcast<'_> {
     /// replies, since the request overtakes others, or for room.
     fn connections_for(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         servers: &[ServerId],
     ) -> Option<(Vec<BackendId>, Option<Failure>)> {
-        let client = &mut self.clients[asked.client];
-        if client.waiting() > 0 {
-            client.wait = Wait::Turn;
+        let client = &mut self.clients[request.client];
+        if client.pending_replies() > 0 {
+            client.wait = Wait::Barrier;
             return None;
         }
-        if !servers.iter().all(|server| self.servers.has_upload_room(*server, asked.client)) {
-            self.clients.wait_for_room(asked.client);
+        if !servers.iter().all(|server| self.servers.has_upload_room(*server, request.client)) {
+            self.clients.wait_for_room(request.client);
             return None;
         }
         let (mut backends, mut failure) = (Vec::with_capacity(servers.len()), None);
         for server in servers {
-            match self.servers.upload_connection(*server, asked.protocol(), asked.client) {
+            match self.servers.upload_connection(*server, request.protocol(), request.client) {
                 Ok(Some(id)) => {
                     if let Some(backend) = self.servers.backends.get_mut(id) {
                         backend.is_single_use = true;
                     }
                     backends.push(id);
                 }
-                Ok(None) => _ = self.clients.wait_for_room(asked.client),
+                Ok(None) => _ = self.clients.wait_for_room(request.client),
                 Err(unreachable) => failure = Some(unreachable),
             }
         }
@@ -180,12 +184,12 @@ mod tests {
 
     fn form(line: &str) -> Option<Form> {
         let head = line.as_bytes();
-        let request = match Protocol::Text.parse_head(head) {
-            Head::Complete { request, .. } => request,
+        let parsed = match Protocol::Text.parse_head(head) {
+            Head::Complete { request: parsed, .. } => parsed,
             Head::Invalid(invalid) => dump_request(head, &invalid)?,
             Head::Incomplete => panic!("{line}"),
         };
-        Some(Form::of(&Asked { client: ClientId::default(), request, head, block: &[] }))
+        Some(Form::of(&ClientRequest { client: ClientId::default(), parsed, head, block: &[] }))
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub(super) fn for_oversized(request: &Request<'_>) -> Option<Vec<u8>> {
     if matches!(request.verb, Verb::Set | Verb::MetaSet) { delete_of(request) } else { None }
 }
 
-/// Returns the delete for a write that has [waited too long](crate::clients::hold), if it is quiet. Its client may never see the refusal.
+/// Returns the delete for a write that has [waited too long](crate::clients::late_writes), if it is quiet. Its client may never see the refusal.
 /// An `add` or a write with a CAS value gets none, because the item may be another client's lock.
 pub(super) fn for_overdue(request: &Request<'_>) -> Option<Vec<u8>> {
     let is_conditional = request.cas.is_some() || request.verb == Verb::Add || is_addition(request);

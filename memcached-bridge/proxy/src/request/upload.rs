@@ -6,83 +6,93 @@
 use memcached_bridge::protocol::Head;
 
 use crate::Proxy;
-use crate::asked::{Asked, shape};
-use crate::clients::client::{ClientId, Reading, Transmit, Wait};
+use crate::client_request::{ClientRequest, shape};
+use crate::clients::client::{ClientId, InputState, Transmit, Wait};
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 use crate::quiet::Quiet;
-use crate::route::Lead;
+use crate::route::Target;
 use crate::servers::backend::{BackendId, ServerId};
 
 impl Proxy {
     /// Begins to forward a request whose data block of `len` bytes is large and has not all come. Returns the length of its
     /// head, 0 if it cannot be done yet.
-    pub(super) fn begin_upload(&mut self, asked: Asked<'_>, len: usize, sink: &mut dyn Transmit) -> usize {
-        let client = &mut self.clients[asked.client];
-        if client.waiting() > 0 {
-            client.wait = Wait::Turn;
+    pub(super) fn begin_upload(
+        &mut self,
+        request: ClientRequest<'_>,
+        len: usize,
+        sink: &mut dyn Transmit,
+    ) -> usize {
+        let client = &mut self.clients[request.client];
+        if client.pending_replies() > 0 {
+            client.wait = Wait::Barrier;
             return 0;
         }
-        client.awaited = 0;
-        let Some(key) = asked.request.key() else {
-            return self.clients.refuse_value(&asked, len, Failure::Unreachable, sink);
+        client.needed_len = 0;
+        let Some(key) = request.parsed.key() else {
+            return self.clients.refuse_value(&request, len, Failure::Unreachable, sink);
         };
-        let lead = self.routes.lead_of(&self.servers, &self.clients[asked.client], &key);
-        if let Lead::Several(id) = lead {
-            match self.router(sink).clear_for_upload(&asked, id, &key) {
+        let target = self.routes.target_of(&self.servers, &self.clients[request.client], &key);
+        if let Target::Destination(id) = target {
+            match self.router(sink).clear_for_upload(&request, id, &key) {
                 None => return 0,
-                Some(Err(failure)) => return self.clients.refuse_value(&asked, len, failure, sink),
+                Some(Err(failure)) => return self.clients.refuse_value(&request, len, failure, sink),
                 Some(Ok(())) => {}
             }
             self.routes.shadow_leaves_out(id, &key);
         }
-        let (home, lowered) = match lead {
-            Lead::One(home) => (home, None),
-            Lead::Several(id) if self.routes.goes_to_copies(id, &asked.request) => {
-                return self.router(sink).begin_upload_to_copies(&asked, &key, id, len);
+        let (pool_lane, lowered) = match target {
+            Target::Pool(pool_lane) => (pool_lane, None),
+            Target::Destination(id) if self.routes.goes_to_all_replicas(id, &request.parsed) => {
+                return self.router(sink).begin_upload_to_replicas(&request, &key, id, len);
             }
-            Lead::Several(id) => {
+            Target::Destination(id) => {
                 let at = self.routes.first_up(&self.servers, id, &key);
-                let lowered = self.routes.short_lived(&self.servers, id, at, &asked.request, asked.head);
-                (self.routes.home_up(&self.servers, &self.clients[asked.client], id, &key), lowered)
+                let lowered = self.routes.failover_head(&self.servers, id, at, &request.parsed, request.head);
+                (self.routes.first_lane_up(&self.servers, &self.clients[request.client], id, &key), lowered)
             }
         };
-        let original = asked.head.len();
-        let asked = match lowered.as_deref().map(|lowered| (lowered, asked.protocol().parse_head(lowered))) {
-            Some((head, Head::Complete { request, .. })) => Asked { request, head, ..asked },
-            _ => asked,
+        let original = request.head.len();
+        let request = match lowered
+            .as_deref()
+            .map(|lowered| (lowered, request.protocol().parse_head(lowered)))
+        {
+            Some((head, Head::Complete { request: parsed, .. })) => ClientRequest { parsed, head, ..request },
+            _ => request,
         };
-        let pool = home.index();
-        let server = ServerId { pool: home.pool, server: self.servers.pools[pool].ring.locate(&key).0 };
-        let backend = match self.servers.upload_connection(server, asked.protocol(), asked.client) {
+        let pool = pool_lane.pool_index();
+        let server = ServerId { pool: pool_lane.pool, server: self.servers.pools[pool].ring.locate(&key).0 };
+        let backend = match self.servers.upload_connection(server, request.protocol(), request.client) {
             Ok(Some(backend)) => backend,
             Ok(None) => {
-                self.clients.wait_for_room(asked.client);
+                self.clients.wait_for_room(request.client);
                 return 0;
             }
-            Err(failure) => return self.clients.refuse_value(&asked, len, failure, sink),
+            Err(failure) => return self.clients.refuse_value(&request, len, failure, sink),
         };
-        let writes = match self.servers.begin_write(pool, &asked.request, &key) {
+        let writes = match self.servers.begin_write(pool, &request.parsed, &key) {
             Ok(writes) => writes,
             Err(failure) => {
                 self.servers.upload_is_idle(backend);
-                return self.clients.refuse_value(&asked, len, failure, sink);
+                return self.clients.refuse_value(&request, len, failure, sink);
             }
         };
-        let client = &mut self.clients[asked.client];
-        let owner = Owner::Client { client: asked.client, place: client.ask() };
-        client.reading = Reading::Value { backend, left: len };
-        let mut in_flight = InFlight::new(owner, asked.request.verb, shape(&asked.request), self.servers.now);
-        (in_flight.quiet, in_flight.tag, in_flight.writes) = (Quiet::of(&asked.request), asked.tag(), writes);
-        self.servers.post_upload(backend, &asked, in_flight);
-        if let Lead::Several(id) = lead {
-            self.router(sink).drop_other_copies(id, home, &asked, &key);
+        let client = &mut self.clients[request.client];
+        let owner = Owner::Client { client: request.client, slot: client.reserve_slot() };
+        client.input_state = InputState::Value { backend, left: len };
+        let mut in_flight =
+            InFlight::new(owner, request.parsed.verb, shape(&request.parsed), self.servers.now);
+        (in_flight.quiet, in_flight.tag, in_flight.writes) =
+            (Quiet::of(&request.parsed), request.tag(), writes);
+        self.servers.post_upload(backend, &request, in_flight);
+        if let Target::Destination(id) = target {
+            self.router(sink).delete_from_followers(id, pool_lane, &request, &key);
         }
         original
     }
 
     /// Forwards more of a value, of which `left` bytes are missing. Returns how many bytes of `rest` are done with.
-    pub(super) fn go_on_with_value(
+    pub(super) fn continue_upload(
         &mut self,
         id: ClientId,
         backend: BackendId,
@@ -92,28 +102,31 @@ impl Proxy {
         let done = left.min(rest.len());
         let left = left - done;
         if !self.servers.backends.contains_key(backend) {
-            self.clients[id].reading = Reading::Swallow(left);
+            self.clients[id].input_state = InputState::Discard(left);
             return done;
         }
-        let copies = std::mem::take(&mut self.clients[id].copies);
+        let replicas = std::mem::take(&mut self.clients[id].replica_uploads);
         // The slowest sets the pace.
-        let has_room =
-            std::iter::once(backend).chain(copies.iter().copied()).all(|to| self.servers.has_room(to, id));
+        let has_room = std::iter::once(backend)
+            .chain(replicas.iter().copied())
+            .all(|connection| self.servers.has_room(connection, id));
         if has_room {
-            for to in std::iter::once(backend).chain(copies.iter().copied()) {
-                self.servers.send_value(to, &rest[..done]);
+            for connection in std::iter::once(backend).chain(replicas.iter().copied()) {
+                self.servers.send_value(connection, &rest[..done]);
             }
-            self.clients[id].reading = Reading::Value { backend, left };
+            self.clients[id].input_state = InputState::Value { backend, left };
         }
         if has_room && left == 0 {
-            self.clients[id].reading = Reading::Requests;
-            if self.clients[id].waiting() > 0 {
-                self.clients[id].wait = Wait::Turn;
+            self.clients[id].input_state = InputState::Requests;
+            if self.clients[id].pending_replies() > 0 {
+                self.clients[id].wait = Wait::Barrier;
             }
-            std::iter::once(backend).chain(copies).for_each(|to| self.servers.value_is_whole(to));
+            std::iter::once(backend)
+                .chain(replicas)
+                .for_each(|connection| self.servers.value_is_whole(connection));
             return done;
         }
-        self.clients[id].copies = copies;
+        self.clients[id].replica_uploads = replicas;
         if !has_room {
             self.clients.wait_for_room(id);
             return 0;

@@ -25,14 +25,14 @@ use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Ve
 use super::attempt::{Attempt, AttemptId, DestinationId};
 use super::balance::Rule;
 use super::warm::Step;
-use super::{RoutePart, Router, Routes, form};
+use super::{LocalRoute, Router, Routes, commands};
 use crate::clients::client::ClientId;
-use crate::in_flight::{InFlight, Owner, Writes};
+use crate::in_flight::{InFlight, Owner, WriteRange};
 use crate::servers::Servers;
 use crate::servers::backend::{Backend, Role, ServerId};
 
 /// Keys that a thread deletes in a copy at each tick.
-const DELETED_AT_A_TICK: usize = 256;
+const MAX_DELETES_PER_TICK: usize = 256;
 
 /// A key that is being deleted in a copy that may have an old value.
 #[derive(Debug)]
@@ -67,16 +67,16 @@ impl Router<'_> {
         if !self.routes.is_tracked(id) || self.routes.is_without(id, Rule::Doubts) {
             return;
         }
-        let copies = self.routes.copies_of(self.servers, id, key);
-        let is_contested = self.is_contested(&copies, key, begun);
-        for &pool in &copies {
+        let replicas = self.routes.replicas_of(self.servers, id, key);
+        let is_contested = self.is_contested(&replicas, key, begun);
+        for &pool in &replicas {
             if !sent.contains(&pool) || is_contested && pool != decides {
                 self.routes.doubt(self.servers, pool, key);
             } else if replaces {
                 let shared = &self.servers.pools[usize::from(pool)].shared;
                 shared.tracking().doubts.overwritten(shared.hash(key), key);
                 // Another thread may have begun a write since the first check, and its doubt has just been removed.
-                if pool != decides && self.is_contested(&copies, key, begun) {
+                if pool != decides && self.is_contested(&replicas, key, begun) {
                     self.routes.doubt(self.servers, pool, key);
                 }
             }
@@ -84,8 +84,8 @@ impl Router<'_> {
     }
 
     /// Whether `copies` have more writes of `key` in flight than the one that was `begun` in these pools.
-    fn is_contested(&self, copies: &[u16], key: &[u8], begun: &[u16]) -> bool {
-        copies.iter().any(|pool| {
+    fn is_contested(&self, replicas: &[u16], key: &[u8], begun: &[u16]) -> bool {
+        replicas.iter().any(|pool| {
             let shared = &self.servers.pools[usize::from(*pool)].shared;
             let own = begun.iter().filter(|other| *other == pool).count() as u64;
             shared.coherence().writes_under_way(shared.hash(key)) > own
@@ -105,23 +105,23 @@ impl Router<'_> {
         else {
             return;
         };
-        let copies = self.routes.copies_of(self.servers, destination, &key);
+        let replicas = self.routes.replicas_of(self.servers, destination, &key);
         let held = attempt.held.map(|_| self.routes.destination(destination).pool);
         let begun: Vec<u16> = match attempt.decides {
             true => held.into_iter().chain([decides]).collect(),
-            false => copies.clone(),
+            false => replicas.clone(),
         };
         let may_differ = matches!(
             attempt.protocol.parse_head(&attempt.bytes),
-            Head::Complete { request, .. } if form::creates_if_missing(&request)
+            Head::Complete { request, .. } if commands::creates_if_missing(&request)
         );
         if !may_differ && self.routes.destination(destination).refills() {
             // The deciding replica may lack the key, and then the others have the only copy. A write that it decides puts them in doubt when
             // they follow. A read that touches changes only the TTL, and the longest of two concurrent TTLs is as right as the other.
-            self.routes.attempts[id].is_contested = self.is_contested(&copies, &key, &begun);
+            self.routes.attempts[id].is_contested = self.is_contested(&replicas, &key, &begun);
             return;
         }
-        let alike = if may_differ { &[decides][..] } else { &copies[..] };
+        let alike = if may_differ { &[decides][..] } else { &replicas[..] };
         self.doubt_others(destination, &key, decides, &begun, alike, false);
     }
 
@@ -130,12 +130,12 @@ impl Router<'_> {
         let Some(route) = self.clients.get(client).and_then(|client| client.route) else { return };
         if self.routes.shares_servers(&self.clients[client]) {
             // A server gets the flush from each of its pools. The client's next write must not overtake one of them.
-            self.clients[client].is_apart = true;
+            self.clients[client].needs_barrier = true;
         }
         let shared = &self.routes.table[usize::from(route)].shared;
         if shared.is_tracked() {
             shared.flushes.fetch_add(1, Ordering::AcqRel);
-            self.routes.heed_flushes(self.servers);
+            self.routes.check_flushes(self.servers);
         }
     }
 }
@@ -144,15 +144,15 @@ impl Routes {
     /// A number that changes when a write of `key` begins or ends in one of its copies. `None` while one is under way.
     pub(super) fn agreement(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Option<u64> {
         let mut sum = 0u64;
-        for (at, pool) in self.destination(id).copies().enumerate() {
-            if self.is_repeated(servers, id, key, at) {
+        for (at, pool) in self.destination(id).all_replicas().enumerate() {
+            if self.is_duplicate_server(servers, id, key, at) {
                 continue;
             }
-            let part = &servers.pools[usize::from(pool)];
+            let local_pool = &servers.pools[usize::from(pool)];
             // Without a cache nobody counts writes.
-            part.cache.as_ref()?;
-            let coherence = part.shared.coherence();
-            let stamp = coherence.stamp(&coherence.snapshot(servers.now), part.shared.hash(key))?;
+            local_pool.cache.as_ref()?;
+            let coherence = local_pool.shared.coherence();
+            let stamp = coherence.stamp(&coherence.snapshot(servers.now), local_pool.shared.hash(key))?;
             // Both only grow.
             sum = sum.wrapping_add(stamp.bucket_epoch).wrapping_add(stamp.pool_epoch);
         }
@@ -161,9 +161,9 @@ impl Routes {
 
     /// Whether the copy in `pool` may have an old value of `key`.
     pub(super) fn is_in_doubt(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
-        let part = &servers.pools[usize::from(pool)];
-        let shared = &part.shared;
-        let needs_flush = || shared.health().needs_flush(usize::from(part.ring.locate(key).0));
+        let local_pool = &servers.pools[usize::from(pool)];
+        let shared = &local_pool.shared;
+        let needs_flush = || shared.health().needs_flush(usize::from(local_pool.ring.locate(key).0));
         self.is_tracked(id) && (shared.tracking().doubts.has(shared.hash(key)) || needs_flush())
     }
 
@@ -183,11 +183,11 @@ impl Routes {
 
     /// Puts `key` in doubt in `pool`.
     pub(super) fn doubt(&self, servers: &Servers, pool: u16, key: &[u8]) {
-        let part = &servers.pools[usize::from(pool)];
+        let local_pool = &servers.pools[usize::from(pool)];
         if self.is_refilled(pool) {
-            part.shared.doubt_or_flush(usize::from(part.ring.locate(key).0), key);
+            local_pool.shared.doubt_or_flush(usize::from(local_pool.ring.locate(key).0), key);
         } else {
-            part.shared.tracking().doubts.add(part.shared.hash(key), key);
+            local_pool.shared.tracking().doubts.add(local_pool.shared.hash(key), key);
         }
     }
 
@@ -199,7 +199,7 @@ impl Routes {
     }
 
     /// Begins to hold a write that one copy decides, or that may wait for an older pool.
-    pub(super) fn hold(&self, servers: &mut Servers, id: DestinationId, key: &[u8]) -> Option<Writes> {
+    pub(super) fn hold(&self, servers: &mut Servers, id: DestinationId, key: &[u8]) -> Option<WriteRange> {
         if !self.destination(id).may_reorder() {
             return None;
         }
@@ -216,32 +216,32 @@ impl Routes {
     }
 
     /// A write was lost on its way to a server, or its answer was: its key is in doubt there.
-    pub(crate) fn doubt_lost(&self, servers: &Servers, from: &Backend, entry: &InFlight, begins: u64) {
+    pub(crate) fn doubt_lost(&self, servers: &Servers, connection: &Backend, entry: &InFlight, begins: u64) {
         if entry.verb == Verb::FlushAll && entry.owner != Owner::Probe {
-            self.flush_missed(servers, from.server);
+            self.flush_missed(servers, connection.server);
         }
-        self.doubt_write(servers, from, entry, begins, |_, _| true);
+        self.doubt_write(servers, connection, entry, begins, |_, _| true);
     }
 
     /// The key of a write on its way to a copy is in doubt there if `is_doubtful` says so of its route and the key.
     fn doubt_write(
         &self,
         servers: &Servers,
-        from: &Backend,
+        connection: &Backend,
         entry: &InFlight,
         begins: u64,
         is_doubtful: impl Fn(u16, &[u8]) -> bool,
     ) {
-        let pool = from.server.pool;
-        let Some(Writes { hash: Some(hash), .. }) = entry.writes.filter(|_| !entry.begun) else { return };
-        let is_tracked = |(_, route): &(u16, &RoutePart)| route.shared.tracked.contains(&pool);
+        let pool = connection.server.pool;
+        let Some(WriteRange { hash: Some(hash), .. }) = entry.writes.filter(|_| !entry.begun) else { return };
+        let is_tracked = |(_, route): &(u16, &LocalRoute)| route.shared.tracked.contains(&pool);
         let Some((route, _)) = (0..).zip(&self.table).find(is_tracked) else { return };
         // A connection does not keep the bytes of a large value.
-        let head = match from.role {
-            Role::Upload => Some(&from.upload_head[..]),
-            _ => from.outgoing.range(begins, entry.end),
+        let head = match connection.role {
+            Role::Upload => Some(&connection.upload_head[..]),
+            _ => connection.outgoing.range(begins, entry.end),
         };
-        match head.map(|bytes| from.protocol.parse_head(bytes)) {
+        match head.map(|bytes| connection.protocol.parse_head(bytes)) {
             Some(Head::Complete { request, .. }) if request.key().is_some() => {
                 let key = request.key();
                 key.iter()
@@ -254,7 +254,7 @@ impl Routes {
 
     /// Doubts the keys of writes that are on their way while a thread flushes all: copies may carry out one before the other or after it. To be
     /// called before the answer to a write is read.
-    pub(crate) fn heed_flushes(&mut self, servers: &Servers) {
+    pub(crate) fn check_flushes(&mut self, servers: &Servers) {
         let mut is_flushed = false;
         for route in &mut self.table {
             let flushes = route.shared.flushes.load(Ordering::Acquire);
@@ -263,16 +263,17 @@ impl Routes {
         if is_flushed {
             // The other replicas get a conditional write only after the deciding one has replied, so they may store it after the flush.
             self.attempts.values_mut().for_each(|attempt| attempt.is_contested = true);
-            for from in servers.backends.values() {
+            for connection in servers.backends.values() {
                 let follows = |route: u16, key: &[u8]| {
                     let index = self.table[usize::from(route)].shared.destination_of(key) as u16;
                     let id = DestinationId { route, index };
-                    self.destination(id).chain_pool(self.first_up(servers, id, key)) != Some(from.server.pool)
+                    self.destination(id).chain_pool(self.first_up(servers, id, key))
+                        != Some(connection.server.pool)
                 };
                 let mut begins = 0;
-                for entry in &from.in_flight {
+                for entry in &connection.in_flight {
                     let start = std::mem::replace(&mut begins, entry.end);
-                    self.doubt_write(servers, from, entry, start, follows);
+                    self.doubt_write(servers, connection, entry, start, follows);
                 }
             }
         }
@@ -283,7 +284,7 @@ impl Routes {
         for route in 0..self.table.len() as u16 {
             for pool in self.table[usize::from(route)].shared.tracked.clone() {
                 let shared = &servers.pools[usize::from(pool)].shared;
-                for key in shared.tracking().doubts.take(DELETED_AT_A_TICK) {
+                for key in shared.tracking().doubts.take(MAX_DELETES_PER_TICK) {
                     let index = self.table[usize::from(route)].shared.destination_of(&key) as u16;
                     self.settle_doubt(servers, DestinationId { route, index }, pool, key);
                 }
@@ -298,21 +299,22 @@ impl Routes {
         if servers.is_down(pool, &doubt.key) || self.agreement(servers, destination, &doubt.key).is_none() {
             return keep_doubt(servers, doubt);
         }
-        let home = servers.home_in(pool, 0);
+        let pool_lane = servers.pool_lane(pool, 0);
         let request = Request::new(Verb::MetaDelete, Dialect::Meta(MetaFlags::default()));
-        let Ok(backend) = servers.lane_of(home, &doubt.key, Protocol::Text) else {
+        let Ok(backend) = servers.connection_for(pool_lane, &doubt.key, Protocol::Text) else {
             return keep_doubt(servers, doubt);
         };
-        let Ok(writes) = servers.begin_write_anyway(home.index(), &request, &doubt.key) else {
+        let Ok(writes) = servers.begin_write_anyway(pool_lane.pool_index(), &request, &doubt.key) else {
             return keep_doubt(servers, doubt);
         };
-        let is_contested = servers.pools[home.index()].shared.coherence().writes_under_way(hash) > 1;
-        let Some(to) = servers.backends.get_mut(backend) else { return keep_doubt(servers, doubt) };
-        form::push_delete(to.outgoing.tail(), &doubt.key, None);
-        let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);
+        let is_contested =
+            servers.pools[pool_lane.pool_index()].shared.coherence().writes_under_way(hash) > 1;
+        let Some(connection) = servers.backends.get_mut(backend) else { return keep_doubt(servers, doubt) };
+        commands::push_delete(connection.outgoing.tail(), &doubt.key, None);
+        let template = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);
         let step = Step::Settle(Doubt { is_contested, ..doubt });
-        let attempt = self.attempts.insert(Attempt::new(destination, like, step));
-        servers.post(backend, InFlight { owner: Owner::Attempt(attempt), writes, ..like });
+        let attempt = self.attempts.insert(Attempt::new(destination, template, step));
+        servers.post(backend, InFlight { owner: Owner::Attempt(attempt), writes, ..template });
     }
 
     /// The copy has answered the delete of a key that was in doubt.

@@ -11,18 +11,18 @@ use memcached_bridge::protocol::delimit::{Kind, Piece, Shape};
 use memcached_bridge::protocol::{Head, Protocol, Request};
 
 use super::agree::keep_doubt;
-use super::balance::Elsewhere;
+use super::balance::BalancedRead;
+use super::commands::Effect;
 use super::counters::RouteCounters;
-use super::form::Effect;
 use super::stale::Stale;
 use super::warm::Step;
-use super::{Destination, Router, Routes, form};
-use crate::asked::Asked;
+use super::{Destination, Router, Routes, commands};
+use crate::client_request::ClientRequest;
 use crate::clients::client::ClientId;
-use crate::clients::hold::{MIN_CLIENT_TIMEOUT, must_be_timely};
+use crate::clients::late_writes::{MIN_CLIENT_TIMEOUT, must_be_timely};
 use crate::clients::misses::is_failed_read;
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, Writes, renamed};
+use crate::in_flight::{InFlight, Owner, WriteRange, restore_opcode};
 use crate::quiet::Quiet;
 use crate::servers::Servers;
 use crate::servers::backend::BackendId;
@@ -44,7 +44,7 @@ pub(crate) struct DestinationId {
 #[derive(Debug)]
 pub(crate) struct Attempt {
     /// Whom the reply is for: a client, or a part of a reply to one.
-    pub(super) to: Owner,
+    pub(super) owner: Owner,
     pub(super) client: ClientId,
     pub(super) destination: DestinationId,
     /// Which of the destination's pools is asked.
@@ -54,47 +54,47 @@ pub(crate) struct Attempt {
     /// The request as it is sent.
     pub(super) bytes: Vec<u8>,
     /// What is known of it, wherever it is sent.
-    pub(super) like: InFlight,
+    pub(super) template: InFlight,
     /// The reply that is being read leads on; it is kept for the case that nothing better comes.
-    pub(super) leads_on: bool,
+    pub(super) is_intercepted: bool,
     /// If it is done, other copies follow, or the key is deleted in the older pool.
     pub(super) decides: bool,
     pub(super) reply: Vec<u8>,
     pub(super) step: Step,
     /// It is a read that another copy answers than the one that decides.
-    pub(super) elsewhere: Option<Elsewhere>,
+    pub(super) balanced_read: Option<BalancedRead>,
     /// What keeps others from taking the key for unwritten until all copies follow.
-    pub(super) held: Option<Writes>,
+    pub(super) held: Option<WriteRange>,
     /// Another write of its key was in flight when it left, or a flush has begun since. That matters only if it succeeds.
     pub(super) is_contested: bool,
     pub(super) stale: Stale,
 }
 
 /// What a reply's piece is to an attempt.
-pub(crate) enum Arrived {
+pub(crate) enum PieceAction {
     /// It is for this owner.
-    Passes(Owner),
-    /// It was kept; with the last piece the attempt [goes on](Router::attempt_goes_on).
-    Kept,
+    Forward(Owner),
+    /// It was kept; with the last piece the attempt [goes on](Router::advance_attempt).
+    Buffered,
 }
 
 impl Attempt {
     /// Returns an attempt of the node's own, in text, that is not sent yet.
-    pub(super) fn new(destination: DestinationId, like: InFlight, step: Step) -> Self {
+    pub(super) fn new(destination: DestinationId, template: InFlight, step: Step) -> Self {
         Self {
-            to: Owner::Nobody,
+            owner: Owner::Nobody,
             client: ClientId::default(),
             destination,
             at: 0,
             lane: 0,
             protocol: Protocol::Text,
             bytes: Vec::new(),
-            like,
-            leads_on: false,
+            template,
+            is_intercepted: false,
             decides: false,
             reply: Vec::new(),
             step,
-            elsewhere: None,
+            balanced_read: None,
             held: None,
             is_contested: false,
             stale: Stale::No,
@@ -109,13 +109,13 @@ impl Attempt {
     }
 
     /// The reply that was kept, as its client is to get it.
-    pub(super) fn reply_as_asked(&self) -> Vec<u8> {
+    pub(super) fn client_reply(&self) -> Vec<u8> {
         let reply = &self.reply[..];
-        let reply = match self.like.shape {
+        let reply = match self.template.shape {
             Shape::MetaThenNoop => reply.strip_suffix(b"MN\r\n").unwrap_or(reply),
             _ => reply,
         };
-        match renamed(&self.like, reply) {
+        match restore_opcode(&self.template, reply) {
             Some((header, rest)) => [&header[..], rest].concat(),
             None => reply.to_vec(),
         }
@@ -125,7 +125,7 @@ impl Attempt {
 impl Destination {
     /// The pools that are asked in turn.
     pub(super) fn chain(&self) -> impl Iterator<Item = u16> + '_ {
-        self.copies().chain(self.failover.iter().copied())
+        self.all_replicas().chain(self.failover.iter().copied())
     }
 
     pub(super) fn chain_pool(&self, at: usize) -> Option<u16> {
@@ -135,44 +135,56 @@ impl Destination {
 
 impl Router<'_> {
     /// An attempt to have `asked` answered. It is not sent yet.
-    pub(super) fn attempt(&mut self, asked: &Asked<'_>, destination: DestinationId, to: Owner) -> AttemptId {
+    pub(super) fn attempt(
+        &mut self,
+        request: &ClientRequest<'_>,
+        destination: DestinationId,
+        owner: Owner,
+    ) -> AttemptId {
         let mut bytes = self.routes.spares.take();
-        asked.push(&mut bytes);
-        let id =
-            self.attempt_of(asked, destination, to, bytes, asked.in_flight(Owner::Nobody, self.servers.now));
-        self.compare_first(id, asked);
+        request.push(&mut bytes);
+        let id = self.attempt_of(
+            request,
+            destination,
+            owner,
+            bytes,
+            request.in_flight(Owner::Nobody, self.servers.now),
+        );
+        self.compare_first(id, request);
         id
     }
 
     /// The same with `bytes` in place of the request's own.
     pub(super) fn attempt_of(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         destination: DestinationId,
-        to: Owner,
+        owner: Owner,
         bytes: Vec<u8>,
-        like: InFlight,
+        template: InFlight,
     ) -> AttemptId {
-        let lane = self.clients[asked.client].lane;
-        let (client, protocol) = (asked.client, asked.protocol());
+        let lane = self.clients[request.client].lane;
+        let (client, protocol) = (request.client, request.protocol());
         let decides = match self.routes.destination(destination).warm_from {
-            Some(_) => form::only_changes_value(&asked.request),
-            None => self.routes.has_legs(destination) && Effect::of(&asked.request) == Effect::Decides,
+            Some(_) => commands::only_changes_value(&request.parsed),
+            None => {
+                self.routes.has_replicas(destination) && Effect::of(&request.parsed) == Effect::Conditional
+            }
         };
-        let key = asked.request.key().filter(|_| decides);
+        let key = request.parsed.key().filter(|_| decides);
         let held = key.and_then(|key| self.routes.hold(self.servers, destination, &key));
-        let new = Attempt::new(destination, like, Step::Ask);
-        self.routes.attempts.insert(Attempt { to, client, lane, protocol, bytes, decides, held, ..new })
+        let new = Attempt::new(destination, template, Step::Ask);
+        self.routes.attempts.insert(Attempt { owner, client, lane, protocol, bytes, decides, held, ..new })
     }
 
     /// The reply that led on is all there.
-    pub(crate) fn attempt_goes_on(&mut self, id: AttemptId) {
+    pub(crate) fn advance_attempt(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         match attempt.step {
-            Step::Warm(_) => return self.warming_goes_on(id, Ok(())),
+            Step::Warm(_) => return self.advance_warming(id, Ok(())),
             Step::Clear { is_confirmed: true } => return self.cleared(id, Ok(())),
             Step::Clear { is_confirmed: false } => return self.cleared(id, Err(Failure::OlderRefused)),
-            Step::Refill(_) => return self.refill_goes_on(id, true),
+            Step::Refill(_) => return self.advance_refill(id, true),
             Step::Ask | Step::Again | Step::Settle(_) => {}
         }
         if attempt.stale.is_mismatch(&attempt.reply) {
@@ -181,12 +193,12 @@ impl Router<'_> {
         if matches!(attempt.step, Step::Settle(_)) {
             return self.routes.doubt_answered(self.servers, id);
         }
-        if attempt.elsewhere.take().is_some() {
-            return self.ask_deciding_copy(id);
+        if attempt.balanced_read.take().is_some() {
+            return self.send_to_decider(id);
         }
         let Some(attempt) = self.routes.attempts.get(id) else { return };
         let is_warmed = self.routes.destination(attempt.destination).warm_from.is_some();
-        if attempt.decides && form::is_done(attempt.protocol == Protocol::Binary, &attempt.reply) {
+        if attempt.decides && commands::is_done(attempt.protocol == Protocol::Binary, &attempt.reply) {
             return if is_warmed { self.clear(id) } else { self.follow(id) };
         }
         if self.routes.destination(attempt.destination).refills() {
@@ -196,16 +208,16 @@ impl Router<'_> {
             return self.begin_warming(id);
         }
         let (next, destination) = (attempt.at + 1, attempt.destination);
-        match self.routes.ask_from(self.servers, id, Some(next)) {
+        match self.routes.send_from(self.servers, id, Some(next)) {
             Ok(_) => self.routes.counters(destination).missed_over += 1,
-            Err(_) => self.settle_for_kept(id),
+            Err(_) => self.reply_from_buffer(id),
         }
     }
 
     /// Sends the request of an attempt again, as if it had just come. An attempt of the node's own has none, and ends.
-    pub(super) fn ask_once_more(&mut self, id: AttemptId) {
+    pub(super) fn resend(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
-        (attempt.step, attempt.leads_on) = (Step::Again, false);
+        (attempt.step, attempt.is_intercepted) = (Step::Again, false);
         let destination = attempt.destination;
         let needs_hold = attempt.decides && attempt.held.is_none();
         let Some(key) = attempt.key() else {
@@ -222,34 +234,35 @@ impl Router<'_> {
             let held = self.routes.hold(self.servers, destination, &key);
             self.routes.attempts[id].held = held;
         }
-        self.ask_first_pool(id);
+        self.send_to_first_pool(id);
     }
 
-    /// Whether an attempt is a write that expects a reply, and whose client has [given up](crate::clients::hold).
+    /// Whether an attempt is a write that expects a reply, and whose client has [given up](crate::clients::late_writes).
     fn is_abandoned(&self, id: AttemptId) -> bool {
         let attempt = &self.routes.attempts[id];
-        if !attempt.is_write() || attempt.like.is_quiet() || !must_be_timely(attempt.like.verb) {
+        if !attempt.is_write() || attempt.template.is_quiet() || !must_be_timely(attempt.template.verb) {
             return false;
         }
         match self.clients.get(attempt.client) {
-            Some(client) => client.hold.has_given_up,
+            Some(client) => client.write_timer.has_given_up,
             // The client has reset its connection.
-            None => self.servers.now.since(attempt.like.sent) >= MIN_CLIENT_TIMEOUT,
+            None => self.servers.now.since(attempt.template.sent) >= MIN_CLIENT_TIMEOUT,
         }
     }
 
     /// The reply that was kept is the answer after all.
-    pub(super) fn settle_for_kept(&mut self, id: AttemptId) {
+    pub(super) fn reply_from_buffer(&mut self, id: AttemptId) {
         let failed =
-            self.routes.attempts.get(id).filter(|attempt| is_failed_read(&attempt.like, &attempt.reply));
+            self.routes.attempts.get(id).filter(|attempt| is_failed_read(&attempt.template, &attempt.reply));
         let miss = failed.and_then(|attempt| {
-            self.clients.miss_for_error(&InFlight { owner: attempt.to, ..attempt.like }, &attempt.bytes)
+            self.clients
+                .miss_for_error(&InFlight { owner: attempt.owner, ..attempt.template }, &attempt.bytes)
         });
         let Some(attempt) = self.routes.forget_attempt(self.servers, id) else { return };
-        let bytes = miss.unwrap_or_else(|| attempt.reply_as_asked());
-        let kind = if attempt.like.shape == Shape::Items { Kind::End } else { Kind::Status };
-        let hidden = attempt.like.quiet != Quiet::No && attempt.like.quiet.hides(&bytes);
-        let front = InFlight { owner: attempt.to, hidden, begun: true, ..attempt.like };
+        let bytes = miss.unwrap_or_else(|| attempt.client_reply());
+        let kind = if attempt.template.shape == Shape::Items { Kind::End } else { Kind::Status };
+        let hidden = attempt.template.quiet != Quiet::No && attempt.template.quiet.hides(&bytes);
+        let front = InFlight { owner: attempt.owner, hidden, begun: true, ..attempt.template };
         let piece = Piece { len: bytes.len(), kind, within_item: false, last: true };
         self.clients.pass_piece(&front, &piece, &bytes, self.sink);
         self.routes.spares.put(bytes);
@@ -264,12 +277,12 @@ impl Router<'_> {
     ) -> Result<(), Owner> {
         self.routes.note_answer(self.servers, id, entry.sent);
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return Ok(()) };
-        let (to, client, destination) = (attempt.to, attempt.client, attempt.destination);
+        let (owner, client, destination) = (attempt.owner, attempt.client, attempt.destination);
         // After another copy the one that decides is asked.
-        let next = if attempt.elsewhere.take().is_some() { None } else { Some(attempt.at + 1) };
+        let next = if attempt.balanced_read.take().is_some() { None } else { Some(attempt.at + 1) };
         let nobody_waits = !self.clients.table.contains_key(client);
         if matches!(attempt.step, Step::Warm(_)) {
-            self.warming_goes_on(id, Err(failure));
+            self.advance_warming(id, Err(failure));
             return Ok(());
         }
         if matches!(attempt.step, Step::Clear { .. }) {
@@ -277,17 +290,17 @@ impl Router<'_> {
             return Ok(());
         }
         if matches!(attempt.step, Step::Refill(_)) {
-            self.refill_goes_on(id, false);
+            self.advance_refill(id, false);
             return Ok(());
         }
         // What may have been done is not done twice: the next copy would pass it on to this one.
         let may_be_done = attempt.decides && failure != Failure::Unreachable;
-        let begun = entry.begun && !attempt.leads_on;
+        let begun = entry.begun && !attempt.is_intercepted;
         if nobody_waits || begun || may_be_done {
             self.routes.forget_attempt(self.servers, id);
-            return if nobody_waits { Ok(()) } else { Err(to) };
+            return if nobody_waits { Ok(()) } else { Err(owner) };
         }
-        if self.routes.ask_from(self.servers, id, next).is_ok() {
+        if self.routes.send_from(self.servers, id, next).is_ok() {
             self.routes.counters(destination).failed_over += 1;
             return Ok(());
         }
@@ -295,11 +308,11 @@ impl Router<'_> {
         let has_kept = self.routes.attempts.get(id).is_some_and(|attempt| !attempt.reply.is_empty());
         if has_kept {
             // A miss that was not believed is still an answer.
-            self.settle_for_kept(id);
+            self.reply_from_buffer(id);
             return Ok(());
         }
         self.routes.forget_attempt(self.servers, id);
-        Err(to)
+        Err(owner)
     }
 }
 
@@ -315,27 +328,28 @@ impl Routes {
     /// Which of the destination's pools is to be asked first for `key`: the first if all are down. Copies that may have an old value come last.
     pub(crate) fn first_up(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> usize {
         let chain = || self.destination(id).chain().enumerate();
-        let is_up = |(at, pool)| !servers.is_down(pool, key) && !self.is_repeated(servers, id, key, at);
+        let is_up =
+            |(at, pool)| !servers.is_down(pool, key) && !self.is_duplicate_server(servers, id, key, at);
         let is_sure = |(at, pool)| is_up((at, pool)) && !self.is_in_doubt(servers, id, key, pool);
         chain().position(is_sure).or_else(|| chain().position(is_up)).unwrap_or(0)
     }
 
     /// Whose the attempt's reply is.
     pub(crate) fn attempt_owner(&self, id: AttemptId) -> Option<Owner> {
-        self.attempts.get(id).map(|attempt| attempt.to)
+        self.attempts.get(id).map(|attempt| attempt.owner)
     }
 
     /// Whether the reply that an attempt waits for is meant for its client, and not for the node.
     pub(crate) fn answers_client(&self, id: AttemptId) -> bool {
         let is_final = |attempt: &Attempt| {
-            matches!(attempt.step, Step::Ask | Step::Again) && attempt.elsewhere.is_none()
+            matches!(attempt.step, Step::Ask | Step::Again) && attempt.balanced_read.is_none()
         };
         self.attempts.get(id).is_some_and(is_final)
     }
 
     /// Asks the destination's pools in turn until one can be: from the one at `from` on, or from the first that is not known
     /// to be down. Returns which it was; if there is none the attempt is left as it was.
-    pub(super) fn ask_from(
+    pub(super) fn send_from(
         &mut self,
         servers: &mut Servers,
         id: AttemptId,
@@ -343,15 +357,15 @@ impl Routes {
     ) -> Result<usize, Failure> {
         let Some(attempt) = self.attempts.get_mut(id) else { return Err(Failure::Unreachable) };
         let bytes = std::mem::take(&mut attempt.bytes);
-        let asked = self.ask_in_turn(servers, id, &bytes, from);
+        let result = self.try_pools(servers, id, &bytes, from);
         if let Some(attempt) = self.attempts.get_mut(id) {
             attempt.bytes = bytes;
-            attempt.at = asked.unwrap_or(attempt.at);
+            attempt.at = result.unwrap_or(attempt.at);
         }
-        asked
+        result
     }
 
-    fn ask_in_turn(
+    fn try_pools(
         &mut self,
         servers: &mut Servers,
         id: AttemptId,
@@ -359,7 +373,7 @@ impl Routes {
         from: Option<usize>,
     ) -> Result<usize, Failure> {
         let Some(attempt) = self.attempts.get(id) else { return Err(Failure::Unreachable) };
-        let &Attempt { client, destination, lane, protocol, like, .. } = attempt;
+        let &Attempt { client, destination, lane, protocol, template, .. } = attempt;
         let Head::Complete { request, consumed, .. } = protocol.parse_head(bytes) else {
             return Err(Failure::Unreachable);
         };
@@ -372,16 +386,25 @@ impl Routes {
             let Some(pool) = self.destination(destination).chain_pool(at) else { break };
             // The first is asked even if all are down: somebody has to find out that it is back.
             let is_known_to_be_down = (at > first || from.is_some()) && servers.is_down(pool, &key);
-            if is_known_to_be_down || self.is_repeated(servers, destination, &key, at) {
+            if is_known_to_be_down || self.is_duplicate_server(servers, destination, &key, at) {
                 continue;
             }
             if self.is_barred(servers, destination, &key, pool) {
                 why = Failure::InDoubt;
                 continue;
             }
-            let to = Leg { pool, lane, protocol, at };
+            let pool = ChainPool { pool, lane, protocol, at };
             let parts = bytes.split_at(consumed);
-            match self.post_leg(servers, to, destination, Owner::Attempt(id), &request, &key, parts, like) {
+            match self.send_to_pool(
+                servers,
+                pool,
+                destination,
+                Owner::Attempt(id),
+                &request,
+                &key,
+                parts,
+                template,
+            ) {
                 Ok(_) => return Ok(at),
                 Err(failure) => why = failure,
             }
@@ -391,30 +414,30 @@ impl Routes {
 
     /// Sends a request for `key` to its server in a pool.
     #[expect(clippy::too_many_arguments, reason = "a request, where it goes, and whose it is")]
-    pub(super) fn post_leg(
+    pub(super) fn send_to_pool(
         &mut self,
         servers: &mut Servers,
-        to: Leg,
+        pool: ChainPool,
         destination: DestinationId,
         owner: Owner,
         request: &Request<'_>,
         key: &[u8],
         (head, rest): (&[u8], &[u8]),
-        like: InFlight,
+        template: InFlight,
     ) -> Result<BackendId, Failure> {
-        let home = servers.home_in(to.pool, to.lane);
-        let backend = servers.lane_of(home, key, to.protocol)?;
-        let writes = servers.begin_write(home.index(), request, key)?;
-        let lowered = self.short_lived(servers, destination, to.at, request, head);
-        let in_flight = InFlight { owner, writes, sent: servers.now, ..like };
+        let pool_lane = servers.pool_lane(pool.pool, pool.lane);
+        let backend = servers.connection_for(pool_lane, key, pool.protocol)?;
+        let writes = servers.begin_write(pool_lane.pool_index(), request, key)?;
+        let lowered = self.failover_head(servers, destination, pool.at, request, head);
+        let in_flight = InFlight { owner, writes, sent: servers.now, ..template };
         let write = |out: &mut Vec<u8>| {
             out.extend_from_slice(lowered.as_deref().unwrap_or(head));
             out.extend_from_slice(rest);
         };
         match owner {
             Owner::Attempt(id) if is_shareable(request) => {
-                let read = Read::new(request, servers.pools[home.index()].shared.hash(key));
-                servers.send_read(
+                let read = Read::new(request, servers.pools[pool_lane.pool_index()].shared.hash(key));
+                servers.send_or_queue_get(
                     backend,
                     Get { client: self.attempts[id].client, key, read, in_flight },
                     write,
@@ -426,7 +449,7 @@ impl Routes {
     }
 
     /// The head of `request` with a shorter life for its item, if it goes to a pool that is failed over to.
-    pub(crate) fn short_lived(
+    pub(crate) fn failover_head(
         &self,
         servers: &Servers,
         id: DestinationId,
@@ -447,35 +470,38 @@ impl Routes {
         begins: bool,
         piece: &Piece,
         bytes: &[u8],
-    ) -> Arrived {
-        let Some(attempt) = self.attempts.get_mut(id) else { return Arrived::Passes(Owner::Nobody) };
+    ) -> PieceAction {
+        let Some(attempt) = self.attempts.get_mut(id) else { return PieceAction::Forward(Owner::Nobody) };
         if attempt.step.keep(bytes) {
-            return Arrived::Kept;
+            return PieceAction::Buffered;
         }
         if piece.last {
             self.note_answer(servers, id, front.sent);
         }
-        let Some(attempt) = self.attempts.get(id) else { return Arrived::Passes(Owner::Nobody) };
-        let leads_on =
-            if begins { self.leads_on(servers, attempt, front, piece, bytes) } else { attempt.leads_on };
-        let Some(attempt) = self.attempts.get_mut(id) else { return Arrived::Passes(Owner::Nobody) };
-        attempt.leads_on = leads_on;
-        if leads_on {
+        let Some(attempt) = self.attempts.get(id) else { return PieceAction::Forward(Owner::Nobody) };
+        let is_intercepted = if begins {
+            self.is_intercepted(servers, attempt, front, piece, bytes)
+        } else {
+            attempt.is_intercepted
+        };
+        let Some(attempt) = self.attempts.get_mut(id) else { return PieceAction::Forward(Owner::Nobody) };
+        attempt.is_intercepted = is_intercepted;
+        if is_intercepted {
             if begins {
                 attempt.reply.clear();
             }
             attempt.reply.extend_from_slice(bytes);
-            return Arrived::Kept;
+            return PieceAction::Buffered;
         }
-        let to = attempt.to;
+        let owner = attempt.owner;
         if piece.last {
             self.forget_attempt(servers, id);
         }
-        Arrived::Passes(to)
+        PieceAction::Forward(owner)
     }
 
     /// Whether a reply that begins so is not the last word.
-    fn leads_on(
+    fn is_intercepted(
         &self,
         servers: &Servers,
         attempt: &Attempt,
@@ -483,10 +509,10 @@ impl Routes {
         piece: &Piece,
         bytes: &[u8],
     ) -> bool {
-        if let Some(elsewhere) = attempt.elsewhere {
-            return !self.is_agreed(servers, attempt, elsewhere, front, piece, bytes);
+        if let Some(balanced_read) = attempt.balanced_read {
+            return !self.is_agreed(servers, attempt, balanced_read, front, piece, bytes);
         }
-        if attempt.decides && form::is_done(attempt.protocol == Protocol::Binary, bytes) {
+        if attempt.decides && commands::is_done(attempt.protocol == Protocol::Binary, bytes) {
             return true;
         }
         if attempt.stale.is_mismatch(bytes) {
@@ -494,12 +520,12 @@ impl Routes {
         }
         let destination = self.destination(attempt.destination);
         if destination.warm_from.is_some() || destination.refills() {
-            return matches!(attempt.step, Step::Ask) && form::is_unmet(front, piece, bytes);
+            return matches!(attempt.step, Step::Ask) && commands::is_unmet(front, piece, bytes);
         }
         destination.failover_on_miss
-            && attempt.like.repeatable
+            && attempt.template.repeatable
             && destination.chain_pool(attempt.at + 1).is_some()
-            && form::is_miss(front, piece, bytes)
+            && commands::is_miss(front, piece, bytes)
     }
 
     pub(crate) fn forget_attempt(&mut self, servers: &mut Servers, id: AttemptId) -> Option<Attempt> {
@@ -518,7 +544,7 @@ impl Routes {
 
 /// Where a request goes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Leg {
+pub(super) struct ChainPool {
     pub(super) pool: u16,
     pub(super) lane: u8,
     pub(super) protocol: Protocol,

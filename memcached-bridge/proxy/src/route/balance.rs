@@ -34,29 +34,29 @@ use memcached_bridge::random::Random;
 use slotmap::SecondaryMap;
 
 use super::attempt::{Attempt, AttemptId, DestinationId};
-use super::{Reads, Router, Routes, form};
-use crate::asked::Asked;
+use super::{Reads, Router, Routes, commands};
+use crate::client_request::ClientRequest;
 use crate::clients::client::{ClientId, Wait};
-use crate::in_flight::{InFlight, Place};
+use crate::in_flight::{InFlight, ReplySlot};
 use crate::servers::Servers;
 
 /// How long a slow answer counts: after this time its weight is a third.
-const MEMORY: Duration = Duration::from_millis(250);
+const DECAY_TIME: Duration = Duration::from_millis(250);
 /// Shorter times count as equal.
-const SHORT: Duration = Duration::from_micros(20);
+const MIN_RESPONSE_TIME: Duration = Duration::from_micros(20);
 /// Copies among which is chosen.
-const MAX_COPIES: usize = 16;
+const MAX_REPLICAS: usize = 16;
 /// Flags of `mg` whose replies all copies agree on.
-const SAME_EVERYWHERE: &[u8] = b"vfskOqbt";
+const REPLICA_INDEPENDENT_FLAGS: &[u8] = b"vfskOqbt";
 
 /// How long a server takes to answer reads, as one thread sees it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct PeakEwma {
     nanos: f64,
     at: Nanos,
 }
 
-impl Pace {
+impl PeakEwma {
     /// An answer took so long.
     fn took(&mut self, nanos: f64, now: Nanos) {
         let weight = self.weight(now);
@@ -70,7 +70,7 @@ impl Pace {
     }
 
     fn weight(&self, now: Nanos) -> f64 {
-        (-now.since(self.at).as_secs_f64() / MEMORY.as_secs_f64()).exp()
+        (-now.since(self.at).as_secs_f64() / DECAY_TIME.as_secs_f64()).exp()
     }
 }
 
@@ -78,9 +78,9 @@ impl Pace {
 #[derive(Debug)]
 pub(crate) struct Balance {
     /// By pool and server.
-    paces: Vec<Vec<Pace>>,
+    response_times: Vec<Vec<PeakEwma>>,
     /// By client: its requests for keys with copies that are not answered yet, and maybe some that are.
-    asked: SecondaryMap<ClientId, Vec<Outstanding>>,
+    outstanding: SecondaryMap<ClientId, Vec<Outstanding>>,
     random: Random,
     #[cfg(test)]
     pub(crate) without: Option<Rule>,
@@ -89,7 +89,7 @@ pub(crate) struct Balance {
 /// A request for a key with copies.
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
-    place: Place,
+    slot: ReplySlot,
     /// `None` for a request with several keys.
     key: Option<u64>,
     blocks: Blocks,
@@ -111,7 +111,7 @@ impl Outstanding {
 
 /// A read that is answered by another copy than the one that decides.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Elsewhere {
+pub(super) struct BalancedRead {
     /// The place of the copy's pool in the chain of its destination.
     pub(super) at: usize,
     /// What [`Routes::agreement`] said when the read left.
@@ -131,10 +131,10 @@ pub(crate) enum Rule {
 
 impl Balance {
     pub(super) fn new(servers: impl Iterator<Item = usize>, seed: u64) -> Self {
-        let paces = servers.map(|servers| vec![Pace::default(); servers]).collect();
+        let response_times = servers.map(|servers| vec![PeakEwma::default(); servers]).collect();
         Self {
-            paces,
-            asked: SecondaryMap::new(),
+            response_times,
+            outstanding: SecondaryMap::new(),
             random: Random(seed),
             #[cfg(test)]
             without: None,
@@ -151,87 +151,94 @@ impl Balance {
 
 impl Router<'_> {
     /// Chooses the copy that answers a read. `None` if that is the copy that decides.
-    pub(super) fn elsewhere(
+    pub(super) fn balanced_read(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         key: &[u8],
         id: DestinationId,
-    ) -> Option<Elsewhere> {
-        if !self.routes.is_balanced(id) || !is_same_everywhere(&asked.request) {
+    ) -> Option<BalancedRead> {
+        if !self.routes.is_balanced(id) || !is_same_everywhere(&request.parsed) {
             return None;
         }
         let agreement = self.routes.agreement(self.servers, id, key)?;
-        let copies = self.routes.destination(id).copies().enumerate();
+        let replicas = self.routes.destination(id).all_replicas().enumerate();
         let can_answer = |&(at, pool): &(usize, u16)| {
             !self.servers.is_down(pool, key)
-                && !self.routes.is_repeated(self.servers, id, key, at)
+                && !self.routes.is_duplicate_server(self.servers, id, key, at)
                 && !self.routes.is_in_doubt(self.servers, id, key, pool)
         };
-        let copies: ArrayVec<(usize, u16), MAX_COPIES> = copies.filter(can_answer).take(MAX_COPIES).collect();
-        let &(decides, _) = copies.first()?;
-        let number = self.routes.key_number(self.servers, id, key);
-        let waiting = self.clients[asked.client].waiting();
-        let outstanding = self.outstanding(asked.client, id.route);
+        let replicas: ArrayVec<(usize, u16), MAX_REPLICAS> =
+            replicas.filter(can_answer).take(MAX_REPLICAS).collect();
+        let &(decides, _) = replicas.first()?;
+        let number = self.routes.key_hash(self.servers, id, key);
+        let waiting = self.clients[request.client].pending_replies();
+        let outstanding = self.outstanding(request.client, id.route);
         // Requests that are not listed may be for this key, too.
         let may_overtake =
             outstanding.len() < waiting || outstanding.iter().any(|other| other.may_be_for(number));
-        if copies.len() < 2 || may_overtake {
+        if replicas.len() < 2 || may_overtake {
             return None;
         }
-        let (one, other) = self.routes.balance_mut(id).two_below(copies.len());
-        let lane = self.clients[asked.client].lane;
-        let cost =
-            |index: usize| self.routes.cost(self.servers, id, key, copies[index].1, lane, asked.protocol());
-        let (at, _) = copies[if cost(one) <= cost(other) { one } else { other }];
-        (at != decides).then_some(Elsewhere { at, agreement })
+        let (one, other) = self.routes.balance_mut(id).two_below(replicas.len());
+        let lane = self.clients[request.client].lane;
+        let cost = |index: usize| {
+            self.routes.cost(self.servers, id, key, replicas[index].1, lane, request.protocol())
+        };
+        let (at, _) = replicas[if cost(one) <= cost(other) { one } else { other }];
+        (at != decides).then_some(BalancedRead { at, agreement })
     }
 
     /// Another copy's answer did not count.
-    pub(super) fn ask_deciding_copy(&mut self, id: AttemptId) {
+    pub(super) fn send_to_decider(&mut self, id: AttemptId) {
         let Some(destination) = self.routes.attempts.get(id).map(|attempt| attempt.destination) else {
             return;
         };
         self.routes.counters(destination).read_again += 1;
-        if self.routes.ask_from(self.servers, id, None).is_err() {
-            self.settle_for_kept(id);
+        if self.routes.send_from(self.servers, id, None).is_err() {
+            self.reply_from_buffer(id);
         }
     }
 
     /// Whether a client's request for `key` has to wait until an earlier one is answered.
-    pub(super) fn must_wait_for_copy(&mut self, asked: &Asked<'_>, id: DestinationId, key: &[u8]) -> bool {
+    pub(super) fn must_wait_for_copy(
+        &mut self,
+        request: &ClientRequest<'_>,
+        id: DestinationId,
+        key: &[u8],
+    ) -> bool {
         if !self.routes.destination(id).may_reorder() {
             return false;
         }
-        let key = self.routes.key_number(self.servers, id, key);
-        self.must_wait_for(asked, id.route, |other| other.may_be_for(key))
+        let key = self.routes.key_hash(self.servers, id, key);
+        self.must_wait_for(request, id.route, |other| other.may_be_for(key))
     }
 
     /// The same for a request for many keys or all.
-    pub(crate) fn must_wait_for_copies(&mut self, asked: &Asked<'_>) -> bool {
-        let (client, request) = (asked.client, &asked.request);
+    pub(crate) fn must_wait_for_copies(&mut self, request: &ClientRequest<'_>) -> bool {
+        let (client, parsed) = (request.client, &request.parsed);
         let route = self.clients[client].route;
-        if route.is_none() || request.class() != Class::WriteAll && request.keys().nth(1).is_none() {
+        if route.is_none() || parsed.class() != Class::WriteAll && parsed.keys().nth(1).is_none() {
             return false;
         }
         let route = route.filter(|route| self.routes.table[usize::from(*route)].shared.may_reorder);
-        route.is_some_and(|route| self.must_wait_for(asked, route, |_| true))
+        route.is_some_and(|route| self.must_wait_for(request, route, |_| true))
     }
 
     fn must_wait_for(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         route: u16,
         is_for: impl Fn(&Outstanding) -> bool,
     ) -> bool {
-        let client = asked.client;
+        let client = request.client;
         let blocks = |other: &Outstanding| match other.blocks {
             Blocks::Nothing => false,
-            Blocks::Writes => asked.writes(),
+            Blocks::Writes => request.writes(),
             Blocks::All => true,
         };
         let waits = self.outstanding(client, route).iter().any(|other| blocks(other) && is_for(other));
         if waits {
-            self.clients[client].wait = Wait::Turn;
+            self.clients[client].wait = Wait::Barrier;
         }
         waits
     }
@@ -240,50 +247,50 @@ impl Router<'_> {
     pub(super) fn note_outstanding(
         &mut self,
         client: ClientId,
-        place: Place,
+        slot: ReplySlot,
         id: DestinationId,
         key: &[u8],
         blocks: Blocks,
     ) {
         if self.routes.destination(id).may_reorder() {
-            let key = Some(self.routes.key_number(self.servers, id, key));
-            self.outstanding(client, id.route).push(Outstanding { place, key, blocks });
+            let key = Some(self.routes.key_hash(self.servers, id, key));
+            self.outstanding(client, id.route).push(Outstanding { slot, key, blocks });
         }
     }
 
     /// Notes that `asked`, the client's latest request, has several keys, and one of them goes to this destination.
-    pub(super) fn note_outstanding_keys(&mut self, asked: &Asked<'_>, id: DestinationId) {
-        let blocks = self.routes.blocks(id, asked);
+    pub(super) fn note_outstanding_keys(&mut self, request: &ClientRequest<'_>, id: DestinationId) {
+        let blocks = self.routes.blocks(id, request);
         if blocks == Blocks::Nothing {
             return;
         }
-        let client = asked.client;
-        let place = Place(self.clients[client].next_place().0.wrapping_sub(1));
+        let client = request.client;
+        let slot = ReplySlot(self.clients[client].next_slot().0.wrapping_sub(1));
         let outstanding = self.outstanding(client, id.route);
-        if outstanding.last().is_none_or(|last| last.place != place || last.blocks != blocks) {
-            outstanding.push(Outstanding { place, key: None, blocks });
+        if outstanding.last().is_none_or(|last| last.slot != slot || last.blocks != blocks) {
+            outstanding.push(Outstanding { slot, key: None, blocks });
         }
     }
 
     fn outstanding(&mut self, client: ClientId, route: u16) -> &mut Vec<Outstanding> {
         let of = &self.clients[client];
-        let front = Place(of.next_place().0.wrapping_sub(of.waiting() as u32));
-        let asked = &mut self.routes.table[usize::from(route)].balance.asked;
-        if !asked.contains_key(client) {
-            asked.insert(client, Vec::new());
+        let front = ReplySlot(of.next_slot().0.wrapping_sub(of.pending_replies() as u32));
+        let list = &mut self.routes.table[usize::from(route)].balance.outstanding;
+        if !list.contains_key(client) {
+            list.insert(client, Vec::new());
         }
-        let asked = &mut asked[client];
-        asked.retain(|other| !other.place.is_before(front));
-        asked
+        let list = &mut list[client];
+        list.retain(|other| !other.slot.is_before(front));
+        list
     }
 }
 
 impl Routes {
     /// Returns the later requests that must wait for `asked` if it goes to the first pool of a destination.
-    pub(super) fn blocks(&self, id: DestinationId, asked: &Asked<'_>) -> Blocks {
+    pub(super) fn blocks(&self, id: DestinationId, request: &ClientRequest<'_>) -> Blocks {
         let destination = self.destination(id);
         match destination.warm_from {
-            Some(_) if asked.writes() => Blocks::All,
+            Some(_) if request.writes() => Blocks::All,
             Some(_) => Blocks::Writes,
             None if destination.refills() => Blocks::All,
             None => Blocks::Nothing,
@@ -316,31 +323,41 @@ impl Routes {
         lane: u8,
         protocol: Protocol,
     ) -> f64 {
-        let home = servers.home_in(pool, lane);
-        let part = &servers.pools[home.index()];
-        let server = usize::from(part.ring.locate(key).0);
-        let connection = part.servers[server].open_lane(protocol, home.lane);
-        let waiting = connection.and_then(|id| servers.backends.get(id)).map_or(0, |to| to.in_flight.len());
-        let pace = &self.table[usize::from(id.route)].balance.paces[home.index()][server];
-        pace.at(servers.now).max(SHORT.as_nanos() as f64) * (waiting + 1) as f64
+        let pool_lane = servers.pool_lane(pool, lane);
+        let local_pool = &servers.pools[pool_lane.pool_index()];
+        let server = usize::from(local_pool.ring.locate(key).0);
+        let connection = local_pool.servers[server].lane(protocol, pool_lane.lane);
+        let waiting = connection
+            .and_then(|id| servers.backends.get(id))
+            .map_or(0, |connection| connection.in_flight.len());
+        let response_time =
+            &self.table[usize::from(id.route)].balance.response_times[pool_lane.pool_index()][server];
+        response_time.at(servers.now).max(MIN_RESPONSE_TIME.as_nanos() as f64) * (waiting + 1) as f64
     }
 
-    fn note_pace(&mut self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16, sent: Nanos) {
+    fn note_response_time(
+        &mut self,
+        servers: &Servers,
+        id: DestinationId,
+        key: &[u8],
+        pool: u16,
+        sent: Nanos,
+    ) {
         let (now, pool) = (servers.now, usize::from(pool));
         let server = usize::from(servers.pools[pool].ring.locate(key).0);
-        self.balance_mut(id).paces[pool][server].took(now.since(sent).as_nanos() as f64, now);
+        self.balance_mut(id).response_times[pool][server].took(now.since(sent).as_nanos() as f64, now);
     }
 
     /// The server that an attempt has asked has answered it, or has not in time. The request was sent at `sent`.
     pub(super) fn note_answer(&mut self, servers: &Servers, id: AttemptId, sent: Nanos) {
         let Some(attempt) = self.attempts.get(id) else { return };
         let (destination, at) = (attempt.destination, attempt.at);
-        if !self.is_balanced(destination) || !attempt.like.repeatable {
+        if !self.is_balanced(destination) || !attempt.template.repeatable {
             return;
         }
         let pool = self.destination(destination).chain_pool(at);
         if let (Some(key), Some(pool)) = (attempt.key(), pool) {
-            self.note_pace(servers, destination, &key, pool, sent);
+            self.note_response_time(servers, destination, &key, pool, sent);
         }
     }
 
@@ -349,7 +366,7 @@ impl Routes {
         &self,
         servers: &Servers,
         attempt: &Attempt,
-        elsewhere: Elsewhere,
+        balanced_read: BalancedRead,
         front: &InFlight,
         piece: &Piece,
         bytes: &[u8],
@@ -359,14 +376,14 @@ impl Routes {
         else {
             return false;
         };
-        let is_unwritten = self.agreement(servers, destination, &key) == Some(elsewhere.agreement);
+        let is_unwritten = self.agreement(servers, destination, &key) == Some(balanced_read.agreement);
         (is_unwritten || self.is_without(destination, Rule::Agreement))
             && !self.is_in_doubt(servers, destination, &key, pool)
-            && !form::is_miss(front, piece, bytes)
+            && !commands::is_miss(front, piece, bytes)
             && !(front.shape != Shape::Items && is_stale(bytes))
     }
 
-    fn key_number(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> u64 {
+    fn key_hash(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> u64 {
         servers.pools[usize::from(self.destination(id).pool)].shared.hash(key)
     }
 
@@ -381,7 +398,7 @@ fn is_same_everywhere(request: &Request<'_>) -> bool {
         _ if request.class() != Class::Read => false,
         Dialect::Ascii => request.verb == Verb::Get,
         Dialect::Meta(flags) if request.verb == Verb::MetaGet => {
-            flags.iter().all(|(flag, _)| SAME_EVERYWHERE.contains(&flag))
+            flags.iter().all(|(flag, _)| REPLICA_INDEPENDENT_FLAGS.contains(&flag))
         }
         // Each binary reply has a CAS unique.
         _ => false,
@@ -402,21 +419,21 @@ mod tests {
 
     #[test]
     fn a_slow_answer_counts_at_once_and_is_forgotten_within_a_second() {
-        let mut pace = Pace::default();
+        let mut response_time = PeakEwma::default();
         let mut now = Nanos(1_000_000_000);
         for _ in 0..100 {
             now = now + Duration::from_millis(10);
-            pace.took(MS, now);
+            response_time.took(MS, now);
         }
-        assert!((0.9 * MS..=MS).contains(&pace.at(now)), "{pace:?}");
-        pace.took(5.0 * MS, now);
-        assert!(pace.at(now) >= 5.0 * MS);
-        assert!(pace.at(now + Duration::from_secs(1)) < 0.1 * MS, "it gets another try");
+        assert!((0.9 * MS..=MS).contains(&response_time.at(now)), "{response_time:?}");
+        response_time.took(5.0 * MS, now);
+        assert!(response_time.at(now) >= 5.0 * MS);
+        assert!(response_time.at(now + Duration::from_secs(1)) < 0.1 * MS, "it gets another try");
         for _ in 0..100 {
             now = now + Duration::from_millis(10);
-            pace.took(MS, now);
+            response_time.took(MS, now);
         }
-        assert!(pace.at(now) < 1.2 * MS, "{pace:?}");
+        assert!(response_time.at(now) < 1.2 * MS, "{response_time:?}");
     }
 
     #[test]

@@ -20,11 +20,11 @@ use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{FLUSH_MARGIN, Head, MAX_TTL_SECONDS, Protocol, Verb, render};
 
 use super::attempt::{Attempt, AttemptId, DestinationId};
-use super::copies::delete_in;
-use super::form::Effect;
+use super::commands::Effect;
+use super::replicas::delete_in;
 use super::warm::Step;
 use super::{Router, Routes};
-use crate::asked::Asked;
+use crate::client_request::ClientRequest;
 use crate::clients::client::{Clearing, Client, ClientId, Wait};
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
@@ -33,7 +33,7 @@ use crate::servers::backend::ServerId;
 
 impl Attempt {
     pub(super) fn is_write(&self) -> bool {
-        !self.like.repeatable
+        !self.template.repeatable
     }
 
     /// Whether it is a write that goes to the newer pool only after the delete in the older one.
@@ -42,29 +42,29 @@ impl Attempt {
     }
 
     /// Whether it is a write that does not depend on the item.
-    fn sets(&self) -> bool {
+    fn is_unconditional(&self) -> bool {
         let head = self.protocol.parse_head(&self.bytes);
-        matches!(head, Head::Complete { request, .. } if Effect::of(&request) == Effect::Sets)
+        matches!(head, Head::Complete { request, .. } if Effect::of(&request) == Effect::Unconditional)
     }
 }
 
 impl Router<'_> {
     /// Begins a write to a pool that is being filled.
     pub(super) fn begin_warmed_write(&mut self, id: AttemptId) {
-        let Some((destination, key)) = self.routes.subject_of(id) else { return };
-        self.routes.void_repeated(self.servers, destination, &key);
+        let Some((destination, key)) = self.routes.destination_and_key(id) else { return };
+        self.routes.invalidate_overlapping(self.servers, destination, &key);
         if self.routes.older_of(self.servers, destination, &key).is_none() || self.routes.attempts[id].decides
         {
-            return self.ask_first_pool(id);
+            return self.send_to_first_pool(id);
         }
         // No other node may get a lease for the key before the write has left.
         self.routes.attempts[id].held = self.routes.hold(self.servers, destination, &key);
-        if self.routes.attempts[id].sets() { self.clear(id) } else { self.begin_warming(id) }
+        if self.routes.attempts[id].is_unconditional() { self.clear(id) } else { self.begin_warming(id) }
     }
 
     /// Deletes the key of an attempt in the older pool.
     pub(super) fn clear(&mut self, id: AttemptId) {
-        let Some((destination, key)) = self.routes.subject_of(id) else { return };
+        let Some((destination, key)) = self.routes.destination_and_key(id) else { return };
         if !self.routes.send_clear(self.servers, id, destination, &key) {
             self.cleared(id, Ok(()));
         }
@@ -73,16 +73,16 @@ impl Router<'_> {
     /// Handles the older pool's reply to a delete or a flush, or its loss.
     pub(super) fn cleared(&mut self, id: AttemptId, result: Result<(), Failure>) {
         let attempt = &self.routes.attempts[id];
-        if attempt.to == Owner::Nobody {
+        if attempt.owner == Owner::Nobody {
             let client = attempt.client;
             self.routes.forget_attempt(self.servers, id);
             return self.cleared_for(client, result);
         }
         match result {
-            Ok(()) | Err(Failure::Unreachable) if attempt.decides => self.settle_for_kept(id),
-            Ok(()) | Err(Failure::Unreachable) => self.ask_once_more(id),
+            Ok(()) | Err(Failure::Unreachable) if attempt.decides => self.reply_from_buffer(id),
+            Ok(()) | Err(Failure::Unreachable) => self.resend(id),
             Err(failure) => {
-                if let Some(key) = attempt.key().filter(|_| attempt.sets()) {
+                if let Some(key) = attempt.key().filter(|_| attempt.is_unconditional()) {
                     self.routes.delete_outdated(self.servers, attempt.destination, attempt.lane, &key);
                 }
                 self.fail_attempt(id, failure);
@@ -93,32 +93,32 @@ impl Router<'_> {
     /// Deletes the key of a streamed value in the older pool, if there is one. Returns `None` while the client waits for that.
     pub(crate) fn clear_for_upload(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         destination: DestinationId,
         key: &[u8],
     ) -> Option<Result<(), Failure>> {
         if self.routes.destination(destination).warm_from.is_none() {
             return Some(Ok(()));
         }
-        if self.clients[asked.client].clearing.is_none() {
-            let id = self.attempt_for_waiting(asked.client, destination);
+        if self.clients[request.client].clearing.is_none() {
+            let id = self.attempt_for_waiting(request.client, destination);
             let is_sent = self.routes.send_clear(self.servers, id, destination, key);
             if !is_sent {
                 self.routes.forget_attempt(self.servers, id);
             }
-            self.clients[asked.client].clearing = Some(Clearing { pending: is_sent.into(), failure: None });
+            self.clients[request.client].clearing = Some(Clearing { pending: is_sent.into(), failure: None });
         }
-        if self.clients[asked.client].waits_for_older() {
+        if self.clients[request.client].waits_for_older() {
             return None;
         }
-        let client = &self.clients[asked.client];
+        let client = &self.clients[request.client];
         match client.clearing.and_then(|clearing| clearing.failure) {
             None | Some(Failure::Unreachable) => {
-                self.routes.void_repeated(self.servers, destination, key);
+                self.routes.invalidate_overlapping(self.servers, destination, key);
                 Some(Ok(()))
             }
             Some(failure) => {
-                if Effect::of(&asked.request) == Effect::Sets {
+                if Effect::of(&request.parsed) == Effect::Unconditional {
                     self.routes.delete_outdated(self.servers, destination, client.lane, key);
                 }
                 Some(Err(failure))
@@ -127,36 +127,36 @@ impl Router<'_> {
     }
 
     /// Sends a `flush_all` to the older pools of its client's route. Returns `true` while the client waits for their replies.
-    pub(crate) fn must_wait_for_older_flush(&mut self, asked: &Asked<'_>) -> bool {
-        if self.clients[asked.client].clearing.is_none() {
+    pub(crate) fn must_wait_for_older_flush(&mut self, request: &ClientRequest<'_>) -> bool {
+        if self.clients[request.client].clearing.is_none() {
             let mut clearing = Clearing::default();
-            for (destination, pool) in self.routes.older_pools(&self.clients[asked.client]) {
+            for (destination, pool) in self.routes.older_pools(&self.clients[request.client]) {
                 for server in self.servers.members_of(pool) {
-                    match self.send_flush(asked, destination, server) {
+                    match self.send_flush(request, destination, server) {
                         Ok(()) => clearing.pending += 1,
                         Err(failure) => clearing.failure = Some(failure),
                     }
                 }
             }
-            self.clients[asked.client].clearing = Some(clearing);
+            self.clients[request.client].clearing = Some(clearing);
         }
-        self.clients[asked.client].waits_for_older()
+        self.clients[request.client].waits_for_older()
     }
 
     fn send_flush(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         destination: DestinationId,
-        to: ServerId,
+        server: ServerId,
     ) -> Result<(), Failure> {
-        let home = self.servers.home_in(to.pool, self.clients[asked.client].lane);
-        let backend = self.servers.lane(home, MemberIndex(to.server), Protocol::Text)?;
+        let pool_lane = self.servers.pool_lane(server.pool, self.clients[request.client].lane);
+        let backend = self.servers.connection(pool_lane, MemberIndex(server.server), Protocol::Text)?;
         let writes = self.servers.begin_flush(backend, true)?;
-        let id = self.attempt_for_waiting(asked.client, destination);
+        let id = self.attempt_for_waiting(request.client, destination);
         let in_flight = InFlight::new(Owner::Attempt(id), Verb::FlushAll, Shape::Line, self.servers.now);
         self.servers.send(backend, InFlight { writes, ..in_flight }, |out| {
             out.extend_from_slice(b"flush_all ");
-            render::decimal(out, older_flush_time(asked.request.exptime));
+            render::decimal(out, older_flush_time(request.parsed.exptime));
             out.extend_from_slice(b"\r\n");
         });
         Ok(())
@@ -164,8 +164,8 @@ impl Router<'_> {
 
     /// Returns an attempt for a delete or a flush that `client` waits for.
     fn attempt_for_waiting(&mut self, client: ClientId, destination: DestinationId) -> AttemptId {
-        let like = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, self.servers.now);
-        let new = Attempt::new(destination, like, Step::Clear { is_confirmed: false });
+        let template = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, self.servers.now);
+        let new = Attempt::new(destination, template, Step::Clear { is_confirmed: false });
         self.routes.attempts.insert(Attempt { client, lane: self.clients[client].lane, ..new })
     }
 
@@ -177,7 +177,7 @@ impl Router<'_> {
         clearing.pending -= 1;
         clearing.failure = clearing.failure.or(result.err());
         if clearing.pending == 0 {
-            self.clients.wake(id, Wait::Older);
+            self.clients.wake(id, Wait::OlderPool);
         }
     }
 }
@@ -192,7 +192,11 @@ impl Routes {
     /// Whether a client's route uses `pool` only to fill other pools from.
     pub(crate) fn is_only_older(&self, client: &Client, pool: u16) -> bool {
         let Some(route) = client.route else { return false };
-        !self.table[usize::from(route)].shared.destinations.iter().any(|to| to.chain().any(|own| own == pool))
+        !self.table[usize::from(route)]
+            .shared
+            .destinations
+            .iter()
+            .any(|destination| destination.chain().any(|own| own == pool))
     }
 
     /// Returns each older pool of a client's route once, with a destination that is filled from it.
@@ -200,7 +204,7 @@ impl Routes {
         let Some(route) = client.route else { return Vec::new() };
         let destinations = (0..).zip(&self.table[usize::from(route)].shared.destinations);
         let mut pools: Vec<(DestinationId, u16)> = destinations
-            .filter_map(|(index, to)| Some((DestinationId { route, index }, to.warm_from?)))
+            .filter_map(|(index, destination)| Some((DestinationId { route, index }, destination.warm_from?)))
             .collect();
         pools.sort_by_key(|(_, pool)| *pool);
         pools.dedup_by_key(|(_, pool)| *pool);

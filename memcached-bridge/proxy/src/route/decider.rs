@@ -10,11 +10,11 @@
 use memcached_bridge::protocol::{Class, Dialect, Request, Verb};
 
 use super::attempt::DestinationId;
-use super::form::Effect;
-use super::{Destination, Lead, Router, Routes};
-use crate::asked::Asked;
+use super::commands::Effect;
+use super::{Destination, Router, Routes, Target};
+use crate::client_request::ClientRequest;
 use crate::clients::client::{Client, Wait};
-use crate::in_flight::Place;
+use crate::in_flight::ReplySlot;
 use crate::servers::Servers;
 use crate::{MAX_HELD_VALUE, MAX_PIPELINE};
 
@@ -51,20 +51,20 @@ impl Destination {
 }
 
 impl Routes {
-    /// Like [`Self::lead_of`], but returns the replicas in the order for reads if any of them may answer `request`.
+    /// Like [`Self::target_of`], but returns the replicas in the order for reads if any of them may answer `request`.
     #[inline]
-    pub(crate) fn lead_for(
+    pub(crate) fn target_for(
         &self,
         servers: &Servers,
         client: &Client,
         request: &Request<'_>,
         key: &[u8],
-    ) -> Lead {
-        match self.lead_of(servers, client, key) {
-            Lead::Several(id) if !is_undecided(servers, client, key) => {
-                Lead::Several(self.read_order(servers, id, request, key).unwrap_or(id))
+    ) -> Target {
+        match self.target_of(servers, client, key) {
+            Target::Destination(id) if !is_undecided(servers, client, key) => {
+                Target::Destination(self.read_order(servers, id, request, key).unwrap_or(id))
             }
-            lead => lead,
+            target => target,
         }
     }
 
@@ -81,8 +81,8 @@ impl Routes {
             return None;
         }
         // A server of two pools is written through the first. A read through the second could overtake the write.
-        let shares_server =
-            (1..=self.destination(id).replicas.len()).any(|at| self.is_repeated(servers, id, key, at));
+        let shares_server = (1..=self.destination(id).replicas.len())
+            .any(|at| self.is_duplicate_server(servers, id, key, at));
         (!shares_server).then_some(DestinationId { index, ..id })
     }
 
@@ -94,10 +94,10 @@ impl Routes {
         request: &Request<'_>,
         len: usize,
     ) -> bool {
-        let lead = request.key().map(|key| self.lead_of(servers, client, &key));
+        let target = request.key().map(|key| self.target_of(servers, client, &key));
         len <= MAX_FOLLOWED_VALUE
-            && Effect::of(request) == Effect::Decides
-            && matches!(lead, Some(Lead::Several(id)) if self.destination(id).has_followers())
+            && Effect::of(request) == Effect::Conditional
+            && matches!(target, Some(Target::Destination(id)) if self.destination(id).has_followers())
     }
 }
 
@@ -105,40 +105,40 @@ impl Router<'_> {
     /// Notes that the client's request at `place` is a conditional write of `key`.
     pub(super) fn note_conditional_write(
         &mut self,
-        asked: &Asked<'_>,
-        place: Place,
+        request: &ClientRequest<'_>,
+        slot: ReplySlot,
         id: DestinationId,
         key: &[u8],
     ) {
         if !self.routes.destination(id).has_followers() {
             return;
         }
-        let client = &mut self.clients[asked.client];
+        let client = &mut self.clients[request.client];
         let mut writes = std::mem::take(&mut client.conditional_writes);
         if writes.len() >= 2 * MAX_PIPELINE {
-            writes.retain(|_, place| client.awaits(*place));
+            writes.retain(|_, slot| client.awaits(*slot));
         }
-        writes.insert(hash(self.servers, client, key), place);
+        writes.insert(hash(self.servers, client, key), slot);
         client.conditional_writes = writes;
     }
 
     /// Makes the client wait if `asked` could reach a follower before one of the client's earlier conditional writes.
-    pub(crate) fn must_wait_for_followers(&mut self, asked: &Asked<'_>) -> bool {
-        let (client, request) = (&self.clients[asked.client], &asked.request);
+    pub(crate) fn must_wait_for_followers(&mut self, request: &ClientRequest<'_>) -> bool {
+        let (client, parsed) = (&self.clients[request.client], &request.parsed);
         if client.conditional_writes.is_empty() {
             return false;
         }
-        let waits = match Effect::of(request) {
-            _ if request.class() == Class::WriteAll => true,
+        let waits = match Effect::of(parsed) {
+            _ if parsed.class() == Class::WriteAll => true,
             // Followers get conditional writes in the order of their decisions. Large ones go one at a time, which bounds the buffers.
-            Effect::Decides => asked.block.len() > MAX_HELD_VALUE,
-            Effect::Sets | Effect::Touches => {
-                request.keys().any(|key| is_undecided(self.servers, client, &key))
+            Effect::Conditional => request.block.len() > MAX_HELD_VALUE,
+            Effect::Unconditional | Effect::Touch => {
+                parsed.keys().any(|key| is_undecided(self.servers, client, &key))
             }
-            Effect::Reads => false,
+            Effect::Read => false,
         };
         if waits {
-            self.clients[asked.client].wait = Wait::Turn;
+            self.clients[request.client].wait = Wait::Barrier;
         }
         waits
     }
@@ -147,7 +147,7 @@ impl Router<'_> {
 /// Whether the client has sent a conditional write of the key that the followers may not have yet.
 fn is_undecided(servers: &Servers, client: &Client, key: &[u8]) -> bool {
     let writes = &client.conditional_writes;
-    !writes.is_empty() && writes.get(&hash(servers, client, key)).is_some_and(|place| client.awaits(*place))
+    !writes.is_empty() && writes.get(&hash(servers, client, key)).is_some_and(|slot| client.awaits(*slot))
 }
 
 fn hash(servers: &Servers, client: &Client, key: &[u8]) -> u64 {

@@ -46,14 +46,14 @@ mod agree;
 mod attempt;
 mod balance;
 mod clear;
-mod copies;
+mod commands;
 mod counters;
 mod decider;
-mod form;
+mod dispatch;
 mod overlap;
 mod prefixes;
 mod refill;
-mod several;
+mod replicas;
 mod shadow;
 mod split;
 mod stale;
@@ -67,25 +67,25 @@ use fabric_dataplane::counters::Published;
 use memcached_bridge::login::credentials::Credentials;
 use slotmap::SlotMap;
 
-use crate::buffer::Spares;
+use crate::buffer::BufferPool;
 use crate::cache::Caches;
 use crate::clients::Clients;
 use crate::clients::client::{Client, Transmit};
 use crate::frontend::Frontend;
 use crate::limits::{ClientLimits, MaxTtl};
-use crate::servers::server::PoolPart;
-use crate::servers::{Home, Servers};
+use crate::servers::server::LocalPool;
+use crate::servers::{PoolLane, Servers};
 use attempt::DestinationId;
 use balance::Balance;
 use overlap::Overlap;
 use prefixes::Prefixes;
 use refill::Refills;
 
-pub(crate) use attempt::{Arrived, Attempt, AttemptId};
+pub(crate) use attempt::{Attempt, AttemptId, PieceAction};
 #[cfg(test)]
 pub(crate) use balance::Rule;
+pub(crate) use commands::is_addition;
 pub use counters::RouteCounters;
-pub(crate) use form::is_addition;
 pub use overlap::canonical_address;
 pub use shadow::{Shadow, Share};
 
@@ -163,7 +163,7 @@ impl Destination {
     }
 
     /// The pools that have copies of its keys, in the order in which they are asked.
-    fn copies(&self) -> impl Iterator<Item = u16> + '_ {
+    fn all_replicas(&self) -> impl Iterator<Item = u16> + '_ {
         std::iter::once(self.pool).chain(self.replicas.iter().copied())
     }
 
@@ -183,8 +183,8 @@ impl Destination {
     }
 
     /// How many of so many copies have to acknowledge a write.
-    fn acks_needed(&self, copies: usize) -> usize {
-        if self.require_all_copies { copies } else { 1 }
+    fn acks_needed(&self, replicas: usize) -> usize {
+        if self.require_all_copies { replicas } else { 1 }
     }
 
     /// Whether a miss ends a read. Only then may a cached miss answer it, and may a multi-get ask a server for several keys in one line.
@@ -234,7 +234,7 @@ impl SharedRoute {
         let (prefixes, mut destinations): (Vec<Vec<u8>>, Vec<Destination>) = prefixes.into_iter().unzip();
         destinations.push(default);
         let for_reads = decider::separate_reads(&mut destinations);
-        let shadows = destinations.iter().filter_map(|to| Some(to.shadow?.pool));
+        let shadows = destinations.iter().filter_map(|destination| Some(destination.shadow?.pool));
         let shadows: Vec<u16> = shadows.collect();
         let mut pools: Vec<u16> = destinations.iter().flat_map(Destination::pools).collect();
         pools.sort_unstable();
@@ -242,14 +242,17 @@ impl SharedRoute {
         let mut all = [&pools[..], &shadows].concat();
         all.sort_unstable();
         all.dedup();
-        let copies = |is_of_kind: fn(&Destination) -> bool| {
-            let mut copies: Vec<u16> =
-                destinations.iter().filter(|to| is_of_kind(to)).flat_map(Destination::copies).collect();
-            copies.sort_unstable();
-            copies.dedup();
-            copies
+        let all_replicas = |is_of_kind: fn(&Destination) -> bool| {
+            let mut replicas: Vec<u16> = destinations
+                .iter()
+                .filter(|destination| is_of_kind(destination))
+                .flat_map(Destination::all_replicas)
+                .collect();
+            replicas.sort_unstable();
+            replicas.dedup();
+            replicas
         };
-        let (tracked, refilled) = (copies(Destination::is_tracked), copies(Destination::refills));
+        let (tracked, refilled) = (all_replicas(Destination::is_tracked), all_replicas(Destination::refills));
         let (prefixes, frontend) = (Prefixes::new(prefixes), Frontend::new(limits, credentials));
         let threads = (0..threads).map(|_| Published::new::<RouteCounters>()).collect();
         Arc::new(Self {
@@ -304,16 +307,16 @@ impl SharedRoute {
 
 /// Where a key goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Lead {
+pub(crate) enum Target {
     /// To one pool.
-    One(Home),
+    Pool(PoolLane),
     /// To this destination of several.
-    Several(DestinationId),
+    Destination(DestinationId),
 }
 
 /// A thread's part of a route.
 #[derive(Debug)]
-pub(crate) struct RoutePart {
+pub(crate) struct LocalRoute {
     pub(crate) shared: Arc<SharedRoute>,
     pub(crate) counters: RouteCounters,
     view: Arc<Published>,
@@ -330,11 +333,11 @@ impl SharedRoute {
     }
 }
 
-impl RoutePart {
-    pub(crate) fn new(shared: Arc<SharedRoute>, thread: u16, pools: &[PoolPart]) -> Self {
+impl LocalRoute {
+    pub(crate) fn new(shared: Arc<SharedRoute>, thread: u16, pools: &[LocalPool]) -> Self {
         let view = Arc::clone(&shared.threads[usize::from(thread)]);
-        let overlap = Overlap::new(&shared, pools.iter().map(|part| part.shared.pool()));
-        let servers = pools.iter().map(|part| part.servers.len());
+        let overlap = Overlap::new(&shared, pools.iter().map(|local_pool| local_pool.shared.pool()));
+        let servers = pools.iter().map(|local_pool| local_pool.servers.len());
         let balance = Balance::new(servers, u64::from(thread) + 1);
         let flushes = shared.flushes.load(Ordering::Acquire);
         Self { shared, counters: RouteCounters::default(), view, overlap, balance, flushes }
@@ -345,7 +348,7 @@ impl RoutePart {
     }
 
     /// Adopts the rings in force of the pools that it leads to.
-    pub(crate) fn adopt_rings(&self, pools: &mut [PoolPart]) {
+    pub(crate) fn adopt_rings(&self, pools: &mut [LocalPool]) {
         self.shared.all.iter().for_each(|pool| pools[usize::from(*pool)].adopt_ring());
     }
 }
@@ -353,12 +356,12 @@ impl RoutePart {
 /// The routes of a thread, and its requests that may be asked elsewhere.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    pub(crate) table: Vec<RoutePart>,
+    pub(crate) table: Vec<LocalRoute>,
     pub(crate) attempts: SlotMap<AttemptId, Attempt>,
     /// Attempts that wait for an older pool.
     pub(crate) warming: usize,
     pub(crate) refills: Refills,
-    spares: Spares,
+    spares: BufferPool,
 }
 
 /// [`Routes`] with the parts that they borrow for a step that concerns a client.
@@ -373,21 +376,21 @@ pub(crate) struct Router<'a> {
 impl Routes {
     /// Where a client's `key` goes. Replicas are in the deciding order.
     #[inline]
-    pub(crate) fn lead_of(&self, servers: &Servers, client: &Client, key: &[u8]) -> Lead {
+    pub(crate) fn target_of(&self, servers: &Servers, client: &Client, key: &[u8]) -> Target {
         match client.route {
-            None => Lead::One(Home { pool: client.pool, lane: client.lane }),
+            None => Target::Pool(PoolLane { pool: client.pool, lane: client.lane }),
             Some(route) => self.routed_lead(servers, route, client.lane, key),
         }
     }
 
-    fn routed_lead(&self, servers: &Servers, route: u16, lane: u8, key: &[u8]) -> Lead {
+    fn routed_lead(&self, servers: &Servers, route: u16, lane: u8, key: &[u8]) -> Target {
         let shared = &self.table[usize::from(route)].shared;
         let index = shared.destination_of(key);
         let destination = &shared.destinations[index];
         if destination.is_plain() {
-            return Lead::One(servers.home_in(destination.pool, lane));
+            return Target::Pool(servers.pool_lane(destination.pool, lane));
         }
-        Lead::Several(DestinationId { route, index: index as u16 })
+        Target::Destination(DestinationId { route, index: index as u16 })
     }
 
     /// All pools that a client may ask.

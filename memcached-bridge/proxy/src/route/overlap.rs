@@ -56,8 +56,9 @@ impl Overlap {
         };
         let servers: Vec<Vec<u32>> =
             pools.map(|pool| pool.servers.iter().map(|server| number(&server.address)).collect()).collect();
-        let shares = |to: &Destination| {
-            let pools: Vec<u16> = to.pools().chain(to.shadow.map(|shadow| shadow.pool)).collect();
+        let shares = |destination: &Destination| {
+            let pools: Vec<u16> =
+                destination.pools().chain(destination.shadow.map(|shadow| shadow.pool)).collect();
             let has = |pool: &u16, server: &u32| servers[usize::from(*pool)].contains(server);
             pools.iter().enumerate().any(|(index, pool)| {
                 let before = &pools[..index];
@@ -94,7 +95,13 @@ impl Routes {
 
     /// Whether `key` is on the same server in the pool at `at` of a destination's chain and in one before it. Then the pool at `at` is
     /// not asked.
-    pub(super) fn is_repeated(&self, servers: &Servers, id: DestinationId, key: &[u8], at: usize) -> bool {
+    pub(super) fn is_duplicate_server(
+        &self,
+        servers: &Servers,
+        id: DestinationId,
+        key: &[u8],
+        at: usize,
+    ) -> bool {
         if at == 0 || self.overlap(id).is_none() {
             return false;
         }
@@ -124,14 +131,14 @@ impl Routes {
     }
 
     /// Keeps `key` out of the caches of pools that share the server on which the first of them writes it.
-    pub(super) fn void_repeated(&self, servers: &Servers, id: DestinationId, key: &[u8]) {
+    pub(super) fn invalidate_overlapping(&self, servers: &Servers, id: DestinationId, key: &[u8]) {
         if self.overlap(id).is_none() {
             return;
         }
         let pools: Vec<u16> = self.destination(id).pools().collect();
         for (index, &pool) in pools.iter().enumerate() {
             if pools[..index].iter().any(|before| self.is_same_server(servers, id, key, *before, pool)) {
-                servers.void(pool, key);
+                servers.invalidate(pool, key);
             }
         }
     }

@@ -27,7 +27,7 @@ use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Ve
 use super::attempt::{Attempt, AttemptId, DestinationId};
 use super::balance::Rule;
 use super::warm::Step;
-use super::{Router, Routes, form};
+use super::{Router, Routes, commands};
 use crate::in_flight::{InFlight, Owner};
 use crate::pool::SharedPool;
 use crate::servers::Servers;
@@ -68,34 +68,34 @@ pub(super) struct Refill {
     /// The epochs of the key in the source when the fetch left.
     stamp: Option<Stamp>,
     /// Present while the addition is in flight.
-    mark: Option<Mark>,
+    guard: Option<DoubtGuard>,
     /// The part of the awaited reply that has arrived.
     pub(super) reply: Vec<u8>,
 }
 
 /// Keeps a key in doubt in the target. When it is dropped, the key is queued for deletion there, unless the target is known to be right.
 #[derive(Debug)]
-struct Mark {
+struct DoubtGuard {
     pool: Arc<SharedPool>,
     server: usize,
     key: Arc<[u8]>,
     is_right: bool,
 }
 
-impl Mark {
+impl DoubtGuard {
     fn new(servers: &Servers, refill: &Refill) -> Self {
-        let (part, key) = (&servers.pools[usize::from(refill.target)], Arc::clone(&refill.key));
-        part.shared.tracking().doubts.add_unknown(part.shared.hash(&key));
+        let (local_pool, key) = (&servers.pools[usize::from(refill.target)], Arc::clone(&refill.key));
+        local_pool.shared.tracking().doubts.add_unknown(local_pool.shared.hash(&key));
         Self {
-            pool: Arc::clone(&part.shared),
-            server: usize::from(part.ring.locate(&key).0),
+            pool: Arc::clone(&local_pool.shared),
+            server: usize::from(local_pool.ring.locate(&key).0),
             key,
             is_right: true,
         }
     }
 }
 
-impl Drop for Mark {
+impl Drop for DoubtGuard {
     fn drop(&mut self) {
         if !self.is_right {
             self.pool.doubt_or_flush(self.server, &self.key);
@@ -119,21 +119,21 @@ impl Router<'_> {
         let Some(attempt) = self.routes.attempts.get(id) else { return };
         let (destination, at) = (attempt.destination, attempt.at);
         let Head::Complete { request, .. } = attempt.protocol.parse_head(&attempt.bytes) else {
-            return self.settle_for_kept(id);
+            return self.reply_from_buffer(id);
         };
         let (Some(key), Some(pool)) = (request.key(), self.routes.destination(destination).chain_pool(at))
         else {
-            return self.settle_for_kept(id);
+            return self.reply_from_buffer(id);
         };
         let key: Arc<[u8]> = Arc::from(&key[..]);
         if matches!(request.verb, Verb::Delete | Verb::MetaDelete) {
             // A delete with a CAS value. Its client is told that the key is gone, so no other replica may bring it back.
             self.doubt_others(destination, &key, pool, &[], &[pool], false);
-            return self.settle_for_kept(id);
+            return self.reply_from_buffer(id);
         }
-        if form::is_addition(&request) {
+        if commands::is_addition(&request) {
             // It was refused because the key is there.
-            return self.settle_for_kept(id);
+            return self.reply_from_buffer(id);
         }
         self.routes.counters(destination).missed_over += 1;
         self.routes.queue_refill(self.servers, id, pool, key);
@@ -146,18 +146,18 @@ impl Router<'_> {
             return self.fetch_item(refill);
         }
         self.routes.counters(refill.destination).refills_skipped += 1;
-        self.settle_for_kept(refill.attempt);
+        self.reply_from_buffer(refill.attempt);
     }
 
     /// Handles the reply that a refill has waited for, or its loss.
-    pub(super) fn refill_goes_on(&mut self, id: AttemptId, is_answered: bool) {
+    pub(super) fn advance_refill(&mut self, id: AttemptId, is_answered: bool) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         let Step::Refill(mut refill) = std::mem::take(&mut attempt.step) else { return };
         self.routes.refills.running -= 1;
         let reply = std::mem::take(&mut refill.reply);
         let answer = is_answered.then_some(&reply[..]);
-        match refill.mark.take() {
-            Some(mark) => self.item_added(&refill, mark, answer),
+        match refill.guard.take() {
+            Some(guard) => self.item_added(&refill, guard, answer),
             None => self.item_fetched(refill, answer.map_or(MetaGetReply::Error, parse_meta_get_reply)),
         }
         self.routes.spares.put(reply);
@@ -168,9 +168,9 @@ impl Router<'_> {
         while let Some(pool) = self.routes.destination(refill.destination).chain_pool(refill.source) {
             refill.agreement = self.routes.agreement(self.servers, refill.destination, &refill.key);
             refill.stamp = stamp(self.servers, pool, &refill.key);
-            let home = self.servers.home_in(pool, refill.lane);
+            let pool_lane = self.servers.pool_lane(pool, refill.lane);
             if self.routes.is_source(self.servers, &refill, pool)
-                && let Ok(backend) = self.servers.lane_of(home, &refill.key, Protocol::Text)
+                && let Ok(backend) = self.servers.connection_for(pool_lane, &refill.key, Protocol::Text)
             {
                 let new = InFlight::new(
                     Owner::Attempt(refill.attempt),
@@ -186,7 +186,7 @@ impl Router<'_> {
             }
             refill.source += 1;
         }
-        self.settle_for_kept(refill.attempt);
+        self.reply_from_buffer(refill.attempt);
     }
 
     fn item_fetched(&mut self, mut refill: Box<Refill>, reply: MetaGetReply<'_>) {
@@ -206,63 +206,63 @@ impl Router<'_> {
             }
         };
         // Before the epochs are read: a write that begins later must find the mark.
-        let mark = Mark::new(self.servers, &refill);
+        let guard = DoubtGuard::new(self.servers, &refill);
         let agreement = self.routes.agreement(self.servers, destination, &refill.key);
         let is_current = agreement.is_some()
             && agreement == refill.agreement
             && self.routes.is_source(self.servers, &refill, source);
         if is_current {
             let exptime = self.routes.exptime(self.servers, destination, ttl);
-            return self.add_item(refill, mark, (flags, exptime, value));
+            return self.add_item(refill, guard, (flags, exptime, value));
         }
-        drop(mark);
+        drop(guard);
         if refill.fetches < MAX_FETCHES {
             return self.fetch_item(refill);
         }
         self.routes.counters(destination).refills_skipped += 1;
-        self.ask_once_more(refill.attempt);
+        self.resend(refill.attempt);
     }
 
     fn add_item(
         &mut self,
         mut refill: Box<Refill>,
-        mut mark: Mark,
+        mut guard: DoubtGuard,
         (flags, exptime, value): (u32, u64, &[u8]),
     ) {
-        let home = self.servers.home_in(refill.target, refill.lane);
+        let pool_lane = self.servers.pool_lane(refill.target, refill.lane);
         let request = Request::new(Verb::MetaSet, Dialect::Meta(MetaFlags::default()));
         // It counts as a write, so that nobody deletes the key as doubtful before the item is there.
-        let begun = self.servers.lane_of(home, &refill.key, Protocol::Text).and_then(|backend| {
-            Ok((backend, self.servers.begin_write(home.index(), &request, &refill.key)?))
+        let begun = self.servers.connection_for(pool_lane, &refill.key, Protocol::Text).and_then(|backend| {
+            Ok((backend, self.servers.begin_write(pool_lane.pool_index(), &request, &refill.key)?))
         });
         let Ok((backend, writes)) = begun else {
-            drop(mark);
+            drop(guard);
             self.routes.counters(refill.destination).refills_skipped += 1;
-            return self.ask_once_more(refill.attempt);
+            return self.resend(refill.attempt);
         };
-        self.routes.void_repeated(self.servers, refill.destination, &refill.key);
+        self.routes.invalidate_overlapping(self.servers, refill.destination, &refill.key);
         let new = InFlight::new(Owner::Attempt(refill.attempt), Verb::MetaSet, Shape::Meta, self.servers.now);
         self.servers.send(backend, InFlight { writes, ..new }, |out| {
-            form::push_add(out, &refill.key, flags, exptime, value)
+            commands::push_add(out, &refill.key, flags, exptime, value)
         });
-        mark.is_right = false;
-        refill.mark = Some(mark);
+        guard.is_right = false;
+        refill.guard = Some(guard);
         self.routes.await_reply(refill);
     }
 
-    fn item_added(&mut self, refill: &Refill, mut mark: Mark, reply: Option<&[u8]>) {
+    fn item_added(&mut self, refill: &Refill, mut guard: DoubtGuard, reply: Option<&[u8]>) {
         let source =
             self.routes.destination(refill.destination).chain_pool(refill.source).unwrap_or(refill.target);
         // A write of the key begins in the source, too, or puts it in doubt.
         let is_unwritten = stamp(self.servers, source, &refill.key) == refill.stamp
             && self.routes.is_source(self.servers, refill, source)
             || self.routes.is_without(refill.destination, Rule::Overtaking);
-        let is_added = reply.map(|reply| form::added(reply).is_some());
-        mark.is_right = is_added.is_some_and(|is_added| !is_added || is_unwritten);
+        let is_added = reply.map(|reply| commands::added(reply).is_some());
+        guard.is_right = is_added.is_some_and(|is_added| !is_added || is_unwritten);
         self.routes.counters(refill.destination).refilled +=
             u64::from(is_added == Some(true) && is_unwritten);
-        drop(mark);
-        self.ask_once_more(refill.attempt);
+        drop(guard);
+        self.resend(refill.attempt);
     }
 }
 
@@ -270,20 +270,20 @@ impl Routes {
     /// Refills a key that the node has deleted in `pool` because it was in doubt.
     pub(super) fn refill_deleted(&mut self, servers: &Servers, id: DestinationId, pool: u16, key: Arc<[u8]>) {
         let destination = self.destination(id);
-        if !destination.refills() || !destination.copies().any(|copy| copy == pool) {
+        if !destination.refills() || !destination.all_replicas().any(|replica| replica == pool) {
             return;
         }
         if self.refills.waiting.len() >= MAX_WAITING {
             return self.counters(id).refills_skipped += 1;
         }
-        let like = InFlight::new(Owner::Nobody, Verb::MetaGet, Shape::Meta, servers.now);
-        let attempt = self.attempts.insert(Attempt::new(id, like, Step::Again));
+        let template = InFlight::new(Owner::Nobody, Verb::MetaGet, Shape::Meta, servers.now);
+        let attempt = self.attempts.insert(Attempt::new(id, template, Step::Again));
         self.queue_refill(servers, attempt, pool, key);
     }
 
     fn queue_refill(&mut self, servers: &Servers, attempt: AttemptId, target: u16, key: Arc<[u8]>) {
         let Some(&Attempt { destination, lane, .. }) = self.attempts.get(attempt) else { return };
-        let (agreement, stamp, mark, reply) = (None, None, None, Vec::new());
+        let (agreement, stamp, guard, reply) = (None, None, None, Vec::new());
         let refill = Refill {
             attempt,
             destination,
@@ -294,7 +294,7 @@ impl Routes {
             fetches: 0,
             agreement,
             stamp,
-            mark,
+            guard,
             reply,
         };
         let deadline = servers.now + servers.pools[usize::from(target)].shared.pool().deadlines.reply;
@@ -312,7 +312,7 @@ impl Routes {
     fn is_source(&self, servers: &Servers, refill: &Refill, pool: u16) -> bool {
         let Refill { destination, key, .. } = refill;
         !self.is_same_server(servers, *destination, key, pool, refill.target)
-            && !self.is_repeated(servers, *destination, key, refill.source)
+            && !self.is_duplicate_server(servers, *destination, key, refill.source)
             && !servers.is_down(pool, key)
             && !self.is_in_doubt(servers, *destination, key, pool)
     }

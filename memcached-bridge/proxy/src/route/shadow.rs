@@ -9,8 +9,8 @@ use memcached_bridge::hashing::KeyHash;
 use memcached_bridge::protocol::{Class, Head, Protocol};
 
 use super::attempt::DestinationId;
-use super::{Router, Routes, form};
-use crate::asked::Asked;
+use super::{Router, Routes, commands};
+use crate::client_request::ClientRequest;
 use crate::in_flight::Owner;
 
 /// Bytes on their way to a server of the shadow beyond which nothing more is sent to it.
@@ -43,50 +43,50 @@ pub struct Shadow {
 
 impl Router<'_> {
     /// Sends `asked`, which names `key` alone, to the shadow of its destination, too, if the key is in the sample.
-    pub(super) fn shadow(&mut self, asked: &Asked<'_>, key: &[u8], id: DestinationId) {
+    pub(super) fn shadow(&mut self, request: &ClientRequest<'_>, key: &[u8], id: DestinationId) {
         let Some(shadow) = self.routes.destination(id).shadow.filter(|shadow| shadow.share.has(key)) else {
             return;
         };
         let has_key = |pool| self.routes.is_same_server(self.servers, id, key, pool, shadow.pool);
-        match asked.request.class() {
+        match request.parsed.class() {
             Class::Keyless => return,
             Class::Read => {}
             _ if self.routes.destination(id).pools().any(has_key) => {
-                return self.servers.void(shadow.pool, key);
+                return self.servers.invalidate(shadow.pool, key);
             }
             _ => {}
         }
-        match self.post_shadow(asked, key, shadow.pool) {
+        match self.post_shadow(request, key, shadow.pool) {
             Some(()) => self.routes.counters(id).shadowed += 1,
             None => self.routes.counters(id).shadow_dropped += 1,
         }
     }
 
     /// The same with one key of a get of several.
-    pub(crate) fn shadow_key(&mut self, asked: &Asked<'_>, id: DestinationId, key: &[u8]) {
+    pub(crate) fn shadow_key(&mut self, request: &ClientRequest<'_>, id: DestinationId, key: &[u8]) {
         if self.routes.destination(id).shadow.is_none() {
             return;
         }
         let mut head = self.routes.spares.take();
-        form::push_get(&mut head, &asked.request, key);
-        if let Head::Complete { request, .. } = Protocol::Text.parse_head(&head) {
-            self.shadow(&Asked { client: asked.client, request, head: &head, block: &[] }, key, id);
+        commands::push_get(&mut head, &request.parsed, key);
+        if let Head::Complete { request: parsed, .. } = Protocol::Text.parse_head(&head) {
+            self.shadow(&ClientRequest { client: request.client, parsed, head: &head, block: &[] }, key, id);
         }
         self.routes.spares.put(head);
     }
 
-    fn post_shadow(&mut self, asked: &Asked<'_>, key: &[u8], pool: u16) -> Option<()> {
+    fn post_shadow(&mut self, request: &ClientRequest<'_>, key: &[u8], pool: u16) -> Option<()> {
         if self.servers.is_down(pool, key) {
             return None;
         }
-        let home = self.servers.home_in(pool, self.clients[asked.client].lane);
-        let backend = self.servers.lane_of(home, key, asked.protocol()).ok()?;
+        let pool_lane = self.servers.pool_lane(pool, self.clients[request.client].lane);
+        let backend = self.servers.connection_for(pool_lane, key, request.protocol()).ok()?;
         let on_the_way = self.servers.backends.get(backend)?.outgoing.len();
-        if on_the_way + asked.head.len() + asked.block.len() > MAX_ON_THE_WAY {
+        if on_the_way + request.head.len() + request.block.len() > MAX_ON_THE_WAY {
             return None;
         }
-        let writes = self.servers.begin_write(home.index(), &asked.request, key).ok()?;
-        self.servers.post_request(backend, asked, Owner::Nobody, writes);
+        let writes = self.servers.begin_write(pool_lane.pool_index(), &request.parsed, key).ok()?;
+        self.servers.post_request(backend, request, Owner::Nobody, writes);
         Some(())
     }
 }

@@ -8,8 +8,8 @@ use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Dialect, Request, Verb};
 
 use super::attempt::AttemptId;
-use super::{Router, form};
-use crate::asked::Asked;
+use super::{Router, commands};
+use crate::client_request::ClientRequest;
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
 use crate::servers::backend::BackendId;
@@ -33,10 +33,10 @@ impl Stale {
 
 impl Router<'_> {
     /// Takes the flag `I` out of an attempt that may store a stale item on replicas.
-    pub(super) fn compare_first(&mut self, id: AttemptId, asked: &Asked<'_>) {
-        let request = &asked.request;
-        let Dialect::Meta(flags) = request.dialect else { return };
-        if request.verb != Verb::MetaSet || request.cas.is_none() || !flags.has(b'I') {
+    pub(super) fn compare_first(&mut self, id: AttemptId, request: &ClientRequest<'_>) {
+        let parsed = &request.parsed;
+        let Dialect::Meta(flags) = parsed.dialect else { return };
+        if parsed.verb != Verb::MetaSet || parsed.cas.is_none() || !flags.has(b'I') {
             return;
         }
         let Some(attempt) = self.routes.attempts.get(id) else { return };
@@ -44,10 +44,10 @@ impl Router<'_> {
             return;
         }
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
-        let without = form::without_flag(&attempt.bytes, b'I');
+        let without = commands::without_flag(&attempt.bytes, b'I');
         attempt.stale = Stale::Unknown(std::mem::replace(&mut attempt.bytes, without));
         // The client's next request must not overtake the second write.
-        self.clients[asked.client].is_apart = true;
+        self.clients[request.client].needs_barrier = true;
     }
 
     /// Sends the write with `I`, because its CAS value did not match.
@@ -57,7 +57,7 @@ impl Router<'_> {
             attempt.bytes = bytes;
         }
         attempt.reply.clear();
-        self.ask_once_more(id);
+        self.resend(id);
     }
 }
 
@@ -66,5 +66,5 @@ impl Router<'_> {
 pub(super) fn mark_before(servers: &mut Servers, backend: BackendId, request: &Request<'_>) {
     let Some(key) = request.key() else { return };
     let in_flight = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);
-    servers.send(backend, in_flight, |out| form::push_invalidate(out, &key));
+    servers.send(backend, in_flight, |out| commands::push_invalidate(out, &key));
 }

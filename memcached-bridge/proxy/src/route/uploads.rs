@@ -3,107 +3,107 @@
 use memcached_bridge::protocol::Request;
 
 use super::attempt::DestinationId;
-use super::form::Effect;
+use super::commands::Effect;
 use super::{Router, Routes};
-use crate::asked::{Asked, shape};
-use crate::clients::client::Reading;
-use crate::clients::gather::{Acknowledged, Merge, PartId};
+use crate::client_request::{ClientRequest, shape};
+use crate::clients::client::InputState;
+use crate::clients::gather::{Acks, Merge, PartId};
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, Writes};
+use crate::in_flight::{InFlight, Owner, WriteRange};
 use crate::quiet::Quiet;
 use crate::servers::backend::{BackendId, ServerId};
 
 impl Router<'_> {
     /// Begins to forward a large value to all copies of its key. Returns the length of its head, 0 if it cannot be done yet.
-    pub(crate) fn begin_upload_to_copies(
+    pub(crate) fn begin_upload_to_replicas(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         key: &[u8],
         id: DestinationId,
         len: usize,
     ) -> usize {
-        let Some((mut copies, all)) = self.upload_connections(asked, key, id) else { return 0 };
-        let up = copies.len();
-        copies.retain_mut(|copy| {
-            match self.servers.begin_write(usize::from(copy.pool), &asked.request, key) {
+        let Some((mut replicas, all)) = self.upload_connections(request, key, id) else { return 0 };
+        let up = replicas.len();
+        replicas.retain_mut(|replica| {
+            match self.servers.begin_write(usize::from(replica.pool), &request.parsed, key) {
                 Ok(writes) => {
-                    copy.writes = writes;
+                    replica.writes = writes;
                     true
                 }
                 Err(_) => {
-                    self.servers.upload_is_idle(copy.backend);
+                    self.servers.upload_is_idle(replica.backend);
                     false
                 }
             }
         });
         let needed = self.routes.destination(id).acks_needed(all);
         self.routes.counters(id).copies_missing += u64::from(up < all);
-        if copies.len() < needed.max(up) {
-            copies.iter().for_each(|copy| self.servers.upload_is_idle(copy.backend));
-            return self.clients.refuse_value(asked, len, Failure::TooFewCopies, self.sink);
+        if replicas.len() < needed.max(up) {
+            replicas.iter().for_each(|replica| self.servers.upload_is_idle(replica.backend));
+            return self.clients.refuse_value(request, len, Failure::TooFewCopies, self.sink);
         }
-        self.routes.void_repeated(self.servers, id, key);
+        self.routes.invalidate_overlapping(self.servers, id, key);
         if self.routes.is_tracked(id) {
-            let sent: Vec<u16> = copies.iter().map(|copy| copy.pool).collect();
+            let sent: Vec<u16> = replicas.iter().map(|replica| replica.pool).collect();
             // The value may never come to its end, and then the old item stays.
             self.doubt_unsent(id, key, &sent, false);
         }
-        let client = &mut self.clients[asked.client];
-        let place = client.ask();
-        client.reading = Reading::Value { backend: copies[0].backend, left: len };
-        client.copies = copies[1..].iter().map(|copy| copy.backend).collect();
-        let quiet = Quiet::of(&asked.request);
-        let parts = copies.len();
-        let merge = Merge::Acks(Acknowledged::new(needed, parts, None, quiet));
-        let gather = self.clients.gathers.begin(asked.client, place, merge, parts, None);
-        for (part, copy) in (0u16..).zip(&copies) {
+        let client = &mut self.clients[request.client];
+        let slot = client.reserve_slot();
+        client.input_state = InputState::Value { backend: replicas[0].backend, left: len };
+        client.replica_uploads = replicas[1..].iter().map(|replica| replica.backend).collect();
+        let quiet = Quiet::of(&request.parsed);
+        let parts = replicas.len();
+        let merge = Merge::Acks(Acks::new(needed, parts, None, quiet));
+        let gather = self.clients.gathers.begin(request.client, slot, merge, parts, None);
+        for (part, replica) in (0u16..).zip(&replicas) {
             let owner = Owner::Part(PartId { gather, part });
             let mut in_flight =
-                InFlight::new(owner, asked.request.verb, shape(&asked.request), self.servers.now);
-            (in_flight.tag, in_flight.writes) = (asked.tag(), copy.writes);
-            self.servers.post_upload(copy.backend, asked, in_flight);
+                InFlight::new(owner, request.parsed.verb, shape(&request.parsed), self.servers.now);
+            (in_flight.tag, in_flight.writes) = (request.tag(), replica.writes);
+            self.servers.post_upload(replica.backend, request, in_flight);
         }
-        asked.head.len()
+        request.head.len()
     }
 
     /// A connection to each copy that is up, and how many copies there are. `None` if the client has to wait for one.
     fn upload_connections(
         &mut self,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         key: &[u8],
         id: DestinationId,
-    ) -> Option<(Vec<Copy>, usize)> {
-        let pools = self.routes.copies_of(self.servers, id, key);
-        let mut copies: Vec<Copy> = Vec::with_capacity(pools.len());
+    ) -> Option<(Vec<ReplicaWrite>, usize)> {
+        let pools = self.routes.replicas_of(self.servers, id, key);
+        let mut replicas: Vec<ReplicaWrite> = Vec::with_capacity(pools.len());
         for &pool in &pools {
             if self.servers.is_down(pool, key) {
                 continue;
             }
             let server = ServerId { pool, server: self.servers.pools[usize::from(pool)].ring.locate(key).0 };
-            match self.servers.upload_connection(server, asked.protocol(), asked.client) {
-                Ok(Some(backend)) => copies.push(Copy { pool, backend, writes: None }),
+            match self.servers.upload_connection(server, request.protocol(), request.client) {
+                Ok(Some(backend)) => replicas.push(ReplicaWrite { pool, backend, writes: None }),
                 Ok(None) => {
-                    copies.iter().for_each(|copy| self.servers.upload_is_idle(copy.backend));
-                    self.clients.wait_for_room(asked.client);
+                    replicas.iter().for_each(|replica| self.servers.upload_is_idle(replica.backend));
+                    self.clients.wait_for_room(request.client);
                     return None;
                 }
                 Err(_) => {}
             }
         }
-        Some((copies, pools.len()))
+        Some((replicas, pools.len()))
     }
 }
 
 impl Routes {
     /// Whether a large value goes to all copies at once. What one copy decides is streamed to that one.
-    pub(crate) fn goes_to_copies(&self, id: DestinationId, request: &Request<'_>) -> bool {
-        self.has_legs(id) && Effect::of(request) == Effect::Sets
+    pub(crate) fn goes_to_all_replicas(&self, id: DestinationId, request: &Request<'_>) -> bool {
+        self.has_replicas(id) && Effect::of(request) == Effect::Unconditional
     }
 }
 
 /// A copy that a large value goes to.
-struct Copy {
+struct ReplicaWrite {
     pool: u16,
     backend: BackendId,
-    writes: Option<Writes>,
+    writes: Option<WriteRange>,
 }

@@ -20,9 +20,9 @@ use memcached_bridge::protocol::{MAX_TTL_SECONDS, Protocol, Verb, render};
 
 use super::agree::Doubt;
 use super::attempt::{Attempt, AttemptId, DestinationId};
-use super::copies::delete_in;
 use super::refill::Refill;
-use super::{Router, Routes, form};
+use super::replicas::delete_in;
+use super::{Router, Routes, commands};
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
@@ -101,10 +101,10 @@ impl Step {
 impl Router<'_> {
     /// Asks the older pool for the key of an attempt.
     pub(super) fn begin_warming(&mut self, id: AttemptId) {
-        let Some((destination, key)) = self.routes.subject_of(id) else { return };
+        let Some((destination, key)) = self.routes.destination_and_key(id) else { return };
         let Some(older) = self.routes.older_of(self.servers, destination, &key) else {
             self.routes.counters(destination).warm_misses += 1;
-            return self.settle_for_kept(id);
+            return self.reply_from_buffer(id);
         };
         // A server of both pools keeps only the later of two delayed flushes, so the older pool may not be the first to be emptied.
         let newer = &self.servers.pools[usize::from(self.routes.destination(destination).pool)];
@@ -118,8 +118,8 @@ impl Router<'_> {
     }
 
     /// Handles the reply that a [`Warming`] has waited for, or its loss.
-    pub(super) fn warming_goes_on(&mut self, id: AttemptId, answered: Result<(), Failure>) {
-        let Some((destination, key)) = self.routes.subject_of(id) else { return };
+    pub(super) fn advance_warming(&mut self, id: AttemptId, answered: Result<(), Failure>) {
+        let Some((destination, key)) = self.routes.destination_and_key(id) else { return };
         let Step::Warm(Warming { stage, reply }) = std::mem::take(&mut self.routes.attempts[id].step) else {
             return;
         };
@@ -129,7 +129,7 @@ impl Router<'_> {
             (Ok(()), Stage::Fetch) => self.original_fetched(id, destination, &key, &reply),
             (Ok(()), Stage::Add { original_cas }) => self.verify(id, &key, original_cas, &reply),
             (Ok(()), Stage::Verify { original_cas, copy_cas })
-                if form::cas_of(&reply) != Some(original_cas) =>
+                if commands::cas_of(&reply) != Some(original_cas) =>
             {
                 self.undo(id, destination, &key, copy_cas);
             }
@@ -148,7 +148,7 @@ impl Router<'_> {
             self.routes.counters(destination).warm_misses += u64::from(has_missed);
             // Nothing has to be deleted. Another write may have moved the item to the newer pool meanwhile.
             if is_write && reply == MetaGetReply::Miss {
-                return self.ask_once_more(id);
+                return self.resend(id);
             }
             return self.end_without_copy(id);
         };
@@ -159,16 +159,17 @@ impl Router<'_> {
         }
         let exptime = self.routes.exptime(self.servers, destination, ttl);
         let stage = Stage::Add { original_cas: cas };
-        if self.send_stage(id, stage, key, |out| form::push_add(out, key, flags, exptime, value)).is_err() {
+        if self.send_stage(id, stage, key, |out| commands::push_add(out, key, flags, exptime, value)).is_err()
+        {
             self.end_without_copy(id);
         }
     }
 
     /// Reads the older pool again if the newer pool's `reply` says that the copy was added.
     fn verify(&mut self, id: AttemptId, key: &[u8], original_cas: u64, reply: &[u8]) {
-        let Some(copy_cas) = form::added(reply) else { return self.end_warming(id) };
+        let Some(copy_cas) = commands::added(reply) else { return self.end_warming(id) };
         let stage = Stage::Verify { original_cas, copy_cas };
-        if let Err(failure) = self.send_stage(id, stage, key, |out| form::push_get_cas(out, key)) {
+        if let Err(failure) = self.send_stage(id, stage, key, |out| commands::push_get_cas(out, key)) {
             self.warming_failed(id, stage, failure);
         }
     }
@@ -197,8 +198,8 @@ impl Router<'_> {
             (Stage::Fetch | Stage::Verify { .. }, Some(older)) => (older, Verb::MetaGet),
             _ => (destination.pool, Verb::MetaSet),
         };
-        let home = self.servers.home_in(pool, attempt.lane);
-        let backend = self.servers.lane_of(home, key, Protocol::Text)?;
+        let pool_lane = self.servers.pool_lane(pool, attempt.lane);
+        let backend = self.servers.connection_for(pool_lane, key, Protocol::Text)?;
         let in_flight = InFlight::new(Owner::Attempt(id), verb, Shape::Meta, self.servers.now);
         // An addition invalidates a cached miss. It does not wait for other nodes, because their routes use no cached miss of this pool.
         let writes = if verb.fetches() { None } else { self.servers.begin_own_write(pool, verb, key) };
@@ -209,12 +210,12 @@ impl Router<'_> {
 
     /// Goes on with a request whose key the newer pool may have now.
     fn end_warming(&mut self, id: AttemptId) {
-        if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.ask_once_more(id) }
+        if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.resend(id) }
     }
 
     /// Goes on with a request for which nothing was copied. If it has missed, that miss stands.
     fn end_without_copy(&mut self, id: AttemptId) {
-        if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.settle_for_kept(id) }
+        if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.reply_from_buffer(id) }
     }
 
     fn warming_failed(&mut self, id: AttemptId, stage: Stage, failure: Failure) {
@@ -230,7 +231,7 @@ impl Router<'_> {
 
 impl Routes {
     /// Returns the destination and the key of an attempt.
-    pub(super) fn subject_of(&self, id: AttemptId) -> Option<(DestinationId, Vec<u8>)> {
+    pub(super) fn destination_and_key(&self, id: AttemptId) -> Option<(DestinationId, Vec<u8>)> {
         let attempt = self.attempts.get(id)?;
         Some((attempt.destination, attempt.key()?))
     }

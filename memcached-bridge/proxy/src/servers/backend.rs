@@ -38,7 +38,7 @@ pub(crate) enum Role {
     /// The node, to see whether the server is back.
     Probe,
     /// Nobody: it was given up, and is open only to learn what becomes of its writes.
-    Spent,
+    Lingering,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(crate) struct Backend {
     pub(crate) outgoing: Outgoing,
     pub(crate) in_flight: VecDeque<InFlight>,
     /// Fills under way, in the order of their requests.
-    pub(crate) fills: VecDeque<Arriving>,
+    pub(crate) fills: VecDeque<PendingFill>,
     pub(crate) hot_reads: HotReads,
     /// The reply that the joined gets at the front of `in_flight` share, as far as it has come.
     pub(crate) shared_reply: Vec<u8>,
@@ -72,14 +72,14 @@ pub(crate) struct Backend {
     pub(crate) missing: Option<usize>,
     /// It is not read until this client takes more, or the turn of its reply has come.
     pub(crate) paused_for: Option<ClientId>,
-    /// It has left its lane: see [`apart`](crate::reply::apart).
-    pub(crate) is_apart: bool,
+    /// It has left its lane: see [`apart`](crate::reply::flow_control).
+    pub(crate) is_detached: bool,
     /// It is closed behind its next reply, which may be followed by anything.
     pub(crate) is_single_use: bool,
     /// Bytes since the last tick that came for clients that are gone.
     pub(crate) wasted: usize,
     /// An action to send is under way.
-    pub(crate) announced: bool,
+    pub(crate) is_send_queued: bool,
     /// Clients that wait for room.
     pub(crate) waiting: Vec<ClientId>,
     /// The client whose value is under way.
@@ -112,10 +112,10 @@ impl Backend {
             input: Vec::new(),
             missing: None,
             paused_for: None,
-            is_apart: false,
+            is_detached: false,
             is_single_use: false,
             wasted: 0,
-            announced: false,
+            is_send_queued: false,
             waiting: Vec::new(),
             uploader: None,
             upload_head: Vec::new(),
@@ -151,9 +151,9 @@ impl Backend {
         self.hot_reads = HotReads::default();
         let mut start = 0;
         for (index, entry) in std::mem::take(&mut self.in_flight).into_iter().enumerate() {
-            let to = if is_withdrawn.get(index) == Some(&true) { &mut withdrawn } else { &mut *self };
-            to.outgoing.tail().extend_from_slice(outgoing.range(start, entry.end).unwrap_or_default());
-            to.in_flight.push_back(InFlight { end: to.outgoing.end(), is_joined: false, ..entry });
+            let target = if is_withdrawn.get(index) == Some(&true) { &mut withdrawn } else { &mut *self };
+            target.outgoing.tail().extend_from_slice(outgoing.range(start, entry.end).unwrap_or_default());
+            target.in_flight.push_back(InFlight { end: target.outgoing.end(), is_joined: false, ..entry });
             start = entry.end;
         }
         withdrawn
@@ -161,7 +161,7 @@ impl Backend {
 
     /// When the oldest request on it began to wait for its reply. `None` if none does, or its reply cannot come now.
     pub(crate) fn waits_since(&self) -> Option<Nanos> {
-        if self.paused_for.is_some() || self.uploader.is_some() || self.role == Role::Spent {
+        if self.paused_for.is_some() || self.uploader.is_some() || self.role == Role::Lingering {
             return None;
         }
         self.in_flight.front().map(|front| front.sent.max(self.progress))
@@ -182,7 +182,7 @@ pub(crate) struct Outgoing {
 }
 
 /// Memory from which on what was answered is cut off while there is more behind it.
-const CUT: usize = 64 * 1024;
+const MIN_COMPACTED_BYTES: usize = 64 * 1024;
 
 impl Outgoing {
     /// Where requests are written.
@@ -224,7 +224,7 @@ impl Outgoing {
             self.sent = skipped.end;
         }
         debug_assert!(self.sent <= self.end(), "more was sent than there was");
-        self.cut();
+        self.compact();
     }
 
     /// Whether all up to `end` has been sent.
@@ -240,7 +240,7 @@ impl Outgoing {
     /// What was written before `end` will not be needed again.
     pub(crate) fn answered(&mut self, end: u64) {
         self.answered = self.answered.max(end);
-        self.cut();
+        self.compact();
     }
 
     /// The bytes from `start` to `end`, if they are still there.
@@ -249,14 +249,14 @@ impl Outgoing {
         self.bytes.get(start as usize..end.checked_sub(self.start)? as usize)
     }
 
-    fn cut(&mut self) {
+    fn compact(&mut self) {
         let done = (self.sent.min(self.answered).saturating_sub(self.start)) as usize;
         if done == self.bytes.len() {
             self.bytes.clear();
-            if self.bytes.capacity() > 4 * CUT {
+            if self.bytes.capacity() > 4 * MIN_COMPACTED_BYTES {
                 self.bytes = Vec::new();
             }
-        } else if done >= CUT && done >= self.bytes.len() / 2 {
+        } else if done >= MIN_COMPACTED_BYTES && done >= self.bytes.len() / 2 {
             self.bytes.drain(..done);
         } else {
             return;
@@ -267,7 +267,7 @@ impl Outgoing {
 
 /// A fill under way, and the part of its reply that has arrived.
 #[derive(Debug)]
-pub(crate) struct Arriving {
+pub(crate) struct PendingFill {
     pub(crate) fill: Fill,
     pub(crate) reply: Vec<u8>,
 }
@@ -321,7 +321,7 @@ mod tests {
             outgoing.advance(outgoing.unsent().len().saturating_sub(300));
             outgoing.answered(end);
             end = outgoing.end();
-            assert!(outgoing.len() <= 2300 && outgoing.bytes.len() < 4 * CUT);
+            assert!(outgoing.len() <= 2300 && outgoing.bytes.len() < 4 * MIN_COMPACTED_BYTES);
         }
     }
 }

@@ -3,8 +3,8 @@
 use memcached_bridge::hashing::MemberIndex;
 
 use super::backend::{Backend, BackendId, Phase, Role};
-use super::health::Use;
-use super::{Home, Servers};
+use super::health::ConnectionState;
+use super::{PoolLane, Servers};
 use crate::Action;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
@@ -29,9 +29,9 @@ impl Servers {
         let mut is_down = is_probe;
         if refusal.is_of_protocol {
             self.pools[usize::from(server.pool)].shared.probe_without(protocol);
-            let (now, seen) = (self.now, self.server_mut(server));
-            if is_probe && !std::mem::replace(&mut seen.tries_other_protocol, true) {
-                (seen.probe_at, is_down) = (now, false);
+            let (now, state) = (self.now, self.server_mut(server));
+            if is_probe && !std::mem::replace(&mut state.tries_other_protocol, true) {
+                (state.probe_at, is_down) = (now, false);
             }
         }
         if is_down {
@@ -49,7 +49,7 @@ impl Servers {
         self.woken.extend(std::mem::take(&mut backend.waiting));
         self.count_loss(&backend, failure);
         match backend.role {
-            Role::Spent => {}
+            Role::Lingering => {}
             _ if backend.is_spared => {}
             Role::Probe => self.probe_lost(&backend, failure),
             _ if backend.in_flight.is_empty() => {}
@@ -66,9 +66,9 @@ impl Servers {
             return self.close_failed(id, failure);
         }
         let server = backend.server;
-        let role = std::mem::replace(&mut backend.role, Role::Spent);
+        let role = std::mem::replace(&mut backend.role, Role::Lingering);
         let health = self.pools[usize::from(server.pool)].shared.health();
-        backend.in_use = Some(health.count_connection(usize::from(server.server), Use::GivenUp));
+        backend.in_use = Some(health.count_connection(usize::from(server.server), ConnectionState::GivenUp));
         let mut given_up = Backend::new(server, backend.protocol, role, self.now);
         given_up.uploader = backend.uploader.take();
         given_up.upload_head = std::mem::take(&mut backend.upload_head);
@@ -80,13 +80,13 @@ impl Servers {
         }
         self.woken.extend(backend.waiting.drain(..));
         self.count_loss(&given_up, failure);
-        let seen = self.server_mut(server);
-        seen.forget(id);
+        let state = self.server_mut(server);
+        state.forget(id);
         if role == Role::Upload {
-            seen.uploads -= 1;
+            state.uploads -= 1;
         }
-        seen.lingering.push(id);
-        let oldest = (seen.lingering.len() > MAX_LINGERING).then(|| seen.lingering[0]);
+        state.lingering.push(id);
+        let oldest = (state.lingering.len() > MAX_LINGERING).then(|| state.lingering[0]);
         if let Some(oldest) = oldest.filter(|_| !self.keeps_unanswered(server, failure)) {
             self.pools[usize::from(server.pool)].counters.lingering_closed += 1;
             self.close(oldest);
@@ -138,25 +138,30 @@ impl Servers {
         let counters = &mut self.pools[usize::from(backend.server.pool)].counters;
         match failure {
             Failure::Unreachable => counters.connects_failed += 1,
-            _ if backend.role == Role::Spent => {}
+            _ if backend.role == Role::Lingering => {}
             _ if backend.in_flight.is_empty() => counters.connections_idle_closed += 1,
             _ => counters.connections_lost += 1,
         }
     }
 
     /// Moves a request to another connection of its lane.
-    pub(crate) fn ask_again(&mut self, from: &Backend, entry: &InFlight, begins: u64) -> bool {
+    pub(crate) fn retry(&mut self, from: &Backend, entry: &InFlight, begins: u64) -> bool {
         let Role::Shared { lane } = from.role else { return false };
-        let home = Home { pool: from.server.pool, lane };
+        let pool_lane = PoolLane { pool: from.server.pool, lane };
         if matches!(entry.owner, Owner::Fill | Owner::Nobody) {
             return false;
         }
         let Some(bytes) = from.outgoing.range(begins, entry.end) else { return false };
-        let Ok(to) = self.lane(home, MemberIndex(from.server.server), from.protocol) else {
+        let Ok(connection) = self.connection(pool_lane, MemberIndex(from.server.server), from.protocol)
+        else {
             return false;
         };
-        self.pools[home.index()].counters.requests_repeated += 1;
-        self.send_or_join(to, InFlight { repeats: entry.repeats + 1, sent: self.now, ..*entry }, bytes);
+        self.pools[pool_lane.pool_index()].counters.requests_repeated += 1;
+        self.send_or_join(
+            connection,
+            InFlight { repeats: entry.repeats + 1, sent: self.now, ..*entry },
+            bytes,
+        );
         true
     }
 }

@@ -23,10 +23,10 @@ use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 
 pub use shared::Health;
-pub(crate) use shared::{InUse, Use};
+pub(crate) use shared::{ConnectionState, InUse};
 
 /// A question of the node's own without a key, and the shape of its reply.
-fn question(protocol: Protocol, verb: Verb) -> (Vec<u8>, Shape) {
+fn probe_request(protocol: Protocol, verb: Verb) -> (Vec<u8>, Shape) {
     let (line, opcode) = match verb {
         Verb::FlushAll => ("flush_all\r\n", 0x08),
         _ => ("version\r\n", 0x0b),
@@ -47,8 +47,8 @@ fn around(pause: Duration, jitter: &mut Random) -> Duration {
 }
 
 /// What is due on a connection.
-pub(crate) enum Due {
-    Nothing,
+pub(crate) enum Timeout {
+    None,
     Unreachable,
     TimedOut,
 }
@@ -61,26 +61,26 @@ impl Servers {
         // A server that closed its connection is asked on another one at once.
         if failure == Failure::Unreachable || fails_often && probing.auto_eject {
             let (now, retry_at) = (self.now, self.now + around(probing.interval, &mut self.jitter));
-            let seen = self.server_mut(server);
-            (seen.paused_at, seen.retry_at) = (now, retry_at);
+            let state = self.server_mut(server);
+            (state.paused_at, state.retry_at) = (now, retry_at);
         }
     }
 
     /// Returns whether the server has failed so often in a row that it is down.
     fn count_failure(&mut self, server: ServerId, failure: Failure) -> bool {
-        let part = &mut self.pools[usize::from(server.pool)];
+        let local_pool = &mut self.pools[usize::from(server.pool)];
         let index = usize::from(server.server);
-        let (seen, returns) = (&mut part.servers[index], part.shared.health().returns(index));
-        if std::mem::replace(&mut seen.returns, returns) != returns {
+        let (state, returns) = (&mut local_pool.servers[index], local_pool.shared.health().returns(index));
+        if std::mem::replace(&mut state.returns, returns) != returns {
             // Another thread has found it up again.
-            seen.failures = 0;
+            state.failures = 0;
         }
-        seen.failures = seen.failures.saturating_add(1);
-        if seen.failures < part.shared.pool().probing.failures {
+        state.failures = state.failures.saturating_add(1);
+        if state.failures < local_pool.shared.pool().probing.failures {
             return false;
         }
-        part.shared.members().mark(index, false);
-        if part.shared.health().is_up(index) {
+        local_pool.shared.members().mark(index, false);
+        if local_pool.shared.health().is_up(index) {
             self.server_down(server, failure.of_server());
         }
         self.apply_marks(server.pool);
@@ -97,12 +97,12 @@ impl Servers {
     }
 
     fn apply_marks(&mut self, pool: u16) {
-        let part = &mut self.pools[usize::from(pool)];
-        let shared = &part.shared;
+        let local_pool = &mut self.pools[usize::from(pool)];
+        let shared = &local_pool.shared;
         for change in shared.members().apply(shared.coherence(), self.now, || ()) {
             self.actions.push_back(Action::Changed { pool, change });
         }
-        part.adopt_ring();
+        local_pool.adopt_ring();
     }
 
     /// Asks each server now and then whether it answers. Each is asked by one thread.
@@ -116,16 +116,17 @@ impl Servers {
                     "has missed writes, and is being emptied",
                 );
             }
-            let part = &mut self.pools[pool];
-            let seen = &mut part.servers[index];
-            let asked = |probe| self.backends.get(probe).is_some_and(|probe| !probe.in_flight.is_empty());
-            if self.now < seen.probe_at || seen.probe.is_some_and(asked) {
+            let local_pool = &mut self.pools[pool];
+            let state = &mut local_pool.servers[index];
+            let sent_probe =
+                |probe| self.backends.get(probe).is_some_and(|probe| !probe.in_flight.is_empty());
+            if self.now < state.probe_at || state.probe.is_some_and(sent_probe) {
                 continue;
             }
-            seen.probe_at = self.now + around(part.shared.pool().probing.interval, &mut self.jitter);
-            part.counters.probes_sent += 1;
-            let keeps = seen.answers_since.is_some() || part.shared.health().is_up(index);
-            let kept = seen.probe.filter(|_| keeps);
+            state.probe_at = self.now + around(local_pool.shared.pool().probing.interval, &mut self.jitter);
+            local_pool.counters.probes_sent += 1;
+            let keeps = state.answers_since.is_some() || local_pool.shared.health().is_up(index);
+            let kept = state.probe.filter(|_| keeps);
             self.probe(ServerId { pool: pool as u16, server: index as u16 }, kept);
         }
     }
@@ -145,18 +146,18 @@ impl Servers {
             return;
         }
         let Some(backend) = self.backends.get_mut(probe) else { return };
-        let (question, shape) = question(backend.protocol, Verb::Version);
-        backend.outgoing.tail().extend_from_slice(&question);
+        let (probe_request, shape) = probe_request(backend.protocol, Verb::Version);
+        backend.outgoing.tail().extend_from_slice(&probe_request);
         self.post(probe, InFlight::new(Owner::Probe, Verb::Version, shape, self.now));
     }
 
     /// A server answered the probe `asked` with `reply`.
-    pub(crate) fn probe_answered(&mut self, id: BackendId, asked: &InFlight, reply: &[u8]) {
+    pub(crate) fn probe_answered(&mut self, id: BackendId, sent_probe: &InFlight, reply: &[u8]) {
         let Some(server) = self.backends.get(id).map(|probe| probe.server) else { return };
         let index = usize::from(server.server);
         let health = self.pools[usize::from(server.pool)].shared.health();
         health.probe_answered(index, self.now);
-        let is_ready = match asked.verb {
+        let is_ready = match sent_probe.verb {
             Verb::FlushAll => self.flush_answered(id, server, reply),
             _ => self.may_return(server),
         };
@@ -181,18 +182,19 @@ impl Servers {
     /// not overwrite later ones. If they take longer than a reply may, it is not waited for.
     fn may_return(&mut self, server: ServerId) -> bool {
         let (now, index) = (self.now, usize::from(server.server));
-        let part = &mut self.pools[usize::from(server.pool)];
-        let (health, seen) = (part.shared.health(), &mut part.servers[index]);
-        let since = *seen.answers_since.get_or_insert(now);
+        let local_pool = &mut self.pools[usize::from(server.pool)];
+        let (health, state) = (local_pool.shared.health(), &mut local_pool.servers[index]);
+        let since = *state.answers_since.get_or_insert(now);
         if health.awaits_flush(index) {
             return false;
         }
-        let patience = part.shared.pool().deadlines.reply;
-        let waits = health.hangs(index) && health.has(index, Use::GivenUp) && now.since(since) < patience;
+        let patience = local_pool.shared.pool().deadlines.reply;
+        let waits =
+            health.hangs(index) && health.has(index, ConnectionState::GivenUp) && now.since(since) < patience;
         if waits {
-            seen.probe_at = now;
+            state.probe_at = now;
         } else {
-            seen.answers_since = None;
+            state.answers_since = None;
         }
         !waits
     }
@@ -212,29 +214,29 @@ impl Servers {
             self.server_mut(probe.server).probe_at = self.now;
             return;
         }
-        let part = &mut self.pools[usize::from(probe.server.pool)];
-        part.counters.probes_lost += 1;
+        let local_pool = &mut self.pools[usize::from(probe.server.pool)];
+        local_pool.counters.probes_lost += 1;
         let index = usize::from(probe.server.server);
-        part.shared.health().probe_lost(index, failure == Failure::TimedOut);
-        if failure == Failure::Unreachable && part.shared.health().is_up(index) {
+        local_pool.shared.health().probe_lost(index, failure == Failure::TimedOut);
+        if failure == Failure::Unreachable && local_pool.shared.health().is_up(index) {
             self.server_down(probe.server, failure.of_server());
         }
         self.count_failure(probe.server, failure);
     }
 
     /// Returns whether the server of a connection has missed a deadline. `stall` is the delay of this tick.
-    pub(crate) fn due(&mut self, id: BackendId, stall: Stall) -> Due {
-        let Some(backend) = self.backends.get_mut(id) else { return Due::Nothing };
+    pub(crate) fn due(&mut self, id: BackendId, stall: Stall) -> Timeout {
+        let Some(backend) = self.backends.get_mut(id) else { return Timeout::None };
         let deadlines = self.pools[usize::from(backend.server.pool)].shared.pool().deadlines;
         let (since, timeout, due) = match (backend.phase, backend.waits_since()) {
-            (Phase::Connecting(since), _) => (since, deadlines.connect, Due::Unreachable),
-            (Phase::Up, Some(since)) => (since, deadlines.reply, Due::TimedOut),
-            (Phase::Up, None) => return Due::Nothing,
+            (Phase::Connecting(since), _) => (since, deadlines.connect, Timeout::Unreachable),
+            (Phase::Up, Some(since)) => (since, deadlines.reply, Timeout::TimedOut),
+            (Phase::Up, None) => return Timeout::None,
         };
         if stall.after(since) > backend.stall.after(since) {
             backend.stall = stall;
         }
-        if self.now.since(since) >= timeout + backend.stall.after(since) { due } else { Due::Nothing }
+        if self.now.since(since) >= timeout + backend.stall.after(since) { due } else { Timeout::None }
     }
 }
 

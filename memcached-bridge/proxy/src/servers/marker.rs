@@ -6,7 +6,7 @@ use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Protocol, Verb};
 
 use super::backend::BackendId;
-use super::{Home, Servers};
+use super::{PoolLane, Servers};
 use crate::in_flight::{InFlight, Owner};
 
 impl Servers {
@@ -17,13 +17,13 @@ impl Servers {
         }
         // No node caches the values of servers that take only the binary protocol.
         let takes_text = self.pools[pool].shared.probe_protocol() == Protocol::Text;
-        let home = Home { pool: pool as u16, lane: 0 };
+        let pool_lane = PoolLane { pool: pool as u16, lane: 0 };
         let request = self.pools[pool].shared.coherence().marker_request().to_vec();
         for server in 0..self.pools[pool].servers.len() {
             // An open connection carries writes, whatever the probes have found.
-            let is_open = self.pools[pool].servers[server].open_lane(Protocol::Text, home.lane).is_some();
+            let is_open = self.pools[pool].servers[server].lane(Protocol::Text, pool_lane.lane).is_some();
             if (is_open || takes_text && self.pools[pool].shared.health().is_up(server))
-                && let Ok(backend) = self.lane(home, MemberIndex(server as u16), Protocol::Text)
+                && let Ok(backend) = self.connection(pool_lane, MemberIndex(server as u16), Protocol::Text)
             {
                 self.send_about_marker(backend, Verb::Set, &request);
             }
@@ -31,8 +31,8 @@ impl Servers {
     }
 
     /// Looks for the marker before a fill. The reply comes before that to the fill.
-    pub(crate) fn check_marker(&mut self, home: Home, backend: BackendId) {
-        if self.pools[home.index()].shared.coherence().checks_marker() {
+    pub(crate) fn check_marker(&mut self, pool_lane: PoolLane, backend: BackendId) {
+        if self.pools[pool_lane.pool_index()].shared.coherence().checks_marker() {
             self.send_about_marker(backend, Verb::MetaDebug, marker::CHECK);
         }
     }

@@ -22,16 +22,16 @@ use memcached_bridge::protocol::Protocol;
 use memcached_bridge::random::Random;
 use slotmap::SlotMap;
 
-use crate::asked::Asked;
+use crate::client_request::ClientRequest;
 use crate::clients::client::ClientId;
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, Writes};
+use crate::in_flight::{InFlight, Owner, WriteRange};
 use crate::pool::SharedPool;
 use crate::{Action, MAX_ON_THE_WAY};
 use backend::{Backend, BackendId, Phase, Role, ServerId};
-use health::Use;
+use health::ConnectionState;
 use large_keys::LargeKeys;
-use server::{FEW_KEYS, PoolPart, Server};
+use server::{FEW_KEYS, LocalPool, Server};
 use sharing::Waiters;
 
 /// The servers of all pools, as one thread uses them.
@@ -39,7 +39,7 @@ use sharing::Waiters;
 pub(crate) struct Servers {
     pub(crate) thread: u16,
     pub(crate) now: Nanos,
-    pub(crate) pools: Vec<PoolPart>,
+    pub(crate) pools: Vec<LocalPool>,
     pub(crate) backends: SlotMap<BackendId, Backend>,
     /// Requests in flight on all connections.
     pub(crate) in_flight: usize,
@@ -57,14 +57,14 @@ pub(crate) struct Servers {
 
 /// The pool of a key, and which of each server's connections its client uses there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Home {
+pub(crate) struct PoolLane {
     pub(crate) pool: u16,
     pub(crate) lane: u8,
 }
 
-impl Home {
+impl PoolLane {
     #[inline]
-    pub(crate) fn index(self) -> usize {
+    pub(crate) fn pool_index(self) -> usize {
         usize::from(self.pool)
     }
 }
@@ -74,7 +74,7 @@ impl Servers {
         Self {
             thread,
             now: Nanos(0),
-            pools: pools.into_iter().map(|pool| PoolPart::new(pool, thread)).collect(),
+            pools: pools.into_iter().map(|pool| LocalPool::new(pool, thread)).collect(),
             backends: SlotMap::with_key(),
             in_flight: 0,
             writes: spread(seed),
@@ -92,14 +92,14 @@ impl Servers {
         let Some(id) = self.to_backends.pop_front() else { return self.actions.pop_front() };
         self.complete_batch(id);
         if let Some(backend) = self.backends.get_mut(id) {
-            backend.announced = false;
+            backend.is_send_queued = false;
         }
         Some(Action::SendToBackend(id))
     }
 
     /// `pool` as a client in `lane` of a route uses it.
-    pub(crate) fn home_in(&self, pool: u16, lane: u8) -> Home {
-        Home { pool, lane: lane % self.pools[usize::from(pool)].shared.pool().lanes }
+    pub(crate) fn pool_lane(&self, pool: u16, lane: u8) -> PoolLane {
+        PoolLane { pool, lane: lane % self.pools[usize::from(pool)].shared.pool().lanes }
     }
 
     /// Returns the servers of `pool` that are not ejected.
@@ -113,26 +113,26 @@ impl Servers {
 
     /// Whether the server of `key` in `pool` is known to be down.
     pub(crate) fn is_down(&self, pool: u16, key: &[u8]) -> bool {
-        let part = &self.pools[usize::from(pool)];
-        let server = usize::from(part.ring.locate(key).0);
-        !part.shared.health().is_up(server) || part.is_paused(server, self.now)
+        let local_pool = &self.pools[usize::from(pool)];
+        let server = usize::from(local_pool.ring.locate(key).0);
+        !local_pool.shared.health().is_up(server) || local_pool.is_paused(server, self.now)
     }
 
     /// Returns the connection to the server of `key`.
     #[inline]
-    pub(crate) fn lane_of(
+    pub(crate) fn connection_for(
         &mut self,
-        home: Home,
+        pool_lane: PoolLane,
         key: &[u8],
         protocol: Protocol,
     ) -> Result<BackendId, Failure> {
-        self.lane(home, self.pools[home.index()].ring.locate(key), protocol)
+        self.connection(pool_lane, self.pools[pool_lane.pool_index()].ring.locate(key), protocol)
     }
 
     /// The connection to a server. Begins one if there is none.
-    pub(crate) fn lane(
+    pub(crate) fn connection(
         &mut self,
-        Home { pool, lane }: Home,
+        PoolLane { pool, lane }: PoolLane,
         server: MemberIndex,
         protocol: Protocol,
     ) -> Result<BackendId, Failure> {
@@ -140,8 +140,8 @@ impl Servers {
         if self.pools[pool].shared.health().awaits_flush(usize::from(server.0)) {
             return Err(Failure::Unreachable);
         }
-        let seen = &mut self.pools[pool].servers[usize::from(server.0)];
-        if let Some(backend) = *seen.lane(protocol, lane) {
+        let state = &mut self.pools[pool].servers[usize::from(server.0)];
+        if let Some(backend) = *state.lane_mut(protocol, lane) {
             return Ok(backend);
         }
         let id = ServerId { pool: pool as u16, server: server.0 };
@@ -153,7 +153,7 @@ impl Servers {
             return Err(Failure::Unreachable);
         }
         let backend = self.connect(id, protocol, Role::Shared { lane });
-        *self.server_mut(id).lane(protocol, lane) = Some(backend);
+        *self.server_mut(id).lane_mut(protocol, lane) = Some(backend);
         Ok(backend)
     }
 
@@ -162,7 +162,7 @@ impl Servers {
         let mut backend = Backend::new(server, protocol, role, self.now);
         if role != Role::Probe {
             let health = self.pools[usize::from(server.pool)].shared.health();
-            backend.in_use = Some(health.count_connection(usize::from(server.server), Use::Open));
+            backend.in_use = Some(health.count_connection(usize::from(server.server), ConnectionState::Open));
         }
         let id = self.backends.insert(backend);
         self.pools[usize::from(server.pool)].counters.connects += 1;
@@ -183,63 +183,68 @@ impl Servers {
             self.pools[usize::from(server.pool)].shared.coherence().bump_pool();
         }
         let Some(backend) = self.backends.get_mut(id) else { return };
-        if !backend.outgoing.unsent().is_empty() && !backend.announced {
-            backend.announced = true;
+        if !backend.outgoing.unsent().is_empty() && !backend.is_send_queued {
+            backend.is_send_queued = true;
             self.to_backends.push_back(id);
         }
     }
 
     /// Whether a connection takes one more request; if not, the client is woken when it does.
     pub(crate) fn has_room(&mut self, backend: BackendId, client: ClientId) -> bool {
-        let Some(to) = self.backends.get_mut(backend) else { return true };
-        if to.outgoing.len() < MAX_ON_THE_WAY {
+        let Some(connection) = self.backends.get_mut(backend) else { return true };
+        if connection.outgoing.len() < MAX_ON_THE_WAY {
             return true;
         }
-        to.waiting.push(client);
-        self.pools[usize::from(to.server.pool)].counters.waits_for_room += 1;
+        connection.waiting.push(client);
+        self.pools[usize::from(connection.server.pool)].counters.waits_for_room += 1;
         false
     }
 
     /// Lets the clients go on that waited for room on a connection, if there is some.
     fn give_room(&mut self, backend: BackendId) {
-        let Some(from) = self.backends.get_mut(backend) else { return };
-        if from.waiting.is_empty() || from.outgoing.len() >= MAX_ON_THE_WAY / 2 {
+        let Some(connection) = self.backends.get_mut(backend) else { return };
+        if connection.waiting.is_empty() || connection.outgoing.len() >= MAX_ON_THE_WAY / 2 {
             return;
         }
-        self.woken.extend(from.waiting.drain(..));
+        self.woken.extend(connection.waiting.drain(..));
     }
 
     /// Sends a client's request. Its reply is for `owner`.
     pub(crate) fn post_request(
         &mut self,
         backend: BackendId,
-        asked: &Asked<'_>,
+        request: &ClientRequest<'_>,
         owner: Owner,
-        writes: Option<Writes>,
+        writes: Option<WriteRange>,
     ) {
-        self.send(backend, InFlight { writes, ..asked.in_flight(owner, self.now) }, |out| asked.push(out));
+        self.send(backend, InFlight { writes, ..request.in_flight(owner, self.now) }, |out| {
+            request.push(out)
+        });
     }
 
     /// Sends the request that `write` appends to the connection's bytes.
     #[inline]
     pub(crate) fn send(&mut self, backend: BackendId, in_flight: InFlight, write: impl FnOnce(&mut Vec<u8>)) {
-        let Some(to) = self.backends.get_mut(backend) else { return };
-        write(to.outgoing.tail());
+        let Some(connection) = self.backends.get_mut(backend) else { return };
+        write(connection.outgoing.tail());
         self.post(backend, in_flight);
     }
 
     /// Files a request whose bytes were just written to `backend`.
     pub(crate) fn post(&mut self, backend: BackendId, mut in_flight: InFlight) {
-        let Some(to) = self.backends.get_mut(backend) else { return };
+        let Some(connection) = self.backends.get_mut(backend) else { return };
         if !in_flight.is_joined && !matches!(in_flight.owner, Owner::Probe | Owner::Marker) {
-            self.pools[usize::from(to.server.pool)].view.status.count_request(MemberIndex(to.server.server));
+            self.pools[usize::from(connection.server.pool)]
+                .view
+                .status
+                .count_request(MemberIndex(connection.server.server));
         }
-        in_flight.end = to.outgoing.end();
-        to.in_flight.push_back(in_flight);
-        to.hot_reads.end_request();
+        in_flight.end = connection.outgoing.end();
+        connection.in_flight.push_back(in_flight);
+        connection.hot_reads.end_request();
         self.in_flight += 1;
-        if !to.announced && to.phase == Phase::Up {
-            to.announced = true;
+        if !connection.is_send_queued && connection.phase == Phase::Up {
+            connection.is_send_queued = true;
             self.to_backends.push_back(backend);
         }
     }
@@ -270,23 +275,23 @@ impl Servers {
         let idle = backend.in_flight.is_empty();
         let role = backend.role;
         let uploading = backend.uploader.is_some();
-        let is_apart = backend.is_apart;
-        let asked = backend.server;
-        let part = &mut self.pools[pool];
-        if role != Role::Spent {
-            part.servers[server].failures = 0;
+        let is_detached = backend.is_detached;
+        let server_id = backend.server;
+        let local_pool = &mut self.pools[pool];
+        if role != Role::Lingering {
+            local_pool.servers[server].failures = 0;
         }
         if front.keys > FEW_KEYS {
-            part.servers[server].item_len = Some(len / front.keys as usize);
+            local_pool.servers[server].item_len = Some(len / front.keys as usize);
         }
-        if !front.is_joined && !matches!(role, Role::Spent | Role::Probe) {
-            part.view.latencies.took(MemberIndex(asked.server), self.now.since(front.sent));
+        if !front.is_joined && !matches!(role, Role::Lingering | Role::Probe) {
+            local_pool.view.latencies.took(MemberIndex(server_id.server), self.now.since(front.sent));
         }
         self.send_due_reads(id, front.keys, len);
         match role {
             Role::Upload if idle && !uploading => self.upload_is_idle(id),
-            Role::Spent if idle => _ = self.close(id),
-            Role::Shared { .. } if idle && is_apart => self.rejoin(id),
+            Role::Lingering if idle => _ = self.close(id),
+            Role::Shared { .. } if idle && is_detached => self.rejoin(id),
             _ => self.give_room(id),
         }
     }

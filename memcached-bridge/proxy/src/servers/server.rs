@@ -23,7 +23,7 @@ pub(crate) struct Server {
     /// Clients that wait for one.
     pub(crate) upload_waiters: Vec<ClientId>,
     /// Shared connections that have left their lanes.
-    pub(crate) apart: Vec<BackendId>,
+    pub(crate) detached: Vec<BackendId>,
     /// Bytes for each key in the last reply to more than [`FEW_KEYS`] keys.
     pub(crate) item_len: Option<usize>,
     /// Connections that were given up, the oldest first.
@@ -56,7 +56,7 @@ impl Server {
     }
 
     /// The shared connection of a lane, if there is one.
-    pub(crate) fn lane(&mut self, protocol: Protocol, lane: u8) -> &mut Option<BackendId> {
+    pub(crate) fn lane_mut(&mut self, protocol: Protocol, lane: u8) -> &mut Option<BackendId> {
         match protocol {
             Protocol::Text => &mut self.text[usize::from(lane)],
             Protocol::Binary => &mut self.binary[usize::from(lane)],
@@ -64,7 +64,7 @@ impl Server {
     }
 
     /// The same for a look at it.
-    pub(crate) fn open_lane(&self, protocol: Protocol, lane: u8) -> Option<BackendId> {
+    pub(crate) fn lane(&self, protocol: Protocol, lane: u8) -> Option<BackendId> {
         match protocol {
             Protocol::Text => self.text[usize::from(lane)],
             Protocol::Binary => self.binary[usize::from(lane)],
@@ -82,14 +82,14 @@ impl Server {
             self.probe = None;
         }
         self.idle_uploads.retain(|other| *other != backend);
-        self.apart.retain(|other| *other != backend);
+        self.detached.retain(|other| *other != backend);
         self.lingering.retain(|other| *other != backend);
     }
 }
 
 /// A thread's part of a pool.
 #[derive(Debug)]
-pub(crate) struct PoolPart {
+pub(crate) struct LocalPool {
     pub(crate) shared: Arc<SharedPool>,
     pub(crate) ring: Arc<Ring>,
     ring_generation: u64,
@@ -102,7 +102,7 @@ pub(crate) struct PoolPart {
     pub(crate) top: TopKeys,
 }
 
-impl PoolPart {
+impl LocalPool {
     pub(crate) fn new(shared: Arc<SharedPool>, thread: u16) -> Self {
         let pool = shared.pool();
         let view = shared.threads()[usize::from(thread)].clone();
@@ -121,7 +121,7 @@ impl PoolPart {
 
     /// Counts a request for `key` among the [top keys](Self::top), if it is a read. The cache counts its hits itself.
     #[inline]
-    pub(crate) fn count_forwarded(&mut self, verb: Verb, key: &[u8]) {
+    pub(crate) fn count_server_read(&mut self, verb: Verb, key: &[u8]) {
         if verb.fetches() {
             self.top.count(key, AnsweredBy::Server, || self.shared.hash(key));
         }
@@ -129,9 +129,9 @@ impl PoolPart {
 
     /// Whether no connection to a server is to be tried yet, because the last one failed or the server hangs.
     pub(crate) fn is_paused(&self, server: usize, now: Nanos) -> bool {
-        let seen = &self.servers[server];
+        let state = &self.servers[server];
         let health = self.shared.health();
-        health.hangs(server) || now < seen.retry_at && health.answered_at(server) <= seen.paused_at
+        health.hangs(server) || now < state.retry_at && health.answered_at(server) <= state.paused_at
     }
 
     /// Adopts the ring in force.

@@ -104,37 +104,45 @@ pub(crate) struct Get<'a> {
 impl Servers {
     /// Sends the get that `write` appends to a buffer, or lets it wait for the next request of its key.
     #[inline]
-    pub(crate) fn send_read(&mut self, backend: BackendId, get: Get<'_>, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn send_or_queue_get(
+        &mut self,
+        backend: BackendId,
+        get: Get<'_>,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
         if self.admit_read(backend, get.read) {
             return self.send(backend, get.in_flight, write);
         }
         let mut request = Vec::new();
         write(&mut request);
-        self.queue_read(backend, get, request);
+        self.queue_get(backend, get, request);
     }
 
     /// Like [`Self::admit_read`], for one key of a multi-get. A shared key is a request of its own, which costs the node several times
     /// as much as one more key in the multi-get. So a small value is shared only while its server has a backlog.
     #[inline]
     pub(crate) fn admit_key(&mut self, backend: BackendId, read: Read) -> bool {
-        let Some(to) = self.backends.get(backend) else { return true };
-        let is_behind = to.in_flight.front().is_some_and(|oldest| self.now.since(oldest.sent) >= MAX_BACKLOG);
-        (!is_behind && to.hot_reads.may_skip_queue(read)) || self.admit_read(backend, read)
+        let Some(connection) = self.backends.get(backend) else { return true };
+        let is_behind =
+            connection.in_flight.front().is_some_and(|oldest| self.now.since(oldest.sent) >= MAX_BACKLOG);
+        (!is_behind && connection.hot_reads.may_skip_queue(read)) || self.admit_read(backend, read)
     }
 
-    /// Returns `true` if the caller must now write a read to the connection. Otherwise it must call [`Self::queue_read`].
+    /// Returns `true` if the caller must now write a read to the connection. Otherwise it must call [`Self::queue_get`].
     #[inline]
     fn admit_read(&mut self, backend: BackendId, read: Read) -> bool {
         let now = self.now;
-        self.backends.get_mut(backend).is_none_or(|to| to.hot_reads.admit(read, &to.outgoing, now))
+        self.backends
+            .get_mut(backend)
+            .is_none_or(|connection| connection.hot_reads.admit(read, &connection.outgoing, now))
     }
 
     /// Lets a get wait that was not admitted. `request` is its form toward the server.
-    pub(crate) fn queue_read(&mut self, backend: BackendId, get: Get<'_>, request: Vec<u8>) {
+    pub(crate) fn queue_get(&mut self, backend: BackendId, get: Get<'_>, request: Vec<u8>) {
         let Get { client, key, read, in_flight } = get;
         let ticket = Ticket { client, key: self.thread_hash(key), number: self.waiters.next_number };
-        let Some(to) = self.backends.get_mut(backend) else { return };
-        to.hot_reads.push(read, WaitingGet { ticket, in_flight, request }, self.now);
+        let Some(connection) = self.backends.get_mut(backend) else { return };
+        connection.hot_reads.push(read, WaitingGet { ticket, in_flight, request }, self.now);
         let queue = QueueId { backend, read };
         self.waiters.next_number += 1;
         self.waiters.queues.insert(ticket, queue);
@@ -147,8 +155,8 @@ impl Servers {
     /// and `reply_len` the size of its reply in bytes.
     #[inline]
     pub(super) fn send_due_reads(&mut self, backend: BackendId, keys: u32, reply_len: usize) {
-        while let Some(from) = self.backends.get_mut(backend)
-            && let Some(read) = from.hot_reads.next_due(&from.outgoing, keys, reply_len)
+        while let Some(connection) = self.backends.get_mut(backend)
+            && let Some(read) = connection.hot_reads.next_due(&connection.outgoing, keys, reply_len)
         {
             self.send_next_request(QueueId { backend, read });
         }
@@ -158,18 +166,18 @@ impl Servers {
     /// A further round trip would cost more CPU time and latency than sharing saves.
     #[inline]
     pub(super) fn complete_batch(&mut self, backend: BackendId) {
-        let Some(to) = self.backends.get(backend) else { return };
-        for read in to.hot_reads.unannounced() {
+        let Some(connection) = self.backends.get(backend) else { return };
+        for read in connection.hot_reads.unannounced() {
             self.send_next_request(QueueId { backend, read });
         }
-        let Some(to) = self.backends.get_mut(backend) else { return };
-        to.hot_reads.note_announced(&to.outgoing);
+        let Some(connection) = self.backends.get_mut(backend) else { return };
+        connection.hot_reads.note_announced(&connection.outgoing);
     }
 
     /// Sends all gets that are queued for this server connection.
     pub(crate) fn send_waiting_reads(&mut self, backend: BackendId) {
-        let Some(to) = self.backends.get(backend) else { return };
-        for read in to.hot_reads.awaited() {
+        let Some(connection) = self.backends.get(backend) else { return };
+        for read in connection.hot_reads.awaited() {
             self.send_queue(QueueId { backend, read });
         }
     }
@@ -203,7 +211,9 @@ impl Servers {
             _ => None,
         };
         for queue in self.queues_of(client) {
-            let Some(server) = self.backends.get(queue.backend).map(|to| to.server) else { continue };
+            let Some(server) = self.backends.get(queue.backend).map(|connection| connection.server) else {
+                continue;
+            };
             let ring = &self.pools[usize::from(server.pool)].ring;
             if only_key.as_ref().is_none_or(|key| ring.locate(key).0 == server.server) {
                 self.send_queue(queue);
@@ -268,13 +278,13 @@ impl Servers {
 
     /// Sends one request for the first gets of a queue. Returns `false` if the queue is empty.
     fn send_next_request(&mut self, QueueId { backend, read }: QueueId) -> bool {
-        let Some(to) = self.backends.get_mut(backend) else { return false };
+        let Some(connection) = self.backends.get_mut(backend) else { return false };
         let max_reply_len = max_held_replies() / HELD_REPLIES_DIVISOR;
-        let gets = to.hot_reads.take(read, max_reply_len, &self.large_keys, &to.outgoing);
+        let gets = connection.hot_reads.take(read, max_reply_len, &self.large_keys, &connection.outgoing);
         if gets.is_empty() {
             return false;
         }
-        let pool = usize::from(to.server.pool);
+        let pool = usize::from(connection.server.pool);
         let mut joined = 0;
         for (index, WaitingGet { ticket, in_flight, request }) in gets.into_iter().enumerate() {
             self.waiters.queues.remove(&ticket);
@@ -290,16 +300,16 @@ impl Servers {
     /// Files a request. One that [is joined](InFlight::is_joined) stays so if the connection's last request is equal and unsent.
     /// Returns whether it does.
     pub(super) fn send_or_join(&mut self, backend: BackendId, in_flight: InFlight, request: &[u8]) -> bool {
-        let Some(to) = self.backends.get_mut(backend) else { return false };
+        let Some(connection) = self.backends.get_mut(backend) else { return false };
         let may_be_joined = |(last, bytes): (&InFlight, &[u8])| {
-            let is_early = !to.outgoing.is_sent(last.end) || self.waiters.joins_sent_requests();
-            is_early && !last.begun && read::are_equal(to.protocol, bytes, request)
+            let is_early = !connection.outgoing.is_sent(last.end) || self.waiters.joins_sent_requests();
+            is_early && !last.begun && read::are_equal(connection.protocol, bytes, request)
         };
-        let is_joined = in_flight.is_joined && to.last_request().is_some_and(may_be_joined);
+        let is_joined = in_flight.is_joined && connection.last_request().is_some_and(may_be_joined);
         if is_joined {
-            to.outgoing.push_skipped(request);
+            connection.outgoing.push_skipped(request);
         } else {
-            to.outgoing.tail().extend_from_slice(request);
+            connection.outgoing.tail().extend_from_slice(request);
         }
         self.post(backend, InFlight { is_joined, ..in_flight });
         is_joined

@@ -5,7 +5,7 @@ use memcached_bridge::protocol::Protocol;
 use super::Servers;
 use super::backend::{BackendId, Phase, Role, ServerId};
 use crate::MAX_UPLOADS;
-use crate::asked::{Asked, push_head};
+use crate::client_request::{ClientRequest, push_head};
 use crate::clients::client::ClientId;
 use crate::failure::Failure;
 use crate::in_flight::InFlight;
@@ -39,51 +39,57 @@ impl Servers {
 
     /// Whether one more connection to the server may be used by one client alone; if not, the client is woken when it may.
     pub(crate) fn has_upload_room(&mut self, server: ServerId, client: ClientId) -> bool {
-        let seen = self.server_mut(server);
-        if seen.uploads - seen.idle_uploads.len() < MAX_UPLOADS {
+        let state = self.server_mut(server);
+        if state.uploads - state.idle_uploads.len() < MAX_UPLOADS {
             return true;
         }
-        seen.upload_waiters.push(client);
+        state.upload_waiters.push(client);
         self.pools[usize::from(server.pool)].counters.waits_for_room += 1;
         false
     }
 
     /// A connection that nobody uses.
     pub(super) fn idle_connection(&mut self, server: ServerId, protocol: Protocol) -> Option<BackendId> {
-        let speaks = |id: &BackendId| self.backends.get(*id).is_some_and(|to| to.protocol == protocol);
-        let seen = &mut self.pools[usize::from(server.pool)].servers[usize::from(server.server)];
-        let index = seen.idle_uploads.iter().rposition(speaks)?;
-        Some(seen.idle_uploads.swap_remove(index))
+        let speaks =
+            |id: &BackendId| self.backends.get(*id).is_some_and(|connection| connection.protocol == protocol);
+        let state = &mut self.pools[usize::from(server.pool)].servers[usize::from(server.server)];
+        let index = state.idle_uploads.iter().rposition(speaks)?;
+        Some(state.idle_uploads.swap_remove(index))
     }
 
     /// Writes the head of a request whose value is to follow.
-    pub(crate) fn post_upload(&mut self, backend: BackendId, asked: &Asked<'_>, in_flight: InFlight) {
-        let Some(to) = self.backends.get_mut(backend) else { return };
-        self.pools[usize::from(to.server.pool)].counters.uploads += 1;
-        to.uploader = Some(asked.client);
-        asked.head.clone_into(&mut to.upload_head);
-        push_head(to.outgoing.tail(), asked);
+    pub(crate) fn post_upload(
+        &mut self,
+        backend: BackendId,
+        request: &ClientRequest<'_>,
+        in_flight: InFlight,
+    ) {
+        let Some(connection) = self.backends.get_mut(backend) else { return };
+        self.pools[usize::from(connection.server.pool)].counters.uploads += 1;
+        connection.uploader = Some(request.client);
+        request.head.clone_into(&mut connection.upload_head);
+        push_head(connection.outgoing.tail(), request);
         self.post(backend, in_flight);
     }
 
-    pub(crate) fn send_value(&mut self, to: BackendId, bytes: &[u8]) {
-        let Some(backend) = self.backends.get_mut(to) else { return };
+    pub(crate) fn send_value(&mut self, id: BackendId, bytes: &[u8]) {
+        let Some(backend) = self.backends.get_mut(id) else { return };
         backend.outgoing.tail().extend_from_slice(bytes);
         if let Some(entry) = backend.in_flight.back_mut() {
             entry.end = backend.outgoing.end();
         }
-        if !backend.announced && backend.phase == Phase::Up {
-            backend.announced = true;
-            self.to_backends.push_back(to);
+        if !backend.is_send_queued && backend.phase == Phase::Up {
+            backend.is_send_queued = true;
+            self.to_backends.push_back(id);
         }
     }
 
     pub(crate) fn value_is_whole(&mut self, backend: BackendId) {
-        let Some(to) = self.backends.get_mut(backend) else { return };
-        to.uploader = None;
-        to.progress = self.now;
+        let Some(connection) = self.backends.get_mut(backend) else { return };
+        connection.uploader = None;
+        connection.progress = self.now;
         // A server may refuse a value before it has come.
-        if to.in_flight.is_empty() {
+        if connection.in_flight.is_empty() {
             self.upload_is_idle(backend);
         }
     }
@@ -105,11 +111,11 @@ impl Servers {
     /// All on a connection that was set apart is answered: it is free for whoever needs one.
     pub(super) fn rejoin(&mut self, id: BackendId) {
         let Some(backend) = self.backends.get_mut(id) else { return };
-        (backend.is_apart, backend.role) = (false, Role::Upload);
+        (backend.is_detached, backend.role) = (false, Role::Upload);
         let server = backend.server;
-        let seen = self.server_mut(server);
-        seen.forget(id);
-        seen.uploads += 1;
+        let state = self.server_mut(server);
+        state.forget(id);
+        state.uploads += 1;
         self.upload_is_idle(id);
     }
 
@@ -118,8 +124,8 @@ impl Servers {
         let Some(backend) = self.backends.get_mut(id) else { return };
         backend.role = Role::Shared { lane };
         let (server, protocol) = (backend.server, backend.protocol);
-        let seen = self.server_mut(server);
-        seen.uploads -= 1;
-        *seen.lane(protocol, lane) = Some(id);
+        let state = self.server_mut(server);
+        state.uploads -= 1;
+        *state.lane_mut(protocol, lane) = Some(id);
     }
 }

@@ -14,7 +14,7 @@ use super::history::History;
 use super::seeds;
 use crate::route::{Destination, Route};
 use crate::tests::rig::{Rig, binary, never_ejecting, pool};
-use crate::{ClientId, asked};
+use crate::{ClientId, client_request};
 
 const STEP: Duration = Duration::from_millis(4);
 const STEPS_PER_TICK: u64 = 5;
@@ -250,7 +250,7 @@ fn is_whole(request: &[u8], mut reply: &[u8]) -> bool {
     let Head::Complete { request, .. } = Protocol::detect(request[0]).parse_head(request) else {
         panic!("{request:?}");
     };
-    let shape = asked::shape(&request);
+    let shape = client_request::shape(&request);
     let mut delimiter = Delimiter::default();
     while let Some(piece) = delimiter.next(shape, request.verb, reply).unwrap() {
         reply = &reply[piece.len..];

@@ -109,9 +109,9 @@ fn a_client_that_takes_nothing_is_owed_no_more_hot_values_than_its_bound() {
     rig.deafen(other);
     rig.send(other, format!("get{}\r\n", " long".repeat(100)).as_bytes());
     rig.act();
-    let owed = rig.proxy.client_output(other).len();
+    let held_bytes = rig.proxy.client_output(other).len();
     // Hot values are passed on by about 1 MiB at a time.
-    assert!((MAX_UNSENT..MAX_UNSENT + (2 << 20)).contains(&owed), "{owed} bytes");
+    assert!((MAX_UNSENT..MAX_UNSENT + (2 << 20)).contains(&held_bytes), "{held_bytes} bytes");
     rig.hear(other);
     rig.run();
     assert!(rig.take(other) == format!("{}END\r\n", long.repeat(100)));

@@ -82,7 +82,7 @@ fn read_all(rig: &mut Rig, mut readers: Vec<Reader>, reply: &[u8], meanwhile: im
     for _ in 0..1000 {
         rig.run();
         assert_eq!(rig.closed, []);
-        assert!(rig.proxy.clients.commons.held <= MAX_HELD_REPLIES);
+        assert!(rig.proxy.clients.context.held_bytes <= MAX_HELD_REPLIES);
         meanwhile(rig);
         let busy = readers.iter().filter(|reader| !rig.proxy.client_output(reader.id).is_empty()).count();
         for reader in &mut readers {
@@ -100,7 +100,7 @@ fn read_all(rig: &mut Rig, mut readers: Vec<Reader>, reply: &[u8], meanwhile: im
         }
         readers.retain(|reader| reader.at < reply.len());
         if readers.is_empty() {
-            assert_eq!(rig.proxy.clients.commons.held, 0);
+            assert_eq!(rig.proxy.clients.context.held_bytes, 0);
             assert_eq!(rig.published("replies_timed_out"), 0);
             return;
         }
@@ -260,5 +260,5 @@ fn nothing_is_held_for_a_crowd_that_has_left() {
         rig.proxy.client_closed(reader.id, rig.now);
     }
     rig.pass(STEP);
-    assert_eq!(rig.proxy.clients.commons.held, 0);
+    assert_eq!(rig.proxy.clients.context.held_bytes, 0);
 }

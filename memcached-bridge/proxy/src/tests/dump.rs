@@ -48,7 +48,7 @@ fn who_reads_a_list_slowly_holds_up_nobody() {
         rig.deafen(slow);
         rig.send(slow, b"lru_crawler metadump hash\r\n");
         rig.run();
-        let held = rig.proxy.clients.commons.held;
+        let held = rig.proxy.clients.context.held_bytes;
         assert!(held < 2 * MAX_UNSENT + servers * rig.step, "{held} bytes are held");
         assert!(rig.ask(other, "get a\r\n").ends_with("END\r\n"));
         rig.hear(slow);

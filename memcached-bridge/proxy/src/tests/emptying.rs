@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::rig::{Rig, TIMED_OUT, UNREACHABLE, pool};
 use crate::pool::Pool;
 use crate::servers::backend::Role;
-use crate::servers::health::Use;
+use crate::servers::health::ConnectionState;
 
 /// A pool of so many servers that are emptied when they come back.
 fn emptied(servers: usize, cache: bool, auto_eject: bool) -> Pool {
@@ -47,7 +47,8 @@ fn a_write_from_before_is_executed_before_the_flush_or_never() {
         assert_eq!(rig.take(client), TIMED_OUT);
         assert!(!rig.shared.health().is_up(0));
         // The server goes on, but has not come to that connection.
-        let is_spent = |id: &_| rig.proxy.servers.backends.get(*id).is_some_and(|to| to.role == Role::Spent);
+        let is_spent =
+            |id: &_| rig.proxy.servers.backends.get(*id).is_some_and(|to| to.role == Role::Lingering);
         let spent: Vec<_> = rig.connections_of(0).into_iter().filter(is_spent).collect();
         assert_eq!(spent.len(), 1);
         rig.deaf_connections = spent;
@@ -102,10 +103,10 @@ fn a_server_that_refuses_the_flush_stays_down() {
 fn no_server_waits_for_connections_of_a_proxy_that_has_ended() {
     let (mut rig, client) = Rig::with(emptied(1, false, false)).with_client();
     assert_eq!(rig.ask(client, "get a\r\n"), "END\r\n");
-    assert!(rig.shared.health().has(0, Use::Open));
+    assert!(rig.shared.health().has(0, ConnectionState::Open));
     rig.proxy.retire(rig.now);
     rig.proxy.forget_servers();
-    assert!(!rig.shared.health().has(0, Use::Open));
+    assert!(!rig.shared.health().has(0, ConnectionState::Open));
 }
 
 #[test]

@@ -211,7 +211,8 @@ fn a_server_that_hung_executes_its_old_writes_before_new_ones() {
         rig.send(client, b"set a 0 0 3\r\nold\r\n");
         rig.pass(Duration::from_secs(6));
         assert_eq!(rig.take(client), TIMED_OUT);
-        let is_spent = |id: &_| rig.proxy.servers.backends.get(*id).is_some_and(|to| to.role == Role::Spent);
+        let is_spent =
+            |id: &_| rig.proxy.servers.backends.get(*id).is_some_and(|to| to.role == Role::Lingering);
         rig.deaf_connections = rig.connections_of(0).into_iter().filter(is_spent).collect();
         assert_eq!(rig.deaf_connections.len(), 1);
         rig.silent.clear();

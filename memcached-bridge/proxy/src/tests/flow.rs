@@ -112,7 +112,7 @@ fn a_client_that_takes_nothing_is_not_read_and_nobody_waits_for_it() {
     rig.run();
     assert!(rig.take(deaf) == format!("{}END\r\n", item("a", MAX_UNSENT / 4)).repeat(200));
     rig.pass(Duration::from_secs(1));
-    assert_eq!(rig.proxy.clients.commons.held, 0);
+    assert_eq!(rig.proxy.clients.context.held_bytes, 0);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn what_is_held_for_all_clients_is_bounded() {
         rig.deafen(deaf);
         rig.send(deaf, b"get a\r\n");
         rig.run();
-        assert!(rig.proxy.clients.commons.held <= MAX_HELD_REPLIES);
+        assert!(rig.proxy.clients.context.held_bytes <= MAX_HELD_REPLIES);
     }
     rig.pass(Duration::from_millis(1100));
     assert!(!rig.closed.is_empty());

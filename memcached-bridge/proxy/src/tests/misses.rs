@@ -8,7 +8,7 @@ use node_part::limits::Rate;
 use super::rig::{Rig, UNREACHABLE, binary, never_ejecting, pool};
 use super::routes::{named, route};
 use crate::ClientId;
-use crate::in_flight::Tag;
+use crate::in_flight::BinaryTag;
 use crate::limits::{ClientLimits, MissOnError};
 use crate::pool::Pool;
 use crate::reply::MAX_WHOLE_ITEM;
@@ -143,7 +143,7 @@ fn out_of_memory(input: &[u8]) -> Option<(usize, Vec<u8>)> {
     }
     let Header { opcode, opaque, body_len, .. } = Header::parse(input)?;
     let (len, mut reply) = (HEADER_LEN + body_len as usize, Vec::new());
-    crate::binary::push_reply(&mut reply, Tag { opcode, opaque }, 0x82, b"", b"Out of memory");
+    crate::binary::push_reply(&mut reply, BinaryTag { opcode, opaque }, 0x82, b"", b"Out of memory");
     (input.len() >= len).then_some((len, reply))
 }
 

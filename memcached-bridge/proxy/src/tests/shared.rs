@@ -286,7 +286,7 @@ fn a_client_that_does_not_read_holds_no_other_one_up() {
     let after = crowd(&mut rig, 10, |_| "get k\r\n");
     rig.run();
     assert!(before.iter().chain(&after).all(|client| rig.take(*client) == reply));
-    assert!(rig.proxy.clients.commons.held < 3 * MAX_UNSENT);
+    assert!(rig.proxy.clients.context.held_bytes < 3 * MAX_UNSENT);
     assert_eq!(requests_at_servers(&rig), FIRST + 2);
     rig.hear(deaf);
     rig.run();
@@ -346,7 +346,11 @@ fn a_long_multi_get_behind_a_waiting_key_keeps_its_backpressure() {
     let deaf = crowd(&mut rig, 1, |_| format!("{request}\r\n"))[0];
     rig.deafen(deaf);
     rig.run();
-    assert!(rig.proxy.clients.commons.held < 4 * MAX_UNSENT, "{}", rig.proxy.clients.commons.held);
+    assert!(
+        rig.proxy.clients.context.held_bytes < 4 * MAX_UNSENT,
+        "{}",
+        rig.proxy.clients.context.held_bytes
+    );
     rig.hear(deaf);
     rig.run();
     assert!(rig.take(deaf) == reply + "END\r\n");

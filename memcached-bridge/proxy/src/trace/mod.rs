@@ -12,7 +12,7 @@
 //! | `sample` | which requests |
 //! | `noted` | what is added where |
 
-mod noted;
+mod record;
 mod sample;
 
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ use memcached_bridge::protocol::Verb;
 
 use crate::clients::client::ClientId;
 use crate::counters::Outcome;
-use crate::in_flight::Place;
+use crate::in_flight::ReplySlot;
 use crate::servers::backend::ServerId;
 use sample::Sample;
 
@@ -83,20 +83,20 @@ pub struct Share {
 #[derive(Debug, Default)]
 pub(crate) struct Tracer {
     sample: Sample,
-    open: Vec<Open>,
+    open: Vec<OpenTrace>,
     ended: VecDeque<Trace>,
 }
 
 /// A trace under way.
 #[derive(Debug)]
-struct Open {
-    place: Place,
+struct OpenTrace {
+    slot: ReplySlot,
     /// What went wrong besides what servers said.
     failure: Option<Outcome>,
     /// The reply is complete.
     done: bool,
     /// Servers that failed and for which others stood in.
-    stood_in_for: Vec<ServerId>,
+    failed_over: Vec<ServerId>,
     trace: Trace,
 }
 
@@ -111,41 +111,41 @@ impl Tracer {
         self.open.len() + self.ended.len() >= MAX_TRACES
     }
 
-    fn open(&mut self, client: ClientId, place: Place) -> Option<&mut Open> {
-        self.open.iter_mut().find(|open| open.trace.client == client && open.place == place)
+    fn open(&mut self, client: ClientId, slot: ReplySlot) -> Option<&mut OpenTrace> {
+        self.open.iter_mut().find(|open| open.trace.client == client && open.slot == slot)
     }
 
     /// `parts` of the reply at `place`, the last ones if `done`.
     #[inline]
-    pub(crate) fn delivered(&mut self, client: ClientId, place: Place, parts: &[&[u8]], done: bool) {
+    pub(crate) fn delivered(&mut self, client: ClientId, slot: ReplySlot, slices: &[&[u8]], done: bool) {
         if !self.is_idle()
-            && let Some(open) = self.open(client, place)
+            && let Some(open) = self.open(client, slot)
         {
-            open.trace.reply_bytes += parts.iter().map(|part| part.len()).sum::<usize>();
+            open.trace.reply_bytes += slices.iter().map(|slice| slice.len()).sum::<usize>();
             open.done |= done;
         }
     }
 
     /// The last `len` bytes that were delivered at `place` were taken back.
-    pub(crate) fn took_back(&mut self, client: ClientId, place: Place, len: usize) {
-        if let Some(open) = self.open(client, place) {
+    pub(crate) fn took_back(&mut self, client: ClientId, slot: ReplySlot, len: usize) {
+        if let Some(open) = self.open(client, slot) {
             open.trace.reply_bytes = open.trace.reply_bytes.saturating_sub(len);
         }
     }
 
     /// So many keys were answered from the hot table.
     #[inline]
-    pub(crate) fn hits(&mut self, client: ClientId, place: Place, count: usize) {
+    pub(crate) fn hits(&mut self, client: ClientId, slot: ReplySlot, count: usize) {
         if !self.is_idle()
-            && let Some(open) = self.open(client, place)
+            && let Some(open) = self.open(client, slot)
         {
             open.trace.hits += count;
         }
     }
 
     /// No server has answered, or could be asked.
-    pub(crate) fn failed(&mut self, client: ClientId, place: Place, outcome: Outcome) {
-        if let Some(open) = self.open(client, place) {
+    pub(crate) fn failed(&mut self, client: ClientId, slot: ReplySlot, outcome: Outcome) {
+        if let Some(open) = self.open(client, slot) {
             open.failure.get_or_insert(outcome);
         }
     }
@@ -168,7 +168,7 @@ impl Tracer {
     }
 }
 
-impl Open {
+impl OpenTrace {
     fn end(self, now: Nanos) -> Trace {
         let outcome = self.done.then(|| self.outcome());
         Trace { ended: now, outcome, ..self.trace }
@@ -179,7 +179,7 @@ impl Open {
         const WORST_FIRST: [Outcome; 4] =
             [Outcome::Unavailable, Outcome::ServerError, Outcome::ClientError, Outcome::Done];
         let counts = |share: &&Share| {
-            share.outcome != Outcome::Unavailable || !self.stood_in_for.contains(&share.server)
+            share.outcome != Outcome::Unavailable || !self.failed_over.contains(&share.server)
         };
         let said = |outcome| self.trace.shares.iter().filter(counts).any(|share| share.outcome == outcome);
         match self.failure.or_else(|| WORST_FIRST.into_iter().find(|outcome| said(*outcome))) {

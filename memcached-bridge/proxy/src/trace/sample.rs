@@ -50,8 +50,8 @@ mod tests {
         {
             let mut sample = Sample::new(share, 0x5eed);
             let mut picked = [0_u32; 64];
-            for place in (0..64).cycle().take(64_000) {
-                picked[place] += u32::from(sample.picks());
+            for slot in (0..64).cycle().take(64_000) {
+                picked[slot] += u32::from(sample.picks());
             }
             assert!(expected.contains(&picked.iter().sum::<u32>()), "{share}: {picked:?}");
             assert!(share == 0.0 || picked.iter().all(|times| *times > 60), "{share}: {picked:?}");

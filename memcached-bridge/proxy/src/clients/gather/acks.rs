@@ -10,7 +10,7 @@ const MAX_REPLY: usize = 16 << 10;
 /// The replies of copies to a write. A server acknowledges a write by any answer but an error: that a key is not there, too,
 /// is an outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Acknowledged {
+pub(crate) struct Acks {
     needed: usize,
     acks: usize,
     /// What the copy said that decided.
@@ -21,10 +21,17 @@ pub(crate) struct Acknowledged {
     pub(super) quiet: Quiet,
 }
 
-impl Acknowledged {
+impl Acks {
     /// A write to so many copies, done if `needed` acknowledge it. If one has `decided` already, what it said is the reply.
-    pub(crate) fn new(needed: usize, copies: usize, decided: Option<Vec<u8>>, quiet: Quiet) -> Self {
-        Self { needed, acks: 0, decided, replies: vec![Vec::new(); copies], done: vec![false; copies], quiet }
+    pub(crate) fn new(needed: usize, replicas: usize, decided: Option<Vec<u8>>, quiet: Quiet) -> Self {
+        Self {
+            needed,
+            acks: 0,
+            decided,
+            replies: vec![Vec::new(); replicas],
+            done: vec![false; replicas],
+            quiet,
+        }
     }
 
     /// More of a copy's reply.
@@ -49,13 +56,13 @@ impl Acknowledged {
     pub(crate) fn reply(mut self, failure: Option<Vec<u8>>) -> Vec<u8> {
         let nearest = self.done.iter().position(|done| *done);
         let refused = || self.replies.iter().position(|reply| !reply.is_empty() && !is_ack(reply));
-        let said = if self.is_enough() {
+        let reply_bytes = if self.is_enough() {
             self.decided.take().or_else(|| nearest.map(|part| std::mem::take(&mut self.replies[part])))
         } else {
             failure.or_else(|| refused().map(|part| self.replies[part].clone()))
         };
-        let said = said.unwrap_or_default();
-        if self.quiet.hides(&said) { Vec::new() } else { said }
+        let reply_bytes = reply_bytes.unwrap_or_default();
+        if self.quiet.hides(&reply_bytes) { Vec::new() } else { reply_bytes }
     }
 }
 
@@ -76,7 +83,7 @@ mod tests {
 
     /// What the client is told when copies answered so.
     fn told(needed: usize, replies: &[&str], failure: Option<&str>) -> String {
-        let mut acks = Acknowledged::new(needed, replies.len(), None, Quiet::No);
+        let mut acks = Acks::new(needed, replies.len(), None, Quiet::No);
         for (part, reply) in (0u16..).zip(replies).filter(|(_, reply)| !reply.is_empty()) {
             let (start, end) = reply.as_bytes().split_at(2);
             acks.add(part, start, false);
@@ -96,7 +103,7 @@ mod tests {
     fn when_too_few_acknowledge_the_client_is_told_why() {
         assert_eq!(told(2, &["", "STORED\r\n"], Some("gone")), "gone");
         assert_eq!(told(2, &["STORED\r\n", "SERVER_ERROR full\r\n"], None), "SERVER_ERROR full\r\n");
-        let mut quiet = Acknowledged::new(1, 1, None, Quiet::Always);
+        let mut quiet = Acks::new(1, 1, None, Quiet::Always);
         quiet.add(0, b"ERROR\r\n", true);
         assert_eq!(quiet.reply(None), b"");
     }

@@ -7,7 +7,7 @@ use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
 
 use crate::binary;
 use crate::failure::Failure;
-use crate::in_flight::Tag;
+use crate::in_flight::BinaryTag;
 
 /// Bytes of one server's statistics that are held.
 const MAX_LISTING: usize = 1 << 20;
@@ -40,7 +40,7 @@ impl Join {
 /// The statistics of several servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listing {
-    tag: Option<Tag>,
+    tag: Option<BinaryTag>,
     /// What each line begins with.
     word: &'static [u8],
     parts: Vec<Vec<u8>>,
@@ -50,7 +50,7 @@ pub(crate) struct Listing {
 
 impl Listing {
     /// Of so many servers, whose lines begin with `word`. The numbers of the first stand for all if `first_only`.
-    pub(crate) fn new(parts: usize, tag: Option<Tag>, word: &'static [u8], first_only: bool) -> Self {
+    pub(crate) fn new(parts: usize, tag: Option<BinaryTag>, word: &'static [u8], first_only: bool) -> Self {
         Self { tag, word, parts: vec![Vec::new(); parts], first_only, too_long: false }
     }
 

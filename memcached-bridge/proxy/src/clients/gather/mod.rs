@@ -11,15 +11,15 @@ use std::borrow::Cow;
 use memcached_bridge::protocol::delimit::{Kind, Piece};
 use slotmap::SlotMap;
 
-use super::client::{Client, ClientId, Commons, Flow, Transmit};
+use super::client::{Client, ClientContext, ClientId, Flow, Transmit};
 use crate::counters::Outcome;
-use crate::in_flight::Place;
+use crate::in_flight::ReplySlot;
 use crate::quiet::Quiet;
 use crate::servers::backend::BackendId;
 
-pub(crate) use acks::Acknowledged;
+pub(crate) use acks::Acks;
 pub(crate) use listing::Listing;
-pub(crate) use ordered::{KEPT, Ordered};
+pub(crate) use ordered::{CACHED_PART, OrderedItems};
 
 slotmap::new_key_type! {
     /// A reply that is being put together.
@@ -37,13 +37,13 @@ pub(crate) struct PartId {
 #[derive(Debug)]
 pub(crate) enum Merge {
     /// Values in their order, then `END`.
-    Items(Ordered),
+    Items(OrderedItems),
     /// All lines, and the end of a part. If a part fails behind the first lines, the connection is closed: tools wait for that end.
     Lines { end: Vec<u8>, has_begun: bool },
     /// This, if all parts say that it was done; else what the first said that did not.
     Done { reply: Vec<u8>, quiet: Quiet },
     /// One of the replies, as soon as enough copies have acknowledged a write.
-    Acks(Acknowledged),
+    Acks(Acks),
     /// Lists of numbers, added up.
     Statistics(Listing),
 }
@@ -51,7 +51,7 @@ pub(crate) enum Merge {
 #[derive(Debug)]
 pub(crate) struct Gather {
     pub(crate) client: ClientId,
-    pub(crate) place: Place,
+    pub(crate) slot: ReplySlot,
     merge: Merge,
     waiting: usize,
     /// What is said at the end if not all went well, and which part said so.
@@ -65,48 +65,48 @@ const NO_PART: u16 = u16::MAX;
 pub(crate) struct Gathers {
     table: SlotMap<GatherId, Gather>,
     /// Not in use, for their memory.
-    spare: Vec<Ordered>,
+    spare: Vec<OrderedItems>,
 }
 
 /// How many are kept.
 const MAX_SPARE: usize = 64;
 
 /// Where a reply goes.
-struct To<'a> {
+struct ReplyWriter<'a> {
     id: ClientId,
-    place: Place,
+    slot: ReplySlot,
     client: &'a mut Client,
-    commons: &'a mut Commons,
+    context: &'a mut ClientContext,
     sink: &'a mut dyn Transmit,
 }
 
-impl To<'_> {
+impl ReplyWriter<'_> {
     fn pass(&mut self, parts: &[&[u8]]) -> Flow {
-        self.client.deliver(self.id, self.place, parts, false, self.commons, self.sink)
+        self.client.deliver(self.id, self.slot, parts, false, self.context, self.sink)
     }
 
     fn finish(&mut self, last: &[u8]) -> Flow {
-        self.client.deliver(self.id, self.place, &[last], true, self.commons, self.sink)
+        self.client.deliver(self.id, self.slot, &[last], true, self.context, self.sink)
     }
 
     /// Takes back the last `len` bytes. Returns `false` if some of them have left.
     fn take_back(&mut self, len: usize) -> bool {
-        self.client.take_back(self.id, self.place, len, self.commons)
+        self.client.take_back(self.id, self.slot, len, self.context)
     }
 
     /// So many bytes wait for their turn.
     fn hold(&mut self, bytes: usize) {
-        self.client.owe(bytes, self.commons);
+        self.client.hold_bytes(bytes, self.context);
     }
 
     /// So many bytes no longer do.
-    fn unhold(&mut self, bytes: usize) {
-        self.client.paid(bytes, self.commons);
+    fn release(&mut self, bytes: usize) {
+        self.client.release_bytes(bytes, self.context);
     }
 
     /// A connection may be read again.
     fn resume(&mut self, backend: Option<BackendId>) {
-        self.commons.released.extend(backend);
+        self.context.released.extend(backend);
     }
 }
 
@@ -115,17 +115,17 @@ impl Gathers {
     pub(crate) fn begin(
         &mut self,
         client: ClientId,
-        place: Place,
+        slot: ReplySlot,
         merge: Merge,
         parts: usize,
         failure: Option<Vec<u8>>,
     ) -> GatherId {
         let failure = failure.map(|failure| (NO_PART, failure));
-        self.table.insert(Gather { client, place, merge, waiting: parts, failure })
+        self.table.insert(Gather { client, slot, merge, waiting: parts, failure })
     }
 
     /// Memory for values in their order.
-    pub(crate) fn ordered(&mut self) -> Ordered {
+    pub(crate) fn ordered(&mut self) -> OrderedItems {
         self.spare.pop().unwrap_or_default()
     }
 
@@ -134,7 +134,7 @@ impl Gathers {
     }
 
     /// `backend` is not read until what is held of this part is passed on.
-    pub(crate) fn hold_up(&mut self, PartId { gather, part }: PartId, backend: BackendId) {
+    pub(crate) fn pause_part(&mut self, PartId { gather, part }: PartId, backend: BackendId) {
         if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.get_mut(gather) {
             items.pause(part, backend);
         }
@@ -158,47 +158,47 @@ impl Gathers {
         piece: &Piece,
         bytes: &[u8],
         client: Option<&mut Client>,
-        commons: &mut Commons,
+        context: &mut ClientContext,
         sink: &mut dyn Transmit,
     ) -> Flow {
-        let Some(gather) = self.table.get_mut(id) else { return Flow::Gone };
+        let Some(gather) = self.table.get_mut(id) else { return Flow::ClientGone };
         let Some(client) = client else {
-            self.forget(id, commons);
-            return Flow::Gone;
+            self.forget(id, context);
+            return Flow::ClientGone;
         };
-        let to = &mut To { id: gather.client, place: gather.place, client, commons, sink };
+        let writer = &mut ReplyWriter { id: gather.client, slot: gather.slot, client, context, sink };
         let flow = match (&mut gather.merge, piece.kind) {
-            (Merge::Items(items), Kind::Item) => items.arrived(part, bytes, piece.within_item, to),
-            (Merge::Items(_), Kind::End) => Flow::Go,
+            (Merge::Items(items), Kind::Item) => items.arrived(part, bytes, piece.within_item, writer),
+            (Merge::Items(_), Kind::End) => Flow::Continue,
             (Merge::Lines { has_begun, .. }, Kind::Item) => {
                 // Newer servers each say `OK` first.
                 let bytes = bytes.strip_prefix(b"OK\r\n").filter(|_| *has_begun).unwrap_or(bytes);
                 *has_begun = true;
-                to.pass(&[bytes])
+                writer.pass(&[bytes])
             }
             (Merge::Lines { end, .. }, Kind::End) => {
                 end.clear();
                 end.extend_from_slice(bytes);
-                Flow::Go
+                Flow::Continue
             }
             (Merge::Statistics(listing), _) => {
                 listing.add(part, bytes);
-                Flow::Go
+                Flow::Continue
             }
             (Merge::Acks(acks), _) => {
                 acks.add(part, bytes, piece.last);
-                Flow::Go
+                Flow::Continue
             }
-            (Merge::Done { reply, .. }, _) if says_done(reply, bytes) => Flow::Go,
+            (Merge::Done { reply, .. }, _) if says_done(reply, bytes) => Flow::Continue,
             (_, _) => {
-                let (first, said) = gather.failure.get_or_insert((part, Vec::new()));
+                let (first, reply_bytes) = gather.failure.get_or_insert((part, Vec::new()));
                 if *first == part {
-                    said.extend_from_slice(bytes);
+                    reply_bytes.extend_from_slice(bytes);
                 }
-                Flow::Go
+                Flow::Continue
             }
         };
-        if piece.last { self.part_done(id, part, to) } else { flow }
+        if piece.last { self.part_done(id, part, writer) } else { flow }
     }
 
     /// A part will not come, or not the rest of it. `item_len` bytes have come of an item that has not ended. `Err` if some of them
@@ -208,68 +208,68 @@ impl Gathers {
         PartId { gather: id, part }: PartId,
         (failure, item_len): (Vec<u8>, usize),
         client: Option<&mut Client>,
-        commons: &mut Commons,
+        context: &mut ClientContext,
         sink: &mut dyn Transmit,
     ) -> Result<(), HalfItem> {
         let Some(gather) = self.table.get_mut(id) else { return Ok(()) };
         let Some(client) = client else {
-            self.forget(id, commons);
+            self.forget(id, context);
             return Ok(());
         };
-        let to = &mut To { id: gather.client, place: gather.place, client, commons, sink };
+        let writer = &mut ReplyWriter { id: gather.client, slot: gather.slot, client, context, sink };
         if let Merge::Items(items) = &mut gather.merge
-            && !items.failed(part, item_len, to)
+            && !items.failed(part, item_len, writer)
         {
-            self.forget(id, to.commons);
+            self.forget(id, writer.context);
             return Err(HalfItem);
         }
         gather.failure.get_or_insert((NO_PART, failure));
-        self.part_done(id, part, to);
+        self.part_done(id, part, writer);
         Ok(())
     }
 
-    fn part_done(&mut self, id: GatherId, part: u16, to: &mut To<'_>) -> Flow {
-        let Some(gather) = self.table.get_mut(id) else { return Flow::Gone };
+    fn part_done(&mut self, id: GatherId, part: u16, writer: &mut ReplyWriter<'_>) -> Flow {
+        let Some(gather) = self.table.get_mut(id) else { return Flow::ClientGone };
         gather.waiting -= 1;
         let flow = match &mut gather.merge {
-            Merge::Items(items) => items.done(part, to),
-            _ => Flow::Go,
+            Merge::Items(items) => items.done(part, writer),
+            _ => Flow::Continue,
         };
         if gather.waiting > 0 {
             return flow;
         }
-        let Some(gather) = self.table.remove(id) else { return Flow::Gone };
+        let Some(gather) = self.table.remove(id) else { return Flow::ClientGone };
         if let Merge::Acks(acks) = &gather.merge
             && !acks.is_enough()
         {
-            to.commons.tracer.failed(gather.client, gather.place, Outcome::Unavailable);
+            writer.context.tracer.failed(gather.client, gather.slot, Outcome::Unavailable);
         }
-        let failure = gather.failure.map(|(_, said)| said);
+        let failure = gather.failure.map(|(_, reply_bytes)| reply_bytes);
         let last: Cow<'static, [u8]> = match (failure, gather.merge) {
-            (said, Merge::Done { reply, quiet }) => {
-                let said = said.unwrap_or(reply);
-                if quiet.hides(&said) { Cow::Borrowed(b"") } else { said.into() }
+            (reply_bytes, Merge::Done { reply, quiet }) => {
+                let reply_bytes = reply_bytes.unwrap_or(reply);
+                if quiet.hides(&reply_bytes) { Cow::Borrowed(b"") } else { reply_bytes.into() }
             }
             (failure, Merge::Acks(acks)) => acks.reply(failure).into(),
             (failure, Merge::Items(items)) => {
-                self.put(items, to.commons);
+                self.put(items, writer.context);
                 let end = failure.map_or(Cow::Borrowed(&b"END\r\n"[..]), Cow::Owned);
-                to.client.end_of_items(end, to.commons)
+                writer.client.end_of_items(end, writer.context)
             }
             (Some(failure), Merge::Lines { has_begun, .. }) => {
-                to.client.ending |= has_begun;
+                writer.client.ending |= has_begun;
                 failure.into()
             }
             (Some(failure), _) => failure.into(),
             (None, Merge::Lines { end, .. }) => end.into(),
             (None, Merge::Statistics(listing)) => listing.merged().into(),
         };
-        to.finish(&last)
+        writer.finish(&last)
     }
 
     /// Keeps the memory of `items`, and has the connections go on that waited for their turn.
-    fn put(&mut self, mut items: Ordered, commons: &mut Commons) {
-        commons.released.extend(items.clear());
+    fn put(&mut self, mut items: OrderedItems, context: &mut ClientContext) {
+        context.released.extend(items.clear());
         if self.spare.len() < MAX_SPARE {
             items.shrink();
             self.spare.push(items);
@@ -277,9 +277,9 @@ impl Gathers {
     }
 
     /// Drops a reply that nobody waits for any more.
-    pub(crate) fn forget(&mut self, id: GatherId, commons: &mut Commons) {
+    pub(crate) fn forget(&mut self, id: GatherId, context: &mut ClientContext) {
         if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.remove(id) {
-            self.put(items, commons);
+            self.put(items, context);
         }
     }
 }
@@ -304,7 +304,7 @@ impl Gather {
     }
 
     /// It is a write's to copies: not each of them has to answer.
-    pub(crate) fn needs_acks(&self) -> bool {
+    pub(crate) fn is_replica_write(&self) -> bool {
         matches!(self.merge, Merge::Acks(_))
     }
 }

@@ -9,30 +9,30 @@ use std::collections::VecDeque;
 
 use memcached_bridge::protocol::Keys;
 
-use super::To;
+use super::ReplyWriter;
 use crate::MAX_UNSENT;
-use crate::clients::client::{Flow, MAX_PARTS};
+use crate::clients::client::{Flow, MAX_SLICES};
 use crate::servers::backend::BackendId;
 
 /// The part of values that the node had itself.
-pub(crate) const KEPT: u16 = u16::MAX;
+pub(crate) const CACHED_PART: u16 = u16::MAX;
 /// Bytes that an unused part keeps its memory for, at most.
-const KEPT_MEMORY: usize = 16 << 10;
+const MAX_SPARE_BYTES: usize = 16 << 10;
 /// Maximum number of parts that an unused reply keeps. Each later use would walk all of them.
-const KEPT_PARTS: usize = 128;
+const MAX_SPARE_PARTS: usize = 128;
 /// Bytes of a part from which on it gets memory for all that may come before its connection is stopped.
 const MANY_BYTES: usize = MAX_UNSENT / 4;
 
 /// The keys of a request, and which part of the reply has each.
 #[derive(Debug, Default)]
-pub(crate) struct Order {
+pub(crate) struct KeyOrder {
     /// The keys as they were asked for, separated by spaces. The next one begins at `at`.
     keys: Vec<u8>,
     at: usize,
     parts: VecDeque<u16>,
 }
 
-impl Order {
+impl KeyOrder {
     /// The next key has this part.
     #[inline]
     pub(crate) fn push(&mut self, part: u16) {
@@ -89,7 +89,7 @@ struct Part {
     /// The last one has not all come.
     within_item: bool,
     /// Replies that are still to come.
-    awaited: u16,
+    pending_replies: u16,
     /// Its connection, if that is not read while so much is held.
     paused: Option<BackendId>,
 }
@@ -129,27 +129,27 @@ impl Part {
     fn clear(&mut self) {
         let mut held = std::mem::take(&mut self.held);
         let mut lens = std::mem::take(&mut self.lens);
-        if held.capacity() <= KEPT_MEMORY && lens.capacity() <= KEPT_MEMORY / size_of::<usize>() {
+        if held.capacity() <= MAX_SPARE_BYTES && lens.capacity() <= MAX_SPARE_BYTES / size_of::<usize>() {
             held.clear();
             lens.clear();
             (self.held, self.lens) = (held, lens);
         }
-        (self.passed, self.within_item, self.awaited) = (0, false, 0);
+        (self.passed, self.within_item, self.pending_replies) = (0, false, 0);
     }
 }
 
 /// The values of a reply, part by part.
 #[derive(Debug, Default)]
-pub(crate) struct Ordered {
-    pub(crate) order: Order,
+pub(crate) struct OrderedItems {
+    pub(crate) order: KeyOrder,
     parts: Vec<Part>,
     /// Values that the node had itself.
-    kept: Part,
+    cached: Part,
     /// The part whose value is under way to the client.
     current: Option<u16>,
 }
 
-impl Ordered {
+impl OrderedItems {
     /// Each of `keys` has a part of its own.
     pub(crate) fn each(&mut self, keys: Keys<'_>) {
         for (part, _) in (0u16..).zip(keys) {
@@ -170,20 +170,20 @@ impl Ordered {
         if self.parts.len() <= part {
             self.parts.resize_with(part + 1, Part::default);
         }
-        self.parts[part].awaited += 1;
+        self.parts[part].pending_replies += 1;
     }
 
     /// Keeps a value of the node's own until the turn of the next key. A cached miss is empty, and only takes its turn.
-    pub(crate) fn keep(&mut self, item: &[u8]) {
+    pub(crate) fn push_cached(&mut self, item: &[u8]) {
         if !item.is_empty() {
-            self.kept.hold(item, false);
+            self.cached.hold(item, false);
         }
-        self.order.push(KEPT);
+        self.order.push(CACHED_PART);
     }
 
     /// Bytes that are kept.
-    pub(crate) fn kept(&self) -> usize {
-        self.kept.held.len()
+    pub(crate) fn cached_len(&self) -> usize {
+        self.cached.held.len()
     }
 
     /// Has each key of `part` but its first wait for a part of its own: so many, from `first` on.
@@ -195,7 +195,7 @@ impl Ordered {
 
     /// Whether no other server's value has to come before that of `part`.
     pub(super) fn is_ready_for(&self, part: u16) -> bool {
-        self.current.is_none() && self.order.turn().is_none_or(|turn| turn == part || turn == KEPT)
+        self.current.is_none() && self.order.turn().is_none_or(|turn| turn == part || turn == CACHED_PART)
     }
 
     /// The number of parts.
@@ -204,24 +204,30 @@ impl Ordered {
     }
 
     fn part(&mut self, part: u16) -> &mut Part {
-        if part == KEPT { &mut self.kept } else { &mut self.parts[usize::from(part)] }
+        if part == CACHED_PART { &mut self.cached } else { &mut self.parts[usize::from(part)] }
     }
 
     /// A piece of a part's reply: a value, its beginning, or more of it.
-    pub(super) fn arrived(&mut self, part: u16, bytes: &[u8], within_item: bool, to: &mut To<'_>) -> Flow {
+    pub(super) fn arrived(
+        &mut self,
+        part: u16,
+        bytes: &[u8],
+        within_item: bool,
+        writer: &mut ReplyWriter<'_>,
+    ) -> Flow {
         if self.current == Some(part) {
             self.current = within_item.then_some(part);
         } else if self.is_due(part, bytes) {
             self.order.step();
             self.current = within_item.then_some(part);
         } else {
-            to.hold(bytes.len());
+            writer.hold(bytes.len());
             self.part(part).hold(bytes, within_item);
-            let flow = self.go_on(None, to);
+            let flow = self.flush_in_order(None, writer);
             let much = self.part(part).waiting() >= MAX_UNSENT;
-            return if much { Flow::BehindAnItem } else { flow.unwrap_or(Flow::Go) };
+            return if much { Flow::PartBacklog } else { flow.unwrap_or(Flow::Continue) };
         }
-        self.go_on(Some(bytes), to).unwrap_or(Flow::Go)
+        self.flush_in_order(Some(bytes), writer).unwrap_or(Flow::Continue)
     }
 
     /// Whether it is the turn of a value that begins so. Keys of the same part before it are missing.
@@ -239,30 +245,31 @@ impl Ordered {
     /// Passes on the bytes that have `arrived` in their turn, and the held values that follow them. Together they are more often long
     /// enough to be sent without a copy. `None` if there is nothing. The flow is that of the last bytes: the client may have taken
     /// everything after it was full.
-    fn go_on(&mut self, mut arrived: Option<&[u8]>, to: &mut To<'_>) -> Option<Flow> {
+    fn flush_in_order(&mut self, mut arrived: Option<&[u8]>, writer: &mut ReplyWriter<'_>) -> Option<Flow> {
         let (mut flow, mut run) = (None, Run::default());
         while self.current.is_none() {
             let Some(turn) = self.order.turn().or_else(|| self.late()) else { break };
-            let part = if turn == KEPT { &mut self.kept } else { &mut self.parts[usize::from(turn)] };
+            let part =
+                if turn == CACHED_PART { &mut self.cached } else { &mut self.parts[usize::from(turn)] };
             match part.first() {
                 Some(item) if self.order.parts.is_empty() || self.order.is_next(item) => {
                     let len = part.lens.pop_front().unwrap_or_default();
                     run.push(turn, part.passed, len);
                     part.passed += len;
                     if part.lens.is_empty() {
-                        to.resume(part.paused.take());
+                        writer.resume(part.paused.take());
                         self.current = std::mem::take(&mut part.within_item).then_some(turn);
                     }
                     self.order.step();
                 }
-                None if part.awaited > 0 => break,
+                None if part.pending_replies > 0 => break,
                 _ => self.order.step(),
             }
             if run.is_full() {
-                flow = self.pass(arrived.take(), &mut run, to);
+                flow = self.pass(arrived.take(), &mut run, writer);
             }
         }
-        self.pass(arrived, &mut run, to).or(flow)
+        self.pass(arrived, &mut run, writer).or(flow)
     }
 
     /// A part with a value that has missed its turn.
@@ -271,17 +278,17 @@ impl Ordered {
         Some(index as u16)
     }
 
-    fn pass(&mut self, arrived: Option<&[u8]>, run: &mut Run, to: &mut To<'_>) -> Option<Flow> {
+    fn pass(&mut self, arrived: Option<&[u8]>, run: &mut Run, writer: &mut ReplyWriter<'_>) -> Option<Flow> {
         if run.0.is_empty() {
-            return arrived.map(|bytes| to.pass(&[bytes]));
+            return arrived.map(|bytes| writer.pass(&[bytes]));
         }
-        to.unhold(run.0.iter().map(|(_, _, len)| len).sum());
+        writer.release(run.0.iter().map(|(_, _, len)| len).sum());
         let bytes = |&(part, start, len): &(u16, usize, usize)| {
-            let part = if part == KEPT { &self.kept } else { &self.parts[usize::from(part)] };
+            let part = if part == CACHED_PART { &self.cached } else { &self.parts[usize::from(part)] };
             &part.held[start..start + len]
         };
         let parts = arrived.into_iter().chain(run.0.iter().map(bytes));
-        let flow = to.pass(&parts.collect::<arrayvec::ArrayVec<&[u8], MAX_PARTS>>());
+        let flow = writer.pass(&parts.collect::<arrayvec::ArrayVec<&[u8], MAX_SLICES>>());
         for (part, _, _) in run.0.drain(..) {
             let part = self.part(part);
             if part.waiting() == 0 {
@@ -293,16 +300,16 @@ impl Ordered {
     }
 
     /// One reply of a part is all there.
-    pub(super) fn done(&mut self, part: u16, to: &mut To<'_>) -> Flow {
-        self.part(part).awaited -= 1;
-        self.go_on(None, to).unwrap_or(Flow::Go)
+    pub(super) fn done(&mut self, part: u16, writer: &mut ReplyWriter<'_>) -> Flow {
+        self.part(part).pending_replies -= 1;
+        self.flush_in_order(None, writer).unwrap_or(Flow::Continue)
     }
 
     /// Drops the `item_len` bytes of a value whose end will not come. Returns `false` if some of them have left for the client.
-    pub(super) fn failed(&mut self, part: u16, item_len: usize, to: &mut To<'_>) -> bool {
+    pub(super) fn failed(&mut self, part: u16, item_len: usize, writer: &mut ReplyWriter<'_>) -> bool {
         if self.current == Some(part) {
-            if !to.take_back(item_len) {
-                to.unhold(self.parts.iter().chain([&self.kept]).map(Part::waiting).sum());
+            if !writer.take_back(item_len) {
+                writer.release(self.parts.iter().chain([&self.cached]).map(Part::waiting).sum());
                 return false;
             }
             self.current = None;
@@ -311,7 +318,7 @@ impl Ordered {
         if std::mem::take(&mut part.within_item) {
             let len = part.lens.pop_back().unwrap_or_default();
             part.held.truncate(part.held.len() - len);
-            to.unhold(len);
+            writer.release(len);
         }
         true
     }
@@ -321,24 +328,24 @@ impl Ordered {
         self.part(part).paused = Some(backend);
     }
 
-    /// Frees the parts beyond [`KEPT_PARTS`]. Call it after [`Self::clear`].
+    /// Frees the parts beyond [`MAX_SPARE_PARTS`]. Call it after [`Self::clear`].
     pub(super) fn shrink(&mut self) {
-        self.parts.truncate(KEPT_PARTS);
-        self.parts.shrink_to(KEPT_PARTS);
+        self.parts.truncate(MAX_SPARE_PARTS);
+        self.parts.shrink_to(MAX_SPARE_PARTS);
     }
 
     /// Forgets everything but its memory. Returns the connections that are not read.
     pub(crate) fn clear(&mut self) -> impl Iterator<Item = BackendId> {
         self.order.clear();
         self.current = None;
-        self.parts.iter_mut().chain([&mut self.kept]).for_each(Part::clear);
+        self.parts.iter_mut().chain([&mut self.cached]).for_each(Part::clear);
         self.parts.iter_mut().filter_map(|part| part.paused.take())
     }
 }
 
 /// Values that are passed on together: their parts, and where they are.
 #[derive(Default)]
-struct Run(arrayvec::ArrayVec<(u16, usize, usize), { MAX_PARTS - 1 }>);
+struct Run(arrayvec::ArrayVec<(u16, usize, usize), { MAX_SLICES - 1 }>);
 
 impl Run {
     fn push(&mut self, part: u16, start: usize, len: usize) {
@@ -358,7 +365,7 @@ mod tests {
     use fabric_dataplane::time::Nanos;
 
     use super::*;
-    use crate::clients::client::{Client, ClientId, Commons, Transmit};
+    use crate::clients::client::{Client, ClientContext, ClientId, Transmit};
     use crate::frontend::Frontend;
     use crate::limits::ClientLimits;
 
@@ -377,13 +384,18 @@ mod tests {
         let [first, second] =
             ["a", "b"].map(|key| format!("VALUE {key} 0 65536\r\n{}\r\n", "x".repeat(65_536)));
         let client = &mut Client::new(0, None, Frontend::new(ClientLimits::default(), None), 0, Nanos(0));
-        let (commons, mut sources) = (&mut Commons::default(), Sources(Vec::new()));
-        let to =
-            &mut To { id: ClientId::default(), place: client.ask(), client, commons, sink: &mut sources };
-        let mut ordered = Ordered::default();
+        let (context, mut sources) = (&mut ClientContext::default(), Sources(Vec::new()));
+        let writer = &mut ReplyWriter {
+            id: ClientId::default(),
+            slot: client.reserve_slot(),
+            client,
+            context,
+            sink: &mut sources,
+        };
+        let mut ordered = OrderedItems::default();
         ordered.each(Keys::List(b"a b"));
-        ordered.arrived(1, second.as_bytes(), false, to);
-        ordered.arrived(0, first.as_bytes(), false, to);
+        ordered.arrived(1, second.as_bytes(), false, writer);
+        ordered.arrived(0, first.as_bytes(), false, writer);
         assert_eq!((sources.0.len(), sources.0[0]), (2, first.as_ptr()));
     }
 }

@@ -12,8 +12,8 @@
 use memcached_bridge::protocol::Verb;
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
 
-use super::question;
-use super::shared::Use;
+use super::probe_request;
+use super::shared::ConnectionState;
 use crate::Action;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
@@ -26,26 +26,28 @@ const REFUSES: &str = "does not execute `flush_all`, which `flush_on_return` nee
 impl Servers {
     /// Sends `flush_all` in place of a probe if it is time for that.
     pub(super) fn empty(&mut self, server: ServerId, probe: BackendId) -> bool {
-        let (part, index) = (&self.pools[usize::from(server.pool)], usize::from(server.server));
-        let health = part.shared.health();
-        let answers = part.servers[index].answers_since.is_some();
-        let is_left = !health.has(index, Use::Open) && !health.has(index, Use::GivenUp);
+        let (local_pool, index) = (&self.pools[usize::from(server.pool)], usize::from(server.server));
+        let health = local_pool.shared.health();
+        let answers = local_pool.servers[index].answers_since.is_some();
+        let is_left =
+            !health.has(index, ConnectionState::Open) && !health.has(index, ConnectionState::GivenUp);
         if !answers || !is_left || !health.awaits_flush(index) {
             return false;
         }
-        let (in_use, shared) = (health.count_connection(index, Use::GivenUp), part.shared.clone());
+        let (in_use, shared) =
+            (health.count_connection(index, ConnectionState::GivenUp), local_pool.shared.clone());
         if shared.coherence().announce(None, self.now).is_err() {
             shared.coherence().hurry();
             return false;
         }
         let begun = self.begin_flush(probe, true);
         if let (Ok(writes), Some(backend)) = (&begun, self.backends.get_mut(probe)) {
-            let (question, shape) = question(backend.protocol, Verb::FlushAll);
-            backend.outgoing.tail().extend_from_slice(&question);
+            let (probe_request, shape) = probe_request(backend.protocol, Verb::FlushAll);
+            backend.outgoing.tail().extend_from_slice(&probe_request);
             backend.in_use = Some(in_use);
-            let mut asked = InFlight::new(Owner::Probe, Verb::FlushAll, shape, self.now);
-            asked.writes = *writes;
-            self.post(probe, asked);
+            let mut sent_probe = InFlight::new(Owner::Probe, Verb::FlushAll, shape, self.now);
+            sent_probe.writes = *writes;
+            self.post(probe, sent_probe);
         }
         shared.coherence().retract(None);
         begun.is_ok()
@@ -57,18 +59,18 @@ impl Servers {
             backend.in_use = None;
         }
         self.server_mut(server).answers_since = None;
-        let part = &mut self.pools[usize::from(server.pool)];
+        let local_pool = &mut self.pools[usize::from(server.pool)];
         let is_done = |reply: Header| reply.magic == MAGIC_RESPONSE && reply.status == 0;
-        part.shared.health().flushed(usize::from(server.server));
+        local_pool.shared.health().flushed(usize::from(server.server));
         if reply == b"OK\r\n" || Header::parse(reply).is_some_and(is_done) {
-            part.counters.servers_emptied += 1;
+            local_pool.counters.servers_emptied += 1;
             return true;
         }
-        if !part.shared.pool().probing.flush_on_return {
+        if !local_pool.shared.pool().probing.flush_on_return {
             // It would have refused the flush of a client, too.
             return true;
         }
-        let before = part.shared.health().set_down(usize::from(server.server), REFUSES.into());
+        let before = local_pool.shared.health().set_down(usize::from(server.server), REFUSES.into());
         if before.as_deref() != Some(REFUSES) {
             self.actions.push_back(Action::Health(server, Some(REFUSES.into())));
         }

@@ -30,13 +30,13 @@ struct ServerHealth {
     answered_at: AtomicU64,
     /// How often it was up again after it was down.
     returns: AtomicU32,
-    /// Connections on which it may have requests of clients, by [`Use`].
+    /// Connections on which it may have requests of clients, by [`ConnectionState`].
     connections: [AtomicUsize; 2],
 }
 
 /// What a connection is to its server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Use {
+pub(crate) enum ConnectionState {
     /// It may get requests.
     Open,
     /// It was given up. The server may still execute writes on it.
@@ -45,7 +45,7 @@ pub(crate) enum Use {
 
 /// Counts a connection to a server until it is dropped.
 #[derive(Debug)]
-pub(crate) struct InUse(Arc<ServerHealth>, Use);
+pub(crate) struct InUse(Arc<ServerHealth>, ConnectionState);
 
 impl Drop for InUse {
     fn drop(&mut self) {
@@ -120,14 +120,14 @@ impl Health {
     }
 
     /// Counts a connection to server `index` as long as the result lives.
-    pub(crate) fn count_connection(&self, index: usize, to: Use) -> InUse {
+    pub(crate) fn count_connection(&self, index: usize, state: ConnectionState) -> InUse {
         let server = &self.servers[index];
-        server.connections[to as usize].fetch_add(1, Ordering::AcqRel);
-        InUse(Arc::clone(server), to)
+        server.connections[state as usize].fetch_add(1, Ordering::AcqRel);
+        InUse(Arc::clone(server), state)
     }
 
     /// Whether server `index` has connections of this kind, in any thread.
-    pub(crate) fn has(&self, index: usize, kind: Use) -> bool {
+    pub(crate) fn has(&self, index: usize, kind: ConnectionState) -> bool {
         self.servers[index].connections[kind as usize].load(Ordering::Acquire) > 0
     }
 

@@ -19,7 +19,7 @@ use crate::servers::large_keys::LargeKeys;
 /// The number of equal gets under way that make a key hot. Two often meet by chance, and one of them would wait without any gain.
 const HOT_GETS: u32 = 3;
 /// The size of the direct-mapped table that counts the gets under way.
-const SLOTS: usize = 32;
+const COUNTERS: usize = 32;
 /// Maximum number of hot reads of a connection. Gets of further keys are not shared.
 const MAX_HOT_READS: usize = 1024;
 /// The size in bytes below which a multi-get fetches a hot value itself, because that costs less than sharing a request.
@@ -28,7 +28,7 @@ const SHORT_REPLY: usize = 4096;
 /// The hot reads of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct HotReads {
-    slots: [Slot; SLOTS],
+    counters: [GetCounter; COUNTERS],
     /// The number of requests that have been filed on the connection.
     requests: u64,
     queues: BTreeMap<Read, Queue>,
@@ -40,7 +40,7 @@ pub(crate) struct HotReads {
 
 /// Counts the gets of a key that is not hot yet.
 #[derive(Clone, Copy, Debug, Default)]
-struct Slot {
+struct GetCounter {
     /// Some bits of the read's hashes.
     tag: u32,
     /// The number of gets from the first one on.
@@ -110,16 +110,17 @@ impl HotReads {
     fn count(&mut self, read: Read, outgoing: &Outgoing) -> u32 {
         let hash = read.key ^ read.form;
         let tag = (hash >> 32) as u32;
-        let slot = &mut self.slots[hash as usize % SLOTS];
-        let is_counting = !outgoing.is_answered(slot.first);
-        if is_counting && slot.tag == tag {
-            slot.gets += u32::from(slot.last_request != self.requests);
-            slot.last_request = self.requests;
-            return slot.gets;
+        let counter = &mut self.counters[hash as usize % COUNTERS];
+        let is_counting = !outgoing.is_answered(counter.first);
+        if is_counting && counter.tag == tag {
+            counter.gets += u32::from(counter.last_request != self.requests);
+            counter.last_request = self.requests;
+            return counter.gets;
         }
         // A key that has come twice keeps its slot, so that many cold keys cannot hide it.
-        if !is_counting || slot.gets == 1 {
-            *slot = Slot { tag, gets: 1, first: next_position(outgoing), last_request: self.requests };
+        if !is_counting || counter.gets == 1 {
+            *counter =
+                GetCounter { tag, gets: 1, first: next_position(outgoing), last_request: self.requests };
         }
         1
     }

@@ -6,44 +6,44 @@ use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Class, Dialect, Protocol, Request, Verb};
 
 use crate::clients::client::ClientId;
-use crate::in_flight::{InFlight, Owner, Tag};
+use crate::in_flight::{BinaryTag, InFlight, Owner};
 use crate::quiet;
 use crate::quiet::{Quiet, needs_noop};
 
 /// A request that has arrived.
 #[derive(Clone, Copy)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct ClientRequest<'a> {
     pub(crate) client: ClientId,
-    pub(crate) request: Request<'a>,
+    pub(crate) parsed: Request<'a>,
     /// The command line or header, extras and key.
     pub(crate) head: &'a [u8],
     /// What is there of the data block.
     pub(crate) block: &'a [u8],
 }
 
-impl Asked<'_> {
+impl ClientRequest<'_> {
     pub(crate) fn protocol(&self) -> Protocol {
-        match self.request.dialect {
+        match self.parsed.dialect {
             Dialect::Binary { .. } => Protocol::Binary,
             _ => Protocol::Text,
         }
     }
 
-    pub(crate) fn tag(&self) -> Option<Tag> {
-        match self.request.dialect {
-            Dialect::Binary { opcode, opaque } => Some(Tag { opcode, opaque }),
+    pub(crate) fn tag(&self) -> Option<BinaryTag> {
+        match self.parsed.dialect {
+            Dialect::Binary { opcode, opaque } => Some(BinaryTag { opcode, opaque }),
             _ => None,
         }
     }
 
     /// Returns whether the request changes keys.
     pub(crate) fn writes(&self) -> bool {
-        matches!(self.request.class(), Class::Write | Class::WriteAll)
+        matches!(self.parsed.class(), Class::Write | Class::WriteAll)
     }
 
     /// Returns the entry with which the request waits for its reply.
     pub(crate) fn in_flight(&self, owner: Owner, now: Nanos) -> InFlight {
-        let request = &self.request;
+        let request = &self.parsed;
         let (shape, quiet) = match needs_noop(request) {
             true => (Shape::MetaThenNoop, Quiet::No),
             false => (shape(request), Quiet::of(request)),
@@ -54,8 +54,8 @@ impl Asked<'_> {
 
     /// Appends the request in a form that has exactly one reply.
     pub(crate) fn push(&self, out: &mut Vec<u8>) {
-        if needs_noop(&self.request) {
-            return [self.head, self.block, b"mn\r\n"].iter().for_each(|part| out.extend_from_slice(part));
+        if needs_noop(&self.parsed) {
+            return [self.head, self.block, b"mn\r\n"].iter().for_each(|slice| out.extend_from_slice(slice));
         }
         push_head(out, self);
         out.extend_from_slice(self.block);
@@ -64,10 +64,10 @@ impl Asked<'_> {
 
 /// Whether a request was dealt with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
-    Yes,
+pub(crate) enum Dispatch {
+    Consumed,
     /// Its client waits; the request is to be read again then.
-    NotYet,
+    Blocked,
 }
 
 /// What the reply to a request for one key looks like.
@@ -84,15 +84,15 @@ pub(crate) fn shape(request: &Request<'_>) -> Shape {
 }
 
 /// Appends the head of a request in its loud form.
-pub(crate) fn push_head(out: &mut Vec<u8>, asked: &Asked<'_>) {
-    match asked.request.dialect {
-        _ if !asked.request.quiet => out.extend_from_slice(asked.head),
+pub(crate) fn push_head(out: &mut Vec<u8>, request: &ClientRequest<'_>) {
+    match request.parsed.dialect {
+        _ if !request.parsed.quiet => out.extend_from_slice(request.head),
         Dialect::Binary { opcode, .. } => {
             let start = out.len();
-            out.extend_from_slice(asked.head);
-            debug_assert!(asked.head.len() >= HEADER_LEN);
+            out.extend_from_slice(request.head);
+            debug_assert!(request.head.len() >= HEADER_LEN);
             out[start + 1] = quiet::loud_opcode(opcode);
         }
-        _ => quiet::push_loud(out, &asked.request, asked.head),
+        _ => quiet::push_loud(out, &request.parsed, request.head),
     }
 }

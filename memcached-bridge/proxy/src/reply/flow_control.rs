@@ -13,12 +13,12 @@
 //! keys tells how long its values are. A short reply is worth no connection: to open one costs more than a hundred short values.
 //! A get of fewer keys does the same if its reply will have [`MAX_UNSENT`] bytes. Otherwise step 2 would fetch the values of others twice.
 //!
-//! A connection on which all is answered is used again. While [`MAX_APART`] connections are set apart no other one is: it
+//! A connection on which all is answered is used again. While [`MAX_DETACHED`] connections are set apart no other one is: it
 //! is read on, and the thread's [memory](crate::clients::memory) bounds what is held.
 
 use crate::clients::client::{ClientId, Flow};
-use crate::clients::{Clients, Cut};
-use crate::in_flight::{InFlight, MAX_REPEATS, Owner, Place};
+use crate::clients::{Clients, CloseReason};
+use crate::in_flight::{InFlight, MAX_REPEATS, Owner, ReplySlot};
 use crate::route::Routes;
 use crate::servers::Servers;
 use crate::servers::backend::{Backend, BackendId, Role, ServerId};
@@ -26,45 +26,46 @@ use crate::servers::server::FEW_KEYS;
 use crate::{MAX_KEYS, MAX_STILL, MAX_UNSENT};
 
 /// Connections of a thread to one server that may be set apart at a time.
-const MAX_APART: usize = 128;
+const MAX_DETACHED: usize = 128;
 /// Bytes of a reply that others are not to wait behind.
 const LONG_REPLY: usize = 128 << 10;
 
 /// Sets connections apart, and pauses them. It neither reads requests nor delivers replies.
-pub(crate) struct Apart<'a> {
+pub(crate) struct FlowControl<'a> {
     pub(crate) routes: &'a mut Routes,
     pub(crate) servers: &'a mut Servers,
     pub(crate) clients: &'a mut Clients,
 }
 
-impl Apart<'_> {
-    fn asker(&self, owner: Owner) -> Option<(ClientId, Place)> {
-        super::asker(self.routes, self.clients, owner)
+impl FlowControl<'_> {
+    fn client_slot_of(&self, owner: Owner) -> Option<(ClientId, ReplySlot)> {
+        super::client_slot_of(self.routes, self.clients, owner)
     }
 
     /// Stops reading a connection if the client of its reply has as much as it may, and nobody else waits.
-    pub(super) fn heed(&mut self, id: BackendId, front: &InFlight, len: usize, flow: Flow) {
+    pub(super) fn apply(&mut self, id: BackendId, front: &InFlight, len: usize, flow: Flow) {
         match flow {
-            Flow::Go => return,
-            Flow::Gone => return self.waste(id, len),
-            Flow::Full | Flow::EarlyAndMuch | Flow::BehindAnItem => {}
+            Flow::Continue => return,
+            Flow::ClientGone => return self.count_wasted(id, len),
+            Flow::ClientFull | Flow::ReplyBacklog | Flow::PartBacklog => {}
         }
-        let Some((client, place)) = self.asker(front.owner) else { return };
+        let Some((client, slot)) = self.client_slot_of(front.owner) else { return };
         // The checks below must see all that the client awaits from this connection.
         self.servers.send_waiting_reads_of(client, id);
         // What the reply waits for may come on the same connection.
-        if flow == Flow::BehindAnItem && !self.move_other_parts(id, front.owner, client, place) {
+        if flow == Flow::PartBacklog && !self.move_other_parts(id, front.owner, client, slot) {
             return;
         }
         let Some(backend) = self.servers.backends.get(id) else { return };
-        let is_mine = |entry: &InFlight| self.asker(entry.owner).is_some_and(|(other, _)| other == client);
+        let is_mine =
+            |entry: &InFlight| self.client_slot_of(entry.owner).is_some_and(|(other, _)| other == client);
         if !backend.in_flight.iter().any(is_mine) {
             return;
         }
-        self.move_apart(id, client);
+        self.detach_for(id, client);
         let Some(backend) = self.servers.backends.get(id) else { return };
-        let is_shared = matches!(backend.role, Role::Shared { .. }) && !backend.is_apart;
-        if is_shared || backend.in_flight.iter().any(|entry| self.is_awaited(entry, client, place)) {
+        let is_shared = matches!(backend.role, Role::Shared { .. }) && !backend.is_detached;
+        if is_shared || backend.in_flight.iter().any(|entry| self.is_awaited(entry, client, slot)) {
             return;
         }
         let counters = &mut self.servers.pools[usize::from(backend.server.pool)].counters;
@@ -73,10 +74,10 @@ impl Apart<'_> {
             backend.paused_for = Some(client);
         }
         match (flow, front.owner) {
-            (Flow::BehindAnItem, Owner::Part(part)) => self.clients.gathers.hold_up(part, id),
+            (Flow::PartBacklog, Owner::Part(part)) => self.clients.gathers.pause_part(part, id),
             _ => {
                 if let Some(client) = self.clients.get_mut(client) {
-                    client.holding_up.push((id, place));
+                    client.paused_backends.push((id, slot));
                 }
             }
         }
@@ -84,7 +85,7 @@ impl Apart<'_> {
 
     /// Stops reading a connection whose replies the thread has no memory for.
     pub(super) fn pause_for_memory(&mut self, id: BackendId, front: &InFlight) {
-        let Some((client, _)) = self.asker(front.owner) else { return };
+        let Some((client, _)) = self.client_slot_of(front.owner) else { return };
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         if backend.paused_for.is_none() && self.clients.pause_for_memory(client, id) {
             backend.paused_for = Some(client);
@@ -94,16 +95,16 @@ impl Apart<'_> {
 
     /// Asks for the other parts of `owner`'s reply over the next connection of the lane, such as the hot keys of a multi-get. Returns
     /// `false` if one stays on this connection, which then cannot be paused.
-    fn move_other_parts(&mut self, id: BackendId, owner: Owner, client: ClientId, place: Place) -> bool {
+    fn move_other_parts(&mut self, id: BackendId, owner: Owner, client: ClientId, slot: ReplySlot) -> bool {
         if !self.has_another_part(id, owner) {
             return true;
         }
         // A later request of the client would overtake the parts.
-        if self.clients.get(client).is_none_or(|client| client.next_place() != place.next()) {
+        if self.clients.get(client).is_none_or(|client| client.next_slot() != slot.next()) {
             return false;
         }
-        self.move_apart(id, client);
-        if self.servers.backends.get(id).is_some_and(|backend| backend.is_apart) {
+        self.detach_for(id, client);
+        if self.servers.backends.get(id).is_some_and(|backend| backend.is_detached) {
             self.move_entries(id, |entry| {
                 matches!(entry.owner, Owner::Part(_))
                     && is_another_part(entry.owner, owner)
@@ -124,7 +125,7 @@ impl Apart<'_> {
     }
 
     /// `len` bytes came for a client that is gone. If there are many, others need not wait for the rest.
-    fn waste(&mut self, id: BackendId, len: usize) {
+    fn count_wasted(&mut self, id: BackendId, len: usize) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         if backend.is_single_use {
             self.servers.close(id);
@@ -132,22 +133,22 @@ impl Apart<'_> {
         }
         backend.wasted += len;
         if backend.wasted >= MAX_UNSENT && !backend.in_flight.is_empty() {
-            self.move_apart(id, ClientId::default());
+            self.detach_for(id, ClientId::default());
             self.close_if_unused(id);
         }
     }
 
     /// Closes a connection that was set apart if nobody waits for what is on it.
     pub(super) fn close_if_unused(&mut self, id: BackendId) {
-        let nobody = (ClientId::default(), Place::default());
+        let nobody = (ClientId::default(), ReplySlot::default());
         let is_unused = self.servers.backends.get(id).is_some_and(|backend| {
-            backend.is_apart
+            backend.is_detached
                 && !backend.in_flight.iter().any(|entry| self.is_awaited(entry, nobody.0, nobody.1))
         });
         let Some(backend) = is_unused.then(|| self.servers.close(id)).flatten() else { return };
         for entry in &backend.in_flight {
             match entry.owner {
-                Owner::Part(part) => self.clients.gathers.forget(part.gather, &mut self.clients.commons),
+                Owner::Part(part) => self.clients.gathers.forget(part.gather, &mut self.clients.context),
                 Owner::Attempt(attempt) => _ = self.routes.forget_attempt(self.servers, attempt),
                 _ => {}
             }
@@ -155,7 +156,7 @@ impl Apart<'_> {
     }
 
     /// Sets a shared connection apart for `client`, whose replies are many, and has others go on without it.
-    fn move_apart(&mut self, id: BackendId, client: ClientId) {
+    fn detach_for(&mut self, id: BackendId, client: ClientId) {
         if self.leave_lane(id) {
             self.move_reads(id, client);
             self.mark_clients(id);
@@ -164,7 +165,7 @@ impl Apart<'_> {
 
     /// Sets a shared connection apart if a long reply will come on it, to its newest request, which is for so many `keys`. What is on it
     /// comes before that.
-    pub(crate) fn set_apart_if_long(&mut self, id: BackendId, keys: u32) {
+    pub(crate) fn detach_if_long(&mut self, id: BackendId, keys: u32) {
         let Some(server) = self.servers.backends.get(id).map(|backend| backend.server) else { return };
         let expected = self.servers.server_mut(server).item_len.map(|len| len.saturating_mul(keys as usize));
         let is_long = match keys {
@@ -182,20 +183,20 @@ impl Apart<'_> {
     fn leave_lane(&mut self, id: BackendId) -> bool {
         let Some(backend) = self.servers.backends.get(id) else { return false };
         let server = backend.server;
-        if backend.is_apart || !matches!(backend.role, Role::Shared { .. }) {
+        if backend.is_detached || !matches!(backend.role, Role::Shared { .. }) {
             return false;
         }
-        if self.servers.server_mut(server).apart.len() >= MAX_APART {
+        if self.servers.server_mut(server).detached.len() >= MAX_DETACHED {
             // Its connection is free when that is settled.
-            self.cut_slowest(server);
+            self.disconnect_slowest(server);
             return false;
         }
         self.servers.send_waiting_reads(id);
         let seen = self.servers.server_mut(server);
         seen.forget(id);
-        seen.apart.push(id);
+        seen.detached.push(id);
         if let Some(backend) = self.servers.backends.get_mut(id) {
-            backend.is_apart = true;
+            backend.is_detached = true;
             self.servers.woken.extend(backend.waiting.drain(..));
         }
         self.servers.pools[usize::from(server.pool)].counters.set_apart += 1;
@@ -206,7 +207,7 @@ impl Apart<'_> {
     /// the connection keeps its reads there, too, so that its requests are carried out in order.
     fn move_reads(&mut self, id: BackendId, slow: ClientId) {
         let Some(backend) = self.servers.backends.get(id) else { return };
-        let client_of = |entry: &InFlight| self.asker(entry.owner).map(|(client, _)| client);
+        let client_of = |entry: &InFlight| self.client_slot_of(entry.owner).map(|(client, _)| client);
         let staying = backend.in_flight.iter().filter(|entry| !may_move(entry));
         let mut staying: Vec<ClientId> = staying.filter_map(client_of).chain([slow]).collect();
         staying.sort_unstable();
@@ -227,7 +228,7 @@ impl Apart<'_> {
         let mut start = 0;
         for entry in &mut in_flight {
             let begins = std::mem::replace(&mut start, entry.end);
-            if moves(entry) && self.servers.ask_again(&from, entry, begins) {
+            if moves(entry) && self.servers.retry(&from, entry, begins) {
                 (entry.owner, entry.splits) = (Owner::Nobody, false);
             }
         }
@@ -239,19 +240,19 @@ impl Apart<'_> {
     /// Has the clients with requests on a connection wait for their replies before they go on over another one.
     fn mark_clients(&mut self, id: BackendId) {
         let Some(backend) = self.servers.backends.get(id) else { return };
-        let clients = backend.in_flight.iter().filter_map(|entry| self.asker(entry.owner));
+        let clients = backend.in_flight.iter().filter_map(|entry| self.client_slot_of(entry.owner));
         let clients: Vec<ClientId> = clients.map(|(client, _)| client).collect();
         for client in clients {
             if let Some(client) = self.clients.get_mut(client) {
-                client.is_apart = true;
+                client.needs_barrier = true;
             }
         }
     }
 
     /// Closes the client that has stood still for longest of those that a server's connections wait for, if that is long.
-    fn cut_slowest(&mut self, server: ServerId) {
-        let apart = self.servers.server_mut(server).apart.clone();
-        let paused = apart.iter().filter_map(|id| self.servers.backends.get(*id)?.paused_for);
+    fn disconnect_slowest(&mut self, server: ServerId) {
+        let detached = self.servers.server_mut(server).detached.clone();
+        let paused = detached.iter().filter_map(|id| self.servers.backends.get(*id)?.paused_for);
         // A client may have nothing to take because its reply waits for memory.
         let paused =
             paused.filter(|id| self.clients.get(*id).is_some_and(|client| !client.unsent().is_empty()));
@@ -260,15 +261,15 @@ impl Apart<'_> {
         if let Some((still, client)) = clients.max()
             && still >= MAX_STILL
         {
-            self.clients.cut(client, Some(Cut::Slow));
+            self.clients.disconnect(client, Some(CloseReason::Slow));
         }
     }
 
     /// Whether the reply to a request must come though `client` does not take its reply at `place`: another client waits for
     /// it, or it is that client's and comes before that place, or it tells the end of a write.
-    fn is_awaited(&self, entry: &InFlight, client: ClientId, place: Place) -> bool {
-        match self.asker(entry.owner) {
-            Some((other, before)) if other == client => before.is_before(place),
+    fn is_awaited(&self, entry: &InFlight, client: ClientId, slot: ReplySlot) -> bool {
+        match self.client_slot_of(entry.owner) {
+            Some((other, before)) if other == client => before.is_before(slot),
             Some((other, _)) if self.clients.table.contains_key(other) => true,
             _ => {
                 let writes = entry.writes.is_some() || !entry.repeatable;

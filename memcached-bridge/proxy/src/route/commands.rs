@@ -11,33 +11,33 @@ use crate::in_flight::InFlight;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     /// The same whatever a copy has: it can go to all at once.
-    Sets,
+    Unconditional,
     /// It depends on what is there: one copy decides, and the others follow if it was done.
-    Decides,
+    Conditional,
     /// It is a read that touches: it is answered by one, and the others do it, too.
-    Touches,
+    Touch,
     /// None.
-    Reads,
+    Read,
 }
 
 impl Effect {
     pub(super) fn of(request: &Request<'_>) -> Self {
         use memcached_bridge::protocol::Class;
         if request.class() == Class::Read {
-            return Effect::Reads;
+            return Effect::Read;
         }
         let is_plain = request.cas.is_none();
         match (request.verb, request.dialect) {
-            (Verb::Gat | Verb::Gats | Verb::MetaGet, _) => Effect::Touches,
-            (Verb::Set | Verb::Delete, _) if is_plain => Effect::Sets,
-            (Verb::MetaSet, Dialect::Meta(flags)) if is_plain && mode_stores(flags) => Effect::Sets,
-            (Verb::MetaDelete, _) if is_plain => Effect::Sets,
-            _ => Effect::Decides,
+            (Verb::Gat | Verb::Gats | Verb::MetaGet, _) => Effect::Touch,
+            (Verb::Set | Verb::Delete, _) if is_plain => Effect::Unconditional,
+            (Verb::MetaSet, Dialect::Meta(flags)) if is_plain && mode_stores(flags) => Effect::Unconditional,
+            (Verb::MetaDelete, _) if is_plain => Effect::Unconditional,
+            _ => Effect::Conditional,
         }
     }
 }
 
-/// Whether a request that [sets](Effect::Sets) leaves nothing of the old item. `block` is its data block.
+/// Whether a request that [sets](Effect::Unconditional) leaves nothing of the old item. `block` is its data block.
 ///
 /// `md` with `I` or `x` keeps the item. So does a request that the server refuses.
 pub(super) fn replaces_item(request: &Request<'_>, block: &[u8]) -> bool {
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn who_follows_is_told_without_conditions() {
-        for (asked, expected) in [
+        for (request, expected) in [
             ("add a 5 60 1\r\n1\r\n", "set a 5 60 1\r\n1\r\n"),
             ("cas  a 5 60  1 77\r\n1\r\n", "set a 5 60 1\r\n1\r\n"),
             ("replace a 5 -1 1\r\n1\r\n", "set a 5 -1 1\r\n1\r\n"),
@@ -297,11 +297,11 @@ mod tests {
             ("md a C7\r\n", "md a\r\n"),
             ("ma a N0 J5 D3 C7\r\n", "ma a  N0 J5 D3\r\n"),
         ] {
-            let followed = String::from_utf8(followed(Protocol::Text, asked.as_bytes())).unwrap();
+            let followed = String::from_utf8(followed(Protocol::Text, request.as_bytes())).unwrap();
             let words = |text: &str| {
                 text.split(' ').filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>()
             };
-            assert_eq!(words(&followed), words(expected), "{asked}");
+            assert_eq!(words(&followed), words(expected), "{request}");
         }
         let mut cas = vec![0x80, 0x03, 0, 1, 8, 0, 0, 0, 0, 0, 0, 10, 0, 0, 0, 7];
         cas.extend([9; 8]);
@@ -326,28 +326,28 @@ mod tests {
 
     #[test]
     fn what_depends_on_what_is_there_is_decided_by_one() {
-        for (asked, effect) in [
-            ("set a 0 0 1\r\n", Effect::Sets),
-            ("delete a\r\n", Effect::Sets),
-            ("ms a 1\r\n", Effect::Sets),
-            ("ms a 1 MS\r\n", Effect::Sets),
-            ("md a\r\n", Effect::Sets),
-            ("ms a 1 ME\r\n", Effect::Decides),
-            ("ms a 1 C5\r\n", Effect::Decides),
-            ("md a C5\r\n", Effect::Decides),
-            ("cas a 0 0 1 5\r\n", Effect::Decides),
-            ("incr a 1\r\n", Effect::Decides),
-            ("touch a 1\r\n", Effect::Decides),
-            ("ma a\r\n", Effect::Decides),
-            ("gat 0 a\r\n", Effect::Touches),
-            ("mg a T0 v\r\n", Effect::Touches),
-            ("mg a v\r\n", Effect::Reads),
-            ("gets a\r\n", Effect::Reads),
+        for (request, effect) in [
+            ("set a 0 0 1\r\n", Effect::Unconditional),
+            ("delete a\r\n", Effect::Unconditional),
+            ("ms a 1\r\n", Effect::Unconditional),
+            ("ms a 1 MS\r\n", Effect::Unconditional),
+            ("md a\r\n", Effect::Unconditional),
+            ("ms a 1 ME\r\n", Effect::Conditional),
+            ("ms a 1 C5\r\n", Effect::Conditional),
+            ("md a C5\r\n", Effect::Conditional),
+            ("cas a 0 0 1 5\r\n", Effect::Conditional),
+            ("incr a 1\r\n", Effect::Conditional),
+            ("touch a 1\r\n", Effect::Conditional),
+            ("ma a\r\n", Effect::Conditional),
+            ("gat 0 a\r\n", Effect::Touch),
+            ("mg a T0 v\r\n", Effect::Touch),
+            ("mg a v\r\n", Effect::Read),
+            ("gets a\r\n", Effect::Read),
         ] {
-            let Head::Complete { request, .. } = Protocol::Text.parse_head(asked.as_bytes()) else {
-                panic!("{asked}")
+            let Head::Complete { request: parsed, .. } = Protocol::Text.parse_head(request.as_bytes()) else {
+                panic!("{request}")
             };
-            assert_eq!(Effect::of(&request), effect, "{asked}");
+            assert_eq!(Effect::of(&parsed), effect, "{request}");
         }
     }
 }

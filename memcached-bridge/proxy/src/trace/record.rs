@@ -1,54 +1,54 @@
 //! What is added to traces, where it is known.
 
 use super::sample::Sample;
-use super::{MAX_SHARES, Open, Share, Trace};
+use super::{MAX_SHARES, OpenTrace, Share, Trace};
 use crate::Proxy;
-use crate::asked::Asked;
+use crate::client_request::ClientRequest;
 use crate::counters::Outcome;
 use crate::in_flight::{InFlight, Owner};
-use crate::reply::asker;
+use crate::reply::client_slot_of;
 use crate::servers::backend::{BackendId, ServerId};
 
 impl Proxy {
     /// Traces this `share` of the requests from now on, from 0 (none) to 1 (all). `seed` chooses them.
     pub fn trace(&mut self, share: f64, seed: u64) {
-        self.clients.commons.tracer.sample = Sample::new(share, seed);
+        self.clients.context.tracer.sample = Sample::new(share, seed);
     }
 
     /// The next trace that has ended.
     pub fn next_trace(&mut self) -> Option<Trace> {
-        self.clients.commons.tracer.ended.pop_front()
+        self.clients.context.tracer.ended.pop_front()
     }
 
     /// Begins a trace of `asked`, with a data block of `value_len` bytes, if it is read for the first time and in the sample.
     #[inline]
-    pub(crate) fn sample(&mut self, asked: &Asked<'_>, value_len: usize) {
-        if !self.clients[asked.client].is_counted && self.clients.commons.tracer.sample.picks() {
-            self.begin_trace(asked, value_len);
+    pub(crate) fn sample(&mut self, request: &ClientRequest<'_>, value_len: usize) {
+        if !self.clients[request.client].is_counted && self.clients.context.tracer.sample.picks() {
+            self.begin_trace(request, value_len);
         }
     }
 
     #[cold]
-    fn begin_trace(&mut self, asked: &Asked<'_>, value_len: usize) {
-        let (id, now) = (asked.client, self.servers.now);
-        let (client, tracer) = (&self.clients.table[id], &mut self.clients.commons.tracer);
-        let (pool, place) = (client.pool, client.next_place());
-        let part = &mut self.servers.pools[usize::from(pool)];
+    fn begin_trace(&mut self, request: &ClientRequest<'_>, value_len: usize) {
+        let (id, now) = (request.client, self.servers.now);
+        let (client, tracer) = (&self.clients.table[id], &mut self.clients.context.tracer);
+        let (pool, slot) = (client.pool, client.next_slot());
+        let local_pool = &mut self.servers.pools[usize::from(pool)];
         if tracer.is_full() {
-            part.counters.traces_skipped += 1;
+            local_pool.counters.traces_skipped += 1;
             return;
         }
         // There may be one of a request that had no reply.
-        tracer.open.retain(|open| open.trace.client != id || open.place != place);
-        let key = asked.request.key().map(|key| key.to_vec()).unwrap_or_default();
+        tracer.open.retain(|open| open.trace.client != id || open.slot != slot);
+        let key = request.parsed.key().map(|key| key.to_vec()).unwrap_or_default();
         let trace = Trace {
             client: id,
             pool,
-            verb: asked.request.verb,
-            key_hash: part.shared.hash(&key),
+            verb: request.parsed.verb,
+            key_hash: local_pool.shared.hash(&key),
             key,
-            keys: asked.request.keys().count(),
-            request_bytes: asked.head.len() + value_len,
+            keys: request.parsed.keys().count(),
+            request_bytes: request.head.len() + value_len,
             reply_bytes: 0,
             hits: 0,
             began: now,
@@ -57,17 +57,17 @@ impl Proxy {
             servers: 0,
             shares: Vec::new(),
         };
-        tracer.open.push(Open { place, failure: None, done: false, stood_in_for: Vec::new(), trace });
+        tracer.open.push(OpenTrace { slot, failure: None, done: false, failed_over: Vec::new(), trace });
     }
 
     /// The trace of the request that `owner` waits for.
     #[inline]
-    fn traced(&mut self, owner: Owner) -> Option<&mut Open> {
-        if self.clients.commons.tracer.is_idle() {
+    fn traced(&mut self, owner: Owner) -> Option<&mut OpenTrace> {
+        if self.clients.context.tracer.is_idle() {
             return None;
         }
-        let (client, place) = asker(&self.routes, &self.clients, owner)?;
-        self.clients.commons.tracer.open(client, place)
+        let (client, slot) = client_slot_of(&self.routes, &self.clients, owner)?;
+        self.clients.context.tracer.open(client, slot)
     }
 
     /// The reply of `server` to `entry` begins, and says this.
@@ -81,7 +81,7 @@ impl Proxy {
     /// It is complete.
     #[inline]
     pub(crate) fn trace_reply_end(&mut self, id: BackendId, entry: &InFlight) {
-        if self.clients.commons.tracer.is_idle() {
+        if self.clients.context.tracer.is_idle() {
             return;
         }
         let (now, Some(server)) = (self.servers.now, self.servers.backends.get(id).map(|from| from.server))
@@ -100,7 +100,7 @@ impl Proxy {
         let others_may = match entry.owner {
             Owner::Attempt(_) => true,
             Owner::Part(part) => {
-                self.clients.gathers.get(part.gather).is_some_and(|gather| gather.needs_acks())
+                self.clients.gathers.get(part.gather).is_some_and(|gather| gather.is_replica_write())
             }
             _ => entry.splits,
         };
@@ -108,14 +108,14 @@ impl Proxy {
             open.answered_by(server, entry, Outcome::Unavailable);
             open.done_by(server, now);
             match others_may {
-                true => open.stood_in_for.push(server),
+                true => open.failed_over.push(server),
                 false => _ = open.failure.get_or_insert(Outcome::Unavailable),
             }
         }
     }
 }
 
-impl Open {
+impl OpenTrace {
     fn answered_by(&mut self, server: ServerId, entry: &InFlight, outcome: Outcome) {
         let share = Share { server, sent: entry.sent, ended: None, outcome, repeats: entry.repeats };
         match self.share_of(server) {

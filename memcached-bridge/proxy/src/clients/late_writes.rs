@@ -21,7 +21,7 @@ pub const MIN_CLIENT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Tracks how long a client's requests have waited in the node, and whether the client has given up on them.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Hold {
+pub(crate) struct WriteTimer {
     /// The last time at which the node may have had bytes of the client to read.
     last_input: Nanos,
     /// Time at which the next request has waited too long. `None` unless it has waited for other nodes.
@@ -38,7 +38,7 @@ pub(crate) fn must_be_timely(verb: Verb) -> bool {
     !matches!(verb, Verb::Delete | Verb::MetaDelete | Verb::FlushAll | Verb::Verbosity | Verb::Stats)
 }
 
-impl Hold {
+impl WriteTimer {
     pub(crate) fn note_input(&mut self, now: Nanos) {
         self.last_input = now;
     }
