@@ -5,6 +5,8 @@
 //!
 //! The absence of a key is cached like a value. Each command that can create an item is a write, and so invalidates it.
 
+mod render;
+
 use arrayvec::ArrayVec;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hashing::MemberIndex;
@@ -12,20 +14,19 @@ use memcached_bridge::hot::{
     AnsweredBy, CacheLimits, Fill, Filled, Hit, HotTable, ItemPlace, KeyBytes, Recent, Source, Wanted,
     refresh_window,
 };
-use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
 use memcached_bridge::protocol::delimit::{Piece, Shape};
+use memcached_bridge::protocol::render::meta_get;
 use memcached_bridge::protocol::reply::parse_meta_get_reply;
-use memcached_bridge::protocol::{Class, Dialect, Keys, MetaFlags, Protocol, Verb, render};
+use memcached_bridge::protocol::{Protocol, Request, Verb};
 
-use crate::buffer::BufferPool;
-use crate::client_request::ClientRequest;
+use crate::buffer::{BufferPool, append_or_spoil};
 use crate::clients::client::MAX_SLICES;
 use crate::counters::Outcome;
-use crate::in_flight::{BinaryTag, InFlight, Owner};
+use crate::in_flight::{InFlight, Owner};
 use crate::servers::backend::{BackendId, PendingFill};
 use crate::servers::server::LocalPool;
 use crate::servers::{PoolLane, Servers};
-use crate::{LARGE_REPLY, binary, token};
+use crate::{LARGE_REPLY, token};
 
 /// The longest reply to a fill that is kept, in bytes: the hot table takes no larger ones.
 const MAX_FILL: usize = 1 << 20;
@@ -35,11 +36,14 @@ const MAX_WANTED: usize = 64;
 const SWEPT_WRITES: usize = 4096;
 
 /// The caches of a thread's pools. They return values, and ask [`Servers`] for those of hot keys.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Caches {
     by_pool: Vec<Option<Cache>>,
     /// Keys of the current request that are worth a fill.
     wanted: Vec<HotKey>,
+    batch: HitBatch,
+    /// The buffer for replies that are not stored in their final form.
+    scratch: Vec<u8>,
     spares: BufferPool,
     /// Keys that were answered with a value, in all pools.
     pub(crate) hits: u64,
@@ -63,7 +67,6 @@ struct Cache {
     /// By server.
     sources: Vec<Source>,
     limits: CacheLimits,
-    scratch: Vec<u8>,
 }
 
 /// A key that is worth asking for.
@@ -74,63 +77,37 @@ struct HotKey {
     hash: u64,
 }
 
-/// Values that are passed on together, straight from the hot table.
-#[derive(Debug, Default)]
-pub(crate) struct Items {
-    /// Whose they are.
+/// The position of a value or a cached miss in a hot table. It is valid until the next lookup or fill.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CachedItem {
     pool: u16,
-    places: ArrayVec<ItemPlace, MAX_ITEMS>,
+    place: ItemPlace,
+}
+
+/// The leading hits of a multi-get. They are delivered together, straight from the hot tables.
+#[derive(Debug, Default)]
+struct HitBatch {
+    /// Values that were copied out before a table changed. They precede `items`.
+    copied: Vec<u8>,
+    items: ArrayVec<CachedItem, MAX_BATCH_ITEMS>,
     bytes: usize,
 }
 
-/// Items that are passed on together, at most; and bytes of them from which on they are.
-const MAX_ITEMS: usize = MAX_SLICES - 1;
-const MUCH: usize = 1 << 20;
+/// Maximum number of items in a [`HitBatch`]. Two more slices are needed for its copied values and the end of the reply.
+const MAX_BATCH_ITEMS: usize = MAX_SLICES - 2;
+/// Size in bytes at which a [`HitBatch`] is delivered.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
-impl Items {
-    /// They are to be passed on before there are some of this pool.
-    pub(crate) fn are_of_another(&self, pool_lane: PoolLane) -> bool {
-        self.pool != pool_lane.pool && !self.places.is_empty()
+impl CachedItem {
+    #[inline]
+    fn hit(self, caches: &[Option<Cache>]) -> Option<Hit<'_>> {
+        caches[usize::from(self.pool)].as_ref()?.table.at(self.place)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+    #[inline]
+    fn entry(self, caches: &[Option<Cache>]) -> &[u8] {
+        self.hit(caches).map_or(&[], |hit| hit.get_entry())
     }
-
-    /// They are to be passed on before there are more.
-    pub(crate) fn is_full(&self) -> bool {
-        self.places.is_full() || self.bytes >= MUCH
-    }
-}
-
-/// How a value is told.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Form<'a> {
-    /// One of several items.
-    Item {
-        cas: bool,
-    },
-    /// The whole reply to a text get.
-    Reply {
-        cas: bool,
-    },
-    /// To `mg` with these flags, all of which the node can answer.
-    Meta(MetaFlags<'a>),
-    Binary {
-        tag: BinaryTag,
-        key: bool,
-        is_quiet: bool,
-    },
-}
-
-/// What a look into the cache brought.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Looked<'a> {
-    /// The whole reply.
-    Hit(&'a [u8]),
-    /// A get that could have been answered if its key, with this hash, were there.
-    Missed(u64),
-    NotCacheable,
 }
 
 impl Cache {
@@ -141,18 +118,12 @@ impl Cache {
         if limits.capacity_bytes == 0 {
             return None;
         }
+        let servers = &local_pool.shared.pool().servers;
         Some(Self {
             table: HotTable::new(limits.capacity_bytes),
             recent: Recent::new(limits.lease),
-            sources: local_pool
-                .shared
-                .pool()
-                .servers
-                .iter()
-                .map(|server| Source::of_address(&server.address))
-                .collect(),
+            sources: servers.iter().map(|server| Source::of_address(&server.address)).collect(),
             limits,
-            scratch: Vec::new(),
         })
     }
 
@@ -175,7 +146,7 @@ impl Cache {
 impl Caches {
     pub(crate) fn new(pools: &[LocalPool]) -> Self {
         let by_pool = pools.iter().map(Cache::new).collect();
-        Self { by_pool, wanted: Vec::new(), spares: BufferPool::default(), hits: 0 }
+        Self { by_pool, ..Self::default() }
     }
 
     /// Ages a pool's filter and its writes in flight, and publishes its hottest keys.
@@ -193,83 +164,76 @@ impl Caches {
         self.by_pool[pool_lane.pool_index()].as_mut().map(|cache| &mut cache.table)
     }
 
-    /// Returns the values in `items`.
-    pub(crate) fn values(&self, items: &Items) -> ArrayVec<&[u8], MAX_SLICES> {
-        let cache = self.by_pool[usize::from(items.pool)].as_ref();
-        items.places.iter().filter_map(|place| Some(cache?.table.item(*place))).collect()
-    }
-
-    /// Looks for the reply to `asked`, which names one key. [`Lookup`] explains `is_miss_final`.
+    /// Whether a pool has a cache that can answer this kind of request.
     #[inline]
-    pub(crate) fn look(
-        &mut self,
-        servers: &mut Servers,
-        request: &ClientRequest<'_>,
-        pool_lane: PoolLane,
-        key: &[u8],
-        is_miss_final: bool,
-    ) -> Looked<'_> {
-        let Some(form) = self.by_pool[pool_lane.pool_index()].as_ref().and_then(|_| form(request)) else {
-            return Looked::NotCacheable;
-        };
-        let hash = servers.pools[pool_lane.pool_index()].shared.hash(key);
-        let lookup = Lookup { pool_lane, verb: request.parsed.verb, key, hash, is_miss_final };
-        self.value(servers, lookup, form).map_or(Looked::Missed(hash), Looked::Hit)
+    pub(crate) fn can_answer(&self, pool: usize, request: &Request<'_>) -> bool {
+        self.by_pool[pool].is_some() && render::is_cacheable(request)
     }
 
-    /// Returns a current value in this form. A cached miss is empty in the forms that have no reply for it.
-    pub(crate) fn value(
-        &mut self,
-        servers: &mut Servers,
-        lookup: Lookup<'_>,
-        form: Form<'_>,
-    ) -> Option<&[u8]> {
-        let place = match self.hit(servers, lookup) {
-            None if self.is_on_node(servers, lookup) && self.adopt(servers, lookup) => {
-                self.hit(servers, lookup)
-            }
-            place => place,
-        };
-        let Cache { table, scratch, .. } = self.by_pool[lookup.pool_lane.pool_index()].as_mut()?;
-        Some(rendered(&table.at(place?)?, form, scratch))
-    }
-
-    /// Notes in `items` where a current value of this thread is, to be passed on with others. `false` if there is none.
-    pub(crate) fn note_hit(&mut self, servers: &mut Servers, lookup: Lookup<'_>, items: &mut Items) -> bool {
-        let Some(place) = self.hit(servers, lookup) else { return false };
-        items.pool = lookup.pool_lane.pool;
-        items.bytes += self.table(lookup.pool_lane).map_or(0, |table| table.item(place).len());
-        items.places.push(place);
-        true
-    }
-
-    /// Whether another thread or node may have brought the key's value to this node.
+    /// Returns the current value of a key, from this thread's table or else from the node's cache. Counts a hit if there is one.
     #[inline]
-    pub(crate) fn is_on_node(&self, servers: &Servers, lookup: Lookup<'_>) -> bool {
-        servers.pools[lookup.pool_lane.pool_index()].shared.tracking().cache.counts().is_cached(lookup.hash)
+    pub(crate) fn lookup(&mut self, servers: &mut Servers, lookup: &Lookup<'_>) -> Option<CachedItem> {
+        if let Some(item) = self.hit(servers, lookup) {
+            return Some(item);
+        }
+        let node_cache = &servers.pools[lookup.pool_lane.pool_index()].shared.tracking().cache;
+        if node_cache.counts().is_cached(lookup.hash) && self.adopt(servers, lookup) {
+            return self.hit(servers, lookup);
+        }
+        None
     }
 
-    /// Copies the node's value of a key into this thread's table. That moves other values, so no [`Items`] may wait.
-    pub(crate) fn adopt(
-        &mut self,
-        servers: &Servers,
-        Lookup { pool_lane, key, hash, .. }: Lookup<'_>,
-    ) -> bool {
-        let now = servers.now;
-        let local_pool = &servers.pools[pool_lane.pool_index()];
-        let Some(cache) = &mut self.by_pool[pool_lane.pool_index()] else { return false };
-        let Ok(key) = key.try_into() else { return false };
-        let (_, wanted) = cache.locate(local_pool, key, hash);
-        cache.adopt(local_pool, &wanted, now, now)
+    /// Returns the complete reply to a request for one key.
+    #[inline]
+    pub(crate) fn reply(&mut self, item: CachedItem, request: &Request<'_>) -> &[u8] {
+        let hit = item.hit(&self.by_pool);
+        hit.map_or(&[], |hit| render::reply(&hit, request, &mut self.scratch))
+    }
+
+    /// Returns the entry for one key of a multi-get. It is empty for a cached miss.
+    #[inline]
+    pub(crate) fn entry(&mut self, item: CachedItem, with_cas: bool) -> &[u8] {
+        let hit = item.hit(&self.by_pool);
+        hit.map_or(&[], |hit| render::entry(&hit, with_cas, &mut self.scratch))
+    }
+
+    /// Adds an item to the batch of a multi-get. Returns `true` if the batch is full, and must be delivered and cleared.
+    #[inline]
+    pub(crate) fn add_to_batch(&mut self, item: CachedItem) -> bool {
+        self.batch.bytes += item.entry(&self.by_pool).len();
+        self.batch.items.push(item);
+        self.batch.items.is_full() || self.batch.bytes >= MAX_BATCH_BYTES
+    }
+
+    /// Returns the entries of the batch, in their order.
+    pub(crate) fn batch(&self) -> ArrayVec<&[u8], MAX_SLICES> {
+        let entries = self.batch.items.iter().map(|item| item.entry(&self.by_pool));
+        std::iter::once(&self.batch.copied[..]).chain(entries).collect()
+    }
+
+    pub(crate) fn clear_batch(&mut self) {
+        self.spares.put(std::mem::take(&mut self.batch.copied));
+        self.batch.items.clear();
+        self.batch.bytes = 0;
+    }
+
+    /// Copies the value of a key from the node's cache into this thread's table. Returns `false` if there is no current one.
+    fn adopt(&mut self, servers: &Servers, lookup: &Lookup<'_>) -> bool {
+        // The new value may overwrite those that the batch points to.
+        for item in self.batch.items.drain(..) {
+            self.spares.append(&mut self.batch.copied, item.entry(&self.by_pool));
+        }
+        let local_pool = &servers.pools[lookup.pool_lane.pool_index()];
+        let Some(cache) = &mut self.by_pool[lookup.pool_lane.pool_index()] else { return false };
+        let Ok(key) = lookup.key.try_into() else { return false };
+        let (_, wanted) = cache.locate(local_pool, key, lookup.hash);
+        cache.adopt(local_pool, &wanted, servers.now, servers.now)
     }
 
     /// Finds a current value, and counts it as an answer. Its key is wanted if the value will soon run out.
     #[inline]
-    fn hit(
-        &mut self,
-        servers: &mut Servers,
-        Lookup { pool_lane, verb, key, hash, is_miss_final }: Lookup<'_>,
-    ) -> Option<ItemPlace> {
+    fn hit(&mut self, servers: &mut Servers, lookup: &Lookup<'_>) -> Option<CachedItem> {
+        let &Lookup { pool_lane, verb, key, hash, is_miss_final } = lookup;
         let now = servers.now;
         let local_pool = &mut servers.pools[pool_lane.pool_index()];
         let cache =
@@ -294,11 +258,11 @@ impl Caches {
         if len >= LARGE_REPLY {
             servers.note_large_key(key, len);
         }
-        Some(place)
+        Some(CachedItem { pool: pool_lane.pool, place })
     }
 
     /// Counts a get that a server answers. Notes its key as `wanted` if it is hot now.
-    pub(crate) fn observe(&mut self, servers: &Servers, pool_lane: PoolLane, key: &[u8], hash: u64) {
+    pub(crate) fn count_miss(&mut self, servers: &Servers, pool_lane: PoolLane, key: &[u8], hash: u64) {
         let Some(cache) = &mut self.by_pool[pool_lane.pool_index()] else { return };
         let counts = servers.pools[pool_lane.pool_index()].shared.tracking().cache.counts();
         if counts.add(hash, 1, servers.now) >= cache.limits.hot_threshold {
@@ -348,7 +312,7 @@ impl Caches {
         let Ok(backend) = servers.connection(pool_lane, server, Protocol::Text) else { return };
         servers.check_marker(pool_lane, backend);
         let Some(connection) = servers.backends.get_mut(backend) else { return };
-        render::meta_get(connection.outgoing.tail(), &fill.key);
+        meta_get(connection.outgoing.tail(), &fill.key);
         connection.fills.push_back(PendingFill { fill, reply: self.spares.take() });
         servers.post(backend, InFlight::new(Owner::Fill, Verb::MetaGet, Shape::Meta, servers.now));
         servers.pools[pool_lane.pool_index()].counters.fills_sent += 1;
@@ -358,13 +322,7 @@ impl Caches {
     pub(crate) fn fill_arrived(&mut self, servers: &mut Servers, id: BackendId, piece: &Piece, bytes: &[u8]) {
         let Some(connection) = servers.backends.get_mut(id) else { return };
         let Some(PendingFill { reply, .. }) = connection.fills.front_mut() else { return };
-        if reply.len() + bytes.len() <= MAX_FILL {
-            reply.extend_from_slice(bytes);
-        } else {
-            // No reply begins so. Otherwise the end of a value could be read as a miss.
-            reply.clear();
-            reply.push(b'-');
-        }
+        append_or_spoil(reply, bytes, MAX_FILL);
         if !piece.last {
             return;
         }
@@ -403,70 +361,5 @@ fn want(wanted: &mut Vec<HotKey>, pool_lane: PoolLane, key: &[u8], hash: u64) {
         && let Ok(key) = KeyBytes::try_from(key)
     {
         wanted.push(HotKey { pool_lane, key, hash });
-    }
-}
-
-/// Returns the reply for the value or the miss in `hit`.
-fn rendered<'b>(hit: &Hit<'b>, form: Form<'_>, scratch: &'b mut Vec<u8>) -> &'b [u8] {
-    scratch.clear();
-    match form {
-        Form::Item { cas } if !cas || hit.is_absent() => return hit.get_entry(),
-        Form::Reply { cas } if !cas || hit.is_absent() => return hit.get_reply(),
-        Form::Item { .. } => {
-            render::value(scratch, hit.key(), hit.flags(), hit.value(), Some(hit.cas()));
-        }
-        Form::Reply { .. } => {
-            render::value(scratch, hit.key(), hit.flags(), hit.value(), Some(hit.cas()));
-            render::end(scratch);
-        }
-        Form::Meta(flags) => match hit.stored() {
-            Some(item) => render::meta_hit(scratch, item, flags),
-            None => render::meta_miss(scratch, hit.key(), flags),
-        },
-        Form::Binary { tag, key, .. } if !hit.is_absent() => push_binary(scratch, hit, tag, key),
-        Form::Binary { is_quiet: true, .. } => {}
-        Form::Binary { tag, key, .. } => binary::push_miss(scratch, tag, key.then(|| hit.key())),
-    }
-    scratch
-}
-
-fn push_binary(out: &mut Vec<u8>, hit: &Hit<'_>, tag: BinaryTag, with_key: bool) {
-    let key = if with_key { hit.key() } else { b"" };
-    let flags = hit.flags().to_be_bytes();
-    let header = Header {
-        magic: MAGIC_RESPONSE,
-        opcode: tag.opcode,
-        key_len: key.len() as u16,
-        extras_len: flags.len() as u8,
-        data_type: 0,
-        status: 0,
-        body_len: (flags.len() + key.len() + hit.value().len()) as u32,
-        opaque: tag.opaque,
-        cas: hit.cas(),
-    };
-    [&header.to_bytes()[..], &flags, key, hit.value()]
-        .iter()
-        .for_each(|local_pool| out.extend_from_slice(local_pool));
-}
-
-/// How `asked` is answered from the cache, if it can be.
-fn form<'a>(request: &ClientRequest<'a>) -> Option<Form<'a>> {
-    let parsed = &request.parsed;
-    if parsed.class() != Class::Read {
-        return None;
-    }
-    match parsed.dialect {
-        Dialect::Ascii => Some(Form::Reply { cas: parsed.verb == Verb::Gets }),
-        Dialect::Meta(flags) if parsed.verb == Verb::MetaGet => {
-            let plain = !matches!(parsed.keys, Keys::Base64(_));
-            let known = flags.iter().all(|(flag, _)| b"vfcskOq".contains(&flag));
-            (plain && known).then_some(Form::Meta(flags))
-        }
-        Dialect::Binary { opcode, .. } if parsed.verb == Verb::Get => {
-            let key = memcached_bridge::protocol::binary::command(opcode)
-                .is_some_and(|command| command.returns_key);
-            request.tag().map(|tag| Form::Binary { tag, key, is_quiet: parsed.quiet })
-        }
-        _ => None,
     }
 }

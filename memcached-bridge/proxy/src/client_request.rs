@@ -3,10 +3,10 @@
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::binary::HEADER_LEN;
 use memcached_bridge::protocol::delimit::Shape;
-use memcached_bridge::protocol::{Class, Dialect, Protocol, Request, Verb};
+use memcached_bridge::protocol::{Class, Dialect, Head, Protocol, Request, Verb};
 
 use crate::clients::client::ClientId;
-use crate::in_flight::{BinaryTag, InFlight, Owner};
+use crate::in_flight::{BinaryTag, InFlight, Owner, WriteRange};
 use crate::quiet;
 use crate::quiet::{Quiet, needs_noop};
 
@@ -21,7 +21,13 @@ pub(crate) struct ClientRequest<'a> {
     pub(crate) block: &'a [u8],
 }
 
-impl ClientRequest<'_> {
+impl<'a> ClientRequest<'a> {
+    /// Returns the request with a rewritten head, or `None` if that head is not a valid request.
+    pub(crate) fn with_head(&self, head: &'a [u8]) -> Option<Self> {
+        let Head::Complete { request: parsed, .. } = self.protocol().parse_head(head) else { return None };
+        Some(Self { parsed, head, ..*self })
+    }
+
     pub(crate) fn protocol(&self) -> Protocol {
         match self.parsed.dialect {
             Dialect::Binary { .. } => Protocol::Binary,
@@ -50,6 +56,23 @@ impl ClientRequest<'_> {
         };
         let repeatable = request.class() == Class::Read;
         InFlight { quiet, tag: self.tag(), repeatable, ..InFlight::new(owner, request.verb, shape, now) }
+    }
+
+    /// Returns the in-flight entry for the request in its [loud](push_head) form, whose reply the node merges with others.
+    pub(crate) fn loud_in_flight(&self, owner: Owner, writes: Option<WriteRange>, now: Nanos) -> InFlight {
+        InFlight {
+            tag: self.tag(),
+            writes,
+            ..InFlight::new(owner, self.parsed.verb, shape(&self.parsed), now)
+        }
+    }
+
+    /// Returns the in-flight entry for some keys of this text get. The caller sets its owner.
+    pub(crate) fn multi_get_in_flight(&self, now: Nanos) -> InFlight {
+        InFlight {
+            repeatable: !self.writes(),
+            ..InFlight::new(Owner::Nobody, self.parsed.verb, Shape::Items, now)
+        }
     }
 
     /// Appends the request in a form that has exactly one reply.

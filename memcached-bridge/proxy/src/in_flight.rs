@@ -84,7 +84,7 @@ pub(crate) struct InFlight {
     /// How many keys it asks for; 0 if they are not counted.
     pub(crate) keys: u32,
     /// A line of gets of a route, some of whose keys other pools may have.
-    pub(crate) splits: bool,
+    pub(crate) may_fail_over: bool,
     /// It is not sent, and gets the same reply as the request before it: see [`sharing`](crate::servers::sharing).
     pub(crate) is_joined: bool,
     /// How often it was asked again.
@@ -111,7 +111,7 @@ impl InFlight {
             writes: None,
             repeatable: false,
             keys: 0,
-            splits: false,
+            may_fail_over: false,
             is_joined: false,
             repeats: 0,
             sent,

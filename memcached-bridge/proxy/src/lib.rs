@@ -140,7 +140,7 @@ use clients::client::{Client, InputState, Wait};
 use clients::{Clients, CloseReason, ClosedClient};
 use reply::flow_control::FlowControl;
 use request::announced::Announcements;
-use request::retrieval::Lines;
+use request::multi_get::MultiGet;
 use route::{LocalRoute, Router, Routes};
 use servers::Servers;
 use servers::backend::Phase;
@@ -235,9 +235,9 @@ pub struct Proxy {
     servers: Servers,
     caches: Caches,
     routes: Routes,
-    announced: Announcements,
+    announcements: Announcements,
     /// The request that is being read, if it is for several keys.
-    lines: Lines,
+    multi_get: MultiGet,
     /// When the next tick is due. The first is due at once.
     next_tick: Nanos,
 }
@@ -254,8 +254,8 @@ impl Proxy {
             clients: Clients::new(servers.pools.iter().map(|pool| Arc::clone(&pool.view.requests)).collect()),
             caches: Caches::new(&servers.pools),
             routes: Routes::default(),
-            announced: Announcements::new(&servers),
-            lines: Lines::default(),
+            announcements: Announcements::new(&servers),
+            multi_get: MultiGet::default(),
             next_tick: Nanos(0),
             servers,
         }
@@ -545,7 +545,6 @@ impl Proxy {
     }
 
     fn router<'a>(&'a mut self, sink: &'a mut dyn Transmit) -> Router<'a> {
-        let Self { routes, servers, clients, caches, .. } = self;
-        Router { routes, servers, clients, caches, sink }
+        Router { routes: &mut self.routes, servers: &mut self.servers, clients: &mut self.clients, sink }
     }
 }

@@ -74,8 +74,8 @@ fn line(head: &[u8]) -> &[u8] {
 }
 
 fn without_noreply(line: &[u8]) -> &[u8] {
-    let trimmed = line.trim_suffix_spaces();
-    trimmed.strip_suffix(b"noreply").unwrap_or(trimmed).trim_suffix_spaces()
+    let trimmed = trim_spaces(line);
+    trim_spaces(trimmed.strip_suffix(b"noreply").unwrap_or(trimmed))
 }
 
 fn push_without_q(out: &mut Vec<u8>, line: &[u8], flags: MetaFlags<'_>) {
@@ -86,15 +86,9 @@ fn push_without_q(out: &mut Vec<u8>, line: &[u8], flags: MetaFlags<'_>) {
     }
 }
 
-trait TrimSpaces {
-    fn trim_suffix_spaces(&self) -> &Self;
-}
-
-impl TrimSpaces for [u8] {
-    fn trim_suffix_spaces(&self) -> &[u8] {
-        let end = self.iter().rposition(|&byte| byte != b' ').map_or(0, |last| last + 1);
-        &self[..end]
-    }
+fn trim_spaces(line: &[u8]) -> &[u8] {
+    let end = line.iter().rposition(|&byte| byte != b' ').map_or(0, |last| last + 1);
+    &line[..end]
 }
 
 /// The opcode that asks the same as `opcode`, and for a reply in any case.

@@ -314,12 +314,17 @@ impl Client {
         }
     }
 
-    /// Whether its next request has to wait until all before it are answered.
-    pub(crate) fn waits_at_barrier(&mut self) -> bool {
-        self.needs_barrier &= !self.queue.is_empty();
-        if self.needs_barrier {
+    /// Stops reading the client until all its replies have come. Returns `false` if none is pending.
+    pub(crate) fn wait_for_replies(&mut self) -> bool {
+        if !self.queue.is_empty() {
             self.wait = Wait::Barrier;
         }
+        !self.queue.is_empty()
+    }
+
+    /// Like [`Self::wait_for_replies`], but only if the client [needs a barrier](Self::needs_barrier).
+    pub(crate) fn waits_at_barrier(&mut self) -> bool {
+        self.needs_barrier = self.needs_barrier && self.wait_for_replies();
         self.needs_barrier
     }
 

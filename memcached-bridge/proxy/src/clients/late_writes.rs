@@ -14,7 +14,10 @@ use std::time::Duration;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::{Class, Request, Verb};
 
+use super::Clients;
+use super::client::ClientId;
 use crate::failure::Failure;
+use crate::in_flight::InFlight;
 
 /// A client has given up if it closes its connection at least this long after its last request.
 pub const MIN_CLIENT_TIMEOUT: Duration = Duration::from_millis(50);
@@ -34,8 +37,20 @@ pub(crate) struct WriteTimer {
 }
 
 /// Returns `false` for the commands that leave no wrong value if they are executed late.
-pub(crate) fn must_be_timely(verb: Verb) -> bool {
+fn must_be_timely(verb: Verb) -> bool {
     !matches!(verb, Verb::Delete | Verb::MetaDelete | Verb::FlushAll | Verb::Verbosity | Verb::Stats)
+}
+
+impl Clients {
+    /// Whether a client has given up on a write that expects a reply, and that would do harm if it were executed late.
+    pub(crate) fn has_abandoned(&self, id: ClientId, write: &InFlight) -> bool {
+        let has_given_up = match self.get(id) {
+            Some(client) => client.write_timer.has_given_up,
+            // The client has reset its connection.
+            None => self.now.since(write.sent) >= MIN_CLIENT_TIMEOUT,
+        };
+        has_given_up && !write.is_quiet() && must_be_timely(write.verb)
+    }
 }
 
 impl WriteTimer {

@@ -215,7 +215,7 @@ impl Clients {
     pub(crate) fn reply_cached(&mut self, id: ClientId, bytes: &[u8], sink: &mut dyn Transmit) {
         let client = &mut self.table[id];
         let slot = client.reserve_slot();
-        self.context.tracer.hits(id, slot, 1);
+        self.context.tracer.count_hit(id, slot);
         client.deliver(id, slot, &[bytes], true, &mut self.context, sink);
     }
 
@@ -239,17 +239,16 @@ impl Clients {
         Dispatch::Consumed
     }
 
-    /// Refuses a request, and skips its data block of `len` bytes. Returns the length of its head.
+    /// Refuses a request, and discards its data block of `len` bytes.
     pub(crate) fn refuse_value(
         &mut self,
         request: &ClientRequest<'_>,
         len: usize,
         failure: Failure,
         sink: &mut dyn Transmit,
-    ) -> usize {
+    ) -> Dispatch {
         self.table[request.client].discard_input(len);
-        self.refuse(request, failure, sink);
-        request.head.len()
+        self.refuse(request, failure, sink)
     }
 
     /// Counts and traces a request that could not be sent to all of its servers.

@@ -116,12 +116,8 @@ impl FlowControl<'_> {
 
     /// Whether a connection has another part of the same reply on it.
     fn has_another_part(&self, id: BackendId, owner: Owner) -> bool {
-        let final_owner = |entry: &InFlight| match entry.owner {
-            Owner::Attempt(attempt) => self.routes.attempt_owner(attempt),
-            other => Some(other),
-        };
         let Some(backend) = self.servers.backends.get(id) else { return false };
-        backend.in_flight.iter().filter_map(final_owner).any(|other| is_another_part(other, owner))
+        backend.in_flight.iter().any(|entry| is_another_part(self.routes.final_owner(entry.owner), owner))
     }
 
     /// `len` bytes came for a client that is gone. If there are many, others need not wait for the rest.
@@ -229,7 +225,7 @@ impl FlowControl<'_> {
         for entry in &mut in_flight {
             let begins = std::mem::replace(&mut start, entry.end);
             if moves(entry) && self.servers.retry(&from, entry, begins) {
-                (entry.owner, entry.splits) = (Owner::Nobody, false);
+                (entry.owner, entry.may_fail_over) = (Owner::Nobody, false);
             }
         }
         if let Some(backend) = self.servers.backends.get_mut(id) {

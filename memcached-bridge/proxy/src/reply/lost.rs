@@ -3,7 +3,6 @@
 use fabric_dataplane::time::Nanos;
 
 use crate::clients::client::Transmit;
-use crate::clients::late_writes::{MIN_CLIENT_TIMEOUT, must_be_timely};
 use crate::counters::Outcome;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, MAX_REPEATS, Owner};
@@ -79,7 +78,7 @@ impl Proxy {
             is_closed && !entry.begun && (unsent || entry.repeatable) && entry.repeats < MAX_REPEATS
         };
         // What may be asked elsewhere goes together, so that it is carried out in the order in which it was asked.
-        let is_attempt = |entry: &InFlight| entry.splits || matches!(entry.owner, Owner::Attempt(_));
+        let is_attempt = |entry: &InFlight| entry.may_fail_over || matches!(entry.owner, Owner::Attempt(_));
         let attempts_move = in_flight.iter().any(|entry| is_attempt(entry) && !may_repeat(entry));
         let stays = |entry: &InFlight| may_repeat(entry) && !(attempts_move && is_attempt(entry));
         let again: Vec<bool> = in_flight.iter().map(stays).collect();
@@ -87,7 +86,7 @@ impl Proxy {
         for (entry, again) in in_flight.iter().zip(again) {
             let begins = std::mem::replace(&mut start, entry.end);
             let is_asked = again && self.servers.retry(&backend, entry, begins)
-                || entry.splits && !entry.begun && self.split(&backend, entry, begins, failure, sink);
+                || entry.may_fail_over && !entry.begun && self.split(&backend, entry, begins, failure, sink);
             if !is_asked {
                 self.routes.doubt_lost(&self.servers, &backend, entry, begins);
                 self.fail(&mut backend, entry, begins, failure, sink);
@@ -146,28 +145,17 @@ impl Proxy {
         }
     }
 
-    /// Returns whether a request is a write that expects a reply, and whose client has [given up](crate::clients::late_writes).
+    /// Whether a request is a write that expects a reply, and whose client has [given up](crate::clients::late_writes).
     fn is_abandoned(&self, entry: &InFlight) -> bool {
-        if entry.is_quiet() || !must_be_timely(entry.verb) {
-            return false;
-        }
-        let owner = match entry.owner {
-            Owner::Attempt(attempt) => self.routes.attempt_owner(attempt),
-            owner => Some(owner),
-        };
-        let client = match owner {
-            Some(Owner::Client { client, .. }) if !entry.repeatable => client,
-            Some(Owner::Part(part)) => match self.clients.gathers.get(part.gather) {
+        let client = match self.routes.final_owner(entry.owner) {
+            Owner::Client { client, .. } if !entry.repeatable => client,
+            Owner::Part(part) => match self.clients.gathers.get(part.gather) {
                 Some(gather) if gather.is_undecided_loud_write() => gather.client,
                 _ => return false,
             },
             _ => return false,
         };
-        match self.clients.get(client) {
-            Some(client) => client.write_timer.has_given_up,
-            // The client has reset its connection.
-            None => self.servers.now.since(entry.sent) >= MIN_CLIENT_TIMEOUT,
-        }
+        self.clients.has_abandoned(client, entry)
     }
 
     /// Fails the abandoned writes that wait for a connection to be made.

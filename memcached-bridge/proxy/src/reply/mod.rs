@@ -293,10 +293,9 @@ impl Proxy {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         front.begun = true;
         front.hidden = front.quiet != Quiet::No && front.quiet.hides(bytes);
-        let begun = front.begun;
-        let hidden = front.hidden;
         if let Some(entry) = backend.in_flight.front_mut() {
-            (entry.begun, entry.hidden) = (begun, hidden);
+            entry.begun = true;
+            entry.hidden = front.hidden;
         }
         let server = backend.server;
         let pool = usize::from(backend.server.pool);
@@ -334,21 +333,17 @@ pub(crate) fn client_slot_of(
     clients: &Clients,
     owner: Owner,
 ) -> Option<(ClientId, ReplySlot)> {
-    match owner {
+    match routes.final_owner(owner) {
         Owner::Client { client, slot } => Some((client, slot)),
         Owner::Part(part) => clients.gathers.get(part.gather).map(|gather| (gather.client, gather.slot)),
-        Owner::Attempt(attempt) => client_slot_of(routes, clients, routes.attempt_owner(attempt)?),
-        Owner::Fill | Owner::Probe | Owner::Marker | Owner::Token | Owner::Nobody => None,
+        _ => None,
     }
 }
 
 /// Whether the item at the front of `reply` belongs to a multi-get, or is a binary error that may become a miss.
 fn needs_whole_items(routes: &Routes, front: &InFlight, reply: &[u8]) -> bool {
-    let owner = match front.owner {
-        Owner::Attempt(attempt) => routes.attempt_owner(attempt),
-        owner => Some(owner),
-    };
-    let is_of_several = front.keys > 0 || front.is_quiet() || matches!(owner, Some(Owner::Part(_)));
+    let owner = routes.final_owner(front.owner);
+    let is_of_several = front.keys > 0 || front.is_quiet() || matches!(owner, Owner::Part(_));
     front.verb.fetches() && is_of_several || is_failed_read(front, reply)
 }
 

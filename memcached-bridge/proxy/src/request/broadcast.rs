@@ -32,7 +32,7 @@ pub(super) struct Broadcast<'a> {
 }
 
 impl Broadcast<'_> {
-    pub(super) fn send_to_all(&mut self, request: ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
+    pub(super) fn send_to_all(&mut self, request: &ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
         let pools = self.routes.pools_of(&self.clients[request.client]);
         let caches = |pool: &u16| self.servers.pools[usize::from(*pool)].cache.is_some();
         let flushes = request.parsed.verb == Verb::FlushAll && pools.iter().any(caches);
@@ -48,7 +48,7 @@ impl Broadcast<'_> {
             // Older pools have been flushed already.
             servers.retain(|server| !self.routes.is_only_older(&self.clients[request.client], server.pool));
         }
-        let (lanes, failure) = self.lanes_to(&request, &servers);
+        let (lanes, failure) = self.lanes_to(request, &servers);
         let mut failure = failure.or(clearing.and_then(|clearing| clearing.failure));
         let mut in_flight = Vec::with_capacity(lanes.len());
         for lane in lanes {
@@ -66,7 +66,7 @@ impl Broadcast<'_> {
                 .filter(|server| !is_sent(server))
                 .for_each(|server| self.routes.flush_missed(self.servers, *server));
         }
-        if let Some((from, until)) = self.flushed_later(&request).filter(|_| flushes) {
+        if let Some((from, until)) = self.flushed_later(request).filter(|_| flushes) {
             for pool in pools {
                 let is_earlier = self.routes.is_only_older(&self.clients[request.client], pool);
                 let from = if is_earlier { from - FLUSH_MARGIN } else { from };
@@ -74,7 +74,7 @@ impl Broadcast<'_> {
             }
         }
         let shape = shape(&request.parsed);
-        self.post_parts(&request, shape, in_flight, failure, Merge::Done { reply, quiet }, sink);
+        self.post_parts(request, shape, in_flight, failure, Merge::Done { reply, quiet }, sink);
         Dispatch::Consumed
     }
 
@@ -142,8 +142,7 @@ impl Broadcast<'_> {
                 None => Owner::Client { client: request.client, slot },
                 Some(gather) => Owner::Part(PartId { gather, part }),
             };
-            let mut in_flight = InFlight::new(owner, request.parsed.verb, shape, self.servers.now);
-            (in_flight.tag, in_flight.writes) = (request.tag(), writes);
+            let in_flight = InFlight { shape, ..request.loud_in_flight(owner, writes, self.servers.now) };
             self.servers.send(backend, in_flight, |out| {
                 push_head(out, request);
                 out.extend_from_slice(request.block);

@@ -9,9 +9,9 @@ use crate::clients::client::Transmit;
 
 impl Clients {
     /// Answers `version`, `quit`, `mn`, the binary no-op, and refuses SASL, where nobody has to authenticate.
-    pub(super) fn answer(&mut self, request: ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
+    pub(super) fn answer(&mut self, request: &ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
         let mut reply = self.context.spares.take();
-        push_answer(&mut reply, &request);
+        push_answer(&mut reply, request);
         self.reply(request.client, &reply, sink);
         self.context.spares.put(reply);
         if request.parsed.verb == Verb::Quit {

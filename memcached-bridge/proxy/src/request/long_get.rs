@@ -10,8 +10,9 @@ use memcached_bridge::protocol::{
     Dialect, Head, Keys, Protocol, ProtocolError, Request, Verb, ascii, render,
 };
 
+use super::announced::WriteBlock;
 use crate::client_request::{ClientRequest, Dispatch};
-use crate::clients::client::{ClientId, InputState, Transmit, Wait};
+use crate::clients::client::{ClientId, InputState, Transmit};
 use crate::clients::long_get::LongGet;
 use crate::{MAX_HELD_LINE, Proxy};
 
@@ -53,8 +54,7 @@ impl Proxy {
     /// Asks for the next keys of a long get. Returns how many bytes of `rest` are done with.
     pub(super) fn continue_long_get(&mut self, id: ClientId, rest: &[u8], sink: &mut dyn Transmit) -> usize {
         let client = &mut self.clients[id];
-        if client.pending_replies() > 0 {
-            client.wait = Wait::Barrier;
+        if client.wait_for_replies() {
             return 0;
         }
         let Some(long) = &mut client.long_get else { return 0 };
@@ -92,9 +92,7 @@ impl Proxy {
         client.finish_request(self.servers.now);
         if end.is_some() {
             client.input_state = InputState::Requests;
-            if client.pending_replies() > 0 {
-                client.wait = Wait::Barrier;
-            }
+            client.wait_for_replies();
         }
         len
     }
@@ -113,21 +111,21 @@ impl Proxy {
         if self.must_wait_for_memory(&request) {
             return false;
         }
-        match self.announced.announce(&self.routes, &mut self.servers, &mut self.clients, &request) {
+        match self.announcements.announce(&self.routes, &mut self.servers, &mut self.clients, &request) {
             Ok(()) => {}
-            Err(super::announced::WriteBlock::Waits) => {
+            Err(WriteBlock::Waits) => {
                 // The end of the line is not known, so no search begins there.
                 self.reserve_waiting(&request, 0);
                 return false;
             }
-            Err(super::announced::WriteBlock::Refused(failure)) => {
+            Err(WriteBlock::Refused(failure)) => {
                 self.clients[id].long_get.iter_mut().for_each(|long| long.refuse(failure.line()));
                 return true;
             }
         }
-        let taken = self.retrieve(request, sink) == Dispatch::Consumed;
-        self.announced.retract(&self.servers, taken);
-        taken
+        let is_consumed = self.send_get(&request, sink) == Dispatch::Consumed;
+        self.announcements.retract(&self.servers, is_consumed);
+        is_consumed
     }
 }
 

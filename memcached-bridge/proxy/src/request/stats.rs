@@ -19,7 +19,7 @@ use memcached_bridge::protocol::{Dialect, Invalid, ProtocolError, Request, Verb}
 use super::broadcast::Broadcast;
 use super::spelling::{has_plain_words, words};
 use crate::client_request::{ClientRequest, Dispatch};
-use crate::clients::client::{ClientId, Transmit, Wait};
+use crate::clients::client::{ClientId, Transmit};
 use crate::clients::gather::{Listing, Merge};
 use crate::failure::Failure;
 use crate::quiet::Quiet;
@@ -108,27 +108,26 @@ pub(crate) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'s
 impl Broadcast<'_> {
     pub(super) fn send_statistics(
         &mut self,
-        request: ClientRequest<'_>,
+        request: &ClientRequest<'_>,
         sink: &mut dyn Transmit,
     ) -> Dispatch {
-        let form = Form::of(&request);
+        let form = Form::of(request);
         let shape = form.shape(request.tag().is_some());
         let mut servers = self.servers_up(request.client);
         self.routes.count_servers_once(&self.clients[request.client], &mut servers);
         let (backends, failure) = match shape {
-            Shape::Dump | Shape::Text => match self.connections_for(&request, &servers) {
+            Shape::Dump | Shape::Text => match self.connections_for(request, &servers) {
                 Some(connections) => connections,
                 None => return Dispatch::Blocked,
             },
-            _ => self.lanes_to(&request, &servers),
+            _ => self.lanes_to(request, &servers),
         };
-        let merge = form.merge(&request, backends.len());
+        let merge = form.merge(request, backends.len());
         let parts = backends.into_iter().map(|backend| (backend, None)).collect();
-        self.post_parts(&request, shape, parts, failure, merge, sink);
-        let client = &mut self.clients[request.client];
-        if matches!(shape, Shape::Dump | Shape::Text) && client.pending_replies() > 0 {
+        self.post_parts(request, shape, parts, failure, merge, sink);
+        if matches!(shape, Shape::Dump | Shape::Text) {
             // What is asked for behind a long listing would have to be held.
-            client.wait = Wait::Barrier;
+            self.clients[request.client].wait_for_replies();
         }
         Dispatch::Consumed
     }
@@ -150,9 +149,7 @@ impl Broadcast<'_> {
         request: &ClientRequest<'_>,
         servers: &[ServerId],
     ) -> Option<(Vec<BackendId>, Option<Failure>)> {
-        let client = &mut self.clients[request.client];
-        if client.pending_replies() > 0 {
-            client.wait = Wait::Barrier;
+        if self.clients[request.client].wait_for_replies() {
             return None;
         }
         if !servers.iter().all(|server| self.servers.has_upload_room(*server, request.client)) {

@@ -3,134 +3,104 @@
 //! The client's requests before it must be answered first, and those behind it are not read before it is, since they go
 //! over another connection.
 
-use memcached_bridge::protocol::Head;
-
 use crate::Proxy;
-use crate::client_request::{ClientRequest, shape};
-use crate::clients::client::{ClientId, InputState, Transmit, Wait};
+use crate::client_request::{ClientRequest, Dispatch};
+use crate::clients::client::{ClientId, InputState, Transmit};
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 use crate::quiet::Quiet;
-use crate::route::Target;
-use crate::servers::backend::{BackendId, ServerId};
+use crate::route::RoutedKey;
+use crate::servers::backend::BackendId;
 
 impl Proxy {
-    /// Begins to forward a request whose data block of `len` bytes is large and has not all come. Returns the length of its
-    /// head, 0 if it cannot be done yet.
+    /// Begins to stream a request whose data block of `len` bytes has not arrived completely.
     pub(super) fn begin_upload(
         &mut self,
-        request: ClientRequest<'_>,
+        request: &ClientRequest<'_>,
         len: usize,
         sink: &mut dyn Transmit,
-    ) -> usize {
+    ) -> Dispatch {
         let client = &mut self.clients[request.client];
-        if client.pending_replies() > 0 {
-            client.wait = Wait::Barrier;
-            return 0;
+        if client.wait_for_replies() {
+            return Dispatch::Blocked;
         }
         client.needed_len = 0;
         let Some(key) = request.parsed.key() else {
-            return self.clients.refuse_value(&request, len, Failure::Unreachable, sink);
+            return self.clients.refuse_value(request, len, Failure::Unreachable, sink);
         };
-        let target = self.routes.target_of(&self.servers, &self.clients[request.client], &key);
-        if let Target::Destination(id) = target {
-            match self.router(sink).clear_for_upload(&request, id, &key) {
-                None => return 0,
-                Some(Err(failure)) => return self.clients.refuse_value(&request, len, failure, sink),
+        let RoutedKey { pool_lane, destination, chain_index, .. } = self.route_key(request, &key);
+        let mut head = None;
+        if let Some(id) = destination {
+            match self.router(sink).clear_for_upload(request, id, &key) {
+                None => return Dispatch::Blocked,
+                Some(Err(failure)) => return self.clients.refuse_value(request, len, failure, sink),
                 Some(Ok(())) => {}
             }
             self.routes.shadow_leaves_out(id, &key);
+            if self.routes.goes_to_all_replicas(id, &request.parsed) {
+                return self.router(sink).begin_upload_to_replicas(request, &key, id, len);
+            }
+            head = self.routes.failover_head(&self.servers, id, chain_index, &request.parsed, request.head);
         }
-        let (pool_lane, lowered) = match target {
-            Target::Pool(pool_lane) => (pool_lane, None),
-            Target::Destination(id) if self.routes.goes_to_all_replicas(id, &request.parsed) => {
-                return self.router(sink).begin_upload_to_replicas(&request, &key, id, len);
-            }
-            Target::Destination(id) => {
-                let at = self.routes.first_up(&self.servers, id, &key);
-                let lowered = self.routes.failover_head(&self.servers, id, at, &request.parsed, request.head);
-                (self.routes.first_lane_up(&self.servers, &self.clients[request.client], id, &key), lowered)
-            }
-        };
-        let original = request.head.len();
-        let request = match lowered
-            .as_deref()
-            .map(|lowered| (lowered, request.protocol().parse_head(lowered)))
-        {
-            Some((head, Head::Complete { request: parsed, .. })) => ClientRequest { parsed, head, ..request },
-            _ => request,
-        };
-        let pool = pool_lane.pool_index();
-        let server = ServerId { pool: pool_lane.pool, server: self.servers.pools[pool].ring.locate(&key).0 };
+        let request = &head.as_deref().and_then(|head| request.with_head(head)).unwrap_or(*request);
+        let server = self.servers.server_of(pool_lane.pool, &key);
         let backend = match self.servers.upload_connection(server, request.protocol(), request.client) {
             Ok(Some(backend)) => backend,
-            Ok(None) => {
-                self.clients.wait_for_room(request.client);
-                return 0;
-            }
-            Err(failure) => return self.clients.refuse_value(&request, len, failure, sink),
+            Ok(None) => return self.clients.wait_for_room(request.client),
+            Err(failure) => return self.clients.refuse_value(request, len, failure, sink),
         };
-        let writes = match self.servers.begin_write(pool, &request.parsed, &key) {
+        let writes = match self.servers.begin_write(pool_lane.pool_index(), &request.parsed, &key) {
             Ok(writes) => writes,
             Err(failure) => {
                 self.servers.upload_is_idle(backend);
-                return self.clients.refuse_value(&request, len, failure, sink);
+                return self.clients.refuse_value(request, len, failure, sink);
             }
         };
         let client = &mut self.clients[request.client];
         let owner = Owner::Client { client: request.client, slot: client.reserve_slot() };
         client.input_state = InputState::Value { backend, left: len };
-        let mut in_flight =
-            InFlight::new(owner, request.parsed.verb, shape(&request.parsed), self.servers.now);
-        (in_flight.quiet, in_flight.tag, in_flight.writes) =
-            (Quiet::of(&request.parsed), request.tag(), writes);
-        self.servers.post_upload(backend, &request, in_flight);
-        if let Target::Destination(id) = target {
-            self.router(sink).delete_from_followers(id, pool_lane, &request, &key);
+        let in_flight = request.loud_in_flight(owner, writes, self.servers.now);
+        self.servers.post_upload(
+            backend,
+            request,
+            InFlight { quiet: Quiet::of(&request.parsed), ..in_flight },
+        );
+        if let Some(id) = destination {
+            self.router(sink).delete_from_followers(id, pool_lane, request, &key);
         }
-        original
+        Dispatch::Consumed
     }
 
-    /// Forwards more of a value, of which `left` bytes are missing. Returns how many bytes of `rest` are done with.
+    /// Forwards the next bytes of a value, of which `left` bytes are missing. Returns the number of bytes consumed.
     pub(super) fn continue_upload(
         &mut self,
         id: ClientId,
         backend: BackendId,
         left: usize,
-        rest: &[u8],
+        input: &[u8],
     ) -> usize {
-        let done = left.min(rest.len());
-        let left = left - done;
+        let consumed = left.min(input.len());
+        let left = left - consumed;
+        let client = &mut self.clients[id];
         if !self.servers.backends.contains_key(backend) {
-            self.clients[id].input_state = InputState::Discard(left);
-            return done;
+            client.input_state = InputState::Discard(left);
+            return consumed;
         }
-        let replicas = std::mem::take(&mut self.clients[id].replica_uploads);
-        // The slowest sets the pace.
-        let has_room = std::iter::once(backend)
-            .chain(replicas.iter().copied())
-            .all(|connection| self.servers.has_room(connection, id));
-        if has_room {
-            for connection in std::iter::once(backend).chain(replicas.iter().copied()) {
-                self.servers.send_value(connection, &rest[..done]);
-            }
-            self.clients[id].input_state = InputState::Value { backend, left };
-        }
-        if has_room && left == 0 {
-            self.clients[id].input_state = InputState::Requests;
-            if self.clients[id].pending_replies() > 0 {
-                self.clients[id].wait = Wait::Barrier;
-            }
-            std::iter::once(backend)
-                .chain(replicas)
-                .for_each(|connection| self.servers.value_is_whole(connection));
-            return done;
-        }
-        self.clients[id].replica_uploads = replicas;
-        if !has_room {
+        let backends = || std::iter::once(backend).chain(client.replica_uploads.iter().copied());
+        // The slowest replica limits the speed of the upload.
+        if !backends().all(|backend| self.servers.has_room(backend, id)) {
             self.clients.wait_for_room(id);
             return 0;
         }
-        done
+        backends().for_each(|backend| self.servers.send_value(backend, &input[..consumed]));
+        if left > 0 {
+            client.input_state = InputState::Value { backend, left };
+            return consumed;
+        }
+        backends().for_each(|backend| self.servers.value_is_whole(backend));
+        client.replica_uploads.clear();
+        client.input_state = InputState::Requests;
+        client.wait_for_replies();
+        consumed
     }
 }

@@ -19,14 +19,12 @@ use super::warm::Step;
 use super::{Destination, Router, Routes, commands};
 use crate::client_request::ClientRequest;
 use crate::clients::client::ClientId;
-use crate::clients::late_writes::{MIN_CLIENT_TIMEOUT, must_be_timely};
 use crate::clients::misses::is_failed_read;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, WriteRange, restore_opcode};
 use crate::quiet::Quiet;
 use crate::servers::Servers;
-use crate::servers::backend::BackendId;
-use crate::servers::sharing::{Get, Read, is_shareable};
+use crate::servers::sharing::{ReadId, Sharing, is_shareable};
 
 slotmap::new_key_type! {
     /// A request that may be asked elsewhere.
@@ -134,32 +132,11 @@ impl Destination {
 }
 
 impl Router<'_> {
-    /// An attempt to have `asked` answered. It is not sent yet.
-    pub(super) fn attempt(
-        &mut self,
-        request: &ClientRequest<'_>,
-        destination: DestinationId,
-        owner: Owner,
-    ) -> AttemptId {
-        let mut bytes = self.routes.spares.take();
-        request.push(&mut bytes);
-        let id = self.attempt_of(
-            request,
-            destination,
-            owner,
-            bytes,
-            request.in_flight(Owner::Nobody, self.servers.now),
-        );
-        self.compare_first(id, request);
-        id
-    }
-
     /// The same with `bytes` in place of the request's own.
-    pub(super) fn attempt_of(
+    pub(super) fn new_attempt(
         &mut self,
         request: &ClientRequest<'_>,
         destination: DestinationId,
-        owner: Owner,
         bytes: Vec<u8>,
         template: InFlight,
     ) -> AttemptId {
@@ -174,7 +151,7 @@ impl Router<'_> {
         let key = request.parsed.key().filter(|_| decides);
         let held = key.and_then(|key| self.routes.hold(self.servers, destination, &key));
         let new = Attempt::new(destination, template, Step::Ask);
-        self.routes.attempts.insert(Attempt { owner, client, lane, protocol, bytes, decides, held, ..new })
+        self.routes.attempts.insert(Attempt { client, lane, protocol, bytes, decides, held, ..new })
     }
 
     /// The reply that led on is all there.
@@ -240,14 +217,7 @@ impl Router<'_> {
     /// Whether an attempt is a write that expects a reply, and whose client has [given up](crate::clients::late_writes).
     fn is_abandoned(&self, id: AttemptId) -> bool {
         let attempt = &self.routes.attempts[id];
-        if !attempt.is_write() || attempt.template.is_quiet() || !must_be_timely(attempt.template.verb) {
-            return false;
-        }
-        match self.clients.get(attempt.client) {
-            Some(client) => client.write_timer.has_given_up,
-            // The client has reset its connection.
-            None => self.servers.now.since(attempt.template.sent) >= MIN_CLIENT_TIMEOUT,
-        }
+        attempt.is_write() && self.clients.has_abandoned(attempt.client, &attempt.template)
     }
 
     /// The reply that was kept is the answer after all.
@@ -334,9 +304,10 @@ impl Routes {
         chain().position(is_sure).or_else(|| chain().position(is_up)).unwrap_or(0)
     }
 
-    /// Whose the attempt's reply is.
-    pub(crate) fn attempt_owner(&self, id: AttemptId) -> Option<Owner> {
-        self.attempts.get(id).map(|attempt| attempt.owner)
+    /// Returns the final receiver of a reply: `owner` itself, or the owner of an attempt. An attempt that has ended has nobody.
+    pub(crate) fn final_owner(&self, owner: Owner) -> Owner {
+        let Owner::Attempt(id) = owner else { return owner };
+        self.attempts.get(id).map_or(Owner::Nobody, |attempt| attempt.owner)
     }
 
     /// Whether the reply that an attempt waits for is meant for its client, and not for the node.
@@ -405,7 +376,7 @@ impl Routes {
                 parts,
                 template,
             ) {
-                Ok(_) => return Ok(at),
+                Ok(()) => return Ok(at),
                 Err(failure) => why = failure,
             }
         }
@@ -424,7 +395,7 @@ impl Routes {
         key: &[u8],
         (head, rest): (&[u8], &[u8]),
         template: InFlight,
-    ) -> Result<BackendId, Failure> {
+    ) -> Result<(), Failure> {
         let pool_lane = servers.pool_lane(pool.pool, pool.lane);
         let backend = servers.connection_for(pool_lane, key, pool.protocol)?;
         let writes = servers.begin_write(pool_lane.pool_index(), request, key)?;
@@ -434,18 +405,20 @@ impl Routes {
             out.extend_from_slice(lowered.as_deref().unwrap_or(head));
             out.extend_from_slice(rest);
         };
-        match owner {
-            Owner::Attempt(id) if is_shareable(request) => {
-                let read = Read::new(request, servers.pools[pool_lane.pool_index()].shared.hash(key));
-                servers.send_or_queue_get(
-                    backend,
-                    Get { client: self.attempts[id].client, key, read, in_flight },
-                    write,
-                );
+        if let Owner::Attempt(id) = owner
+            && is_shareable(request)
+        {
+            let read = ReadId::new(request, servers.pools[pool_lane.pool_index()].shared.hash(key));
+            if servers.sharing(backend, read, false) == Sharing::Wait {
+                let mut bytes = Vec::new();
+                write(&mut bytes);
+                servers.queue_get(backend, self.attempts[id].client, key, read, in_flight, bytes);
+                return Ok(());
             }
-            _ => servers.send(backend, in_flight, write),
+            servers.track_get(backend, Some(read));
         }
-        Ok(backend)
+        servers.send(backend, in_flight, write);
+        Ok(())
     }
 
     /// The head of `request` with a shorter life for its item, if it goes to a pool that is failed over to.

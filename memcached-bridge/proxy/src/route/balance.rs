@@ -200,7 +200,7 @@ impl Router<'_> {
     }
 
     /// Whether a client's request for `key` has to wait until an earlier one is answered.
-    pub(super) fn must_wait_for_copy(
+    pub(crate) fn must_wait_for_key(
         &mut self,
         request: &ClientRequest<'_>,
         id: DestinationId,
@@ -214,7 +214,7 @@ impl Router<'_> {
     }
 
     /// The same for a request for many keys or all.
-    pub(crate) fn must_wait_for_copies(&mut self, request: &ClientRequest<'_>) -> bool {
+    pub(crate) fn must_wait_for_all_keys(&mut self, request: &ClientRequest<'_>) -> bool {
         let (client, parsed) = (request.client, &request.parsed);
         let route = self.clients[client].route;
         if route.is_none() || parsed.class() != Class::WriteAll && parsed.keys().nth(1).is_none() {

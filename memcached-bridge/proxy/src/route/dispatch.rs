@@ -1,85 +1,57 @@
 //! Requests for keys of several pools: what becomes of one, and which is asked first.
 
-use memcached_bridge::protocol::delimit::Shape;
-use memcached_bridge::protocol::{Class, Verb};
+use memcached_bridge::protocol::Verb;
 
 use super::attempt::{AttemptId, DestinationId};
 use super::balance::Blocks;
 use super::commands::Effect;
-use super::{Router, Routes, commands};
-use crate::cache::Looked;
+use super::{RoutedKey, Router, commands};
 use crate::client_request::{ClientRequest, Dispatch};
-use crate::clients::client::Client;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
-use crate::servers::{PoolLane, Servers};
 
 impl Router<'_> {
-    /// Has `asked`, which names one key, answered by the pools of a destination.
-    pub(crate) fn ask_several(
+    /// Sends a request for one key to the pools of a destination: to all replicas at once, or else as an attempt.
+    pub(crate) fn send_to_destination(
         &mut self,
-        request: ClientRequest<'_>,
-        key: &[u8],
+        request: &ClientRequest<'_>,
+        key: &RoutedKey<'_>,
         destination: DestinationId,
     ) -> Dispatch {
-        if self.must_wait_for_copy(&request, destination, key) {
-            return Dispatch::Blocked;
-        }
-        let effect = Effect::of(&request.parsed);
-        if effect == Effect::Unconditional && self.routes.has_replicas(destination) {
+        let &RoutedKey { bytes: key, mut pool_lane, .. } = key;
+        if self.routes.goes_to_all_replicas(destination, &request.parsed) {
             return self.write_replicas(request, key, destination);
         }
-        let pool_lane =
-            self.routes.first_lane_up(self.servers, &self.clients[request.client], destination, key);
-        let is_miss_final = self.routes.destination(destination).is_miss_final();
-        let looked = match self.routes.is_barred(self.servers, destination, key, pool_lane.pool) {
-            true => Looked::NotCacheable,
-            false => self.caches.look(self.servers, &request, pool_lane, key, is_miss_final),
-        };
-        let missed = match looked {
-            Looked::Hit(reply) => {
-                self.clients.reply_cached(request.client, reply, self.sink);
-                self.servers.send_overtaken_read(request.client, key);
-                self.caches.fill_wanted(self.servers);
-                self.shadow(&request, key, destination);
-                return Dispatch::Consumed;
-            }
-            Looked::Missed(hash) => Some(hash),
-            Looked::NotCacheable => None,
-        };
-        let balanced_read = self.balanced_read(&request, key, destination);
-        let pool =
-            balanced_read.and_then(|replica| self.routes.destination(destination).chain_pool(replica.at));
-        let first_lane =
-            pool.map_or(pool_lane, |pool| self.servers.pool_lane(pool, self.clients[request.client].lane));
-        if let Ok(backend) = self.servers.connection_for(first_lane, key, request.protocol())
+        let balanced_read = self.balanced_read(request, key, destination);
+        if let Some(pool) =
+            balanced_read.and_then(|read| self.routes.destination(destination).chain_pool(read.at))
+        {
+            pool_lane = self.servers.pool_lane(pool, self.clients[request.client].lane);
+        }
+        if let Ok(backend) = self.servers.connection_for(pool_lane, key, request.protocol())
             && !self.servers.has_room(backend, request.client)
         {
             return self.clients.wait_for_room(request.client);
         }
-        self.servers.pools[pool_lane.pool_index()].count_server_read(request.parsed.verb, key);
-        self.shadow(&request, key, destination);
+        self.shadow(request, key, destination);
         let blocks =
-            if balanced_read.is_some() { Blocks::All } else { self.routes.blocks(destination, &request) };
+            if balanced_read.is_some() { Blocks::All } else { self.routes.blocks(destination, request) };
         // The attempt holds a value until the older pool has replied, so it counts against the same limit as a fetched one.
         let is_held = request.writes() && self.routes.destination(destination).warm_from.is_some();
         let client = &mut self.clients[request.client];
         let slot = client.reserve_slot();
         client.add_pending_keys(u32::from(request.parsed.verb.fetches() || is_held));
         self.note_outstanding(request.client, slot, destination, key, blocks);
-        if effect == Effect::Conditional {
-            self.note_conditional_write(&request, slot, destination, key);
+        if Effect::of(&request.parsed) == Effect::Conditional {
+            self.note_conditional_write(request, slot, destination, key);
         }
-        let owner = Owner::Client { client: request.client, slot };
-        let attempt = self.attempt(&request, destination, owner);
-        if let Some(attempt) = self.routes.attempts.get_mut(attempt) {
-            attempt.balanced_read = balanced_read;
-        }
-        self.begin_attempt(attempt, owner);
-        if let Some(hash) = missed {
-            self.caches.observe(self.servers, pool_lane, key, hash);
-            self.caches.fill_wanted(self.servers);
-        }
+        let mut bytes = self.routes.spares.take();
+        request.push(&mut bytes);
+        let id =
+            self.new_attempt(request, destination, bytes, request.in_flight(Owner::Nobody, self.servers.now));
+        self.compare_first(id, request);
+        self.routes.attempts[id].balanced_read = balanced_read;
+        self.begin_attempt(id, Owner::Client { client: request.client, slot });
         Dispatch::Consumed
     }
 
@@ -90,13 +62,10 @@ impl Router<'_> {
         destination: DestinationId,
         key: &[u8],
     ) -> AttemptId {
-        let parsed = &request.parsed;
-        let mut template = InFlight::new(Owner::Nobody, parsed.verb, Shape::Items, self.servers.now);
-        template.repeatable = parsed.class() == Class::Read;
         let mut bytes = self.routes.spares.take();
-        commands::push_get(&mut bytes, parsed, key);
+        commands::push_get(&mut bytes, &request.parsed, key);
         self.note_outstanding_keys(request, destination);
-        self.attempt_of(request, destination, Owner::Nobody, bytes, template)
+        self.new_attempt(request, destination, bytes, request.multi_get_in_flight(self.servers.now))
     }
 
     /// Asks the pools of an attempt's destination for the first time; its reply is for `to`.
@@ -120,9 +89,7 @@ impl Router<'_> {
                 self.routes.counters(destination).read_elsewhere += 1;
                 return;
             }
-            if let Some(attempt) = self.routes.attempts.get_mut(id) {
-                attempt.balanced_read = None;
-            }
+            self.routes.attempts[id].balanced_read = None;
         }
         match self.routes.send_from(self.servers, id, None) {
             Ok(at) => {
@@ -167,20 +134,5 @@ impl Router<'_> {
         let template = InFlight { owner: attempt.owner, ..attempt.template };
         self.clients.report_failure(&template, &attempt.bytes, failure, self.sink);
         self.routes.forget_attempt(self.servers, id);
-    }
-}
-
-impl Routes {
-    /// Where a client's `key` is asked for first.
-    pub(crate) fn first_lane_up(
-        &self,
-        servers: &Servers,
-        client: &Client,
-        id: DestinationId,
-        key: &[u8],
-    ) -> PoolLane {
-        let at = self.first_up(servers, id, key);
-        let destination = self.destination(id);
-        servers.pool_lane(destination.chain_pool(at).unwrap_or(destination.pool), client.lane)
     }
 }

@@ -60,28 +60,29 @@ mod stale;
 mod uploads;
 mod warm;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_dataplane::counters::Published;
 use memcached_bridge::login::credentials::Credentials;
+use memcached_bridge::protocol::Request;
 use slotmap::SlotMap;
 
 use crate::buffer::BufferPool;
-use crate::cache::Caches;
 use crate::clients::Clients;
 use crate::clients::client::{Client, Transmit};
 use crate::frontend::Frontend;
 use crate::limits::{ClientLimits, MaxTtl};
 use crate::servers::server::LocalPool;
 use crate::servers::{PoolLane, Servers};
-use attempt::DestinationId;
+
 use balance::Balance;
 use overlap::Overlap;
 use prefixes::Prefixes;
 use refill::Refills;
 
-pub(crate) use attempt::{Attempt, AttemptId, PieceAction};
+pub(crate) use attempt::{Attempt, AttemptId, DestinationId, PieceAction};
 #[cfg(test)]
 pub(crate) use balance::Rule;
 pub(crate) use commands::is_addition;
@@ -220,6 +221,7 @@ pub struct SharedRoute {
     refilled: Vec<u16>,
     /// Whether one of its destinations [may reorder](Destination::may_reorder) requests.
     may_reorder: bool,
+    has_shadow: bool,
     /// How often all threads together have flushed them.
     flushes: AtomicU64,
     frontend: Arc<Frontend>,
@@ -234,40 +236,30 @@ impl SharedRoute {
         let (prefixes, mut destinations): (Vec<Vec<u8>>, Vec<Destination>) = prefixes.into_iter().unzip();
         destinations.push(default);
         let for_reads = decider::separate_reads(&mut destinations);
-        let shadows = destinations.iter().filter_map(|destination| Some(destination.shadow?.pool));
-        let shadows: Vec<u16> = shadows.collect();
-        let mut pools: Vec<u16> = destinations.iter().flat_map(Destination::pools).collect();
-        pools.sort_unstable();
-        pools.dedup();
-        let mut all = [&pools[..], &shadows].concat();
-        all.sort_unstable();
-        all.dedup();
-        let all_replicas = |is_of_kind: fn(&Destination) -> bool| {
-            let mut replicas: Vec<u16> = destinations
-                .iter()
-                .filter(|destination| is_of_kind(destination))
-                .flat_map(Destination::all_replicas)
-                .collect();
-            replicas.sort_unstable();
-            replicas.dedup();
-            replicas
+        let pools = distinct(destinations.iter().flat_map(Destination::pools));
+        let shadows = distinct(destinations.iter().filter_map(|destination| Some(destination.shadow?.pool)));
+        let replicas_where = |condition: fn(&Destination) -> bool| {
+            distinct(
+                destinations
+                    .iter()
+                    .filter(|destination| condition(destination))
+                    .flat_map(Destination::all_replicas),
+            )
         };
-        let (tracked, refilled) = (all_replicas(Destination::is_tracked), all_replicas(Destination::refills));
-        let (prefixes, frontend) = (Prefixes::new(prefixes), Frontend::new(limits, credentials));
-        let threads = (0..threads).map(|_| Published::new::<RouteCounters>()).collect();
         Arc::new(Self {
             name,
-            prefixes,
+            prefixes: Prefixes::new(prefixes),
             may_reorder: destinations.iter().any(Destination::may_reorder),
+            has_shadow: !shadows.is_empty(),
+            tracked: replicas_where(Destination::is_tracked),
+            refilled: replicas_where(Destination::refills),
             destinations,
             for_reads,
+            all: distinct(pools.iter().copied().chain(shadows)),
             pools,
-            all,
-            tracked,
-            refilled,
             flushes: AtomicU64::new(0),
-            frontend,
-            threads,
+            frontend: Frontend::new(limits, credentials),
+            threads: (0..threads).map(|_| Published::new::<RouteCounters>()).collect(),
         })
     }
 
@@ -284,6 +276,11 @@ impl SharedRoute {
     /// Who is served, if not everybody.
     pub fn credentials(&self) -> Option<&Arc<Credentials>> {
         self.frontend.credentials.as_ref()
+    }
+
+    /// Returns all pools that the route's requests may reach, shadows included.
+    pub(crate) fn all(&self) -> &[u16] {
+        &self.all
     }
 
     pub(crate) fn frontend(&self) -> &Arc<Frontend> {
@@ -305,6 +302,24 @@ impl SharedRoute {
     }
 }
 
+/// Returns the pools in ascending order, each once.
+fn distinct(pools: impl Iterator<Item = u16>) -> Vec<u16> {
+    Vec::from_iter(BTreeSet::from_iter(pools))
+}
+
+/// A key, and the pool that is asked for it first.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoutedKey<'a> {
+    pub(crate) bytes: &'a [u8],
+    pub(crate) pool_lane: PoolLane,
+    /// The key's destination, if that has more than one pool.
+    pub(crate) destination: Option<DestinationId>,
+    /// The position of the pool in the destination's [chain](Destination::chain).
+    pub(crate) chain_index: usize,
+    /// The hash of the key, once it has missed the cache. It stays `None` if the cache cannot answer the request.
+    pub(crate) missed_hash: Option<u64>,
+}
+
 /// Where a key goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
@@ -324,13 +339,6 @@ pub(crate) struct LocalRoute {
     pub(crate) balance: Balance,
     /// The flushes that this thread has heeded.
     flushes: u64,
-}
-
-impl SharedRoute {
-    /// All pools that its requests may reach, none twice.
-    pub(crate) fn all(&self) -> &[u16] {
-        &self.all
-    }
 }
 
 impl LocalRoute {
@@ -369,21 +377,42 @@ pub(crate) struct Router<'a> {
     pub(crate) routes: &'a mut Routes,
     pub(crate) servers: &'a mut Servers,
     pub(crate) clients: &'a mut Clients,
-    pub(crate) caches: &'a mut Caches,
+
     pub(crate) sink: &'a mut dyn Transmit,
 }
 
 impl Routes {
+    /// Returns the pool that gets a client's `request` for `key` first. Of several pools, that is the first one whose server is up.
+    #[inline]
+    pub(crate) fn route_key<'a>(
+        &self,
+        servers: &Servers,
+        client: &Client,
+        request: &Request<'_>,
+        key: &'a [u8],
+    ) -> RoutedKey<'a> {
+        let (pool_lane, destination, chain_index) = match self.target_for(servers, client, request, key) {
+            Target::Pool(pool_lane) => (pool_lane, None, 0),
+            Target::Destination(id) => {
+                let index =
+                    if self.goes_to_all_replicas(id, request) { 0 } else { self.first_up(servers, id, key) };
+                let pool = self.destination(id).chain_pool(index).unwrap_or(self.destination(id).pool);
+                (servers.pool_lane(pool, client.lane), Some(id), index)
+            }
+        };
+        RoutedKey { bytes: key, pool_lane, destination, chain_index, missed_hash: None }
+    }
+
     /// Where a client's `key` goes. Replicas are in the deciding order.
     #[inline]
     pub(crate) fn target_of(&self, servers: &Servers, client: &Client, key: &[u8]) -> Target {
         match client.route {
             None => Target::Pool(PoolLane { pool: client.pool, lane: client.lane }),
-            Some(route) => self.routed_lead(servers, route, client.lane, key),
+            Some(route) => self.target_in_route(servers, route, client.lane, key),
         }
     }
 
-    fn routed_lead(&self, servers: &Servers, route: u16, lane: u8, key: &[u8]) -> Target {
+    fn target_in_route(&self, servers: &Servers, route: u16, lane: u8, key: &[u8]) -> Target {
         let shared = &self.table[usize::from(route)].shared;
         let index = shared.destination_of(key);
         let destination = &shared.destinations[index];

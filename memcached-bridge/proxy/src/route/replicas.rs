@@ -12,7 +12,7 @@ use super::balance::Blocks;
 use super::commands::Effect;
 use super::stale::{self, Stale};
 use super::{Router, Routes, Target, commands};
-use crate::client_request::{ClientRequest, Dispatch, push_head, shape};
+use crate::client_request::{ClientRequest, Dispatch, push_head};
 use crate::clients::client::Client;
 use crate::clients::gather::{Acks, Merge, PartId};
 use crate::failure::Failure;
@@ -22,17 +22,17 @@ use crate::servers::backend::{BackendId, Phase};
 use crate::servers::{PoolLane, Servers};
 
 /// A copy that is up.
-struct ReplicaWrite {
-    pool: u16,
-    backend: BackendId,
-    writes: Option<WriteRange>,
+pub(super) struct ReplicaWrite {
+    pub(super) pool: u16,
+    pub(super) backend: BackendId,
+    pub(super) writes: Option<WriteRange>,
 }
 
 impl Router<'_> {
     /// Sends `asked`, which does the same everywhere, to all copies of its key.
     pub(super) fn write_replicas(
         &mut self,
-        request: ClientRequest<'_>,
+        request: &ClientRequest<'_>,
         key: &[u8],
         id: DestinationId,
     ) -> Dispatch {
@@ -47,23 +47,21 @@ impl Router<'_> {
         if replicas.len() < needed || !begin_replica_writes(self.servers, &mut replicas, &request.parsed, key)
         {
             self.routes.counters(id).copies_missing += 1;
-            return self.clients.refuse(&request, Failure::TooFewCopies, self.sink);
+            return self.clients.refuse(request, Failure::TooFewCopies, self.sink);
         }
         self.routes.counters(id).copies_missing += u64::from(replicas.len() < pools.len());
         self.routes.invalidate_overlapping(self.servers, id, key);
-        self.doubt_without(id, &request, key, &replicas);
-        self.shadow(&request, key, id);
+        self.doubt_without(id, request, key, &replicas);
+        self.shadow(request, key, id);
         let slot = self.clients[request.client].reserve_slot();
         self.note_outstanding(request.client, slot, id, key, Blocks::Nothing);
         let merge = Merge::Acks(Acks::new(needed, replicas.len(), None, Quiet::of(&request.parsed)));
         let gather = self.clients.gathers.begin(request.client, slot, merge, replicas.len(), None);
-        let mut template =
-            InFlight::new(Owner::Nobody, request.parsed.verb, shape(&request.parsed), self.servers.now);
-        template.tag = request.tag();
+        let mut template = request.loud_in_flight(Owner::Nobody, None, self.servers.now);
         // It does the same if it is done twice.
         template.repeatable = true;
         let mut bytes = self.routes.spares.take();
-        push_head(&mut bytes, &request);
+        push_head(&mut bytes, request);
         bytes.extend_from_slice(request.block);
         for (part, replica) in (0u16..).zip(replicas) {
             let owner = Owner::Part(PartId { gather, part });
@@ -324,7 +322,7 @@ fn connect_replicas(
 
 /// Counts the write in every pool that it goes to, before it leaves for any. Copies of pools with too many writes in flight
 /// are left out. Returns whether there are none of these.
-fn begin_replica_writes(
+pub(super) fn begin_replica_writes(
     servers: &mut Servers,
     replicas: &mut Vec<ReplicaWrite>,
     request: &Request<'_>,

@@ -6,12 +6,12 @@
 //! A shadow may share servers with the other pools. A write is not sent to a server again that may get it from another pool.
 
 use memcached_bridge::hashing::KeyHash;
-use memcached_bridge::protocol::{Class, Head, Protocol};
+use memcached_bridge::protocol::Class;
 
 use super::attempt::DestinationId;
-use super::{Router, Routes, commands};
+use super::{Router, Routes, Target, commands};
 use crate::client_request::ClientRequest;
-use crate::in_flight::Owner;
+use crate::in_flight::{InFlight, Owner};
 
 /// Bytes on their way to a server of the shadow beyond which nothing more is sent to it.
 const MAX_ON_THE_WAY: usize = 256 << 10;
@@ -43,7 +43,7 @@ pub struct Shadow {
 
 impl Router<'_> {
     /// Sends `asked`, which names `key` alone, to the shadow of its destination, too, if the key is in the sample.
-    pub(super) fn shadow(&mut self, request: &ClientRequest<'_>, key: &[u8], id: DestinationId) {
+    pub(crate) fn shadow(&mut self, request: &ClientRequest<'_>, key: &[u8], id: DestinationId) {
         let Some(shadow) = self.routes.destination(id).shadow.filter(|shadow| shadow.share.has(key)) else {
             return;
         };
@@ -62,15 +62,22 @@ impl Router<'_> {
         }
     }
 
-    /// The same with one key of a get of several.
-    pub(crate) fn shadow_key(&mut self, request: &ClientRequest<'_>, id: DestinationId, key: &[u8]) {
-        if self.routes.destination(id).shadow.is_none() {
+    /// Like [`Self::shadow`], for each key of a multi-get.
+    #[inline]
+    pub(crate) fn shadow_multi_get(&mut self, request: &ClientRequest<'_>) {
+        let Some(route) = self.clients[request.client].route else { return };
+        if !self.routes.table[usize::from(route)].shared.has_shadow {
             return;
         }
         let mut head = self.routes.spares.take();
-        commands::push_get(&mut head, &request.parsed, key);
-        if let Head::Complete { request: parsed, .. } = Protocol::Text.parse_head(&head) {
-            self.shadow(&ClientRequest { client: request.client, parsed, head: &head, block: &[] }, key, id);
+        for key in request.parsed.keys() {
+            let target = self.routes.target_of(self.servers, &self.clients[request.client], &key);
+            let Target::Destination(id) = target else { continue };
+            head.clear();
+            commands::push_get(&mut head, &request.parsed, &key);
+            if let Some(get) = request.with_head(&head) {
+                self.shadow(&get, &key, id);
+            }
         }
         self.routes.spares.put(head);
     }
@@ -86,7 +93,8 @@ impl Router<'_> {
             return None;
         }
         let writes = self.servers.begin_write(pool_lane.pool_index(), &request.parsed, key).ok()?;
-        self.servers.post_request(backend, request, Owner::Nobody, writes);
+        let in_flight = InFlight { writes, ..request.in_flight(Owner::Nobody, self.servers.now) };
+        self.servers.send(backend, in_flight, |out| request.push(out));
         Some(())
     }
 }

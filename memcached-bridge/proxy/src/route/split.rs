@@ -1,6 +1,5 @@
 //! Lines of gets whose server failed: each of their keys is asked for by itself, where it may be next.
 
-use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Head, Protocol};
 
 use super::{Router, Target};
@@ -23,7 +22,7 @@ impl Router<'_> {
         let keys = parsed.keys().count();
         let (gather, first, client) = match entry.owner {
             Owner::Client { client, slot } if self.clients.table.contains_key(client) => {
-                let mut items = self.clients.gathers.ordered();
+                let mut items = self.clients.gathers.spare_items();
                 items.each(parsed.keys());
                 (self.clients.gathers.begin(client, slot, Merge::Items(items), keys, None), 0, client)
             }
@@ -62,7 +61,7 @@ impl Router<'_> {
         let Some(client) = self.clients.get(request.client) else { return };
         let Target::Destination(id) = self.routes.target_for(self.servers, client, &request.parsed, key)
         else {
-            let template = InFlight::new(owner, request.parsed.verb, Shape::Items, self.servers.now);
+            let template = InFlight { owner, ..request.multi_get_in_flight(self.servers.now) };
             return self.clients.report_failure(&template, &[], failure, self.sink);
         };
         let attempt = self.attempt_key(request, id, key);

@@ -4,14 +4,14 @@ use memcached_bridge::protocol::Request;
 
 use super::attempt::DestinationId;
 use super::commands::Effect;
+use super::replicas::{ReplicaWrite, begin_replica_writes};
 use super::{Router, Routes};
-use crate::client_request::{ClientRequest, shape};
+use crate::client_request::{ClientRequest, Dispatch};
 use crate::clients::client::InputState;
 use crate::clients::gather::{Acks, Merge, PartId};
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, WriteRange};
+use crate::in_flight::Owner;
 use crate::quiet::Quiet;
-use crate::servers::backend::{BackendId, ServerId};
 
 impl Router<'_> {
     /// Begins to forward a large value to all copies of its key. Returns the length of its head, 0 if it cannot be done yet.
@@ -21,25 +21,17 @@ impl Router<'_> {
         key: &[u8],
         id: DestinationId,
         len: usize,
-    ) -> usize {
-        let Some((mut replicas, all)) = self.upload_connections(request, key, id) else { return 0 };
+    ) -> Dispatch {
+        let Some((mut replicas, all)) = self.upload_connections(request, key, id) else {
+            return Dispatch::Blocked;
+        };
         let up = replicas.len();
-        replicas.retain_mut(|replica| {
-            match self.servers.begin_write(usize::from(replica.pool), &request.parsed, key) {
-                Ok(writes) => {
-                    replica.writes = writes;
-                    true
-                }
-                Err(_) => {
-                    self.servers.upload_is_idle(replica.backend);
-                    false
-                }
-            }
-        });
+        let backends = Vec::from_iter(replicas.iter().map(|replica| replica.backend));
+        let are_all_tracked = begin_replica_writes(self.servers, &mut replicas, &request.parsed, key);
         let needed = self.routes.destination(id).acks_needed(all);
         self.routes.counters(id).copies_missing += u64::from(up < all);
-        if replicas.len() < needed.max(up) {
-            replicas.iter().for_each(|replica| self.servers.upload_is_idle(replica.backend));
+        if up < needed || !are_all_tracked {
+            backends.into_iter().for_each(|backend| self.servers.upload_is_idle(backend));
             return self.clients.refuse_value(request, len, Failure::TooFewCopies, self.sink);
         }
         self.routes.invalidate_overlapping(self.servers, id, key);
@@ -50,20 +42,18 @@ impl Router<'_> {
         }
         let client = &mut self.clients[request.client];
         let slot = client.reserve_slot();
-        client.input_state = InputState::Value { backend: replicas[0].backend, left: len };
-        client.replica_uploads = replicas[1..].iter().map(|replica| replica.backend).collect();
+        client.input_state = InputState::Value { backend: backends[0], left: len };
+        client.replica_uploads = backends[1..].to_vec();
         let quiet = Quiet::of(&request.parsed);
         let parts = replicas.len();
         let merge = Merge::Acks(Acks::new(needed, parts, None, quiet));
         let gather = self.clients.gathers.begin(request.client, slot, merge, parts, None);
         for (part, replica) in (0u16..).zip(&replicas) {
             let owner = Owner::Part(PartId { gather, part });
-            let mut in_flight =
-                InFlight::new(owner, request.parsed.verb, shape(&request.parsed), self.servers.now);
-            (in_flight.tag, in_flight.writes) = (request.tag(), replica.writes);
+            let in_flight = request.loud_in_flight(owner, replica.writes, self.servers.now);
             self.servers.post_upload(replica.backend, request, in_flight);
         }
-        request.head.len()
+        Dispatch::Consumed
     }
 
     /// A connection to each copy that is up, and how many copies there are. `None` if the client has to wait for one.
@@ -79,7 +69,7 @@ impl Router<'_> {
             if self.servers.is_down(pool, key) {
                 continue;
             }
-            let server = ServerId { pool, server: self.servers.pools[usize::from(pool)].ring.locate(key).0 };
+            let server = self.servers.server_of(pool, key);
             match self.servers.upload_connection(server, request.protocol(), request.client) {
                 Ok(Some(backend)) => replicas.push(ReplicaWrite { pool, backend, writes: None }),
                 Ok(None) => {
@@ -99,11 +89,4 @@ impl Routes {
     pub(crate) fn goes_to_all_replicas(&self, id: DestinationId, request: &Request<'_>) -> bool {
         self.has_replicas(id) && Effect::of(request) == Effect::Unconditional
     }
-}
-
-/// A copy that a large value goes to.
-struct ReplicaWrite {
-    pool: u16,
-    backend: BackendId,
-    writes: Option<WriteRange>,
 }

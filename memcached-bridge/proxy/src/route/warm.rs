@@ -23,6 +23,7 @@ use super::attempt::{Attempt, AttemptId, DestinationId};
 use super::refill::Refill;
 use super::replicas::delete_in;
 use super::{Router, Routes, commands};
+use crate::buffer::append_or_spoil;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
@@ -87,13 +88,7 @@ impl Step {
             }
             Step::Ask | Step::Again => return false,
         };
-        if reply.len() + bytes.len() <= MAX_FETCHED {
-            reply.extend_from_slice(bytes);
-        } else {
-            // No reply begins so, whatever follows.
-            reply.clear();
-            reply.push(b'-');
-        }
+        append_or_spoil(reply, bytes, MAX_FETCHED);
         true
     }
 }

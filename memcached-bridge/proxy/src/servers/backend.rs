@@ -61,6 +61,8 @@ pub(crate) struct Backend {
     /// Fills under way, in the order of their requests.
     pub(crate) fills: VecDeque<PendingFill>,
     pub(crate) hot_reads: HotReads,
+    /// The index of the fragment that the current multi-get is writing to `outgoing`.
+    pub(crate) open_fragment: Option<u16>,
     /// The reply that the joined gets at the front of `in_flight` share, as far as it has come.
     pub(crate) shared_reply: Vec<u8>,
     pub(crate) delimiter: Delimiter,
@@ -106,6 +108,7 @@ impl Backend {
             in_flight: VecDeque::new(),
             fills: VecDeque::new(),
             hot_reads: HotReads::default(),
+            open_fragment: None,
             shared_reply: Vec::new(),
             delimiter: Delimiter::default(),
             reply_len: 0,
@@ -122,6 +125,15 @@ impl Backend {
             progress: now,
             stall: Stall::default(),
             is_spared: false,
+        }
+    }
+
+    /// Adds the connection to the `queue` of those with bytes to send, unless it is there already or still connecting.
+    #[inline]
+    pub(super) fn queue_send(&mut self, id: BackendId, queue: &mut VecDeque<BackendId>) {
+        if !self.is_send_queued && self.phase == Phase::Up {
+            self.is_send_queued = true;
+            queue.push_back(id);
         }
     }
 

@@ -22,10 +22,9 @@ use memcached_bridge::protocol::Protocol;
 use memcached_bridge::random::Random;
 use slotmap::SlotMap;
 
-use crate::client_request::ClientRequest;
 use crate::clients::client::ClientId;
 use crate::failure::Failure;
-use crate::in_flight::{InFlight, Owner, WriteRange};
+use crate::in_flight::{InFlight, Owner};
 use crate::pool::SharedPool;
 use crate::{Action, MAX_ON_THE_WAY};
 use backend::{Backend, BackendId, Phase, Role, ServerId};
@@ -44,7 +43,7 @@ pub(crate) struct Servers {
     /// Requests in flight on all connections.
     pub(crate) in_flight: usize,
     /// The number of the next write.
-    pub(crate) writes: u64,
+    pub(crate) next_write: u64,
     /// Clients that waited for room, and may go on.
     pub(crate) woken: VecDeque<ClientId>,
     pub(crate) waiters: Waiters,
@@ -77,7 +76,7 @@ impl Servers {
             pools: pools.into_iter().map(|pool| LocalPool::new(pool, thread)).collect(),
             backends: SlotMap::with_key(),
             in_flight: 0,
-            writes: spread(seed),
+            next_write: spread(seed),
             woken: VecDeque::new(),
             waiters: Waiters::default(),
             large_keys: LargeKeys::default(),
@@ -109,6 +108,11 @@ impl Servers {
             |server: &usize| !shared.pool().probing.auto_eject || shared.members().is_alive(*server);
         let there = (0..shared.pool().servers.len()).filter(is_there);
         there.map(|server| ServerId { pool, server: server as u16 }).collect()
+    }
+
+    /// Returns the server of `key` in `pool`.
+    pub(crate) fn server_of(&self, pool: u16, key: &[u8]) -> ServerId {
+        ServerId { pool, server: self.pools[usize::from(pool)].ring.locate(key).0 }
     }
 
     /// Whether the server of `key` in `pool` is known to be down.
@@ -183,9 +187,8 @@ impl Servers {
             self.pools[usize::from(server.pool)].shared.coherence().bump_pool();
         }
         let Some(backend) = self.backends.get_mut(id) else { return };
-        if !backend.outgoing.unsent().is_empty() && !backend.is_send_queued {
-            backend.is_send_queued = true;
-            self.to_backends.push_back(id);
+        if !backend.outgoing.unsent().is_empty() {
+            backend.queue_send(id, &mut self.to_backends);
         }
     }
 
@@ -209,19 +212,6 @@ impl Servers {
         self.woken.extend(connection.waiting.drain(..));
     }
 
-    /// Sends a client's request. Its reply is for `owner`.
-    pub(crate) fn post_request(
-        &mut self,
-        backend: BackendId,
-        request: &ClientRequest<'_>,
-        owner: Owner,
-        writes: Option<WriteRange>,
-    ) {
-        self.send(backend, InFlight { writes, ..request.in_flight(owner, self.now) }, |out| {
-            request.push(out)
-        });
-    }
-
     /// Sends the request that `write` appends to the connection's bytes.
     #[inline]
     pub(crate) fn send(&mut self, backend: BackendId, in_flight: InFlight, write: impl FnOnce(&mut Vec<u8>)) {
@@ -243,10 +233,7 @@ impl Servers {
         connection.in_flight.push_back(in_flight);
         connection.hot_reads.end_request();
         self.in_flight += 1;
-        if !connection.is_send_queued && connection.phase == Phase::Up {
-            connection.is_send_queued = true;
-            self.to_backends.push_back(backend);
-        }
+        connection.queue_send(backend, &mut self.to_backends);
     }
 
     /// Notes that `len` bytes have left for a server.

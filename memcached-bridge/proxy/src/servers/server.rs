@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hashing::Ring;
-use memcached_bridge::hot::{AnsweredBy, CacheLimits, TopKeys};
-use memcached_bridge::protocol::{Protocol, Verb};
+use memcached_bridge::hot::{CacheLimits, TopKeys};
+use memcached_bridge::protocol::Protocol;
 
 use super::backend::BackendId;
 use crate::clients::client::ClientId;
@@ -46,8 +46,6 @@ pub(crate) struct Server {
     /// earlier.
     pub(crate) paused_at: Nanos,
     pub(crate) retry_at: Nanos,
-    /// The connection that the request being read writes to, and its place in the request's parts.
-    pub(crate) part: Option<u16>,
 }
 
 impl Server {
@@ -116,14 +114,6 @@ impl LocalPool {
             view,
             top: TopKeys::new(thread.into()),
             shared,
-        }
-    }
-
-    /// Counts a request for `key` among the [top keys](Self::top), if it is a read. The cache counts its hits itself.
-    #[inline]
-    pub(crate) fn count_server_read(&mut self, verb: Verb, key: &[u8]) {
-        if verb.fetches() {
-            self.top.count(key, AnsweredBy::Server, || self.shared.hash(key));
         }
     }
 

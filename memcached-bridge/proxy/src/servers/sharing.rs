@@ -38,7 +38,7 @@ use crate::max_held_replies;
 use queues::WaitingGet;
 
 pub(crate) use queues::HotReads;
-pub(crate) use read::{Read, is_shareable};
+pub(crate) use read::{ReadId, is_shareable};
 
 /// A reply is not shared if it is longer than [`max_held_replies`] divided by this. A joined get needs memory for all of it at once.
 const HELD_REPLIES_DIVISOR: usize = 8;
@@ -69,7 +69,7 @@ struct Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct QueueId {
     backend: BackendId,
-    read: Read,
+    read: ReadId,
 }
 
 impl Waiters {
@@ -92,54 +92,56 @@ impl Waiters {
     }
 }
 
-/// A client's get of one key.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Get<'a> {
-    pub(crate) client: ClientId,
-    pub(crate) key: &'a [u8],
-    pub(crate) read: Read,
-    pub(crate) in_flight: InFlight,
+/// How a get relates to equal gets on its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sharing {
+    /// An equal get of a hot key is in flight. Pass this one to [`Servers::queue_get`].
+    Wait,
+    /// Send the get, after [`Servers::track_get`].
+    Track,
+    /// Send the get untracked, so that no other waits for it.
+    Skip,
 }
 
 impl Servers {
-    /// Sends the get that `write` appends to a buffer, or lets it wait for the next request of its key.
+    /// Returns whether a get waits for a shared request.
+    ///
+    /// A shared key of a multi-get is a request of its own, which costs the node several times as much as one more key in the
+    /// fragment. So a multi-get shares a small value only while its server has a backlog.
     #[inline]
-    pub(crate) fn send_or_queue_get(
-        &mut self,
-        backend: BackendId,
-        get: Get<'_>,
-        write: impl FnOnce(&mut Vec<u8>),
-    ) {
-        if self.admit_read(backend, get.read) {
-            return self.send(backend, get.in_flight, write);
-        }
-        let mut request = Vec::new();
-        write(&mut request);
-        self.queue_get(backend, get, request);
-    }
-
-    /// Like [`Self::admit_read`], for one key of a multi-get. A shared key is a request of its own, which costs the node several times
-    /// as much as one more key in the multi-get. So a small value is shared only while its server has a backlog.
-    #[inline]
-    pub(crate) fn admit_key(&mut self, backend: BackendId, read: Read) -> bool {
-        let Some(connection) = self.backends.get(backend) else { return true };
-        let is_behind =
+    pub(crate) fn sharing(&self, backend: BackendId, read: ReadId, is_multi_get: bool) -> Sharing {
+        let connection = &self.backends[backend];
+        let Some(queue) = connection.hot_reads.queue(read) else { return Sharing::Track };
+        let has_backlog =
             connection.in_flight.front().is_some_and(|oldest| self.now.since(oldest.sent) >= MAX_BACKLOG);
-        (!is_behind && connection.hot_reads.may_skip_queue(read)) || self.admit_read(backend, read)
+        if is_multi_get && !has_backlog && queue.may_be_skipped() {
+            Sharing::Skip
+        } else if queue.has_request_in_flight() {
+            Sharing::Wait
+        } else {
+            Sharing::Track
+        }
     }
 
-    /// Returns `true` if the caller must now write a read to the connection. Otherwise it must call [`Self::queue_get`].
+    /// Counts a get that is about to be written to a connection, so that equal gets can wait for it. Does nothing without `read`.
     #[inline]
-    fn admit_read(&mut self, backend: BackendId, read: Read) -> bool {
-        let now = self.now;
-        self.backends
-            .get_mut(backend)
-            .is_none_or(|connection| connection.hot_reads.admit(read, &connection.outgoing, now))
+    pub(crate) fn track_get(&mut self, backend: BackendId, read: Option<ReadId>) {
+        if let Some(read) = read {
+            let connection = &mut self.backends[backend];
+            connection.hot_reads.track(read, &connection.outgoing, self.now);
+        }
     }
 
     /// Lets a get wait that was not admitted. `request` is its form toward the server.
-    pub(crate) fn queue_get(&mut self, backend: BackendId, get: Get<'_>, request: Vec<u8>) {
-        let Get { client, key, read, in_flight } = get;
+    pub(crate) fn queue_get(
+        &mut self,
+        backend: BackendId,
+        client: ClientId,
+        key: &[u8],
+        read: ReadId,
+        in_flight: InFlight,
+        request: Vec<u8>,
+    ) {
         let ticket = Ticket { client, key: self.thread_hash(key), number: self.waiters.next_number };
         let Some(connection) = self.backends.get_mut(backend) else { return };
         connection.hot_reads.push(read, WaitingGet { ticket, in_flight, request }, self.now);
@@ -228,7 +230,7 @@ impl Servers {
         for key in request.keys() {
             // An equal read gets in line behind the waiting one.
             if let Some(queue) = self.queue_of_key(client, &key)
-                && Read::new(request, queue.read.key) != queue.read
+                && ReadId::new(request, queue.read.key) != queue.read
             {
                 self.send_queue(queue);
             }

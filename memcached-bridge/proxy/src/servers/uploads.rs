@@ -3,7 +3,7 @@
 use memcached_bridge::protocol::Protocol;
 
 use super::Servers;
-use super::backend::{BackendId, Phase, Role, ServerId};
+use super::backend::{BackendId, Role, ServerId};
 use crate::MAX_UPLOADS;
 use crate::client_request::{ClientRequest, push_head};
 use crate::clients::client::ClientId;
@@ -78,10 +78,7 @@ impl Servers {
         if let Some(entry) = backend.in_flight.back_mut() {
             entry.end = backend.outgoing.end();
         }
-        if !backend.is_send_queued && backend.phase == Phase::Up {
-            backend.is_send_queued = true;
-            self.to_backends.push_back(id);
-        }
+        backend.queue_send(id, &mut self.to_backends);
     }
 
     pub(crate) fn value_is_whole(&mut self, backend: BackendId) {

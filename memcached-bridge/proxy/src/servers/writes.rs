@@ -51,9 +51,9 @@ impl Servers {
             return Ok(None);
         }
         let hash = local_pool.shared.hash(key);
-        self.begin_numbered_write(pool, self.writes, hash)?;
-        self.writes += 1;
-        Ok(Some(WriteRange { first: self.writes - 1, count: 1, hash: Some(hash) }))
+        self.begin_numbered_write(pool, self.next_write, hash)?;
+        self.next_write += 1;
+        Ok(Some(WriteRange { first: self.next_write - 1, count: 1, hash: Some(hash) }))
     }
 
     /// Counts a meta command of the node's own that writes `key` and must be sent. Other nodes are told to drop the key, but the write
@@ -97,13 +97,13 @@ impl Servers {
         if local_pool.cache.is_none() {
             return Ok(None);
         }
-        let id = WriteId::numbered(self.thread, self.writes);
+        let id = WriteId::numbered(self.thread, self.next_write);
         if local_pool.shared.coherence().begin_write_all(Some(id), self.now).is_err() {
             local_pool.counters.refused_writes_in_flight_full += 1;
             return Err(Failure::TooManyWrites);
         }
-        self.writes += 1;
-        Ok(Some(WriteRange { first: self.writes - 1, count: 1, hash: None }))
+        self.next_write += 1;
+        Ok(Some(WriteRange { first: self.next_write - 1, count: 1, hash: None }))
     }
 
     pub(crate) fn end_writes(&mut self, pool: usize, writes: WriteRange) {

@@ -398,3 +398,24 @@ fn a_write_that_leaves_after_the_registration_has_lapsed_is_not_acknowledged() {
     }
     assert_eq!(rig.take(client), format!("{refusal}END\r\n"));
 }
+
+#[test]
+fn a_hit_survives_the_values_that_its_multi_get_takes_from_other_threads() {
+    let mut pool = pool(1, true);
+    pool.cache.as_mut().unwrap().capacity_bytes = 256 << 10;
+    let (mut rig, client) = Rig::with(pool).with_client();
+    let others = Vec::from_iter((0..12).map(|number| format!("other{number}")));
+    for key in others.iter().map(String::as_str).chain(["first"]) {
+        rig.ask(client, format!("set {key} 0 0 4000\r\n{}\r\n", "v".repeat(4000)));
+        for _ in 0..10 {
+            rig.ask(client, format!("get {key}\r\n"));
+        }
+    }
+    // Only the node's cache has the values now, as if another thread had fetched them.
+    rig.proxy = crate::Proxy::new(vec![rig.shared.clone()], 0, 12);
+    rig.reset_connections();
+    let client = rig.open();
+    let request = format!("get first cold {}\r\n", others.join(" "));
+    assert!(rig.ask(client, &request) == rig.ask_server(0, &request));
+    assert_eq!(rig.published("hits"), 13);
+}

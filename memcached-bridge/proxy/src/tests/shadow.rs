@@ -69,3 +69,18 @@ fn a_shadow_that_does_not_answer_slows_nobody() {
     assert_eq!(rig.ask(client, format!("set a 0 0 100000\r\n{large}\r\n")), "STORED\r\n");
     assert_eq!(rig.route_counters().shadow_dropped, before + 1);
 }
+
+#[test]
+fn a_multi_get_may_have_keys_of_the_shadows_pool_too() {
+    let shadow = Some(Shadow { pool: 1, share: Share::of(1.0) });
+    let default = Destination { shadow, ..Destination::of(0) };
+    let mut route = route(default, vec![]);
+    route.prefixes.push((b"new:".to_vec(), Destination::of(1)));
+    let pools = vec![named("web", 1, true), named("new", 1, true)];
+    let (mut rig, client) = Rig::routed(pools, route).with_client();
+    rig.ask(client, "set a 0 0 1\r\n1\r\nset new:b 0 0 1\r\n2\r\n");
+    for request in ["get new:b a\r\n", "gat 0 new:b a\r\n"] {
+        assert_eq!(rig.ask(client, request), "VALUE new:b 0 1\r\n2\r\nVALUE a 0 1\r\n1\r\nEND\r\n");
+    }
+    assert_eq!(rig.route_counters().shadowed, 3);
+}

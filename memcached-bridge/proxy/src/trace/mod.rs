@@ -135,11 +135,11 @@ impl Tracer {
 
     /// So many keys were answered from the hot table.
     #[inline]
-    pub(crate) fn hits(&mut self, client: ClientId, slot: ReplySlot, count: usize) {
+    pub(crate) fn count_hit(&mut self, client: ClientId, slot: ReplySlot) {
         if !self.is_idle()
             && let Some(open) = self.open(client, slot)
         {
-            open.trace.hits += count;
+            open.trace.hits += 1;
         }
     }
 

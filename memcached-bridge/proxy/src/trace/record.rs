@@ -102,7 +102,7 @@ impl Proxy {
             Owner::Part(part) => {
                 self.clients.gathers.get(part.gather).is_some_and(|gather| gather.is_replica_write())
             }
-            _ => entry.splits,
+            _ => entry.may_fail_over,
         };
         if let Some(open) = self.traced(entry.owner) {
             open.answered_by(server, entry, Outcome::Unavailable);

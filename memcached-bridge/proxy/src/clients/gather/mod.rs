@@ -125,7 +125,7 @@ impl Gathers {
     }
 
     /// Memory for values in their order.
-    pub(crate) fn ordered(&mut self) -> OrderedItems {
+    pub(crate) fn spare_items(&mut self) -> OrderedItems {
         self.spare.pop().unwrap_or_default()
     }
 

@@ -147,6 +147,8 @@ pub(crate) struct OrderedItems {
     cached: Part,
     /// The part whose value is under way to the client.
     current: Option<u16>,
+    /// The number of parts that [`Self::add_part`] has handed out.
+    part_count: u16,
 }
 
 impl OrderedItems {
@@ -157,6 +159,12 @@ impl OrderedItems {
             self.expect(part);
         }
         self.order.set_keys(keys);
+    }
+
+    /// Returns the number of a new part.
+    pub(crate) fn add_part(&mut self) -> u16 {
+        self.part_count += 1;
+        self.part_count - 1
     }
 
     /// Whether no key has a part yet.
@@ -338,6 +346,7 @@ impl OrderedItems {
     pub(crate) fn clear(&mut self) -> impl Iterator<Item = BackendId> {
         self.order.clear();
         self.current = None;
+        self.part_count = 0;
         self.parts.iter_mut().chain([&mut self.cached]).for_each(Part::clear);
         self.parts.iter_mut().filter_map(|part| part.paused.take())
     }

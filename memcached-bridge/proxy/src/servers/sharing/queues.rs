@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hot::HOT_WINDOW;
 
-use super::{Read, Ticket};
+use super::{ReadId, Ticket};
 use crate::MAX_HELD_REPLIES;
 use crate::in_flight::InFlight;
 use crate::servers::backend::Outgoing;
@@ -31,9 +31,9 @@ pub(crate) struct HotReads {
     counters: [GetCounter; COUNTERS],
     /// The number of requests that have been filed on the connection.
     requests: u64,
-    queues: BTreeMap<Read, Queue>,
+    queues: BTreeMap<ReadId, GetQueue>,
     /// The requests of hot reads that are under way, in the order of their positions.
-    under_way: VecDeque<(u64, Read)>,
+    under_way: VecDeque<(u64, ReadId)>,
     /// The end of the bytes that the shell has been told to send.
     announced: u64,
 }
@@ -51,8 +51,9 @@ struct GetCounter {
     last_request: u64,
 }
 
+/// The gets that wait for one hot read.
 #[derive(Debug, Default)]
-struct Queue {
+pub(super) struct GetQueue {
     /// The position of the last request, until it is answered. Gets wait only while there is one.
     under_way: Option<u64>,
     /// The length of the longest reply so far. The last one may be a miss, which says nothing about the next value.
@@ -72,31 +73,35 @@ pub(super) struct WaitingGet {
     pub(super) request: Vec<u8>,
 }
 
-impl HotReads {
-    /// Returns whether a read may be written to `outgoing` now. If so, it counts as under way.
-    #[inline]
-    pub(super) fn admit(&mut self, read: Read, outgoing: &Outgoing, now: Nanos) -> bool {
-        match self.queues.get(&read) {
-            Some(queue) if queue.under_way.is_some() => return false,
-            Some(_) => {}
-            None => {
-                if self.count(read, outgoing) < HOT_GETS || self.queues.len() >= MAX_HOT_READS {
-                    return true;
-                }
-                self.queues.insert(read, Queue { last_wait: now, ..Queue::default() });
-            }
-        }
-        self.begin_request(read, outgoing);
-        true
+impl GetQueue {
+    pub(super) fn has_request_in_flight(&self) -> bool {
+        self.under_way.is_some()
     }
 
-    /// Returns whether a hot key can be sent without queueing: its value is known to be small, and no earlier get of it is waiting.
+    /// Whether the value is known to be small, and no earlier get of it is waiting.
     ///
-    /// A queue that all gets skip [expires](Self::expire). The size of the value is then measured again.
+    /// A queue that all gets skip [expires](HotReads::expire). The size of the value is then measured again.
+    pub(super) fn may_be_skipped(&self) -> bool {
+        self.gets.is_empty() && self.own_reply_len.is_some_and(|len| len < SHORT_REPLY)
+    }
+}
+
+impl HotReads {
     #[inline]
-    pub(super) fn may_skip_queue(&self, read: Read) -> bool {
-        let Some(queue) = self.queues.get(&read) else { return false };
-        queue.gets.is_empty() && queue.own_reply_len.is_some_and(|len| len < SHORT_REPLY)
+    pub(super) fn queue(&self, read: ReadId) -> Option<&GetQueue> {
+        self.queues.get(&read)
+    }
+
+    /// Counts a get that is written to `outgoing` next. If its key is hot, later gets wait for its reply.
+    #[inline]
+    pub(super) fn track(&mut self, read: ReadId, outgoing: &Outgoing, now: Nanos) {
+        if !self.queues.contains_key(&read) {
+            if self.count(read, outgoing) < HOT_GETS || self.queues.len() >= MAX_HOT_READS {
+                return;
+            }
+            self.queues.insert(read, GetQueue { last_wait: now, ..GetQueue::default() });
+        }
+        self.begin_request(read, outgoing);
     }
 
     /// Notes that a request has been written to the connection, to its end.
@@ -107,7 +112,7 @@ impl HotReads {
 
     /// Counts one more get, and returns how many equal ones are known to be under way.
     #[inline]
-    fn count(&mut self, read: Read, outgoing: &Outgoing) -> u32 {
+    fn count(&mut self, read: ReadId, outgoing: &Outgoing) -> u32 {
         let hash = read.key ^ read.form;
         let tag = (hash >> 32) as u32;
         let counter = &mut self.counters[hash as usize % COUNTERS];
@@ -126,7 +131,7 @@ impl HotReads {
     }
 
     /// Notes that the next bytes of `outgoing` are a request for a hot read.
-    fn begin_request(&mut self, read: Read, outgoing: &Outgoing) {
+    fn begin_request(&mut self, read: ReadId, outgoing: &Outgoing) {
         let Some(queue) = self.queues.get_mut(&read) else { return };
         let position = next_position(outgoing);
         queue.under_way = Some(position);
@@ -134,7 +139,7 @@ impl HotReads {
     }
 
     /// Adds a get that was not admitted to its queue.
-    pub(super) fn push(&mut self, read: Read, get: WaitingGet, now: Nanos) {
+    pub(super) fn push(&mut self, read: ReadId, get: WaitingGet, now: Nanos) {
         let queue = self.queues.entry(read).or_default();
         queue.gets.push_back(get);
         queue.last_wait = now;
@@ -143,7 +148,7 @@ impl HotReads {
     /// Returns a hot read whose last request has just been answered. `keys` is the number of keys in that request, and `reply_len` the
     /// size of its reply in bytes.
     #[inline]
-    pub(super) fn next_due(&mut self, outgoing: &Outgoing, keys: u32, reply_len: usize) -> Option<Read> {
+    pub(super) fn next_due(&mut self, outgoing: &Outgoing, keys: u32, reply_len: usize) -> Option<ReadId> {
         loop {
             let (position, read) =
                 self.under_way.pop_front_if(|(position, _)| outgoing.is_answered(*position))?;
@@ -163,7 +168,7 @@ impl HotReads {
     /// unknown, or above `max_reply_len`, a request has only one get.
     pub(super) fn take(
         &mut self,
-        read: Read,
+        read: ReadId,
         max_reply_len: usize,
         large_keys: &LargeKeys,
         outgoing: &Outgoing,
@@ -185,9 +190,9 @@ impl HotReads {
 
     /// Returns the reads whose last request the shell has not been told of, and whose waiting gets can share a further request.
     #[inline]
-    pub(super) fn unannounced(&self) -> Vec<Read> {
+    pub(super) fn unannounced(&self) -> Vec<ReadId> {
         let new = self.under_way.iter().rev().take_while(|(position, _)| *position > self.announced);
-        let can_share = |(position, read): &&(u64, Read)| {
+        let can_share = |(position, read): &&(u64, ReadId)| {
             self.queues.get(read).is_some_and(|queue| {
                 queue.under_way == Some(*position) && queue.reply_len.is_some() && !queue.gets.is_empty()
             })
@@ -202,7 +207,7 @@ impl HotReads {
     }
 
     /// Returns the reads for which gets wait.
-    pub(super) fn awaited(&self) -> Vec<Read> {
+    pub(super) fn awaited(&self) -> Vec<ReadId> {
         self.queues.iter().filter(|(_, queue)| !queue.gets.is_empty()).map(|(read, _)| *read).collect()
     }
 

@@ -9,14 +9,14 @@ const FORM_MULTIPLIER: u64 = 0x0100_0000_01b3;
 
 /// The hashes of a read of one key. They select its queue, but only [`are_equal`] decides whether two reads share a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Read {
+pub(crate) struct ReadId {
     /// The hash of the key in its pool.
     pub(super) key: u64,
     /// A hash of the verb, and of the flags or the opcode.
     pub(super) form: u64,
 }
 
-impl Read {
+impl ReadId {
     #[inline]
     pub(crate) fn new(request: &Request<'_>, key_hash: u64) -> Self {
         let mix = |form: u64, byte: u8| form.wrapping_mul(FORM_MULTIPLIER) ^ u64::from(byte);

@@ -1,0 +1,108 @@
+//! Decides what happens to a key. Each key of each protocol passes [`Proxy::decide`], unless its value is streamed.
+//!
+//! Nothing is sent here. [`single_key`](super::single_key) and [`multi_get`](super::multi_get) carry the decision out.
+
+use memcached_bridge::hot::AnsweredBy;
+
+use crate::Proxy;
+use crate::cache::{CachedItem, Lookup};
+use crate::client_request::ClientRequest;
+use crate::failure::Failure;
+use crate::route::{DestinationId, RoutedKey};
+use crate::servers::backend::BackendId;
+use crate::servers::sharing::{ReadId, Sharing, is_shareable};
+
+/// The source of the reply for one key.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Decision {
+    /// The hot-key cache has the value, or knows that the key is missing.
+    Hit(CachedItem),
+    /// An equal get is in flight on the key's connection. This get waits for it, and then shares one request with all that waited.
+    SharedGet { backend: BackendId, read: ReadId },
+    /// A route sends the request, because it may need more than one pool of this destination.
+    Attempt(DestinationId),
+    /// The request goes to the key's server. `read` is present if later gets of the key may have to wait for this one.
+    Server { backend: BackendId, read: Option<ReadId> },
+    /// The key's server is known to be unreachable, so the key fails at once.
+    Failure(Failure),
+}
+
+/// The kind of request that a key belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    SingleKey,
+    /// `accepts_hits` is `false` if so much is buffered for the client that the cache must not add to it.
+    MultiGet {
+        accepts_hits: bool,
+    },
+}
+
+impl Proxy {
+    /// Returns the pool of one of a request's keys.
+    #[inline]
+    pub(super) fn route_key<'a>(&self, request: &ClientRequest<'_>, key: &'a [u8]) -> RoutedKey<'a> {
+        self.routes.route_key(&self.servers, &self.clients[request.client], &request.parsed, key)
+    }
+
+    /// Returns what happens to a key. A hit is counted, and a missing connection to the key's server is opened.
+    #[inline]
+    pub(super) fn decide(
+        &mut self,
+        request: &ClientRequest<'_>,
+        key: &mut RoutedKey<'_>,
+        origin: Origin,
+    ) -> Decision {
+        let parsed = &request.parsed;
+        let pool = key.pool_lane.pool_index();
+        let is_miss_final = key.destination.is_none_or(|id| self.routes.destination(id).is_miss_final());
+
+        let is_barred = |id| self.routes.is_barred(&self.servers, id, key.bytes, key.pool_lane.pool);
+        if self.caches.can_answer(pool, parsed) && !key.destination.is_some_and(is_barred) {
+            let hash = self.servers.pools[pool].shared.hash(key.bytes);
+            let lookup =
+                Lookup { pool_lane: key.pool_lane, verb: parsed.verb, key: key.bytes, hash, is_miss_final };
+            if origin != (Origin::MultiGet { accepts_hits: false })
+                && let Some(item) = self.caches.lookup(&mut self.servers, &lookup)
+            {
+                return Decision::Hit(item);
+            }
+            key.missed_hash = Some(hash);
+        }
+
+        if let Some(destination) = key.destination {
+            // A multi-get sends such keys in one command, and makes attempts of them only if their server fails.
+            let needs_one_pool = origin != Origin::SingleKey && is_miss_final && !request.writes();
+            if !needs_one_pool {
+                return Decision::Attempt(destination);
+            }
+        }
+
+        let backend = match self.servers.connection_for(key.pool_lane, key.bytes, request.protocol()) {
+            Ok(backend) => backend,
+            Err(failure) => return Decision::Failure(failure),
+        };
+        if !is_shareable(parsed) {
+            return Decision::Server { backend, read: None };
+        }
+        let hash = key.missed_hash.unwrap_or_else(|| self.servers.pools[pool].shared.hash(key.bytes));
+        let read = ReadId::new(parsed, hash);
+        match self.servers.sharing(backend, read, origin != Origin::SingleKey) {
+            Sharing::Wait => Decision::SharedGet { backend, read },
+            Sharing::Track => Decision::Server { backend, read: Some(read) },
+            Sharing::Skip => Decision::Server { backend, read: None },
+        }
+    }
+
+    /// Counts a key that the cache did not answer. If it is read often, it is listed in `top` and fetched for the cache.
+    #[inline]
+    pub(super) fn count_forwarded(&mut self, request: &ClientRequest<'_>, key: &RoutedKey<'_>) {
+        let pool = &mut self.servers.pools[key.pool_lane.pool_index()];
+        if request.parsed.verb.fetches() {
+            let hash = || key.missed_hash.unwrap_or_else(|| pool.shared.hash(key.bytes));
+            pool.top.count(key.bytes, AnsweredBy::Server, hash);
+        }
+        if let Some(hash) = key.missed_hash {
+            self.caches.count_miss(&self.servers, key.pool_lane, key.bytes, hash);
+        }
+    }
+}
