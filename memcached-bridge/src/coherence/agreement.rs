@@ -36,7 +36,7 @@
 //! | this happens | then |
 //! |---|---|
 //! | a member does not answer | nobody gets leases, until the directory says that the node is down: hot keys are read from the servers |
-//! | the directory says that a member is down, but it still answers | homes go on asking it, because a node of release 0.4.0 writes without a marker |
+//! | the directory says that a member is down, but it still answers | homes go on asking it. Its writes then revoke leases even if a server lacks its marker, as after a flush or a restart |
 //! | a home or a reader does not answer a recall | the write waits until the promise has ended |
 //! | a node starts | it has forgotten its promises. It takes over the leases that each `Welcome` lists, so nobody drops a cache |
 //! | a home restarts | it has forgotten its readers. Its `Hello` makes them drop its leases, and it confirms nothing until all have answered |

@@ -45,7 +45,7 @@ enum Broken {
     LeasesAreNotAdopted,
     /// A node goes on writing when its registration has lapsed.
     LapsesAreNotNoticed,
-    /// A node that others do not count stores no marker, as in release 0.4.0.
+    /// A node that others do not count stores no marker. The effect is that of a server that loses the marker, or has no memory for it.
     NoMarker,
 }
 
