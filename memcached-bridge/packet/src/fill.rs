@@ -205,7 +205,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         };
         let hits = values.put(&value, now);
         self.top.add_hits(hash, key, hits);
-        self.state.coherence().add_hits(hash, hits);
+        self.state.coherence().add_path_hits(hash, hits);
     }
 
     /// Gives back the recache token that `fill` has won by its reply: it was meant for a client, and the node makes no item

@@ -219,7 +219,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         if !allowed && !self.state.within_limit(&udp, FRAME_LEN + body) {
             return Looked::Amplifies;
         }
-        self.state.coherence().add_hits(candidate.hash, 1);
+        self.state.coherence().add_path_hits(candidate.hash, 1);
         self.top.count(key, AnsweredBy::Cache, || candidate.hash);
         let due = allowed && hit.is_due(cache.lease, now);
         if due {

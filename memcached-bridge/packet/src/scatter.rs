@@ -145,7 +145,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         context: &mut dyn Context<P>,
     ) -> Option<P> {
         self.cached(key, view, context)?;
-        self.state.coherence().add_hits(self.state.hash(key), 1);
+        self.state.coherence().add_path_hits(self.state.hash(key), 1);
         let mut packet = context.allocate()?;
         let hit = self.cached(key, view, context)?;
         packet.set_len(hit.reply_len(with_cas)).ok()?;

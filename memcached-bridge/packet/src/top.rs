@@ -50,7 +50,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             if let Some((key, hits)) = values.take_hits(visit as usize % values.capacity()) {
                 let hash = self.state.hash(&key);
                 self.top.add_hits(hash, &key, hits);
-                self.state.coherence().add_hits(hash, hits);
+                self.state.coherence().add_path_hits(hash, hits);
             }
         }
     }

@@ -412,11 +412,19 @@ impl Coherence {
         self.leases.as_ref().is_some_and(|leases| !leases.is_alone(now))
     }
 
-    /// Counts hits of a key. They pay for the messages that its leases cause between nodes.
+    /// Counts hits of a key over TCP. They pay for the messages that its leases cause between nodes.
     #[inline]
     pub fn add_hits(&self, key_hash: u64, hits: u64) {
         if let Some(leases) = &self.leases {
-            leases.payoff.add_reads(self.epochs.bucket_of(key_hash), hits);
+            leases.payoff.add_hits(self.epochs.bucket_of(key_hash), key_hash, false, hits);
+        }
+    }
+
+    /// Like [`Self::add_hits`], but for the packet path, which leases its values apart from those for TCP.
+    #[inline]
+    pub fn add_path_hits(&self, key_hash: u64, hits: u64) {
+        if let Some(leases) = &self.leases {
+            leases.payoff.add_hits(self.epochs.bucket_of(key_hash), key_hash, true, hits);
         }
     }
 

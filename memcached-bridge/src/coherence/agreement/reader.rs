@@ -1,6 +1,9 @@
 //! A node as a reader: it asks homes for the keys that its threads want, and puts the values into the node's cache.
+//!
+//! When one key of a home is due, the reader also renews that home's other keys that are past half of their lease and are still read. Their leases
+//! then end together, so all later renewals share their messages and their round.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
@@ -13,6 +16,8 @@ use crate::hot::{Filled, Item, Wanted};
 
 /// Maximum number of requests without an answer. Further keys are read from their servers.
 const MAX_REQUESTS: usize = 1 << 12;
+/// Maximum number of requests without an answer at which a key is renewed before it is due. The others are left to the keys that threads want.
+const MAX_REQUESTS_FOR_EARLY_RENEWAL: usize = MAX_REQUESTS / 4;
 /// Maximum number of keys with a request or a lease.
 const MAX_KEYS: usize = 1 << 15;
 
@@ -80,27 +85,63 @@ impl Reader {
             cx.probes.suspect(request.home);
         }
         self.orders.retain(|_, order| now.since(order.arrived) < timeout);
+        let mut due_homes = BTreeSet::new();
         while let Some(wanted) = cx.leases().wanted.pop() {
+            let is_leased = self.leases.contains_key(&cx.bucket_of(&wanted.key));
+            if let Some(home) = self.request(wanted, now + cx.lease(), cx)
+                && is_leased
+            {
+                due_homes.insert(home);
+            }
+        }
+        if !due_homes.is_empty() {
+            self.renew_early(&due_homes, cx);
+        }
+    }
+
+    /// Requests the keys of these homes that are past half of their lease, and are still cached and read.
+    fn renew_early(&mut self, homes: &BTreeSet<NodeId>, cx: &mut Context<'_>) {
+        let now = cx.now;
+        // A home begins no round in the first half of its promises, and those outlast this node's lease by the allowance for drift.
+        let max_unused = cx.lease() * 7 / 16;
+        let is_renewable = |bucket: u32, Interest { wanted, number, .. }: &Interest| {
+            self.lease_end(bucket).is_some_and(|end| end.since(now) < max_unused)
+                && !self.requests.contains_key(number)
+                && cx.leases().payoff.may_renew_early(bucket as usize, wanted)
+                && cx.members.home_of(bucket).is_some_and(|home| homes.contains(&home))
+                && cx.tracking.cache.read(wanted, |item| Some(item.expires > now)) == Some(true)
+        };
+        let renewable =
+            self.interests.iter().filter(|((bucket, _), interest)| is_renewable(*bucket, interest));
+        let capacity = MAX_REQUESTS_FOR_EARLY_RENEWAL.saturating_sub(self.requests.len());
+        let keys = Vec::from_iter(renewable.take(capacity).map(|(_, interest)| interest.wanted.clone()));
+        for wanted in keys {
             self.request(wanted, now + cx.lease(), cx);
         }
     }
 
-    /// Asks the home for a key, unless a request for it is open.
-    fn request(&mut self, wanted: Wanted, ends: Nanos, cx: &mut Context<'_>) {
+    /// Returns the end of this node's last lease of a bucket.
+    fn lease_end(&self, bucket: u32) -> Option<Nanos> {
+        self.leases.get(&bucket)?.values().max().copied()
+    }
+
+    /// Asks the home for a key, unless a request for it is open. Returns the home, if it was asked.
+    fn request(&mut self, wanted: Wanted, ends: Nanos, cx: &mut Context<'_>) -> Option<NodeId> {
         let bucket = cx.bucket_of(&wanted.key);
         let is_possible = match self.interests.get(&(bucket, wanted.id())) {
             Some(interest) => !self.requests.contains_key(&interest.number),
             None => self.interests.len() < MAX_KEYS,
         };
         if !is_possible || !cx.may_lease || self.requests.len() >= MAX_REQUESTS {
-            return;
+            return None;
         }
-        let Some(home) = cx.members.home_of(bucket) else { return };
+        let home = cx.members.home_of(bucket)?;
         let number = self.numbers.take();
         cx.tracking.cache.defer_fill(&wanted, cx.now + cx.timeout());
         cx.send(home, Message::Request { number, name: self.name_of(&wanted) });
         self.interests.insert((bucket, wanted.id()), Interest { wanted: wanted.clone(), number, ends });
         self.requests.insert(number, Request { wanted, bucket, home, sent: cx.now });
+        Some(home)
     }
 
     /// Sends homes the values that threads have fetched for them.
@@ -149,9 +190,11 @@ impl Reader {
         let Some(request) = self.requests.remove(&number) else { return };
         let Request { bucket, home, sent, .. } = request;
         let until = sent + lease;
-        if self.leases.contains_key(&bucket) {
-            cx.leases().payoff.add_renewal(bucket as usize);
+        let payoff = &cx.leases().payoff;
+        if let Some(previous_end) = self.lease_end(bucket) {
+            payoff.add_renewal(bucket as usize, until.since(previous_end), cx.lease());
         }
+        payoff.forget_hits(bucket as usize, &request.wanted);
         let end = self.leases.entry(bucket).or_default().entry(home).or_default();
         *end = until.max(*end);
         cx.leases().hold(bucket, *end);

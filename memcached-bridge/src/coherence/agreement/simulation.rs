@@ -1,6 +1,7 @@
 //! The agreement in a simulated [`World`]. Messages are lost and late; nodes are paused, killed, stopped and cut off; their clocks drift. No
 //! client may see an older value than one that was acknowledged or seen before. `SEEDS=1000` runs more seeds than the few of every day.
 
+mod renewals;
 mod uncounted;
 mod world;
 
@@ -17,6 +18,7 @@ const CALM: Plan = Plan {
     nodes: 3,
     zones: 1,
     keys: 1,
+    buckets: 4,
     value_bytes: 1,
     lease: LEASE,
     is_strict: false,
@@ -26,6 +28,7 @@ const CALM: Plan = Plan {
     is_rough: false,
     has_deletes: false,
     has_old_node: false,
+    is_on_path: false,
     broken: Broken::Nothing,
 };
 

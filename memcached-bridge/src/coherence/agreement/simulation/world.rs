@@ -13,7 +13,7 @@ use crate::coherence::agreement::{
     Agreement, Content, Message, Mode, Obstacle, Outbox, Peer, Settings, Uncounted, Value, View,
     is_registered,
 };
-use crate::coherence::{CoherenceLimits, Reservation, Tracking};
+use crate::coherence::{Coherence, CoherenceLimits, Reservation, Tracking};
 use crate::hot::{Fill, HotTable, Source, Wanted, refresh_window};
 use crate::protocol::reply::parse_meta_get_reply;
 use crate::random::Random;
@@ -31,6 +31,7 @@ pub(super) struct Plan {
     pub(super) nodes: usize,
     pub(super) zones: usize,
     pub(super) keys: usize,
+    pub(super) buckets: usize,
     /// Bytes of the first key's value. The others are short.
     pub(super) value_bytes: usize,
     pub(super) lease: Duration,
@@ -46,6 +47,8 @@ pub(super) struct Plan {
     pub(super) has_deletes: bool,
     /// Whether the first node reads and writes messages as release 0.6.0 does, which knows no cached misses.
     pub(super) has_old_node: bool,
+    /// Whether workers of the packet path serve the clients.
+    pub(super) is_on_path: bool,
     pub(super) broken: Broken,
 }
 
@@ -104,6 +107,8 @@ pub(super) struct Tally {
     pub(super) writes: u64,
     pub(super) waits: u64,
     pub(super) messages: u64,
+    /// Messages from one node to another that leave within a millisecond count as one batch.
+    pub(super) batches: u64,
     /// Values that one zone has sent to another.
     pub(super) values_between_zones: u64,
 }
@@ -204,6 +209,8 @@ pub(super) struct World {
     marked_until: Nanos,
     /// The founder of a new directory, and the time by which all registrations in the old one have ended.
     founding: Option<(usize, Nanos)>,
+    /// The end of the latest batch of messages, by sender and receiver.
+    batch_ends: BTreeMap<(usize, usize), Nanos>,
 }
 
 fn id_of(host: usize) -> NodeId {
@@ -264,6 +271,7 @@ impl World {
             seen,
             marked_until: now,
             founding: None,
+            batch_ends: BTreeMap::new(),
         };
         for host in 0..plan.nodes {
             world.start(host, joined.since(now));
@@ -348,8 +356,9 @@ impl World {
             _ => {}
         }
         let Config { mode, lease, .. } = self.hosts[host].config;
+        let buckets = self.plan.buckets;
         let limits =
-            CoherenceLimits { buckets: 4, in_flight: 256, lease, quarantine: lease, seed: 1, shared: true };
+            CoherenceLimits { buckets, in_flight: 256, lease, quarantine: lease, seed: 1, shared: true };
         let tracking = Tracking::new("web", limits, None);
         tracking.cache.resize(CACHE_BYTES);
         let settings = Settings { node: id_of(host), run: self.random.word(), host: 0, mode };
@@ -468,7 +477,8 @@ impl World {
     fn wake(&mut self, host: usize) {
         let time = self.time(host);
         let lease = self.hosts[host].config.lease;
-        while let Some(fill) = self.node(host).tracking.next_fill(false, lease, time) {
+        let is_on_path = self.plan.is_on_path;
+        while let Some(fill) = self.node(host).tracking.next_fill(is_on_path, lease, time) {
             self.send_fill(host, fill);
         }
         for (key, _reservation) in std::mem::take(&mut self.node(host).waiting) {
@@ -563,6 +573,11 @@ impl World {
             let to = to.get() as usize - 1;
             let is_far = self.hosts[to].zone != self.hosts[from].zone;
             self.tally.messages += 1;
+            let batch_end = self.batch_ends.entry((from, to)).or_default();
+            if self.now >= *batch_end {
+                *batch_end = self.now + millis(1);
+                self.tally.batches += 1;
+            }
             self.tally.values_between_zones += u64::from(is_far && message.has_value());
             let is_cut = [from, to].iter().any(|host| self.now < self.hosts[*host].cut_until)
                 || self.hosts[from].cut_links.get(&to).is_some_and(|until| self.now < *until);
@@ -582,7 +597,12 @@ impl World {
     fn wanted(&mut self, host: usize, key: usize) -> Wanted {
         let key = [key as u8];
         let hash = self.node(host).tracking.hasher.hash(0, &key);
-        Wanted { key: key[..].try_into().unwrap(), hash, source: Source::of_address("mc:11211") }
+        let source = if self.plan.is_on_path {
+            Source::of_mac([2; 6], 11_211)
+        } else {
+            Source::of_address("mc:11211")
+        };
+        Wanted { key: key[..].try_into().unwrap(), hash, source }
     }
 
     /// Handles a get as the proxy does.
@@ -607,7 +627,8 @@ impl World {
         };
         let found =
             find(table).or_else(|| tracking.adopt(&wanted, time, table, time).then(|| find(table))?);
-        tracking.coherence.add_hits(wanted.hash, u64::from(found.is_some()) + subsidy);
+        let add_hits = if wanted.source.is_on_path { Coherence::add_path_hits } else { Coherence::add_hits };
+        add_hits(&tracking.coherence, wanted.hash, u64::from(found.is_some()) + subsidy);
         if found.is_none_or(|(_, is_due)| is_due)
             && !tracking.adopt(&wanted, time + refresh_window(lease), table, time)
             && let Some(fill) = tracking.begin_fill(wanted, lease, time)
