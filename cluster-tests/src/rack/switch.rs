@@ -85,7 +85,8 @@ fn start_smartswitch(host: &Host, config: &NodeConfig) -> Result<Process, RackEr
     let mut command = host.command(&binary.to_string_lossy())?;
     command.args(["run", "--config"]).arg(file);
     let mut process = Process::start("smartswitch", &host.directory, &mut command)?;
-    process.wait_line("ready:", wait::DEADLINE)?;
+    // On an emulated CPU, the kernel takes half a minute to verify the eBPF programs.
+    process.wait_line("ready:", 4 * wait::DEADLINE)?;
     Ok(process)
 }
 
