@@ -5,15 +5,17 @@
 //!
 //! [`Removals`] reports such events in the log and the status.
 
+mod clsact;
 mod removals;
 
 use std::mem;
 
-use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle};
+use aya::programs::tc::{NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle};
 use aya::programs::{Link as _, LinkOrder, ProgramError, SchedClassifier, TcAttachType};
 use aya::util::KernelVersion;
 use nix::libc::EEXIST;
 
+use clsact::Clsact;
 pub use removals::Removals;
 
 /// The upper half of the handles of all the node's filters: a number that others are unlikely to use.
@@ -52,6 +54,15 @@ pub struct Filter {
 impl Filter {
     /// Removes the filter, whichever process has attached it. Returns whether it was there.
     pub fn remove(self, interface: &str, hook: TcAttachType) -> bool {
+        let was_there = self.detach(interface, hook);
+        if was_there {
+            drop(Clsact::of(interface));
+        }
+        was_there
+    }
+
+    /// Like [`remove`](Self::remove), but keeps the qdisc.
+    fn detach(self, interface: &str, hook: TcAttachType) -> bool {
         SchedClassifierLink::attached(interface, hook, self.priority, self.handle(), None)
             .is_ok_and(|filter| filter.detach().is_ok())
     }
@@ -71,6 +82,8 @@ pub struct Attachment {
     hook: TcAttachType,
     method: Method,
     link: SchedClassifierLink,
+    /// The qdisc of a filter. Dropped after `link`, because only an empty qdisc is removed.
+    _qdisc: Option<Clsact>,
 }
 
 impl Attachment {
@@ -84,10 +97,12 @@ impl Attachment {
         hook: TcAttachType,
         method: Method,
     ) -> Result<Self, AttachError> {
+        let mut qdisc = None;
         if let Method::Filter(filter) = method {
-            filter.remove(interface, hook);
+            filter.detach(interface, hook);
+            qdisc = Clsact::of(interface);
         }
-        Ok(Self { hook, method, link: attach(program, interface, hook, method)? })
+        Ok(Self { hook, method, link: attach(program, interface, hook, method)?, _qdisc: qdisc })
     }
 
     /// Attaches `program` again if it is gone, and returns whether it was. `interface` is the current name of the same interface.
@@ -118,8 +133,7 @@ fn attach(
         Method::FirstLink => TcAttachOptions::TcxOrder(LinkOrder::first()),
         Method::LastLink => TcAttachOptions::TcxOrder(LinkOrder::last()),
         Method::Filter(filter) => {
-            // The qdisc may be there already. Any other failure shows when the filter is added.
-            _ = tc::qdisc_add_clsact(interface);
+            clsact::add(interface);
             let options = NlOptions { priority: filter.priority, handle: filter.handle(), classid: None };
             TcAttachOptions::Netlink(options)
         }
@@ -129,7 +143,7 @@ fn attach(
     // The qdisc `ingress` accepts an egress filter, but puts it on the ingress hook.
     if let Method::Filter(filter) = method
         && hook == TcAttachType::Egress
-        && filter.remove(interface, TcAttachType::Ingress)
+        && filter.detach(interface, TcAttachType::Ingress)
     {
         return Err(AttachError::IngressQdisc);
     }

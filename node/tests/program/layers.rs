@@ -14,8 +14,8 @@ const LAYERS: [&[&str]; 8] = [
     &["fabric/content"],
     &["fabric/switch"],
     &["naming/directory", "fabric/dpdk", "fabric/store"],
-    &["fabric/chunk", "fabric/dataplane", "fabric/quic", "fabric/netlink", "fabric/tc", "fabric/dpdk-sys"],
-    &["node/part"],
+    &["fabric/chunk", "fabric/dataplane", "fabric/quic", "fabric/tc", "fabric/dpdk-sys"],
+    &["node/part", "fabric/netlink"],
     &["naming"],
 ];
 

@@ -62,6 +62,41 @@ fn root_removed_filters_are_attached_again() {
     assert!(matches!(attached.restore(&mut programs, "a0"), Err(Error::IngressQdisc)));
 }
 
+#[test]
+fn root_only_an_empty_qdisc_of_a_node_is_removed() {
+    super::enter_new_network();
+    run("ip link add a0 type veth peer name b0; ip address add 10.0.0.1/24 dev a0");
+    let has_qdisc = || run("tc qdisc show dev a0").contains("clsact");
+    let start = || {
+        let hooks = Hooks::filters().unwrap();
+        let (mut programs, ..) = Programs::load().unwrap();
+        (hooks.attach(&mut programs, "a0").unwrap(), hooks)
+    };
+    let old = start();
+    let new = start();
+    drop(old);
+    assert_eq!(filters("a0", "smartswitch"), 2);
+    drop(new);
+    assert!(!has_qdisc());
+
+    // As after `kill -9`.
+    std::mem::forget(start().0);
+    Hooks::filters().unwrap();
+    assert!(!has_qdisc());
+
+    for place in ["ingress", "egress", "ingress chain 7"] {
+        let node = start();
+        run(&format!("tc filter add dev a0 {place} bpf bytecode '1,6 0 0 0'"));
+        drop(node);
+        assert_eq!(filters("a0", "bytecode"), 1, "{place}");
+        run("tc qdisc del dev a0 clsact");
+    }
+
+    run("tc qdisc add dev a0 clsact");
+    drop(start());
+    assert!(has_qdisc());
+}
+
 /// Tries XDP on a new interface of a kind, whose port is a veth.
 fn xdp_on(kind: &str) -> Result<(), Error> {
     super::enter_new_network();
