@@ -90,14 +90,14 @@ pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
     let path = options.file.as_deref().or(options.config.as_deref()).unwrap_or(Path::new(""));
     let user = options.user.clone().or_else(|| Some(service::user_of(path)?.name));
     if user.is_some() && !options.text_only {
-        fabric_switch::intercept::firewall::read_early();
+        fabric_switch::read_early();
     }
     user.as_deref().map(service::become_user).transpose()?;
     let as_user = user.map(|user| format!(" (as the user {user})")).unwrap_or_default();
     let file = File::open(path).map_err(|error| format!("{error}{as_user}"))?;
     let state = if options.text_only { State::default() } else { sharing::state::load(&file) };
     let Merged { file, overrides, unapplied } = state.merge(&file, None);
-    let problems = if options.text_only { config::check_text(&file) } else { config::check(&file) };
+    let problems = if options.text_only { config::check_text(&file) } else { config::inspect(&file) };
     let ok = !config::has_errors(&problems);
     let has_notes = ok && !options.text_only;
     let mut notes: Vec<String> =

@@ -56,14 +56,25 @@ pub fn check_text(file: &File) -> Vec<Problem> {
     document.finish()
 }
 
-/// Returns all problems of a configuration on this machine, for `check`, the start and a reload.
+/// Returns all problems of a configuration on this machine, for the start and a reload.
 pub fn check(file: &File) -> Vec<Problem> {
+    checked_document(file).finish()
+}
+
+/// Like [`check`], but adds the warnings that take long to find. For `smartswitch check`.
+pub fn inspect(file: &File) -> Vec<Problem> {
+    let document = checked_document(file);
+    parts::all().iter().for_each(|kind| kind.inspect(&document));
+    document.finish()
+}
+
+fn checked_document(file: &File) -> Document<'_> {
     let document = file.document();
     Config::read(&document);
     memory::check(&document);
     document.check_machine();
     certificates::check(&document);
-    document.finish()
+    document
 }
 
 /// Returns whether one of `problems` is an error.

@@ -56,7 +56,7 @@ impl Entry {
             serves: part.serves(),
             troubles,
             notes: part.notes(),
-            faults: part.faults(),
+            faults: [part.faults(), part.external_faults()].concat(),
             details: part.details(),
         }
     }

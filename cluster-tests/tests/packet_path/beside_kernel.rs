@@ -3,6 +3,7 @@
 mod changes;
 mod failover;
 mod filters;
+mod inspection;
 mod interface;
 mod outages;
 mod upgrades;

@@ -25,7 +25,7 @@ pub const WORKER_END_PREFIX: &str = "ssw";
 
 const OBJECT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/beside.o"));
 /// The priority of the filters on kernels without links. They run before those to which `tc` gives a priority itself.
-const FILTER_PRIORITY: u16 = 0x5356;
+pub const FILTER_PRIORITY: u16 = 0x5356;
 /// The mark of a datagram that has passed the filters of the first generation.
 const FIRST_MARK: u64 = 0x5357_0001;
 /// The program that gets the datagrams that the fast path does not handle.
@@ -70,7 +70,8 @@ pub enum Role {
 }
 
 impl Role {
-    fn program(self) -> &'static str {
+    /// Returns the name of the program.
+    pub fn program(self) -> &'static str {
         match self {
             Self::Veth => "from_worker",
             Self::Host => "to_host",

@@ -80,6 +80,13 @@ impl Kind for PacketPath {
         Footprint { other: Config::read(document).map_or(0, mib) << 20, ..Footprint::default() }
     }
 
+    #[cfg(feature = "dpdk")]
+    fn inspect(&self, document: &Document<'_>) {
+        if let Some(config) = Config::read(document) {
+            crate::beside::inspection::warn_of_firewall(document, &config);
+        }
+    }
+
     fn notes(&self, document: &Document<'_>) -> Vec<String> {
         let Some(config) = Config::read(document) else { return Vec::new() };
         let mut notes = Vec::new();
@@ -96,6 +103,8 @@ impl Kind for PacketPath {
         if config.memory(0).is_ok_and(|(options, _)| options.exposes_xdp_to_huge_pages()) {
             notes.push(XDP_ON_HUGE_PAGES.to_owned());
         }
+        #[cfg(feature = "dpdk")]
+        notes.extend(config.beside.iter().flat_map(crate::beside::inspection::program_notes));
         notes
     }
 

@@ -13,6 +13,7 @@
 //! | [`external`] | `[[function]]`: functions in other programs, on this node or another one of the rack |
 //! | [`intercept`] | hands connections to real servers to the node's own parts, also on a Linux bridge or router |
 //! | [`programs`] | runs `ip` and `nft` |
+//! | `ruleset` | reads the host's firewall |
 //! | `rights` | the capabilities and drop-ins of the service, for `check` |
 //! | `links`, `pins` | follow the links of the ports, and the stations that are bound to a port (feature `dpdk`) |
 //! | `losses` | tells a lasting loss of frames from a single burst (feature `dpdk`) |
@@ -45,6 +46,8 @@ mod path;
 mod pins;
 pub mod programs;
 mod rights;
+#[cfg_attr(not(feature = "dpdk"), allow(dead_code, reason = "only the packet path evaluates conditions"))]
+mod ruleset;
 mod socket;
 pub mod status;
 #[cfg(feature = "dpdk")]
@@ -79,6 +82,13 @@ pub type Packet = fabric_dpdk::Mbuf;
 /// The packets of this build, which has no packet path.
 #[cfg(not(feature = "dpdk"))]
 pub type Packet = fabric_dataplane::memory::MemoryPacket;
+
+/// Reads the state of the host for `check`, in a process that is about to give up the right to do so.
+pub fn read_early() {
+    ruleset::read_early();
+    #[cfg(feature = "dpdk")]
+    beside::inspection::read_early();
+}
 
 /// Network functions that a part runs on the packet path.
 pub trait Functions: Send + Sync {

@@ -35,6 +35,7 @@ use node_part::kind::Wiring;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::beside::inspection::Inspector;
 use crate::beside::{Diversion, Handback, VethError};
 use crate::egress::{self, Egress};
 use crate::external::kernel::RuleMap;
@@ -114,6 +115,8 @@ pub struct Switch {
     doorbell: Option<Doorbell>,
     stop: Arc<AtomicBool>,
     maintenance: Option<JoinHandle<()>>,
+    /// Inspects the host of a node beside the kernel, while the workers run.
+    pub(crate) inspector: Option<Inspector>,
     /// Dropped after the workers have stopped: it owns the XDP program, without which they get no packets.
     pub(crate) supervisor: Mutex<Option<Supervisor>>,
 }
@@ -196,6 +199,7 @@ impl Switch {
             doorbell: None,
             stop: Arc::default(),
             maintenance: None,
+            inspector: None,
             supervisor: Mutex::default(),
         };
         switch.kernel_rules.extend(egress.iter().map(|egress| egress.rules.clone()));
@@ -214,7 +218,7 @@ impl Switch {
         Ok(switch)
     }
 
-    /// Lets packets flow: starts the diversion, the workers and the maintenance thread.
+    /// Lets packets flow: starts the diversion, the workers, the maintenance thread and the inspector.
     fn serve(&mut self, eal: Eal, ios: Vec<WorkerIo>, config: &Config) -> Result<(), StartError> {
         let functions = self.functions.clone();
         let clock = self.clock;
@@ -230,6 +234,9 @@ impl Switch {
                 thread::sleep(MAINTENANCE);
             }
         }));
+        let vips = self.functions.iter().flat_map(|functions| functions.virtual_addresses());
+        self.inspector =
+            config.beside.clone().map(|beside| Inspector::start(beside, vips.map(|(_, vip)| vip).collect()));
         Ok(())
     }
 
@@ -238,6 +245,7 @@ impl Switch {
         if let Some(diversion) = self.diversion {
             diversion.stop();
         }
+        self.inspector.iter().for_each(Inspector::stop);
         self.stop.store(true, Ordering::Release);
         for worker in self.workers.lock().drain(..) {
             if worker.thread.join().is_err() {

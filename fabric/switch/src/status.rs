@@ -151,8 +151,13 @@ mod of_switch {
             self.problems().faults
         }
 
+        fn external_faults(&self) -> Vec<String> {
+            self.inspector.iter().flat_map(|inspector| inspector.findings().faults).collect()
+        }
+
         fn notes(&self) -> Vec<String> {
-            self.notes.iter().cloned().chain(self.problems().note).collect()
+            let of_host = self.inspector.iter().flat_map(|inspector| inspector.findings().notes);
+            self.notes.iter().cloned().chain(self.problems().note).chain(of_host).collect()
         }
 
         /// At an upgrade, the workers serve until the other parts have handed over.

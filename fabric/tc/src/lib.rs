@@ -3,9 +3,10 @@
 //! Another tool can remove a program, for example with `tc qdisc del`. The kernel refuses to attach a program twice, so
 //! [`Attachment::restore`] simply tries again: a success shows that the program was gone. Listing the programs would need `CAP_SYS_ADMIN`.
 //!
-//! [`Removals`] reports such events in the log and the status.
+//! [`Removals`] reports such events in the log and the status. [`ingress_programs`] lists the programs of a hook in their order.
 
 mod clsact;
+mod listing;
 mod removals;
 
 use std::mem;
@@ -16,6 +17,7 @@ use aya::util::KernelVersion;
 use nix::libc::EEXIST;
 
 use clsact::Clsact;
+pub use listing::{Program, ingress_programs};
 pub use removals::Removals;
 
 /// The upper half of the handles of all the node's filters: a number that others are unlikely to use.

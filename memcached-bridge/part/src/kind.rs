@@ -13,7 +13,7 @@ use node_part::kind::{About, Kind, Opening, Unit, Wiring};
 use tokio::runtime::Handle;
 
 use crate::Channels;
-use crate::config::Config;
+use crate::config::{Config, vip};
 use crate::embedded::{self, Backing};
 use crate::neighbours::Neighbours;
 use crate::path::PathPools;
@@ -113,6 +113,13 @@ impl Kind for Memcached {
             |switch: fabric_switch::Config| switch.cores.len() + usize::from(switch.beside.is_some());
         let path_tables = fabric_switch::Config::read(document).map_or(0, tables);
         crate::footprint::of(&config(document), path_tables as u64)
+    }
+
+    fn inspect(&self, document: &Document<'_>) {
+        let Some(switch) = fabric_switch::Config::read(document) else { return };
+        let pools = document.tables("pool", "[[pool]]").into_iter();
+        let vips: Vec<_> = pools.filter_map(|mut pool| vip(&mut pool)).collect();
+        fabric_switch::beside::warn_of_conflicts(document, &switch, &vips);
     }
 
     fn notes(&self, document: &Document<'_>) -> Vec<String> {

@@ -25,6 +25,9 @@ pub trait Kind: Send {
     /// Reads the part's sections, so that the document knows their problems. Returns the settings, for people to look at.
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug>;
 
+    /// Adds the warnings about this machine and its network that take too long for a start or a reload. Only `smartswitch check` calls this.
+    fn inspect(&self, _document: &Document<'_>) {}
+
     /// Returns what `smartswitch check` says about the part on this machine, beside its problems.
     fn notes(&self, _document: &Document<'_>) -> Vec<String> {
         Vec::new()

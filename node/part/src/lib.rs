@@ -103,6 +103,11 @@ pub trait Part: Send + Sync {
         Vec::new()
     }
 
+    /// Like [`faults`](Self::faults), but for those that no process of the node can cause, such as a firewall's rule. An upgrade ignores them.
+    fn external_faults(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Names what works, but worse than it could, each with a remedy. `status` shows the notes, and the node still counts as healthy.
     fn notes(&self) -> Vec<String> {
         Vec::new()

@@ -29,9 +29,13 @@ impl Condition {
     /// Describes this process. Blocks.
     pub(super) fn of(node: &Reloader) -> io::Result<Self> {
         let mut parts = node.registry.describe();
-        // The registry's troubles may be some seconds old.
         for status in &mut parts {
-            status.troubles.extend(node.registry.part(&status.name).iter().flat_map(|part| part.troubles()));
+            let Some(part) = node.registry.part(&status.name) else { continue };
+            // The registry's troubles may be some seconds old.
+            status.troubles.extend(part.troubles());
+            // An external fault must not excuse a fault of the new process.
+            let external = part.external_faults();
+            status.faults.retain(|fault| !external.contains(fault));
         }
         let mut ports = preflight::own_ports()?;
         if parts.iter().any(|part| !part.troubles.is_empty()) {

@@ -11,7 +11,7 @@ use crate::support::IN_TIME;
 use crate::support::tc::remove_programs;
 
 /// Returns the output of `smartswitch check`, or its error.
-fn check(rack: &Rack) -> Result<String, String> {
+pub(super) fn check(rack: &Rack) -> Result<String, String> {
     let file = rack.directory().join("smartswitch.toml");
     let binary = smartswitch_binary().unwrap();
     let checked = rack.switch_host().exec(binary.to_str().unwrap(), &["check", file.to_str().unwrap()]);

@@ -13,7 +13,7 @@ use super::{Flow, RESEND_INTERVAL, SYSLOG, builder, counter, edit_config, has_vi
 use crate::support::{IN_TIME, get, pool_client, set};
 
 /// Returns the id of the new process, or the command's error.
-fn upgrade(rack: &Rack) -> Result<i32, String> {
+pub(super) fn upgrade(rack: &Rack) -> Result<i32, String> {
     let binary = smartswitch_binary().unwrap();
     let output =
         rack.switch_host().exec(binary.to_str().unwrap(), &["upgrade"]).map_err(|error| error.to_string())?;

@@ -5,8 +5,8 @@ use std::io;
 use fabric_dataplane::packet::MacAddr;
 use fabric_netlink::{Netlink, attribute, encode, u32_at};
 use nix::libc::{
-    ARPHRD_ETHER, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_XDP,
-    NETLINK_ROUTE, RTM_GETLINK, RTM_NEWLINK,
+    ARPHRD_ETHER, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO,
+    IFLA_MASTER, IFLA_XDP, NETLINK_ROUTE, RTM_GETLINK, RTM_NEWLINK,
 };
 
 /// The size of `struct ifinfomsg`, which precedes the attributes.
@@ -19,6 +19,8 @@ const INDEX_OFFSET: usize = 4;
 const FLAGS_OFFSET: usize = 8;
 /// The attribute inside `IFLA_XDP` that has the mode of the XDP program, or 0 if there is none.
 const IFLA_XDP_ATTACHED: u16 = 2;
+/// The attribute inside a bridge's `IFLA_INFO_DATA` that has its option `nf_call_iptables`.
+const IFLA_BR_NF_CALL_IPTABLES: u16 = 36;
 
 /// A network interface of this host.
 #[derive(Clone, Debug)]
@@ -30,6 +32,8 @@ pub(super) struct Interface {
     pub(super) is_up: bool,
     pub(super) is_ethernet: bool,
     pub(super) is_bridge: bool,
+    /// Whether this is a bridge with the option `nf_call_iptables`.
+    pub(super) calls_iptables: bool,
     pub(super) has_xdp_program: bool,
 }
 
@@ -53,7 +57,9 @@ impl Interface {
         let attributes = reply.get(HEADER_LEN..)?;
         let name = attribute(attributes, IFLA_IFNAME)?.strip_suffix(b"\0")?;
         let mac = attribute(attributes, IFLA_ADDRESS).and_then(|bytes| bytes.try_into().ok());
-        let kind = attribute(attributes, IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_KIND));
+        let info = attribute(attributes, IFLA_LINKINFO).unwrap_or_default();
+        let is_bridge = attribute(info, IFLA_INFO_KIND) == Some(b"bridge\0");
+        let options = attribute(info, IFLA_INFO_DATA).unwrap_or_default();
         let xdp_mode = attribute(attributes, IFLA_XDP).and_then(|xdp| attribute(xdp, IFLA_XDP_ATTACHED));
         Some(Self {
             name: String::from_utf8_lossy(name).into_owned(),
@@ -61,7 +67,8 @@ impl Interface {
             mac: mac.map(MacAddr).unwrap_or_default(),
             is_up: u32_at(reply, FLAGS_OFFSET)? & IFF_UP as u32 != 0,
             is_ethernet: reply.get(TYPE_OFFSET..)?.starts_with(&ARPHRD_ETHER.to_ne_bytes()),
-            is_bridge: kind == Some(b"bridge\0"),
+            is_bridge,
+            calls_iptables: is_bridge && attribute(options, IFLA_BR_NF_CALL_IPTABLES) == Some(&[1]),
             has_xdp_program: xdp_mode.is_some_and(|mode| mode != [0]),
         })
     }

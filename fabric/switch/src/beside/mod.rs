@@ -11,6 +11,7 @@
 //! | `veth` | the interface pair that leads to the worker (feature `dpdk`) |
 //! | `handback` | the worker's last function (feature `dpdk`) |
 //! | `addresses` | the addresses of the interface, and the VIPs among them (feature `dpdk`) |
+//! | `inspection` | finds a firewall, a TC program or another host that is in the way (feature `dpdk`) |
 //! | `interfaces` | the kernel's description of an interface and of a bridge's ports (feature `dpdk`) |
 
 #[cfg(feature = "dpdk")]
@@ -23,16 +24,27 @@ mod generation;
 #[cfg(feature = "dpdk")]
 mod handback;
 #[cfg(feature = "dpdk")]
+pub(crate) mod inspection;
+#[cfg(feature = "dpdk")]
 mod interfaces;
 #[cfg(feature = "dpdk")]
 mod veth;
 
 pub use filtered::FilteredPorts;
 #[cfg(feature = "dpdk")]
-pub use veth::VethError;
-#[cfg(feature = "dpdk")]
 pub(crate) use {
     diversion::{Diversion, probe},
     handback::Handback,
     veth::device,
 };
+#[cfg(feature = "dpdk")]
+pub use {inspection::warn_of_conflicts, veth::VethError};
+
+/// Does nothing, because this build has no packet path.
+#[cfg(not(feature = "dpdk"))]
+pub fn warn_of_conflicts(
+    _document: &node_part::config::Document<'_>,
+    _config: &crate::Config,
+    _vips: &[node_part::config::Located<std::net::Ipv4Addr>],
+) {
+}

@@ -17,13 +17,13 @@
 //! | `relay` | connections from a client's address, and their return path |
 //! | `closing` | closes and resets the connections of clients |
 //! | `linux`, `queries` | `nft`, `ip`, the machine's bridges, and the kernel's state |
-//! | [`firewall`] | warns of forward chains that diverted packets skip |
+//! | `firewall` | warns of forward chains that diverted packets skip |
 //! | `sockets` | sockets with addresses of other machines |
 //! | `status` | what is intercepted, and why not |
 
 mod closing;
 pub mod config;
-pub mod firewall;
+mod firewall;
 pub mod kind;
 mod linux;
 mod queries;

@@ -1,7 +1,5 @@
 //! `[[pool]]` with `store = "embedded"`: the node answers the pool from its own store.
 
-use std::net::Ipv4Addr;
-
 use ipnet::IpNet;
 use memcached_packet::REPLY_PACKET_BYTES;
 use memcached_packet::embedded::MAX_ITEM_BYTES;
@@ -26,7 +24,7 @@ pub(super) fn read(
 ) -> Option<(EmbeddedPool, EmbeddedPoolPlaces)> {
     let name = name(&mut table);
     let name = table.required("name", "\"web\"", name);
-    let vip = table.parsed::<Ipv4Addr>("vip", "an IPv4 address such as \"10.0.0.100\"");
+    let vip = super::vip(&mut table);
     let vip = table.required("vip", "\"10.0.0.100\"", vip);
     let clients = networks(&mut table, "clients");
     let clients = table.required("clients", "[\"10.0.0.0/24\"]", clients);

@@ -8,7 +8,7 @@ use memcached_bridge::hashing::{Distribution, KeyHash};
 use memcached_proxy::MAX_LANES;
 use node_budget::limit;
 use node_part::config::values::{integer, loopback, name, networks, server_tls, size};
-use node_part::config::{ByteSize, Reader, Span};
+use node_part::config::{ByteSize, Located, Reader, Span};
 
 use super::server::ServerPlaces;
 use super::types::{Pool, PoolTcp};
@@ -36,7 +36,7 @@ pub(super) fn read(
 ) -> Option<(Pool, PoolPlaces)> {
     let name = name(&mut table);
     let name = table.required("name", "\"web\"", name);
-    let vip = table.parsed::<Ipv4Addr>("vip", "an IPv4 address such as \"10.0.0.100\"");
+    let vip = vip(&mut table);
     let intercept = fabric_switch::intercept::config::read(&mut table);
     let (tcp, listen) = pool_tcp(&mut table, intercept.clone());
     listener::is_nowhere_open(&table, vip.as_ref(), tcp.as_ref());
@@ -129,6 +129,11 @@ fn pool_tcp(table: &mut Reader<'_, '_>, intercept: Option<Span>) -> (Option<Pool
     };
     let is_served = tcp.frontend.is_some() || !table.has("vip");
     (is_served.then_some(tcp), listen)
+}
+
+/// Reads the virtual address of a pool.
+pub(crate) fn vip(table: &mut Reader<'_, '_>) -> Option<Located<Ipv4Addr>> {
+    table.parsed("vip", "an IPv4 address such as \"10.0.0.100\"")
 }
 
 /// Reads the VLAN of a pool. The default is the VLAN of the node's own address.
