@@ -10,6 +10,7 @@ use node_part::BoxError;
 use node_part::config::Document;
 use node_part::footprint::Footprint;
 use node_part::kind::{About, Kind, Opening, Unit, Wiring};
+use node_part::listen::Address;
 use tokio::runtime::Handle;
 
 use crate::Channels;
@@ -123,7 +124,12 @@ impl Kind for Memcached {
     }
 
     fn notes(&self, document: &Document<'_>) -> Vec<String> {
-        config(document).kernel_settings().forecast()
+        let config = config(document);
+        let mut notes = config.kernel_settings().forecast();
+        if fabric_switch::Config::read(document).is_some_and(|switch| switch.beside.is_none()) {
+            notes.extend(tcp_notes(&config));
+        }
+        notes
     }
 
     fn prepare(&mut self, document: &Document<'_>, wiring: &mut Wiring) -> Result<(), BoxError> {
@@ -162,6 +168,22 @@ impl Kind for Memcached {
 
 fn config(document: &Document<'_>) -> Config {
     Config::read(document, fabric_switch::Config::read(document).as_ref())
+}
+
+/// Returns a note for each pool that has both a VIP on ports of DPDK and clients over TCP.
+fn tcp_notes(config: &Config) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (pool, _) in config.pools_on_path() {
+        let Some(frontend) = pool.tcp.as_ref().and_then(|tcp| tcp.frontend.as_ref()) else { continue };
+        if matches!(frontend.listen, Address::Tcp(address) if !address.ip().is_loopback()) {
+            notes.push(format!(
+                "pool `{}` has `listen`, and TCP that arrives at ports of DPDK passes both a worker and the host's kernel, which costs more \
+                 CPU time than without them; if most clients use TCP, set `interface` in [dataplane] in place of the ports",
+                pool.name
+            ));
+        }
+    }
+    notes
 }
 
 fn neighbours(document: &Document<'_>, wiring: &mut Wiring) -> Arc<Neighbours> {

@@ -1,6 +1,9 @@
 //! `interface` and `bridge` in `[dataplane]`.
 
+use node_part::config::Document;
+
 use super::problems;
+use crate::parts;
 
 const ADDRESS: &str = "address = \"10.0.0.254/24\"\n";
 const VIP: &str = "vip = \"10.0.0.100\"\n";
@@ -50,5 +53,24 @@ fn check_conflicts(key: &str) {
         let found = problems(&text);
         let expected = expected.replace("KEY", key);
         assert!(matches!(&found[..], [one] if one.contains(&expected)), "{expected}: {found:#?}");
+    }
+}
+
+#[test]
+fn the_cost_of_tcp_is_noted_only_for_ports_of_dpdk() {
+    let ports = "host_interface = \"ss0\"\nport = [{ name = \"a\", device = \"net_null0\" }]";
+    for (place, listen, is_noted) in [
+        (ports, "listen = \"10.0.0.100:11211\"", true),
+        (ports, "listen = \"127.0.0.1:11211\"", false),
+        (ports, "", false),
+        ("interface = \"eth0\"", "listen = \"10.0.0.100:11211\"", false),
+    ] {
+        let text = format!(
+            "[node]\n{ADDRESS}[dataplane]\ncores = [1]\n{place}\n[[pool]]\nname = \"web\"\n{VIP}{listen}\nclients = [\"10.0.0.0/24\"]\n\
+             [[pool.server]]\nname = \"mc1\"\nmac = \"02:00:00:00:00:01\"\naddress = \"10.0.0.11:11211\"\n"
+        );
+        let document = Document::parse("node.toml", &text);
+        let notes: Vec<String> = parts::all().iter().flat_map(|kind| kind.notes(&document)).collect();
+        assert_eq!(notes.iter().any(|note| note.contains("set `interface`")), is_noted, "{text}{notes:?}");
     }
 }
