@@ -422,6 +422,7 @@ impl Proxy {
         );
         // A stall of the thread does not count against its clients, so at most one tick has elapsed.
         self.clients.disconnect_non_readers(TICK.saturating_sub(self.next_tick.since(now)));
+        self.clients.recheck_deferred();
         if self.clients.has_ample_memory() {
             self.servers.large_keys.clear();
         }

@@ -160,6 +160,8 @@ pub(crate) struct Client {
     pub(crate) progress: Progress,
     /// How long it has taken nothing while the thread was short of memory.
     pub(super) still_for: Duration,
+    /// The last time at which the client accepted some output, however little.
+    pub(crate) last_sent: Nanos,
     /// Bytes that are reserved for the get that has waited for memory, until its reply comes.
     pub(super) reserved_bytes: usize,
     /// Its share of requests, if that is limited.
@@ -241,6 +243,7 @@ impl Client {
             paused_backends: Vec::new(),
             progress: Progress::new(now),
             still_for: Duration::ZERO,
+            last_sent: now,
             reserved_bytes: 0,
             bucket: None,
             sasl: SaslState::default(),
@@ -575,6 +578,7 @@ impl Client {
         context.unsent_bytes -= len;
         self.blocked = false;
         self.still_for = Duration::ZERO;
+        self.last_sent = now;
         self.progress.moved(len, now);
         self.wake_waiters(id, context);
     }

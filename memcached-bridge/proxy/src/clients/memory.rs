@@ -31,11 +31,18 @@ use crate::limits::Progress;
 use crate::servers::backend::BackendId;
 use crate::{LARGE_REPLY, MAX_STILL};
 
+/// Maximum number of deferred replies that one event checks. Without a limit, each event would walk all that are not due.
+const MAX_CHECKS_PER_EVENT: usize = 32;
+
 /// Everything that waits until the thread holds less for its clients.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryWaiters {
     backends: Vec<BackendId>,
-    replies: VecDeque<DeferredReply>,
+    /// Replies that are not due move to the back. Their order does not matter, because each client has only one that is next.
+    replies: VecDeque<Box<DeferredReply>>,
+    /// The number of replies that have been checked, and the number at which the current tick's pass over all of them ends.
+    pub(crate) checked_replies: usize,
+    end_of_pass: usize,
     /// The values of `replies`, each once. They count as held.
     values: BTreeSet<Arc<[u8]>>,
     /// Each client with the expected size of its reply in bytes.
@@ -158,7 +165,7 @@ impl Clients {
         let head = head.to_vec();
         let value = self.share_value(value);
         let reply = DeferredReply { client, request: *request, piece: *piece, head, value, rest: Vec::new() };
-        self.memory_waiters.replies.push_back(reply);
+        self.memory_waiters.replies.push_back(Box::new(reply));
         true
     }
 
@@ -186,9 +193,8 @@ impl Clients {
         if self.context.is_half_full() && self.context.has_much_unsent() {
             return false;
         }
-        let due = self.memory_waiters.replies.iter().position(|reply| self.is_due(reply));
-        if let Some(reply) = due.and_then(|index| self.memory_waiters.replies.remove(index)) {
-            self.pass_deferred(reply, sink);
+        if let Some(reply) = self.take_due_reply() {
+            self.pass_deferred(*reply, sink);
             return true;
         }
         if self.context.is_half_taken() {
@@ -201,6 +207,27 @@ impl Clients {
         }
         self.wake(id, Wait::Memory);
         true
+    }
+
+    /// Lets the next search for a due reply check all deferred replies, so that none waits for longer than a tick.
+    pub(crate) fn recheck_deferred(&mut self) {
+        let waiters = &mut self.memory_waiters;
+        waiters.end_of_pass = waiters.checked_replies + waiters.replies.len();
+    }
+
+    /// Continues the search for a deferred reply that can be delivered now.
+    fn take_due_reply(&mut self) -> Option<Box<DeferredReply>> {
+        let waiters = &self.memory_waiters;
+        let rest_of_pass = waiters.end_of_pass.saturating_sub(waiters.checked_replies);
+        for _ in 0..rest_of_pass.max(MAX_CHECKS_PER_EVENT).min(waiters.replies.len()) {
+            let reply = self.memory_waiters.replies.pop_front()?;
+            self.memory_waiters.checked_replies += 1;
+            if self.is_due(&reply) {
+                return Some(reply);
+            }
+            self.memory_waiters.replies.push_back(reply);
+        }
+        None
     }
 
     /// Whether a reply is the next that its client can take, or nobody waits for it any more.
@@ -246,7 +273,7 @@ impl Clients {
     ///
     /// On a crowded link, a client that reads may also seem to stand still for a while. It is spared as long as enough others move.
     pub(crate) fn disconnect_non_readers(&mut self, elapsed: Duration) {
-        if !self.context.is_half_full() {
+        if !self.context.is_half_taken() {
             return;
         }
         let mut still = Vec::new();

@@ -42,7 +42,7 @@ pub(crate) struct Clients {
     pub(crate) gathers: Gathers,
     pub(crate) context: ClientContext,
     pub(crate) closed: Vec<ClosedClient>,
-    memory_waiters: MemoryWaiters,
+    pub(crate) memory_waiters: MemoryWaiters,
     /// Counts of requests, by pool.
     requests: Vec<Arc<RequestCounts>>,
     next_stall_check: Nanos,

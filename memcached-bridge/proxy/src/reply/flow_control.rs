@@ -245,17 +245,18 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Closes the client that has stood still for longest of those that a server's connections wait for, if that is long.
+    /// Frees one of a server's detached connections. Disconnects the client that has read nothing for longest, if that is [`MAX_STILL`].
     fn disconnect_slowest(&mut self, server: ServerId) {
+        let now = self.servers.now;
         let detached = self.servers.server_mut(server).detached.clone();
         let paused = detached.iter().filter_map(|id| self.servers.backends.get(*id)?.paused_for);
-        // A client may have nothing to take because its reply waits for memory.
-        let paused =
-            paused.filter(|id| self.clients.get(*id).is_some_and(|client| !client.unsent().is_empty()));
-        let clients =
-            paused.filter_map(|id| Some((self.clients.get(id)?.progress.age(self.servers.now), id)));
-        if let Some((still, client)) = clients.max()
-            && still >= MAX_STILL
+        let idle_times = paused.filter_map(|id| {
+            // A client may have nothing to read because its reply waits for memory.
+            let client = self.clients.get(id).filter(|client| !client.unsent().is_empty())?;
+            Some((client.progress.age(now).min(now.since(client.last_sent)), id))
+        });
+        if let Some((idle_time, client)) = idle_times.max()
+            && idle_time >= MAX_STILL
         {
             self.clients.disconnect(client, Some(CloseReason::Slow));
         }

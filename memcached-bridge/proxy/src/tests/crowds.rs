@@ -262,3 +262,66 @@ fn nothing_is_held_for_a_crowd_that_has_left() {
     rig.pass(STEP);
     assert_eq!(rig.proxy.clients.context.held_bytes, 0);
 }
+
+#[test]
+fn a_client_that_takes_nothing_does_not_block_others_with_its_reservation() {
+    let mut rig = rig(true);
+    rig.step = LINK_BYTES;
+    heat(&mut rig, "get a\r\n");
+    let reply = reply_to(&mut rig, b"get a\r\n");
+    let still = reader(&mut rig, b"gat 0 b b b b b b\r\n");
+    let readers = crowd(&mut rig, b"get a\r\n");
+    rig.send(still.id, format!("get{}\r\n", " a".repeat(CLIENTS)).as_bytes());
+    rig.run();
+    let client = rig.open();
+    rig.send(client, b"get a\r\n");
+    for reader in readers {
+        rig.proxy.client_closed(reader.id, rig.now);
+    }
+    rig.pass(Duration::from_secs(5));
+    assert!(rig.take_bytes(client) == reply);
+}
+
+#[test]
+fn slow_readers_stay_when_no_more_connections_can_be_detached() {
+    let mut rig = rig(false);
+    rig.step = 16 << 10;
+    store(&rig, 0, "m", 100_000);
+    let request = b"gat 0 m m\r\n";
+    let reply = reply_to(&mut rig, request);
+    let mut readers: Vec<Reader> = Vec::new();
+    for _ in 0..140 {
+        readers.push(reader(&mut rig, request));
+        rig.pass(STEP);
+        for reader in &mut readers {
+            rig.proxy.client_sent(reader.id, 1, rig.now, &mut rig.taken);
+            reader.at += 1;
+        }
+    }
+    assert!(rig.published("set_apart") >= 128);
+    read_all(&mut rig, readers, &reply, |_| {});
+}
+
+#[test]
+fn a_due_reply_is_found_behind_many_that_are_not() {
+    let mut rig = Rig::with(never_ejecting(pool(2, false)));
+    let large = rig.key_of(0);
+    store(&rig, 0, &large, LEN);
+    let get = format!("get {large}\r\n");
+    let reply = reply_to(&mut rig, get.as_bytes());
+    rig.silent = vec![1];
+    let pipeline = format!("get {}\r\n{get}", rig.key_of(1));
+    let readers = Vec::from_iter((0..4).flat_map(|_| crowd(&mut rig, pipeline.as_bytes())));
+    let client = rig.open();
+    rig.send(client, get.as_bytes());
+    rig.pass(STEP);
+    assert!(rig.take_bytes(client) == reply);
+
+    // An event looks at only a few of the replies that wait for the silent server.
+    let checked = rig.proxy.clients.memory_waiters.checked_replies;
+    rig.send(client, b"version\r\n");
+    assert!(rig.proxy.clients.memory_waiters.checked_replies - checked < CLIENTS);
+
+    rig.silent.clear();
+    read_all(&mut rig, readers, &[b"END\r\n", &reply[..]].concat(), |_| {});
+}
