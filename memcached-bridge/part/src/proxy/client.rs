@@ -18,18 +18,20 @@ use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 use tokio::task::spawn_local;
 
+use super::listeners::SocketOptions;
 use super::sockets::Connection;
 use super::thread::{Moved, Shell};
 use super::{OpenFrontend, backlog};
-use crate::keepalive;
 
 /// Reads of one client before others have their turn.
 const READS: usize = 4;
 
 /// Accepts clients of the frontend at index `frontend`, for ever.
 pub(super) async fn accept(shell: Rc<Shell>, frontend: u16, listener: Rc<Listener>) {
+    let mut options = SocketOptions::new(&listener, shell.frontend(frontend).config.stall_timeout);
     loop {
         let (stream, client, in_use) = listener.accept().await;
+        options.apply(&stream);
         admit(&shell, frontend, stream, client, in_use);
     }
 }
@@ -49,9 +51,7 @@ fn admit(shell: &Rc<Shell>, index: u16, tcp: TcpStream, client: SocketAddr, in_u
         frontend.counters.rejected_connections.fetch_add(1, Ordering::Relaxed);
         return reject(tcp, frontend);
     };
-    // What is sent is sent whole, so there is nothing to wait for.
-    _ = tcp.set_nodelay(true);
-    _ = keepalive::enable(&tcp, frontend.config.stall_timeout);
+
     if frontend.acceptor.is_some() {
         spawn_local(secure(Rc::clone(shell), index, tcp, seat, in_use));
     } else {

@@ -6,13 +6,19 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use fabric_switch::intercept::Service;
 use memcached_proxy::FrontendId;
+use nix::sys::socket::{setsockopt, sockopt};
 use node_part::listen::{self, Address, Backlog, ListenError, SocketFile, is_own_port, open_shared};
 
 use super::Serving;
 use crate::config::Frontend;
+use crate::keepalive;
+
+/// An upper bound for the number of connections in a listener's backlog.
+const MAX_BACKLOG: usize = 2048;
 
 /// Where a thread accepts a frontend's clients.
 pub(super) enum Listener {
@@ -125,5 +131,73 @@ impl Listener {
             Listener::Kept(index) => return Ok(Rc::clone(&before[index])),
         };
         Ok(Rc::new(listener))
+    }
+}
+
+/// Gives client connections `TCP_NODELAY` and keep-alive. A connection inherits both from a TCP listener, which saves six system calls.
+pub(super) struct SocketOptions {
+    stall: Duration,
+    /// The number of connections that may be older than the listener's options. `None` if the listener passes no options on.
+    older_connections: Option<usize>,
+}
+
+impl SocketOptions {
+    /// Sets the options on `listener`, if it is a TCP socket. `stall` is the silence after which a client is probed.
+    pub(super) fn new(listener: &listen::Listener, stall: Duration) -> Self {
+        let is_inherited = match listener {
+            listen::Listener::Tcp(listener) => {
+                setsockopt(listener, sockopt::TcpNoDelay, &true).is_ok()
+                    && keepalive::enable_for_listener(listener, stall).is_ok()
+            }
+            listen::Listener::Unix(_) | listen::Listener::Intercepted(_) => false,
+        };
+        Self { stall, older_connections: is_inherited.then_some(MAX_BACKLOG) }
+    }
+
+    /// Sets the options on the next accepted connection, unless it has certainly inherited them.
+    pub(super) fn apply(&mut self, tcp: &tokio::net::TcpStream) {
+        match &mut self.older_connections {
+            Some(0) => return,
+            Some(count) => *count -= 1,
+            None => {}
+        }
+        // Replies are written whole, so Nagle's algorithm would only delay them.
+        _ = tcp.set_nodelay(true);
+        _ = keepalive::enable(tcp, self.stall);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::sys::socket::getsockopt;
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    /// Returns `TCP_NODELAY`, `SO_KEEPALIVE`, and the seconds before the first probe and between probes.
+    fn options_of(tcp: &TcpStream) -> (bool, bool, u32, u32) {
+        (
+            tcp.nodelay().unwrap(),
+            getsockopt(tcp, sockopt::KeepAlive).unwrap(),
+            getsockopt(tcp, sockopt::TcpKeepIdle).unwrap(),
+            getsockopt(tcp, sockopt::TcpKeepInterval).unwrap(),
+        )
+    }
+
+    #[tokio::test]
+    async fn connections_have_the_options_whether_they_came_before_or_after_them() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let listener = listen::Listener::Tcp(listener);
+        let _early = TcpStream::connect(address).await.unwrap();
+        let mut options = SocketOptions::new(&listener, Duration::from_secs(3));
+        let (early, ..) = listener.accept().await;
+        options.apply(&early);
+        assert_eq!(options_of(&early), (true, true, 3, 1));
+
+        // A reload may lengthen the times.
+        SocketOptions::new(&listener, Duration::from_secs(6));
+        let _late = TcpStream::connect(address).await.unwrap();
+        assert_eq!(options_of(&listener.accept().await.0), (true, true, 6, 2));
     }
 }
