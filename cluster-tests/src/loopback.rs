@@ -53,9 +53,23 @@ impl Service {
         address: SocketAddrV4,
         sections: &str,
     ) -> Result<Self, RackError> {
+        Self::node_of(&smartswitch_binary()?, name, directory, address, sections)
+    }
+
+    /// Like [`node`](Service::node), but starts this binary.
+    ///
+    /// # Errors
+    /// As [`start`](Service::start).
+    pub fn node_of(
+        binary: &Path,
+        name: &str,
+        directory: &Path,
+        address: SocketAddrV4,
+        sections: &str,
+    ) -> Result<Self, RackError> {
         let file = directory.join(format!("{name}.toml")).display().to_string();
         std::fs::write(&file, sections).map_err(RackError::io(format!("write {file}")))?;
-        Self::start(name, directory, address, &smartswitch_binary()?, &["run", "--config", &file])
+        Self::start(name, directory, address, binary, &["run", "--config", &file])
     }
 
     /// An empty memcached of one thread, 1 GiB and at most 4096 connections.

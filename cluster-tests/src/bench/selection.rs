@@ -11,8 +11,8 @@ pub struct Selection {
     #[arg(long)]
     point: Vec<String>,
     /// Seconds of each measurement.
-    #[arg(long)]
-    seconds: Option<u64>,
+    #[arg(long, value_parser = parse_seconds)]
+    seconds: Option<Duration>,
     /// Rounds.
     #[arg(long)]
     rounds: Option<usize>,
@@ -26,11 +26,19 @@ impl Selection {
 
     /// How long each measurement takes, `otherwise` if nothing is said.
     pub fn measure(&self, otherwise: Duration) -> Duration {
-        self.seconds.map_or(otherwise, Duration::from_secs)
+        self.seconds.unwrap_or(otherwise)
     }
 
     /// How many rounds there are, `otherwise` if nothing is said.
     pub fn rounds(&self, otherwise: usize) -> usize {
         self.rounds.unwrap_or(otherwise)
     }
+}
+
+/// Parses a number of seconds, such as `0.5`.
+///
+/// # Errors
+/// If the text is not a number, or is negative.
+pub fn parse_seconds(text: &str) -> Result<Duration, Box<dyn std::error::Error + Send + Sync>> {
+    Ok(Duration::try_from_secs_f64(text.parse()?)?)
 }

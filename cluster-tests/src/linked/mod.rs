@@ -4,7 +4,7 @@ mod cable;
 mod delay;
 
 use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::RackError;
@@ -159,7 +159,16 @@ impl Linked {
     /// # Errors
     /// As [`serve`](Self::serve).
     pub fn node(&self, port: u16, sections: &str) -> Result<Process, RackError> {
-        let (program, file) = (smartswitch_binary()?.display().to_string(), self.configure(port, sections)?);
+        self.node_of(&smartswitch_binary()?, port, sections)
+    }
+
+    /// Like [`node`](Self::node), but starts this binary.
+    ///
+    /// # Errors
+    /// As [`serve`](Self::serve).
+    pub fn node_of(&self, binary: &Path, port: u16, sections: &str) -> Result<Process, RackError> {
+        let program = binary.display().to_string();
+        let file = self.configure(port, sections)?;
         let data = format!("STATE_DIRECTORY={}", self.data(port).display());
         let only = "--bounding-set=-all,+net_admin,+bpf,+perfmon";
         let mut node = self.serve(

@@ -29,6 +29,10 @@ pub struct Closed<'a> {
     /// Sockets that a request may use, those that have waited longest first; each as often as it has room.
     places: VecDeque<usize>,
     unflushed: Vec<usize>,
+    /// The number of requests after which a socket is replaced. `None` if sockets stay open.
+    requests_per_socket: Option<u32>,
+    /// The number of requests that each socket has sent, if sockets are replaced.
+    sent: Vec<u32>,
 }
 
 impl<'a> Closed<'a> {
@@ -42,7 +46,23 @@ impl<'a> Closed<'a> {
         let sockets = generator.channels();
         let depth = outstanding.div_ceil(sockets.max(1));
         let places = (0..sockets * depth).map(|place| place % sockets).collect();
-        Ok(Self { generator, outstanding, places, unflushed: Vec::new() })
+        Ok(Self {
+            generator,
+            outstanding,
+            places,
+            unflushed: Vec::new(),
+            requests_per_socket: None,
+            sent: vec![0; sockets],
+        })
+    }
+
+    /// Replaces each connection by a new one after so many requests, as an application does that connects for each page.
+    ///
+    /// # Panics
+    /// If a connection can have several requests under way.
+    pub fn reconnect_after(&mut self, requests: u32) {
+        assert!(self.outstanding <= self.generator.channels(), "short connections cannot pipeline");
+        self.requests_per_socket = Some(requests);
     }
 
     /// Measures for `length`: the replies that come in that time.
@@ -75,17 +95,30 @@ impl<'a> Closed<'a> {
         Ok(measured)
     }
 
-    /// Waits for the replies that are still to come, a quarter of a second over UDP and five seconds over TCP, and says
-    /// how many requests have none.
+    /// Waits for the replies that are still to come, a quarter of a second over UDP and five seconds over TCP. Returns how many have come.
+    ///
+    /// # Errors
+    /// As [`run`](Closed::run).
+    pub fn drain(&mut self) -> io::Result<u64> {
+        let deadline = Instant::now() + self.generator.patience();
+        let mut ended = Vec::new();
+        let mut replies = 0;
+        while self.generator.under_way() > 0 && Instant::now() < deadline {
+            self.generator.look(LOOK_MS)?;
+            while let Some(socket) = self.generator.next_ready(&mut ended)? {
+                replies += ended.len() as u64;
+                self.places.extend(ended.drain(..).map(|_| socket));
+            }
+        }
+        Ok(replies)
+    }
+
+    /// [Drains](Closed::drain) the load, and says how many requests have no reply.
     ///
     /// # Errors
     /// As [`run`](Closed::run).
     pub fn finish(mut self) -> io::Result<usize> {
-        let (deadline, mut ended) = (Instant::now() + self.generator.patience(), Vec::new());
-        while self.generator.under_way() > 0 && Instant::now() < deadline {
-            self.generator.look(LOOK_MS)?;
-            while self.generator.next_ready(&mut ended)?.is_some() {}
-        }
+        self.drain()?;
         Ok(self.generator.under_way())
     }
 
@@ -93,6 +126,13 @@ impl<'a> Closed<'a> {
     fn top_up(&mut self, now: Instant) -> io::Result<()> {
         while self.generator.under_way() < self.outstanding {
             let Some(socket) = self.places.pop_front() else { break };
+            if let Some(limit) = self.requests_per_socket {
+                if self.sent[socket] == limit {
+                    self.generator.reopen(socket)?;
+                    self.sent[socket] = 0;
+                }
+                self.sent[socket] += 1;
+            }
             if self.generator.send(socket, now, now)? {
                 self.unflushed.push(socket);
             }
@@ -135,6 +175,21 @@ mod tests {
             .unwrap();
             assert_eq!(load.finish().unwrap(), 0);
         }
+    }
+
+    #[test]
+    fn short_connections_send_their_number_of_requests() {
+        let order = Order::shuffled(KEYS, 1, 1);
+        let server = Server::start(KEYS, |_| {});
+        let mut load = Closed::open(&server.target(1), &order, 1).unwrap();
+        load.reconnect_after(5);
+        let mut replies = 0;
+        wait::until_true("100 replies", Duration::from_secs(20), || {
+            replies += load.run(Duration::from_millis(5)).unwrap().replies + load.drain().unwrap();
+            replies > 100
+        })
+        .unwrap();
+        assert_eq!(server.connections_used() as u64, replies.div_ceil(5));
     }
 
     #[test]

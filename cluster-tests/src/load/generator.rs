@@ -1,6 +1,7 @@
 //! Sockets, and what is under way on them: what both loops share.
 
 use std::io;
+use std::net::SocketAddrV4;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,8 @@ pub(super) struct Generator<'a> {
     order: &'a Order,
     layout: Layout,
     transport: Transport,
+    /// The channels take these addresses in turn.
+    addresses: Vec<SocketAddrV4>,
     channels: Vec<Channel>,
     epoll: Epoll,
     events: Vec<EpollEvent>,
@@ -58,6 +61,7 @@ impl<'a> Generator<'a> {
             order,
             layout: Layout::of(order),
             transport: target.transport,
+            addresses: target.addresses.clone(),
             channels,
             epoll,
             events: Vec::with_capacity(EVENTS),
@@ -66,6 +70,13 @@ impl<'a> Generator<'a> {
             under_way: 0,
             next_check: Instant::now() + PATIENCE,
         })
+    }
+
+    /// Replaces a socket by a new one. No request may be under way on it.
+    pub(super) fn reopen(&mut self, channel: usize) -> io::Result<()> {
+        self.channels[channel] =
+            Channel::open(self.transport, self.addresses[channel % self.addresses.len()])?;
+        Ok(self.epoll.add(&self.channels[channel], EpollEvent::new(EpollFlags::EPOLLIN, channel as u64))?)
     }
 
     pub(super) fn channels(&self) -> usize {

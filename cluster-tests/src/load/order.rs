@@ -64,6 +64,24 @@ impl Order {
         Self { keys, keys_per_get, requests, indices }
     }
 
+    /// All keys in a random order, with that many keys a request. No key is repeated before all others were read, so a proxy can
+    /// neither cache nor share a get. Keys that do not fill a request are left out.
+    ///
+    /// # Panics
+    /// If there are too few keys for one request.
+    pub fn shuffled(keys: Keys, keys_per_get: usize, seed: u64) -> Self {
+        assert!(keys_per_get <= keys.count, "{keys_per_get} different keys of {}", keys.count);
+        let mut random = Random::new(seed);
+        let mut shuffled = Vec::from_iter(0..keys.count);
+        for last in (1..keys.count).rev() {
+            shuffled.swap(last, random.below(last + 1));
+        }
+        let requests =
+            Vec::from_iter(shuffled.chunks_exact(keys_per_get).map(|drawn| Request::new(&keys, drawn)));
+        let indices = (0..requests.len() as u32).collect();
+        Self { keys, keys_per_get, requests, indices }
+    }
+
     /// The keys it asks for.
     pub fn keys(&self) -> Keys {
         self.keys
@@ -108,6 +126,16 @@ mod tests {
         let order = Order::zipf(KEYS, 0.99, 7);
         assert_eq!(order.request(5), order.request(5 + (1 << 16)));
         assert!(order.request(3).text.starts_with("get v00032-"));
+    }
+
+    #[test]
+    fn a_shuffled_order_has_each_key_once() {
+        let order = Order::shuffled(KEYS, 10, 7);
+        let keys_of = |number| order.request(number).text.trim_end().split(' ').skip(1);
+        let mut names = Vec::from_iter((0..10).flat_map(keys_of));
+        assert!(!names.is_sorted());
+        names.sort_unstable();
+        assert_eq!(names, Vec::from_iter((0..100).map(|index| KEYS.key(index))));
     }
 
     #[test]

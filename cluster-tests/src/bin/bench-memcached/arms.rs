@@ -10,17 +10,29 @@ use serde::{Serialize, Serializer};
 pub(crate) enum Arm {
     /// Straight to the servers, half of the connections to each.
     Direct,
-    /// Through twemproxy.
+    /// Through twemproxy, with the keys of `miss`.
     Twemproxy,
-    /// Through SmartSwitch without its cache.
+    /// Through SmartSwitch without its cache; no key is read twice in a short time.
     Miss,
+    /// Through twemproxy, with the keys of `hit`.
+    TwemproxyHot,
     /// Through SmartSwitch with its cache; every key is hot.
     Hit,
 }
 
 impl Arm {
     /// All, in the order in which they are measured.
-    pub(crate) const ALL: [Arm; 4] = [Arm::Direct, Arm::Twemproxy, Arm::Miss, Arm::Hit];
+    pub(crate) const ALL: [Arm; 5] = [Arm::Direct, Arm::Twemproxy, Arm::Miss, Arm::TwemproxyHot, Arm::Hit];
+
+    /// Whether the clients read the few hot keys, and not the many cold ones.
+    pub(crate) fn has_hot_keys(self) -> bool {
+        matches!(self, Arm::TwemproxyHot | Arm::Hit)
+    }
+
+    /// Returns the arm of twemproxy that has the same keys.
+    pub(crate) fn baseline(self) -> Arm {
+        if self.has_hot_keys() { Arm::TwemproxyHot } else { Arm::Twemproxy }
+    }
 }
 
 impl fmt::Display for Arm {
@@ -29,6 +41,7 @@ impl fmt::Display for Arm {
             Arm::Direct => "direct",
             Arm::Twemproxy => "twemproxy",
             Arm::Miss => "SmartSwitch, miss",
+            Arm::TwemproxyHot => "twemproxy, hot keys",
             Arm::Hit => "SmartSwitch, hit",
         })
     }

@@ -18,6 +18,7 @@ use cluster_tests::scratch::Scratch;
 use parking_lot::Mutex;
 
 use crate::Plan;
+use crate::versus::{Binary, Contender, Versus};
 
 const COPIES: usize = 3;
 const KEYS: Keys = Keys { count: 10_000, value_bytes: 100 };
@@ -53,8 +54,33 @@ pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
     })
 }
 
-fn sample(slow: Option<usize>, reads: &str, plan: &Plan) -> Result<Measured, Box<dyn Error>> {
-    let scratch = Scratch::new("bench-copies")?;
+/// Compares each kind of reads with an older binary.
+pub(crate) fn compare(versus: &mut Versus<'_>) {
+    let order = Order::zipf(KEYS, 0.99, 1);
+    for (name, slow) in SLOW {
+        for reads in ["nearest", "fastest"] {
+            versus.compare(&format!("copies: {reads}, slow copy: {name}"), versus.plan.warm_up, |binary| {
+                let (route, load) = start(slow, reads, binary, &order)?;
+                Ok(Contender::with_closed_loop(vec![route.node.process_id()], route, load))
+            });
+        }
+    }
+}
+
+/// A node with a route, and the servers of its copies.
+struct Route {
+    node: Service,
+    _copies: Vec<(Service, SocketAddrV4)>,
+    _scratch: Scratch,
+}
+
+fn start<'a>(
+    slow: Option<usize>,
+    reads: &str,
+    binary: &Binary,
+    order: &'a Order,
+) -> Result<(Route, Closed<'a>), Box<dyn Error>> {
+    let scratch = Scratch::new(&format!("bench-copies-{}", binary.label))?;
     let mut copies = Vec::new();
     for index in 0..COPIES {
         let server = Service::memcached(&format!("copy{index}"), scratch.path())?;
@@ -62,11 +88,16 @@ fn sample(slow: Option<usize>, reads: &str, plan: &Plan) -> Result<Measured, Box
         copies.push((server, paced));
     }
     let addresses: Vec<SocketAddrV4> = copies.iter().map(|(_, paced)| *paced).collect();
-    let node = node(reads, scratch.path(), &addresses)?;
+    let node = node(reads, binary, scratch.path(), &addresses)?;
     prefill(node.address(), KEYS)?;
-    let order = Order::zipf(KEYS, 0.99, 1);
     let target = Target { transport: Transport::Tcp, addresses: vec![node.address()], sockets: CONNECTIONS };
-    let mut load = Closed::open(&target, &order, CONNECTIONS)?;
+    let load = Closed::open(&target, order, CONNECTIONS)?;
+    Ok((Route { node, _copies: copies, _scratch: scratch }, load))
+}
+
+fn sample(slow: Option<usize>, reads: &str, plan: &Plan) -> Result<Measured, Box<dyn Error>> {
+    let order = Order::zipf(KEYS, 0.99, 1);
+    let (_route, mut load) = start(slow, reads, &Binary::measured()?, &order)?;
     load.run(plan.warm_up + Duration::from_millis(500))?;
     let measured = load.run(plan.measure)?;
     load.finish()?;
@@ -74,7 +105,12 @@ fn sample(slow: Option<usize>, reads: &str, plan: &Plan) -> Result<Measured, Box
 }
 
 /// A node with a route to the copies. No key is hot, so that servers answer all reads.
-fn node(reads: &str, folder: &Path, copies: &[SocketAddrV4]) -> Result<Service, Box<dyn Error>> {
+fn node(
+    reads: &str,
+    binary: &Binary,
+    folder: &Path,
+    copies: &[SocketAddrV4],
+) -> Result<Service, Box<dyn Error>> {
     let (listen, admin) = (free_address()?, free_address()?);
     let mut config = format!(
         "[admin]\nlisten = \"{admin}\"\n[proxy]\nthreads = 1\n[[route]]\nname = \"front\"\nlisten = \"{listen}\"\n\
@@ -85,7 +121,7 @@ fn node(reads: &str, folder: &Path, copies: &[SocketAddrV4]) -> Result<Service, 
             "[[pool]]\nname = \"copy{index}\"\nhot_threshold = 65535\nserver = [{{ name = \"mc\", address = \"{address}\" }}]\n"
         );
     }
-    Ok(Service::node("node", folder, listen, &config)?)
+    Ok(binary.start("node", folder, listen, &config)?)
 }
 
 /// Begins to forward connections to `server`, which then takes the time `each` for a reply. Returns where.

@@ -19,6 +19,7 @@ use cluster_tests::scratch::Scratch;
 
 use crate::Plan;
 use crate::cores::Cores;
+use crate::versus::{Binary, Contender, Versus};
 
 const MEMORY_MIB: u64 = 64;
 /// Keys: with values of 10 KB on average, ten times the memory.
@@ -55,9 +56,10 @@ const SHEET: Sheet<6> = Sheet {
 /// Measures both stores in every round.
 pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Comparison, Box<dyn Error>> {
     let mut extstore_per_s = f64::NAN;
+    let binary = Binary::measured()?;
     SHEET.measure(plan.rounds, &STORES, |store, round| {
         let scratch = Scratch::new("bench-keys")?;
-        let service = cores.start_middle_box(|| start(store, &scratch))??;
+        let service = cores.start_middle_box(|| start(store, &binary, &scratch))??;
         let [per_s, hit_ratio, p99_us, cpu_us, memory_bytes] = sample(&service, plan, round as u64)?;
         if store == Store::Extstore {
             extstore_per_s = per_s;
@@ -66,7 +68,23 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Comparison, Box<dyn 
     })
 }
 
-fn start(store: Store, scratch: &Scratch) -> Result<Service, RackError> {
+/// Compares the node's store with that of an older binary.
+pub(crate) fn compare(versus: &mut Versus<'_>, cores: &Cores) {
+    let zipf = &Zipf::new(KEYS, EXPONENT);
+    versus.compare("disk: ten times more data than memory", versus.plan.measure, |binary| {
+        let scratch = Scratch::new(&format!("bench-keys-{}", binary.label))?;
+        let node = cores.start_middle_box(|| start(Store::SmartSwitch, binary, &scratch))??;
+        let address = node.address();
+        load(address, 0, &|_, next| next % KEYS, Until::Gets(KEYS))?;
+        let mut seed = 0;
+        Ok(Contender::new(vec![node.process_id()], (node, scratch), move |time| {
+            seed += 1;
+            Ok(load(address, seed, &|random, _| zipf.draw(random), Until::Over(time))?.gets)
+        }))
+    });
+}
+
+fn start(store: Store, binary: &Binary, scratch: &Scratch) -> Result<Service, RackError> {
     let (folder, memory) = (scratch.path(), MEMORY_MIB.to_string());
     if store == Store::Extstore {
         let external = format!("ext_path={}:1G", folder.join("extstore").display());
@@ -79,7 +97,7 @@ fn start(store: Store, scratch: &Scratch) -> Result<Service, RackError> {
          disk = \"{}\"\ncapacity = \"1GiB\"\n",
         disk.display()
     );
-    Service::node("node", folder, listen, &config)
+    binary.start("node", folder, listen, &config)
 }
 
 /// Fills the store by using it, and then measures. Returns the figures of [`SHEET`] without the ratio.

@@ -15,18 +15,24 @@ use cluster_tests::scratch::Scratch;
 
 use crate::arms::Arm;
 use crate::cores::Cores;
-use crate::point;
+use crate::point::Point;
+use crate::versus::Binary;
 
 const SERVERS: usize = 2;
 /// The hash of all middle boxes. The keys differ only in their last digits, so the default `fnv1a_64` would put them on one server.
 const HASH: &str = "murmur";
 
-/// All processes of a round.
-pub(crate) struct Ground {
-    servers: Vec<Service>,
-    middle_boxes: BTreeMap<Arm, Service>,
+/// The servers of all arms and rounds. Each has all keys.
+pub(crate) struct Servers {
+    services: Vec<Service>,
     /// Dropped after the processes that write to it.
-    _scratch: Scratch,
+    scratch: Scratch,
+}
+
+/// All middle boxes of a round.
+pub(crate) struct Ground<'a> {
+    servers: &'a [Service],
+    middle_boxes: BTreeMap<Arm, Service>,
 }
 
 /// One arm, ready to be measured.
@@ -39,33 +45,44 @@ pub(crate) struct Subject<'a> {
     pub(crate) servers: &'a [Service],
 }
 
-impl Ground {
-    /// Starts the servers, fills both with all keys, and starts what `arms` need; middle boxes that do not start are
-    /// told to `failed` and left out.
-    ///
-    /// # Errors
-    /// That there are no servers.
+impl Servers {
+    /// Starts the servers, and fills them with the keys of these points.
+    pub(crate) fn start(points: &[Point], cores: &Cores) -> Result<Self, Box<dyn Error>> {
+        let scratch = Scratch::new("bench-memcached")?;
+        let start = |number| Service::memcached(&format!("mc{number}"), scratch.path());
+        let services = cores.start_server(|| (1..=SERVERS).map(start).collect::<Result<Vec<_>, _>>())??;
+        let key_sets = BTreeMap::from_iter(points.iter().map(|point| (point.value_bytes, point.cold_keys())));
+        for server in &services {
+            key_sets.values().try_for_each(|keys| prefill(server.address(), *keys))?;
+        }
+        Ok(Self { services, scratch })
+    }
+
+    /// Starts the middle box of an arm, if it has one.
+    pub(crate) fn start_middle_box(&self, arm: Arm, binary: &Binary) -> Result<Option<Service>, RackError> {
+        let addresses = Vec::from_iter(self.services.iter().map(Service::address));
+        start_middle_box(arm, binary, self.scratch.path(), &addresses)
+    }
+}
+
+impl<'a> Ground<'a> {
+    /// Starts the middle boxes that `arms` need. Those that do not start are told to `failed` and left out.
     pub(crate) fn build(
+        servers: &'a Servers,
         arms: &[Arm],
         cores: &Cores,
         mut failed: impl FnMut(Arm, Box<dyn Error>),
     ) -> Result<Self, Box<dyn Error>> {
-        let scratch = Scratch::new("bench-memcached")?;
-        let start = |number| Service::memcached(&format!("mc{number}"), scratch.path());
-        let servers = cores.start_server(|| (1..=SERVERS).map(start).collect::<Result<Vec<_>, _>>())??;
-        for server in &servers {
-            point::key_sets().try_for_each(|keys| prefill(server.address(), keys))?;
-        }
-        let addresses: Vec<SocketAddrV4> = servers.iter().map(Service::address).collect();
+        let binary = Binary::measured()?;
         let mut middle_boxes = BTreeMap::new();
         for arm in arms {
-            match cores.start_middle_box(|| start_middle_box(*arm, scratch.path(), &addresses))? {
+            match cores.start_middle_box(|| servers.start_middle_box(*arm, &binary))? {
                 Ok(Some(service)) => drop(middle_boxes.insert(*arm, service)),
                 Ok(None) => {}
                 Err(error) => failed(*arm, error.into()),
             }
         }
-        Ok(Self { servers, middle_boxes, _scratch: scratch })
+        Ok(Self { servers: &servers.services, middle_boxes })
     }
 
     /// The parts of an arm; `None` if its middle box did not start.
@@ -76,7 +93,7 @@ impl Ground {
             (_, Some(middle_box)) => vec![middle_box.address()],
             (_, None) => return None,
         };
-        Some(Subject { addresses, middle_box, servers: &self.servers })
+        Some(Subject { addresses, middle_box, servers: self.servers })
     }
 }
 
@@ -91,24 +108,26 @@ impl Subject<'_> {
 /// The middle box of `arm`, if it has one, in front of `servers`.
 fn start_middle_box(
     arm: Arm,
+    binary: &Binary,
     directory: &Path,
     servers: &[SocketAddrV4],
 ) -> Result<Option<Service>, RackError> {
     let (listen, side) = (free_address()?, free_address()?);
-    let node = |name, keys| {
+    let node = |name: &str, keys| {
         let keys = format!("listen = \"{listen}\"\nhash = \"{HASH}\"\n{keys}");
         let pool = proxied::pool("web", &keys, "mc", servers.iter().copied());
-        Service::node(name, directory, listen, &format!("[admin]\nlisten = \"{side}\"\n{pool}"))
+        binary.start(name, directory, listen, &format!("[admin]\nlisten = \"{side}\"\n{pool}"))
     };
     let service = match arm {
         Arm::Direct => return Ok(None),
-        Arm::Twemproxy => {
-            let file = directory.join("twemproxy.yml").display().to_string();
+        Arm::Twemproxy | Arm::TwemproxyHot => {
+            let name = format!("twemproxy-{}", listen.port());
+            let file = directory.join(format!("{name}.yml")).display().to_string();
             let config = twemproxy::config_with_hash(HASH, listen, servers.iter().copied());
             std::fs::write(&file, config).map_err(RackError::io(format!("write {file}")))?;
             // It would show its statistics at a fixed port.
             let arguments = ["-c", &file, "-a", "127.0.0.1", "-s", &side.port().to_string()];
-            Service::start("twemproxy", directory, listen, &find_program("nutcracker")?, &arguments)
+            Service::start(&name, directory, listen, &find_program("nutcracker")?, &arguments)
         }
         Arm::Miss => node("miss", "cache = 0"),
         // Every key turns hot at its second request.

@@ -1,13 +1,12 @@
 //! `bench-memcached`: what memcached clients over TCP pay for a middle box on one core: twemproxy, or SmartSwitch with
 //! and without its cache, in front of two memcached servers; and no middle box at all. Besides: the node's own store beside
 //! memcached's, when there is more data than memory; a pool that four racks share; reads of keys with copies of different
-//! strength; hot keys that the kernel answers; the hit ratio with a million keys; and the cost of a cold get beside an older binary.
+//! strength; hot keys that the kernel answers; the hit ratio with a million keys; and all these workloads beside an older binary.
 //!
 //! Load comes over the loopback interface. Middle boxes share one core, everything else the others. Rounds run through
 //! all points, and at each point through all arms, so that what disturbs the machine disturbs all alike.
 
 mod arms;
-mod cold;
 mod copies;
 mod cores;
 mod disk;
@@ -18,25 +17,27 @@ mod paced;
 mod point;
 mod racks;
 mod results;
+mod versus;
 mod zipf;
 
 use std::error::Error;
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Parser;
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::report::Output;
 use cluster_tests::bench::results::Run;
-use cluster_tests::bench::selection::Selection;
-use cluster_tests::load::Order;
+use cluster_tests::bench::selection::{Selection, parse_seconds};
 use cluster_tests::open_files;
 use indicatif::ProgressBar;
 
 use arms::Arm;
 use cores::Cores;
-use ground::Ground;
+use ground::{Ground, Servers};
 use point::Point;
-use results::Samples;
+use results::{Results, Samples};
+use versus::Versus;
 
 #[derive(Debug, Parser)]
 #[command(about = "Measures SmartSwitch's memcached proxy beside twemproxy and no middle box")]
@@ -46,15 +47,18 @@ struct Arguments {
     /// One round, short runs: to see that all works.
     #[arg(long, conflicts_with = "full")]
     quick: bool,
-    /// Every combination of keys, values, connections and depth, not only chosen ones: about 20 minutes.
+    /// Every combination of keys, values, connections and depth, not only chosen ones: about half an hour.
     #[arg(long)]
     full: bool,
-    /// Only this arm; may be repeated. Ratios need `twemproxy`, too.
+    /// Only this arm; may be repeated. The ratio of `miss` needs `twemproxy`, and that of `hit` needs `twemproxy-hot`.
     #[arg(long, value_enum)]
     only: Vec<Arm>,
     /// Only this part of it.
     #[arg(long, value_enum)]
     part: Option<Part>,
+    /// Seconds of warm-up for the rows of `racks` that settle slowly. The default is 60.
+    #[arg(long, value_parser = parse_seconds)]
+    racks_warm_up: Option<Duration>,
     #[command(flatten)]
     selection: Selection,
 }
@@ -74,8 +78,9 @@ enum Part {
     HotTcp,
     /// A million keys by Zipf's law, with sets, and with one and eight threads.
     Zipf,
-    /// Gets of cold keys, beside the binary in `SMARTSWITCH_OLD_BIN`.
-    Cold,
+    /// The CPU time for the workloads of all other parts, beside the binary in `SMARTSWITCH_OLD_BIN`.
+    #[value(alias = "cold")]
+    Old,
 }
 
 /// How much is measured.
@@ -85,6 +90,7 @@ struct Plan {
     points: Vec<Point>,
     arms: Vec<Arm>,
     warm_up: Duration,
+    racks_warm_up: Duration,
     measure: Duration,
 }
 
@@ -94,11 +100,13 @@ impl Plan {
         let wanted = |arm: &Arm| arguments.only.is_empty() || arguments.only.contains(arm);
         let points = if arguments.full { point::all() } else { point::chosen() };
         let selection = &arguments.selection;
+        let racks_warm_up = Duration::from_secs(if arguments.quick { 1 } else { 60 });
         Self {
             rounds: selection.rounds(rounds),
-            points: points.into_iter().filter(|point| selection.chooses(&point.to_string())).collect(),
+            points,
             arms: Arm::ALL.into_iter().filter(wanted).collect(),
             warm_up: Duration::from_millis(warm_up_ms),
+            racks_warm_up: arguments.racks_warm_up.unwrap_or(racks_warm_up),
             measure: selection.measure(Duration::from_millis(measure_ms)),
         }
     }
@@ -112,7 +120,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     open_files::allow(2 * point::MOST_CONNECTIONS as u64 + 100)?;
     let cores = Cores::of_this_process()?;
     let wanted = |part| arguments.part.is_none_or(|only| only == part);
-    let samples = if wanted(Part::Proxy) { measure(&plan, &cores)? } else { Samples::default() };
+    let samples =
+        if wanted(Part::Proxy) { measure(&plan, &arguments.selection, &cores)? } else { Samples::default() };
     let mut results = samples.summarize(run);
     if wanted(Part::Disk) {
         results.disk = Some(disk::measure(&plan, &cores)?);
@@ -130,9 +139,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         results.zipf = Some(zipf::measure(&plan, &cores)?);
     }
     match std::env::var_os("SMARTSWITCH_OLD_BIN") {
-        Some(old) if wanted(Part::Cold) => results.cold = Some(cold::measure(&plan, &cores, old.as_ref())?),
-        None if arguments.part == Some(Part::Cold) => {
-            return Err("the part `cold` needs a second binary in SMARTSWITCH_OLD_BIN".into());
+        Some(old) if wanted(Part::Old) => {
+            compare(old.as_ref(), &plan, &arguments.selection, &cores, &mut results)?
+        }
+        None if arguments.part == Some(Part::Old) => {
+            return Err("the part `old` needs a second binary in SMARTSWITCH_OLD_BIN".into());
         }
         _ => {}
     }
@@ -140,15 +151,42 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+/// Adds the comparison with an `old` binary to the results.
+fn compare(
+    old: &Path,
+    plan: &Plan,
+    selection: &Selection,
+    cores: &Cores,
+    results: &mut Results,
+) -> Result<(), Box<dyn Error>> {
+    let mut versus = Versus::new(plan, selection, old)?;
+    results.run.notes.push(format!("The old binary is {}.", versus.old_version()?));
+    measure::compare(&mut versus, cores)?;
+    disk::compare(&mut versus, cores);
+    cores.on_all(|| racks::compare(&mut versus))?;
+    cores.on_all(|| copies::compare(&mut versus))?;
+    hot_tcp::compare(&mut versus, cores);
+    zipf::compare(&mut versus, cores)?;
+    let (comparison, failures) = versus.finish();
+    results.old = Some(comparison);
+    results.failures.extend(failures);
+    Ok(())
+}
+
 /// Measures every arm at every point in every round. What fails is named in the results and left out.
-fn measure(plan: &Plan, cores: &Cores) -> Result<Samples, Box<dyn Error>> {
-    let steps = plan.rounds * plan.points.len() * plan.arms.len();
+fn measure(plan: &Plan, selection: &Selection, cores: &Cores) -> Result<Samples, Box<dyn Error>> {
+    let points =
+        Vec::from_iter(plan.points.iter().copied().filter(|point| selection.chooses(&point.to_string())));
+    let steps = plan.rounds * points.len() * plan.arms.len();
     let bar = Progress.bar("memcached", steps as u64);
     let mut samples = Samples::default();
+    bar.set_message("filling the servers");
+    let servers = Servers::start(&points, cores)?;
     for round in 0..plan.rounds {
-        bar.set_message("starting servers and middle boxes");
-        let ground = Ground::build(&plan.arms, cores, |arm, error| samples.failures.add(arm, error))?;
-        for point in &plan.points {
+        bar.set_message("starting middle boxes");
+        let ground =
+            Ground::build(&servers, &plan.arms, cores, |arm, error| samples.failures.add(arm, error))?;
+        for point in &points {
             measure_point(round, *point, plan, &ground, &bar, &mut samples);
         }
     }
@@ -160,15 +198,17 @@ fn measure_point(
     round: usize,
     point: Point,
     plan: &Plan,
-    ground: &Ground,
+    ground: &Ground<'_>,
     bar: &ProgressBar,
     samples: &mut Samples,
 ) {
-    let order = Order::zipf_of_several(point.keys(), point.keys_per_get, point::EXPONENT, round as u64);
+    let hot_order = point.order(true, round as u64);
+    let cold_order = point.order(false, round as u64);
     for arm in &plan.arms {
+        let order = if arm.has_hot_keys() { &hot_order } else { &cold_order };
         bar.set_message(format!("{point}: {arm}"));
         if let Some(subject) = ground.subject(*arm) {
-            match measure::measure(point, &order, &subject, plan) {
+            match measure::measure(point, order, &subject, plan) {
                 Ok(sample) => samples.add(point, *arm, round, sample),
                 Err(error) => samples.failures.add(format!("{point}: {arm}"), error),
             }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use cluster_tests::load::Keys;
+use cluster_tests::load::{Keys, Order};
 use serde::Serialize;
 
 const KEYS_PER_GET: [usize; 3] = [1, 10, 100];
@@ -12,10 +12,16 @@ const DEPTHS: [usize; 2] = [1, 16];
 
 /// Connections of a load, at most.
 pub(crate) const MOST_CONNECTIONS: usize = 1000;
-/// Keys of each value size. So few that with every load each of them is hot: `hit` is to measure hits.
-const KEYS: usize = 256;
-/// Of Zipf's law.
-pub(crate) const EXPONENT: f64 = 0.99;
+/// Hot keys of each value size. So few that with every load each of them is hot: `hit` is to measure hits.
+const HOT_KEYS: usize = 256;
+/// Maximum number of cold keys of one value size.
+const MAX_COLD_KEYS: usize = 1_000_000;
+/// Maximum bytes of the cold values of one size. They must fit into a server, and exceed [`BYTES_UNDER_WAY`], so that no get is shared.
+const MAX_COLD_BYTES: usize = 2 * BYTES_UNDER_WAY;
+/// Gets of a short connection. Django and Laravel connect for each page.
+const GETS_PER_PAGE: u32 = 5;
+/// The exponent of Zipf's law for the hot keys.
+const EXPONENT: f64 = 0.99;
 /// Replies that are under way at once have this many bytes, at most, or are one. More would measure the machine's
 /// memory.
 const BYTES_UNDER_WAY: usize = 64 << 20;
@@ -31,29 +37,46 @@ pub(crate) struct Point {
     pub(crate) connections: usize,
     /// Requests under way on each of them.
     pub(crate) depth: usize,
+    /// The number of gets after which the client replaces a connection. `None` if it keeps its connections.
+    pub(crate) gets_per_connection: Option<u32>,
 }
 
 impl Point {
     const fn new(keys_per_get: usize, value_bytes: usize, connections: usize, depth: usize) -> Self {
-        Self { keys_per_get, value_bytes, connections, depth }
+        Self { keys_per_get, value_bytes, connections, depth, gets_per_connection: None }
     }
 
-    /// The keys that are asked for.
-    pub(crate) fn keys(self) -> Keys {
-        Keys { count: KEYS, value_bytes: self.value_bytes }
+    /// Returns requests for a few hot keys by Zipf's law, or for many cold keys that are equally popular.
+    pub(crate) fn order(self, has_hot_keys: bool, seed: u64) -> Order {
+        if has_hot_keys {
+            let keys = Keys { count: HOT_KEYS, value_bytes: self.value_bytes };
+            Order::zipf_of_several(keys, self.keys_per_get, EXPONENT, seed)
+        } else {
+            Order::shuffled(self.cold_keys(), self.keys_per_get, seed)
+        }
     }
 
-    /// Requests under way on all connections together.
+    /// Returns the cold keys. The hot keys are among them.
+    pub(crate) fn cold_keys(self) -> Keys {
+        Keys { count: MAX_COLD_KEYS.min(MAX_COLD_BYTES / self.value_bytes), value_bytes: self.value_bytes }
+    }
+
+    /// Requests under way on all connections together. They name at most half of the cold keys.
     pub(crate) fn outstanding(self) -> usize {
         let reply_bytes = self.keys_per_get * self.value_bytes;
-        (self.connections * self.depth).min(BYTES_UNDER_WAY / reply_bytes).max(1)
+        let most = (BYTES_UNDER_WAY / reply_bytes).min(MAX_COLD_KEYS / 2 / self.keys_per_get);
+        (self.connections * self.depth).min(most).max(1)
     }
 }
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { keys_per_get, connections, depth, .. } = self;
-        write!(f, "{keys_per_get} x {}, {connections} conn, depth {depth}", bytes(self.value_bytes))
+        write!(f, "{keys_per_get} x {}, {connections} conn, depth {depth}", bytes(self.value_bytes))?;
+        match self.gets_per_connection {
+            Some(gets) => write!(f, ", new after {gets} gets"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -62,9 +85,12 @@ pub(crate) fn bytes(bytes: usize) -> String {
     if bytes < 1024 { format!("{bytes} B") } else { format!("{} KB", bytes / 1024) }
 }
 
-/// The keys of every value size.
-pub(crate) fn key_sets() -> impl Iterator<Item = Keys> {
-    VALUE_BYTES.into_iter().map(|value_bytes| Keys { count: KEYS, value_bytes })
+/// Returns the points whose clients connect for each page.
+fn with_short_connections() -> [Point; 2] {
+    [32, 1 << 10].map(|value_bytes| Point {
+        gets_per_connection: Some(GETS_PER_PAGE),
+        ..Point::new(1, value_bytes, 50, 1)
+    })
 }
 
 /// The ends and the middle of every dimension, and some corners.
@@ -81,6 +107,7 @@ pub(crate) fn chosen() -> Vec<Point> {
     for depth in DEPTHS {
         points.extend(CONNECTIONS.map(|connections| Point::new(1, 32, connections, depth)));
     }
+    points.extend(with_short_connections());
     points.sort_unstable();
     points.dedup();
     points
@@ -96,6 +123,7 @@ pub(crate) fn all() -> Vec<Point> {
             }
         }
     }
+    points.extend(with_short_connections());
     points
 }
 
@@ -108,7 +136,7 @@ mod tests {
     fn the_chosen_points_are_some_of_all_and_cover_every_dimension() {
         let (chosen, all) = (chosen(), all());
         assert!(chosen.iter().all(|point| all.contains(point)));
-        assert_eq!((chosen.len(), all.len()), (16, 72));
+        assert_eq!((chosen.len(), all.len()), (18, 74));
         let values =
             |points: &[Point], of: fn(&Point) -> usize| points.iter().map(of).collect::<BTreeSet<_>>();
         for of in [
@@ -118,6 +146,14 @@ mod tests {
             |point: &Point| point.depth,
         ] {
             assert_eq!(values(&chosen, of), values(&all, of));
+        }
+    }
+
+    #[test]
+    fn no_cold_key_is_under_way_twice() {
+        for point in all() {
+            let count = point.cold_keys().count;
+            assert!(point.outstanding() * point.keys_per_get < count && HOT_KEYS <= count, "{point}");
         }
     }
 

@@ -4,6 +4,7 @@
 
 use std::error::Error;
 use std::net::SocketAddrV4;
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use cluster_tests::bench::comparison::{Comparison, Sheet};
@@ -18,13 +19,14 @@ use cluster_tests::{proxied, wait};
 
 use crate::Plan;
 use crate::paced::{Clients, KEYS, Sets};
+use crate::versus::{Binary, Contender, Versus};
 use Popularity::{HotKey, Zipf};
 
 const MIXED: Sets = Sets::Percent(5);
 /// Maximum number of nodes with a replica of the directory.
 const VOTERS: u64 = 3;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Twemproxy,
     Node { coherence: &'static str },
@@ -90,13 +92,63 @@ pub(crate) fn measure(plan: &Plan, selection: &Selection) -> Result<Comparison, 
     })
 }
 
-fn sample(
+/// Compares the rows of nodes with an older binary.
+pub(crate) fn compare(versus: &mut Versus<'_>) {
+    let plan = versus.plan;
+    for (name, row) in ROWS.into_iter().filter(|(_, (.., kind))| matches!(kind, Kind::Node { .. })) {
+        // Each fleet needs a thread for its network namespace. The scope waits until both fleets have ended.
+        std::thread::scope(|scope| {
+            let mut round = 0;
+            // Leases settle with the time that passes, and the other binary's turns count too.
+            versus.compare_pair(&format!("racks: {name}"), warm_up(row, plan) / 2, |binaries| {
+                round += 1;
+                let [old, new] = binaries.clone().map(|binary| {
+                    let (started, starting) = mpsc::channel();
+                    let (owner, dropped) = mpsc::channel::<()>();
+                    scope.spawn(move || match start(row, &binary, round, plan) {
+                        Ok((racks, clients)) => {
+                            _ = started.send(Ok((racks.processes.clone(), clients)));
+                            _ = dropped.recv();
+                        }
+                        Err(error) => _ = started.send(Err(error.to_string())),
+                    });
+                    move || -> Result<_, Box<dyn Error>> {
+                        let (processes, mut clients) = starting.recv()??;
+                        Ok(Contender::new(processes, owner, move |time| Ok(clients.run(time)?.0.into())))
+                    }
+                });
+                Ok([old()?, new()?])
+            });
+        });
+    }
+}
+
+/// Returns the time that a row needs to settle. An empty server fills slowly. Between coherent nodes, each warm key that is written has to
+/// lose its first lease, which takes about half a minute.
+fn warm_up((_, sets, count, kind): Row, plan: &Plan) -> Duration {
+    let has_leases = count > 1 && kind == COHERENT;
+    if has_leases || sets == Sets::AfterMisses { plan.racks_warm_up } else { 12 * plan.warm_up }
+}
+
+/// The processes of a row.
+struct Racks {
+    server: Service,
+    _twemproxies: Vec<Service>,
+    /// The ids of the proxies' processes.
+    processes: Vec<u32>,
+    /// Dropped after the processes that write to its folder.
+    fleet: Fleet,
+}
+
+/// Starts the processes of a row in a new network namespace, and loads them until all nodes cache.
+fn start(
     (popularity, sets, count, kind): Row,
-    round: usize,
+    binary: &Binary,
+    seed: u64,
     plan: &Plan,
-) -> Result<[f64; 5], Box<dyn Error>> {
+) -> Result<(Racks, Clients), Box<dyn Error>> {
     let founders: Vec<u64> = (1..=count.min(VOTERS)).collect();
-    let mut fleet = Fleet::prepare("bench-racks", &founders);
+    let mut fleet = Fleet::prepare(&format!("bench-racks-{}-{seed}", binary.label), &founders);
     let server = Service::memcached("mc", &fleet.path(""))?;
     prefill(server.address(), KEYS)?;
     let addresses = (0..count).map(|_| free_address()).collect::<Result<Vec<_>, _>>()?;
@@ -106,7 +158,7 @@ fn sample(
             Kind::Twemproxy => twemproxies.push(start_twemproxy(&fleet, number, listen, &server)?),
             Kind::Node { coherence } => {
                 let keys = format!("listen = \"{listen}\"\ncoherence = \"{coherence}\"");
-                start_node(&mut fleet, number, &founders, &keys, &server);
+                start_node(&mut fleet, binary, number, &founders, &keys, &server);
             }
         }
     }
@@ -122,7 +174,7 @@ fn sample(
         Zipf(exponent) => exponent,
         HotKey => 1.0,
     };
-    let mut clients = Clients::open(&addresses, exponent, sets, round as u64)?;
+    let mut clients = Clients::open(&addresses, exponent, sets, seed)?;
     clients.has_hot_key = matches!(popularity, HotKey);
     // A node caches only once it knows the other members of the pool.
     let deadline = Instant::now() + PATIENCE;
@@ -135,7 +187,14 @@ fn sample(
     if sets == Sets::AfterMisses {
         TcpClient::connect(server.address())?.ask_text("flush_all\r\n", "OK\r\n")?;
     }
-    clients.run(12 * plan.warm_up)?;
+    Ok((Racks { server, _twemproxies: twemproxies, processes, fleet }, clients))
+}
+
+fn sample(row: Row, round: usize, plan: &Plan) -> Result<[f64; 5], Box<dyn Error>> {
+    let (racks, mut clients) = start(row, &Binary::measured()?, round as u64, plan)?;
+    let Racks { server, processes, fleet, .. } = &racks;
+    let nodes = fleet.running();
+    clients.run(warm_up(row, plan))?;
 
     let counters = || -> Result<_, Box<dyn Error>> {
         let cpu: Option<Duration> = processes.iter().copied().map(cpu_time::of).sum();
@@ -162,13 +221,13 @@ fn takes_writes(proxy: SocketAddrV4) -> bool {
     client.ask_text("set probe 0 0 1\r\n1\r\n", "\r\n").is_ok_and(|reply| reply == "STORED\r\n")
 }
 
-fn start_node(fleet: &mut Fleet, node: u64, founders: &[u64], keys: &str, server: &Service) {
+fn start_node(fleet: &mut Fleet, binary: &Binary, node: u64, founders: &[u64], keys: &str, server: &Service) {
     if !founders.contains(&node) {
         fleet.configure(node, founders, "");
     }
     let pool = proxied::pool("web", keys, "mc", [server.address()].into_iter());
     fleet.add_sections(node, &format!("[proxy]\nthreads = 1\nkernel_path = \"never\"\n{pool}"));
-    fleet.start(node);
+    fleet.start_program(node, &binary.path);
 }
 
 fn start_twemproxy(

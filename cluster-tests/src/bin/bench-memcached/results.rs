@@ -27,7 +27,7 @@ pub(crate) struct Samples {
 #[derive(Debug, Serialize)]
 pub(crate) struct Results {
     #[serde(flatten)]
-    run: Run,
+    pub(crate) run: Run,
     /// Requests per processor second of SmartSwitch, relative to twemproxy.
     pub(crate) ratio_to_twemproxy: Ratios,
     /// Everything.
@@ -40,8 +40,8 @@ pub(crate) struct Results {
     pub(crate) copies: Option<Comparison>,
     /// A million keys by Zipf's law, with sets.
     pub(crate) zipf: Option<Comparison>,
-    /// Gets of cold keys, beside an older binary.
-    pub(crate) cold: Option<Comparison>,
+    /// The workloads of all parts, beside an older binary.
+    pub(crate) old: Option<Comparison>,
     /// Hot keys that the kernel answers.
     pub(crate) hot_tcp: Option<hot_tcp::Results>,
     /// What could not be measured, and why.
@@ -116,7 +116,7 @@ impl Samples {
             racks: None,
             copies: None,
             zipf: None,
-            cold: None,
+            old: None,
             hot_tcp: None,
             failures,
         }
@@ -134,7 +134,7 @@ impl Samples {
             p999_us: rounds.spread(|sample| sample.p999_us)?,
             hit_share: rounds.spread(|sample| sample.hit_share)?,
             per_cpu_second: rounds.spread(per_cpu_second),
-            of_twemproxy: relative(Arm::Twemproxy),
+            of_twemproxy: relative(arm.baseline()),
             core_share: rounds.spread(|sample| Some(sample.middle_box?.core_share)),
         })
     }
@@ -162,7 +162,7 @@ impl Report for Results {
             Section::new("memcached-racks", self.racks.as_ref().map(Comparison::table)),
             Section::new("memcached-copies", self.copies.as_ref().map(Comparison::table)),
             Section::new("memcached-zipf", self.zipf.as_ref().map(Comparison::table)),
-            Section::new("memcached-cold", self.cold.as_ref().map(Comparison::table)),
+            Section::new("memcached-old", self.old.as_ref().map(Comparison::table)),
             Section::new("memcached-hot-tcp", self.hot_tcp.as_ref().map(|hot_tcp| hot_tcp.rows.table())),
         ]
     }
@@ -197,15 +197,32 @@ impl Results {
 
     fn cost_table(&self) -> Table {
         let title = "Requests per CPU-second of the middle box (median, least..greatest)";
-        let heads = ["keys", "value", "conn", "depth", "twemproxy", "miss", "ratio", "hit", "ratio"];
+        let heads = [
+            "keys",
+            "value",
+            "conn",
+            "depth",
+            "twemproxy",
+            "miss",
+            "ratio",
+            "twemproxy, hot keys",
+            "hit",
+            "ratio",
+        ];
         let mut table = Table::new(title, &heads);
         let mut points: Vec<Point> = self.rows.iter().map(|row| row.point).collect();
         points.dedup();
         for point in points {
             let cost = |arm| show(self.row(point, arm).and_then(|row| row.per_cpu_second.as_ref()), 0);
             let ratio = |arm| show(self.row(point, arm).and_then(|row| row.of_twemproxy.as_ref()), 2);
-            let costs =
-                [cost(Arm::Twemproxy), cost(Arm::Miss), ratio(Arm::Miss), cost(Arm::Hit), ratio(Arm::Hit)];
+            let costs = [
+                cost(Arm::Twemproxy),
+                cost(Arm::Miss),
+                ratio(Arm::Miss),
+                cost(Arm::TwemproxyHot),
+                cost(Arm::Hit),
+                ratio(Arm::Hit),
+            ];
             table.row(cells(point).into_iter().chain(costs));
         }
         table
@@ -240,7 +257,10 @@ fn cells(point: Point) -> [String; 4] {
     [
         point.keys_per_get.to_string(),
         bytes(point.value_bytes),
-        point.connections.to_string(),
+        match point.gets_per_connection {
+            Some(gets) => format!("{}, new after {gets} gets", point.connections),
+            None => point.connections.to_string(),
+        },
         point.depth.to_string(),
     ]
 }

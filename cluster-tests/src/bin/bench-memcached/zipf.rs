@@ -1,8 +1,10 @@
 //! A million keys that are read by Zipf's law and sometimes written, through a node with the default cache: its hit ratio and CPU time.
 
 use std::error::Error;
+use std::net::SocketAddrV4;
 use std::time::Instant;
 
+use cluster_tests::RackError;
 use cluster_tests::admin::AdminClient;
 use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::cpu_time;
@@ -14,6 +16,7 @@ use cluster_tests::scratch::Scratch;
 use crate::Plan;
 use crate::cores::Cores;
 use crate::paced::{Clients, KEYS, Sets};
+use crate::versus::{Binary, Contender, Versus};
 
 #[derive(Clone, Copy, Debug)]
 struct Load {
@@ -21,6 +24,29 @@ struct Load {
     threads: usize,
     sets_percent: usize,
     hot_threshold: u16,
+}
+
+impl Load {
+    fn start_node(
+        self,
+        binary: &Binary,
+        admin: SocketAddrV4,
+        server: &Service,
+        scratch: &Scratch,
+    ) -> Result<Service, RackError> {
+        let listen = free_address()?;
+        let keys = format!("listen = \"{listen}\"\nhot_threshold = {}\n", self.hot_threshold);
+        let pool = proxied::pool("web", &keys, "mc", [server.address()].into_iter());
+        let config = format!(
+            "[admin]\nlisten = \"{admin}\"\n[proxy]\nthreads = {}\nkernel_path = \"never\"\n{pool}",
+            self.threads
+        );
+        binary.start("node", scratch.path(), listen, &config)
+    }
+
+    fn open_clients(self, node: &Service, seed: u64) -> std::io::Result<Clients> {
+        Clients::open(&[node.address()], self.exponent, Sets::Percent(self.sets_percent), seed)
+    }
 }
 
 /// Has the default `hot_threshold`.
@@ -54,17 +80,11 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Comparison, Box<dyn 
     let scratch = Scratch::new("bench-zipf")?;
     let server = cores.start_server(|| Service::memcached("mc", scratch.path()))??;
     prefill(server.address(), KEYS)?;
+    let binary = Binary::measured()?;
     SHEET.measure(plan.rounds, &LOADS, |load, round| {
-        let (listen, admin) = (free_address()?, free_address()?);
-        let keys = format!("listen = \"{listen}\"\nhot_threshold = {}\n", load.hot_threshold);
-        let pool = proxied::pool("web", &keys, "mc", [server.address()].into_iter());
-        let config = format!(
-            "[admin]\nlisten = \"{admin}\"\n[proxy]\nthreads = {}\nkernel_path = \"never\"\n{pool}",
-            load.threads
-        );
-        let node = cores.start_middle_box(|| Service::node("node", scratch.path(), listen, &config))??;
-        let mut clients =
-            Clients::open(&[listen], load.exponent, Sets::Percent(load.sets_percent), round as u64)?;
+        let admin = free_address()?;
+        let node = cores.start_middle_box(|| load.start_node(&binary, admin, &server, &scratch))??;
+        let mut clients = load.open_clients(&node, round as u64)?;
         // Counts need two seconds to settle.
         clients.run(8 * plan.warm_up)?;
         let counters = || -> Result<_, Box<dyn Error>> {
@@ -87,4 +107,24 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Comparison, Box<dyn 
             cpu_us,
         ])
     })
+}
+
+/// Compares each load with an older binary.
+pub(crate) fn compare(versus: &mut Versus<'_>, cores: &Cores) -> Result<(), Box<dyn Error>> {
+    let loads = LOADS.map(|(name, load)| (format!("zipf: {name}"), load));
+    if !loads.iter().any(|(name, _)| versus.chooses(name)) {
+        return Ok(());
+    }
+    let scratch = Scratch::new("bench-zipf")?;
+    let server = cores.start_server(|| Service::memcached("mc", scratch.path()))??;
+    prefill(server.address(), KEYS)?;
+    for (name, load) in loads {
+        versus.compare(&name, 4 * versus.plan.warm_up, |binary| {
+            let admin = free_address()?;
+            let node = cores.start_middle_box(|| load.start_node(binary, admin, &server, &scratch))??;
+            let mut clients = load.open_clients(&node, 0)?;
+            Ok(Contender::new(vec![node.process_id()], node, move |time| Ok(clients.run(time)?.0.into())))
+        });
+    }
+    Ok(())
 }

@@ -24,6 +24,7 @@ use serde::Serialize;
 
 use crate::Plan;
 use crate::cores::Cores;
+use crate::versus::{Binary, Contender, Versus};
 use rebound::Rebound;
 
 const PORT: u16 = 11_211;
@@ -109,12 +110,37 @@ pub(crate) fn measure(plan: &Plan, cores: &Cores) -> Result<Results, Box<dyn Err
     Ok(Results { of_twemproxy: median("xdp"), auto_of_twemproxy: median("auto"), rows })
 }
 
+/// Compares the node's arms with an older binary, with clients that have sockets.
+pub(crate) fn compare(versus: &mut Versus<'_>, cores: &Cores) {
+    let orders = [
+        ("hot", Order::zipf(HOT, 0.99, 1)),
+        ("mixed", Order::zipf(COLD, 0.99, 1)),
+        ("cold", Order::zipf(COLD, 0.0, 1)),
+    ];
+    for mode in ["never", "auto", "xdp"] {
+        for (keys, order) in &orders {
+            versus.compare_pair(&format!("hot-tcp: {mode}, {keys} keys"), HEATING, |[old, new]| {
+                // The first hosts go to the contender that ends last, because they hold the lock that makes other racks wait.
+                let mut all_hosts = Linked::several(2)?;
+                let mut start = |binary| -> Result<_, Box<dyn Error>> {
+                    let arm = Arm::start(mode, binary, all_hosts.pop().ok_or("too few hosts")?, cores)?;
+                    arm.moderate()?;
+                    let load = arm.open(order, CONNECTIONS)?;
+                    Ok(Contender::with_closed_loop(arm.processes.clone(), arm, load))
+                };
+                Ok([start(old)?, start(new)?])
+            });
+        }
+    }
+}
+
 /// Returns a sample for each of the [`ARMS`].
 fn measure_round(plan: &Plan, cores: &Cores) -> Result<[Sample; ARMS.len()], Box<dyn Error>> {
+    let binary = Binary::measured()?;
     let arms: Vec<Arm> = ARMS
         .into_iter()
         .zip(Linked::several(ARMS.len())?)
-        .map(|(name, hosts)| Arm::start(name, hosts, cores))
+        .map(|(name, hosts)| Arm::start(name, &binary, hosts, cores))
         .collect::<Result<_, _>>()?;
     let (mixed, hot, cold) =
         (Order::zipf(COLD, 0.99, 1), Order::zipf(HOT, 0.99, 1), Order::zipf(COLD, 0.0, 1));
@@ -168,9 +194,14 @@ struct Arm {
 }
 
 impl Arm {
-    fn start(name: &'static str, hosts: Linked, cores: &Cores) -> Result<Self, Box<dyn Error>> {
+    fn start(
+        name: &'static str,
+        binary: &Binary,
+        hosts: Linked,
+        cores: &Cores,
+    ) -> Result<Self, Box<dyn Error>> {
         let server = cores.start_server(|| hosts.memcached(&hosts.clients, PORT))??;
-        let middle_box = cores.start_middle_box(|| start(name, &hosts))??;
+        let middle_box = cores.start_middle_box(|| start(name, binary, &hosts))??;
         let store = if name == "memcached" { &hosts.nodes } else { &hosts.clients };
         store.run(|| {
             [HOT, COLD].into_iter().try_for_each(|keys| prefill(SocketAddrV4::new(store.address, PORT), keys))
@@ -244,7 +275,7 @@ impl Arm {
     }
 }
 
-fn start(arm: &str, hosts: &Linked) -> Result<Process, Box<dyn Error>> {
+fn start(arm: &str, binary: &Binary, hosts: &Linked) -> Result<Process, Box<dyn Error>> {
     let [listen, server] = [&hosts.nodes, &hosts.clients].map(|host| SocketAddrV4::new(host.address, PORT));
     Ok(match arm {
         "memcached" => hosts.memcached(&hosts.nodes, PORT)?,
@@ -258,7 +289,7 @@ fn start(arm: &str, hosts: &Linked) -> Result<Process, Box<dyn Error>> {
                 "[proxy]\nkernel_path = \"{mode}\"\n[[pool]]\nname = \"web\"\nlisten = \"{listen}\"\nclients = [\"{NETWORK}\"]\n\
                  hot_threshold = 32\nserver = [{{ name = \"{server}\" }}]\n"
             );
-            hosts.node(PORT, &sections)?
+            hosts.node_of(&binary.path, PORT, &sections)?
         }
     })
 }
