@@ -44,13 +44,16 @@ smartswitch:
             clients: [10.77.0.0/24]
             view: [{topic: clicks.errors, source: clicks, where: value.status >= 500}]
 "#;
-/// Lets the second and the third host share the address 10.77.0.100.
+/// Lets the second and the third host share the address 10.77.0.100. The second one has the packet path at its only interface.
 const VIRTUAL_ADDRESS: &str = r#"
 pair:
-  hosts: {host2: {}, host3: {}}
+  hosts:
+    host2:
+      smartswitch_config_host: {content: {listen: "0.0.0.0:9340"}, dataplane: {cores: [0], interface: host0}}
+    host3:
+      smartswitch_config_host: {content: {listen: "0.0.0.0:9340"}}
   vars:
     smartswitch_virtual_address: 10.77.0.100/24
-    smartswitch_config_host: {content: {listen: "0.0.0.0:9340"}}
 "#;
 /// Gives a host a new id.
 const NEW_ID: &str = r#"
