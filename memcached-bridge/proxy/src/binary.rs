@@ -1,4 +1,4 @@
-//! Binary replies of the node itself.
+//! Renders the binary replies that the node generates itself.
 
 use memcached_bridge::protocol::ProtocolError;
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE, Status};
@@ -32,7 +32,7 @@ pub(crate) fn push_miss(out: &mut Vec<u8>, tag: BinaryTag, key: Option<&[u8]>) {
     }
 }
 
-/// Appends the reply to `request`, which is none. Nothing if it has not even a header.
+/// Appends the error reply to an invalid binary `request`. Appends nothing if the request has no complete header.
 pub(crate) fn push_error(out: &mut Vec<u8>, request: &[u8], error: ProtocolError) {
     let (Some(header), Some(status)) = (Header::parse(request), Status::of(error)) else { return };
     let tag = BinaryTag { opcode: header.opcode, opaque: header.opaque };

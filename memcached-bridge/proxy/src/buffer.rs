@@ -1,10 +1,11 @@
-//! Bytes that wait to be sent, in memory that connections take turns with.
+//! Output buffers, and a pool that recycles their memory between connections.
 
-/// Buffers that are kept for reuse, at most, and the largest that is.
+/// Maximum number of buffers in a [`BufferPool`].
 const MAX_SPARES: usize = 64;
+/// Maximum capacity in bytes of a buffer that is kept for reuse.
 const MAX_SPARE_BYTES: usize = 256 * 1024;
 
-/// Empty buffers. An idle connection owns none.
+/// A pool of empty buffers. Connections borrow them, so that an idle connection owns no memory.
 #[derive(Debug, Default)]
 pub(crate) struct BufferPool(Vec<Vec<u8>>);
 
@@ -20,14 +21,14 @@ impl BufferPool {
         }
     }
 
-    /// Gives the memory of `bytes` back if it is empty.
+    /// Returns the memory of `bytes` to the pool if `bytes` is empty.
     pub(crate) fn collect(&mut self, bytes: &mut Vec<u8>) {
         if bytes.is_empty() && bytes.capacity() > 0 {
             self.put(std::mem::take(bytes));
         }
     }
 
-    /// `bytes` behind what `into` has, which gets memory if it has none.
+    /// Appends `bytes` to `into`. If `into` has no memory yet, it gets a buffer from the pool.
     pub(crate) fn append(&mut self, into: &mut Vec<u8>, bytes: &[u8]) {
         if into.capacity() == 0 && !bytes.is_empty() {
             *into = self.take();
@@ -47,7 +48,7 @@ pub(crate) fn append_or_spoil(reply: &mut Vec<u8>, piece: &[u8], max_len: usize)
     }
 }
 
-/// Bytes in the order in which they are sent.
+/// A first-in, first-out buffer of bytes that wait to be sent.
 #[derive(Debug, Default)]
 pub(crate) struct Buffer {
     bytes: Vec<u8>,
@@ -75,7 +76,7 @@ impl Buffer {
         spares.append(&mut self.bytes, bytes);
     }
 
-    /// Appends `bytes` and takes their memory over if that saves a copy.
+    /// Appends `bytes`. An empty buffer takes over their allocation instead of copying them.
     pub(crate) fn push_whole(&mut self, bytes: Vec<u8>, spares: &mut BufferPool) {
         if self.is_empty() {
             spares.put(std::mem::replace(&mut self.bytes, bytes));
@@ -86,12 +87,12 @@ impl Buffer {
         }
     }
 
-    /// Keeps the first `len` bytes.
+    /// Shortens the unsent bytes to the first `len`.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.bytes.truncate(self.sent + len);
     }
 
-    /// `len` bytes were sent.
+    /// Removes the first `len` bytes, which have been sent.
     pub(crate) fn advance(&mut self, len: usize, spares: &mut BufferPool) {
         self.sent += len;
         debug_assert!(self.sent <= self.bytes.len(), "more was sent than there was");

@@ -1,7 +1,7 @@
-//! The hot-key cache of a thread: gets answered from it, and the fills that keep it.
+//! The hot-key cache of a thread. It answers gets, and sends *fills*: the node's own gets that fetch hot values from their servers.
 //!
-//! What makes a hit right is in [`coherence`](memcached_bridge::coherence): a write begins before it is forwarded, and ends before its
-//! reply is. Here it is asked key by key, so that a client's get behind its own write is never answered from before it.
+//! [`coherence`](memcached_bridge::coherence) keeps hits current: a write invalidates its key from before it is forwarded until its reply
+//! arrives. Each lookup checks that, so a get that follows its client's own write never returns the older value.
 //!
 //! The absence of a key is cached like a value. Each command that can create an item is a write, and so invalidates it.
 
@@ -28,28 +28,28 @@ use crate::servers::server::LocalPool;
 use crate::servers::{PoolLane, Servers};
 use crate::{LARGE_REPLY, token};
 
-/// The longest reply to a fill that is kept, in bytes: the hot table takes no larger ones.
+/// Maximum size in bytes of the reply to a fill. The hot table stores no larger value.
 const MAX_FILL: usize = 1 << 20;
-/// Keys that one request may make the node ask for.
+/// Maximum number of fills that one request may trigger.
 const MAX_WANTED: usize = 64;
-/// Writes in flight that a tick looks at.
+/// Number of writes in flight that each tick checks for expiry.
 const SWEPT_WRITES: usize = 4096;
 
-/// The caches of a thread's pools. They return values, and ask [`Servers`] for those of hot keys.
+/// The hot-key caches of a thread, one for each pool.
 #[derive(Debug, Default)]
 pub(crate) struct Caches {
     by_pool: Vec<Option<Cache>>,
-    /// Keys of the current request that are worth a fill.
+    /// The hot keys of the current request, which [`Self::fill_wanted`] will fetch.
     wanted: Vec<HotKey>,
     batch: HitBatch,
     /// The buffer for replies that are not stored in their final form.
     scratch: Vec<u8>,
     spares: BufferPool,
-    /// Keys that were answered with a value, in all pools.
+    /// The number of keys that the caches have answered with a value. Cached misses are not counted.
     pub(crate) hits: u64,
 }
 
-/// A read of one key.
+/// The parameters of a cache lookup for one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lookup<'a> {
     pub(crate) pool_lane: PoolLane,
@@ -64,12 +64,12 @@ pub(crate) struct Lookup<'a> {
 struct Cache {
     table: HotTable,
     recent: Recent,
-    /// By server.
+    /// The identity of each server in the node's cache, by server index.
     sources: Vec<Source>,
     limits: CacheLimits,
 }
 
-/// A key that is worth asking for.
+/// A key that is read often enough to be fetched for the cache.
 #[derive(Debug)]
 struct HotKey {
     pool_lane: PoolLane,
@@ -111,7 +111,7 @@ impl CachedItem {
 }
 
 impl Cache {
-    /// Returns `None` if the pool caches nothing.
+    /// Creates the cache of a pool. Returns `None` if the pool has caching switched off.
     fn new(local_pool: &LocalPool) -> Option<Self> {
         let limits = local_pool.cache?;
         local_pool.shared.tracking().cache.resize(limits.capacity_bytes);
@@ -127,13 +127,13 @@ impl Cache {
         })
     }
 
-    /// Returns a key's server, and the key as the node's cache knows it.
+    /// Returns the server of a key, and the key's identity in the node's cache.
     fn locate(&self, local_pool: &LocalPool, key: KeyBytes, hash: u64) -> (MemberIndex, Wanted) {
         let server = local_pool.ring.locate(&key);
         (server, Wanted { key, hash, source: self.sources[usize::from(server.0)] })
     }
 
-    /// Copies the node's value of a key into this thread's table, if it lasts beyond `beyond`.
+    /// Copies a value from the node's cache into this thread's table, if it expires later than `beyond`. Returns whether it did.
     fn adopt(&mut self, local_pool: &LocalPool, wanted: &Wanted, beyond: Nanos, now: Nanos) -> bool {
         let is_adopted = local_pool.shared.tracking().adopt(wanted, beyond, &mut self.table, now);
         if is_adopted {
@@ -149,7 +149,7 @@ impl Caches {
         Self { by_pool, ..Self::default() }
     }
 
-    /// Ages a pool's filter and its writes in flight, and publishes its hottest keys.
+    /// Publishes a pool's top keys and cache statistics, and expires old writes in flight and old entries of the key filter.
     pub(crate) fn tick(&mut self, pool: usize, local_pool: &mut LocalPool, now: Nanos) {
         local_pool.top.tick(&local_pool.view.status, now);
         if local_pool.cache.is_some() {
@@ -230,7 +230,7 @@ impl Caches {
         cache.adopt(local_pool, &wanted, servers.now, servers.now)
     }
 
-    /// Finds a current value, and counts it as an answer. Its key is wanted if the value will soon run out.
+    /// Looks for a current value in this thread's table, and counts the hit. A value that expires soon is scheduled for a fill.
     #[inline]
     fn hit(&mut self, servers: &mut Servers, lookup: &Lookup<'_>) -> Option<CachedItem> {
         let &Lookup { pool_lane, verb, key, hash, is_miss_final } = lookup;
@@ -261,7 +261,7 @@ impl Caches {
         Some(CachedItem { pool: pool_lane.pool, place })
     }
 
-    /// Counts a get that a server answers. Notes its key as `wanted` if it is hot now.
+    /// Counts a get that missed the cache. If its key has become hot, it is scheduled for a fill.
     pub(crate) fn count_miss(&mut self, servers: &Servers, pool_lane: PoolLane, key: &[u8], hash: u64) {
         let Some(cache) = &mut self.by_pool[pool_lane.pool_index()] else { return };
         let counts = servers.pools[pool_lane.pool_index()].shared.tracking().cache.counts();
@@ -270,7 +270,7 @@ impl Caches {
         }
     }
 
-    /// Gets the values of the wanted keys. To be called after each request that has used the cache.
+    /// Sends the fills that the current request has scheduled. Call this after each request that has used the cache.
     #[inline]
     pub(crate) fn fill_wanted(&mut self, servers: &mut Servers) {
         for HotKey { pool_lane, key, hash } in std::mem::take(&mut self.wanted) {
@@ -293,7 +293,7 @@ impl Caches {
         }
     }
 
-    /// Fetches the keys that their homes have told this node to fetch.
+    /// Sends the fills that other nodes wait for. The home node of a key chooses which node fetches it.
     pub(crate) fn fill_ordered(&mut self, servers: &mut Servers) {
         for pool in 0..self.by_pool.len() {
             while let (Some(cache), local_pool) = (&self.by_pool[pool], &servers.pools[pool])
@@ -318,7 +318,7 @@ impl Caches {
         servers.pools[pool_lane.pool_index()].counters.fills_sent += 1;
     }
 
-    /// Takes a piece of the reply to a fill.
+    /// Buffers a piece of the reply to a fill. After the last piece, stores the value in the cache.
     pub(crate) fn fill_arrived(&mut self, servers: &mut Servers, id: BackendId, piece: &Piece, bytes: &[u8]) {
         let Some(connection) = servers.backends.get_mut(id) else { return };
         let Some(PendingFill { reply, .. }) = connection.fills.front_mut() else { return };

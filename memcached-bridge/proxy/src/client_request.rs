@@ -1,4 +1,4 @@
-//! A request that has arrived, and its form toward a server.
+//! A parsed request of a client, and the form in which it is sent to a server.
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::protocol::binary::HEADER_LEN;
@@ -10,14 +10,14 @@ use crate::in_flight::{BinaryTag, InFlight, Owner, WriteRange};
 use crate::quiet;
 use crate::quiet::{Quiet, needs_noop};
 
-/// A request that has arrived.
+/// A parsed request, with its client and its original bytes.
 #[derive(Clone, Copy)]
 pub(crate) struct ClientRequest<'a> {
     pub(crate) client: ClientId,
     pub(crate) parsed: Request<'a>,
-    /// The command line or header, extras and key.
+    /// The request without its value: the text command line, or the binary header, extras and key.
     pub(crate) head: &'a [u8],
-    /// What is there of the data block.
+    /// The data block (the value and its line end), as far as it has arrived.
     pub(crate) block: &'a [u8],
 }
 
@@ -47,7 +47,7 @@ impl<'a> ClientRequest<'a> {
         matches!(self.parsed.class(), Class::Write | Class::WriteAll)
     }
 
-    /// Returns the entry with which the request waits for its reply.
+    /// Returns the entry for the request in a connection's in-flight queue. Its reply goes to `owner`.
     pub(crate) fn in_flight(&self, owner: Owner, now: Nanos) -> InFlight {
         let request = &self.parsed;
         let (shape, quiet) = match needs_noop(request) {
@@ -58,7 +58,7 @@ impl<'a> ClientRequest<'a> {
         InFlight { quiet, tag: self.tag(), repeatable, ..InFlight::new(owner, request.verb, shape, now) }
     }
 
-    /// Returns the in-flight entry for the request in its [loud](push_head) form, whose reply the node merges with others.
+    /// Like [`Self::in_flight`], but no reply is hidden, and the request is not retried. Use it with [`push_head`].
     pub(crate) fn loud_in_flight(&self, owner: Owner, writes: Option<WriteRange>, now: Nanos) -> InFlight {
         InFlight {
             tag: self.tag(),
@@ -75,7 +75,7 @@ impl<'a> ClientRequest<'a> {
         }
     }
 
-    /// Appends the request in a form that has exactly one reply.
+    /// Appends the request to `out`. A quiet request is rewritten, so that the server sends exactly one reply.
     pub(crate) fn push(&self, out: &mut Vec<u8>) {
         if needs_noop(&self.parsed) {
             return [self.head, self.block, b"mn\r\n"].iter().for_each(|slice| out.extend_from_slice(slice));
@@ -85,15 +85,15 @@ impl<'a> ClientRequest<'a> {
     }
 }
 
-/// Whether a request was dealt with.
+/// Whether a request was consumed from its client's input, or has to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dispatch {
     Consumed,
-    /// Its client waits; the request is to be read again then.
+    /// The client has to wait. The request stays in its input, and is parsed again later.
     Blocked,
 }
 
-/// What the reply to a request for one key looks like.
+/// Returns the format of the reply to a request for one key.
 pub(crate) fn shape(request: &Request<'_>) -> Shape {
     match request.dialect {
         Dialect::Binary { .. } => Shape::Binary,
@@ -106,7 +106,7 @@ pub(crate) fn shape(request: &Request<'_>) -> Shape {
     }
 }
 
-/// Appends the head of a request in its loud form.
+/// Appends the head of a request in its *loud* form: without `noreply`, the flag `q` or a quiet opcode.
 pub(crate) fn push_head(out: &mut Vec<u8>, request: &ClientRequest<'_>) {
     match request.parsed.dialect {
         _ if !request.parsed.quiet => out.extend_from_slice(request.head),

@@ -1,4 +1,4 @@
-//! What a thread counts for each pool.
+//! The counters that each thread keeps for each pool.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -94,27 +94,27 @@ fabric_dataplane::counters! {
     }
 }
 
-/// What became of a request.
+/// The result of a request, as metrics and traces report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Its server did or had what was asked.
+    /// The server executed the request, or had the key.
     Done,
-    /// Its server did not have the key, or did not find it as the request wanted it.
+    /// The key was missing, or a condition of the request was not met.
     Unmet,
-    /// Answered from the hot table.
+    /// The hot-key cache answered the request.
     Cached,
-    /// It was no valid request to its server.
+    /// The server rejected the request as invalid.
     ClientError,
-    /// Its server could not do it.
+    /// The server reported an error of its own.
     ServerError,
     /// No server answered.
     Unavailable,
-    /// It was beyond a limit of the pool.
+    /// The request exceeded a limit of the pool.
     Refused,
 }
 
 impl Outcome {
-    /// All of them.
+    /// All outcomes, in the order of their declaration.
     pub const ALL: [Outcome; 7] = [
         Outcome::Done,
         Outcome::Unmet,
@@ -125,7 +125,7 @@ impl Outcome {
         Outcome::Refused,
     ];
 
-    /// Its name in metrics.
+    /// Returns the outcome's label in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Outcome::Done => "done",
@@ -142,7 +142,7 @@ impl Outcome {
 const OUTCOMES: usize = Outcome::ALL.len();
 const VERBS: usize = Verb::ALL.len();
 
-/// Requests by verb and outcome: what one thread publishes.
+/// One thread's request counters, by verb and outcome.
 #[derive(Debug)]
 pub struct RequestCounts {
     counts: [[AtomicU64; OUTCOMES]; VERBS],
@@ -155,7 +155,7 @@ impl Default for RequestCounts {
 }
 
 impl RequestCounts {
-    /// Verb, outcome and number of those that are not 0.
+    /// Returns each verb and outcome whose count is not 0, with that count.
     pub fn read(&self) -> impl Iterator<Item = (Verb, Outcome, u64)> + '_ {
         let each = Verb::ALL.into_iter().flat_map(|verb| Outcome::ALL.map(|outcome| (verb, outcome)));
         each.map(|(verb, outcome)| {
@@ -169,7 +169,7 @@ impl RequestCounts {
         self.add(verb, outcome, 1);
     }
 
-    /// One thread alone counts here, so a load and a store do.
+    /// Adds `requests` to a counter. Only one thread writes these counters, so they need no atomic addition.
     #[inline]
     pub(crate) fn add(&self, verb: Verb, outcome: Outcome, requests: u64) {
         let count = &self.counts[verb as usize][outcome as usize];

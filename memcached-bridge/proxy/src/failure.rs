@@ -1,10 +1,10 @@
-//! What a client is told when a server does not answer.
+//! The errors that the node itself reports to clients.
 
 use crate::binary;
 use crate::counters::Outcome;
 use crate::in_flight::BinaryTag;
 
-/// Why a request has no reply of a server. Displays as the text behind `SERVER_ERROR`.
+/// The reason why a request got no reply from a server. It is displayed as the text behind `SERVER_ERROR`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub(crate) enum Failure {
     #[error("the server of this key cannot be reached")]
@@ -49,12 +49,12 @@ const BUSY: u16 = 0x85;
 const TOO_LARGE: u16 = 0x03;
 
 impl Failure {
-    /// The line for a text client.
+    /// Returns the error line for a text client.
     pub(crate) fn line(self) -> Vec<u8> {
         format!("SERVER_ERROR {self}\r\n").into_bytes()
     }
 
-    /// The reply in the client's protocol. Binary requests have a `tag`.
+    /// Returns the error reply in the client's protocol, which is binary if `tag` is given.
     pub(crate) fn reply(self, tag: Option<BinaryTag>) -> Vec<u8> {
         let Some(tag) = tag else { return self.line() };
         let mut reply = Vec::new();
@@ -62,7 +62,7 @@ impl Failure {
         reply
     }
 
-    /// The status for a binary client.
+    /// Returns the status code for a binary client.
     fn status(self) -> u16 {
         match self {
             Failure::ClientRate | Failure::PoolRate => BUSY,
@@ -71,7 +71,7 @@ impl Failure {
         }
     }
 
-    /// What is wrong with the server, for the log and the admin page.
+    /// Returns a description of the server's fault, for the log and the admin page.
     pub(crate) fn of_server(self) -> &'static str {
         match self {
             Failure::TimedOut => "no answer in time",
@@ -81,7 +81,7 @@ impl Failure {
         }
     }
 
-    /// What it is counted as.
+    /// Returns the outcome under which the failed request is counted.
     pub(crate) fn outcome(self) -> Outcome {
         match self {
             Failure::ClientRate | Failure::PoolRate | Failure::TooLarge | Failure::TooManyFlags => {

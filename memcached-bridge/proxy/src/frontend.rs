@@ -10,7 +10,7 @@ use crate::limits::ClientLimits;
 /// The frontend of a pool or of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FrontendId {
-    /// The pool at this index has all keys.
+    /// The address of the pool with this index, which serves all keys.
     Pool(u16),
     /// The route at this index sends each key to the pool of its prefix.
     Route(u16),
@@ -22,7 +22,7 @@ impl From<u16> for FrontendId {
     }
 }
 
-/// Which clients may use a frontend, and how much.
+/// The login and the limits that apply to the clients of one pool or route.
 #[derive(Debug)]
 pub(crate) struct Frontend {
     pub(crate) limits: ClientLimits,

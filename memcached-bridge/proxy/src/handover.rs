@@ -1,8 +1,7 @@
-//! One proxy takes clients over from another: how a pool changes under clients that stay connected.
+//! Moves connected clients from one proxy to its successor, so that a reload disconnects nobody.
 //!
-//! A [retired](Proxy::retire) proxy reads no further requests. Each client is offered by [`Action::HandOver`](crate::Action::HandOver) as soon as
-//! everything it asked is answered; what it has sent besides goes along, so that its successor reads on where this one
-//! stopped. Nothing is asked twice, and nothing is lost.
+//! A [retired](Proxy::retire) proxy reads no further requests. It offers each client with [`Action::HandOver`](crate::Action::HandOver)
+//! once all its pending requests are answered. The client's unread input moves with it, so no request is lost or executed twice.
 
 use std::sync::Arc;
 
@@ -17,29 +16,29 @@ use crate::clients::late_writes::WriteTimer;
 use crate::frontend::FrontendId;
 use crate::servers::server::LocalPool;
 
-/// A client between two proxies.
+/// The state of a client that moves from one proxy to another.
 #[derive(Debug)]
 pub struct Handover {
     frontend: FrontendId,
     protocol: Option<Protocol>,
-    /// What it has sent and nobody has read.
+    /// The bytes that the client has sent, but that have not been executed.
     input: Vec<u8>,
-    /// The wait of the requests in `input`.
+    /// Tracks how long the writes in `input` have already waited.
     write_timer: WriteTimer,
-    /// Who it has shown to be.
+    /// The state of the client's login.
     sasl: SaslState,
     bucket: Option<Arc<TokenBucket>>,
 }
 
 impl Handover {
-    /// Where it came in.
+    /// Returns the pool or route that the client connected to, by its index in the old proxy.
     pub fn frontend(&self) -> FrontendId {
         self.frontend
     }
 }
 
 impl Proxy {
-    /// Another proxy takes over: no further requests are read. The connections to servers stay until this is dropped.
+    /// Stops reading requests, because another proxy takes over. The server connections stay open until this proxy is dropped.
     pub fn retire(&mut self, now: Nanos) {
         self.set_time(now);
         self.clients.context.retired = true;
@@ -48,7 +47,7 @@ impl Proxy {
         self.count_closed();
     }
 
-    /// Gives a client up to its successor. `None` if it is gone, or something of it is under way.
+    /// Removes a client, and returns its state for the successor. Returns `None` if the client is gone or has pending replies.
     pub fn hand_over(&mut self, id: ClientId, now: Nanos) -> Option<Handover> {
         self.set_time(now);
         let client = self.clients.get_mut(id).filter(|client| client.may_hand_over())?;
@@ -64,7 +63,7 @@ impl Proxy {
         Some(handover)
     }
 
-    /// Takes a client over, as if it had come in at `frontend`.
+    /// Adds a client of the previous proxy as if it had connected to `frontend`, and executes its buffered requests.
     pub fn take_over(
         &mut self,
         frontend: impl Into<FrontendId>,
@@ -82,7 +81,7 @@ impl Proxy {
         if !client.input.is_empty() {
             self.read_buffered(id, sink);
         }
-        // While this one drains, too.
+        // This proxy may already be draining or retired too, and must then close the client or pass it on.
         self.clients.context.finished.push(id);
         self.settle(sink);
         id

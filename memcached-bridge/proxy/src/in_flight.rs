@@ -10,31 +10,31 @@ use crate::clients::gather::PartId;
 use crate::quiet::{Quiet, loud_opcode};
 use crate::route::AttemptId;
 
-/// How often a request is asked again.
+/// Maximum number of retries of a request on another connection.
 pub(crate) const MAX_REPEATS: u8 = 2;
 
-/// Whom the reply is for.
+/// The receiver of a server's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// The reply at this place of a client's queue.
+    /// A client, whose reply in this slot is the server's reply.
     Client { client: ClientId, slot: ReplySlot },
-    /// One part of a reply that several servers give.
+    /// One part of a gather, which merges the replies of several servers.
     Part(PartId),
-    /// Whoever made a request that may be asked elsewhere.
+    /// A route's attempt, which may try another pool before it passes the reply on.
     Attempt(AttemptId),
-    /// The node's cache; what for is at the front of the connection's fills.
+    /// The hot-key cache. The fill's key is at the front of the connection's `fills`.
     Fill,
-    /// The node, which wants to know whether the server answers.
+    /// The node's health check of the server.
     Probe,
     /// The node, which stores the [marker](memcached_bridge::coherence::marker) or looks for it.
     Marker,
     /// The node itself sent this request, to return a recache [token](crate::token) to memcached.
     Token,
-    /// Nobody any more.
+    /// Nobody: the reply is read and discarded.
     Nobody,
 }
 
-/// A place in a client's queue of replies: a count of its requests, which wraps.
+/// The position of a reply in its client's queue. It is the sequence number of the request, and wraps around.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReplySlot(pub(crate) u32);
 
@@ -43,7 +43,7 @@ impl ReplySlot {
         ReplySlot(self.0.wrapping_add(1))
     }
 
-    /// How far behind `front` it is.
+    /// Returns the number of slots between `front` and this one.
     pub(crate) fn behind(self, front: ReplySlot) -> usize {
         self.0.wrapping_sub(front.0) as usize
     }
@@ -53,24 +53,24 @@ impl ReplySlot {
     }
 }
 
-/// What tells a binary reply from others.
+/// The fields of a binary request that its reply must echo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BinaryTag {
-    /// As the client sent it.
+    /// The opcode that the client sent, which may be a quiet one.
     pub(crate) opcode: u8,
     pub(crate) opaque: u32,
 }
 
-/// The writes that a request stands for: so many in a row, by the thread's count of them.
+/// The writes that a request has registered with the cache: `count` consecutive write numbers, beginning at `first`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WriteRange {
     pub(crate) first: u64,
     pub(crate) count: u32,
-    /// The key's hash if it is one write of one key.
+    /// The hash of the key, if the request writes a single key.
     pub(crate) hash: Option<u64>,
 }
 
-/// A request on its way.
+/// A request in a server connection's queue, which waits for its reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InFlight {
     pub(crate) owner: Owner,
@@ -79,24 +79,24 @@ pub(crate) struct InFlight {
     pub(crate) quiet: Quiet,
     pub(crate) tag: Option<BinaryTag>,
     pub(crate) writes: Option<WriteRange>,
-    /// It changes nothing: it may be asked again if the connection breaks before any of its reply has come.
+    /// Whether the request is idempotent, so that it may be retried if the connection breaks before its reply begins.
     pub(crate) repeatable: bool,
-    /// How many keys it asks for; 0 if they are not counted.
+    /// The number of keys, if the request is a fragment or a shared key of a multi-get. Otherwise 0.
     pub(crate) keys: u32,
-    /// A line of gets of a route, some of whose keys other pools may have.
+    /// Whether a route may retry some of this multi-get's keys in another pool.
     pub(crate) may_fail_over: bool,
-    /// It is not sent, and gets the same reply as the request before it: see [`sharing`](crate::servers::sharing).
+    /// Whether the request is not sent, and gets a copy of the previous request's reply: see [`sharing`](crate::servers::sharing).
     pub(crate) is_joined: bool,
-    /// How often it was asked again.
+    /// The number of times that the request has been retried.
     pub(crate) repeats: u8,
     pub(crate) sent: Nanos,
-    /// Where the request ends in the stream to the server.
+    /// The offset of the request's end in the stream to the server.
     pub(crate) end: u64,
-    /// Its reply has begun.
+    /// Whether the first piece of the reply has arrived.
     pub(crate) begun: bool,
-    /// Bytes that were passed on of an item that has not ended.
+    /// The number of bytes that have been delivered of an item that is still incomplete.
     pub(crate) item_len: u32,
-    /// The rest of its reply is not passed on.
+    /// Whether the reply is withheld from the client, because the request was quiet.
     pub(crate) hidden: bool,
 }
 
@@ -128,8 +128,7 @@ impl InFlight {
     }
 }
 
-/// The header of a binary reply with the opcode that the client sent, if it is not the one that the server got, and what
-/// is behind it.
+/// For the reply to a quiet binary request, returns the header with the client's own opcode, and the bytes behind the header.
 pub(crate) fn restore_opcode<'b>(front: &InFlight, bytes: &'b [u8]) -> Option<([u8; HEADER_LEN], &'b [u8])> {
     let tag = front.tag.filter(|tag| loud_opcode(tag.opcode) != tag.opcode)?;
     let (header, rest) = bytes.split_first_chunk::<HEADER_LEN>()?;

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use memcached_bridge::hashing::MemberIndex;
 
-/// The first end of a bucket, in microseconds.
+/// The upper bound of the first bucket, in microseconds.
 const FIRST_US: u64 = 50;
-/// Buckets reach as far as this in any pool, in microseconds.
+/// The minimum range of the histogram, in microseconds. A longer reply timeout extends it.
 const LEAST_RANGE_US: u64 = 1_638_400;
-/// Ends of buckets between a time and its double, in eighths of the time.
+/// The bucket bounds within each doubling of the time, in eighths: 1, 1.25, 1.5 and 1.75.
 const STEPS: [u64; 4] = [8, 10, 12, 14];
 
-/// How long the servers of a pool took in one thread.
+/// One thread's latency histograms for the servers of a pool.
 #[derive(Debug)]
 pub struct Latencies {
     ends_us: Arc<[u64]>,
@@ -61,7 +61,7 @@ impl Latencies {
         Self { servers: (0..servers).map(counts).collect(), ends_us }
     }
 
-    /// How long each server took, by index.
+    /// Returns the histogram of each server, in the order of the servers.
     pub fn read(&self) -> impl Iterator<Item = Latency> + '_ {
         self.servers.iter().map(|counts| Latency {
             ends_us: self.ends_us.to_vec(),
@@ -70,7 +70,7 @@ impl Latencies {
         })
     }
 
-    /// Counts an answer. One thread alone counts here, so a load and a store do.
+    /// Records the latency of one reply. Only one thread writes these counters, so they need no atomic addition.
     #[inline]
     pub(crate) fn took(&self, server: MemberIndex, time: Duration) {
         let us = time.as_micros() as u64;

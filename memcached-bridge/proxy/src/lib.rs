@@ -1,30 +1,28 @@
-//! memcached's address for a fleet: clients' TCP connections on one side, pools of memcached servers on the other.
+//! The memcached proxy: it accepts TCP clients, and spreads their requests over pools of memcached servers.
 //!
-//! A [`Proxy`] is all of it for one thread; threads share nothing but [`SharedPool`]. It has no sockets and no clock: the
-//! shell hands it bytes, events and the time, and carries out its [`Action`]s.
+//! Each thread has one [`Proxy`], and threads share only [`SharedPool`] and [`SharedRoute`]. The proxy has no sockets and no clock. Its
+//! caller, the *shell*, passes in bytes, events and the time, and carries out its [`Action`]s.
 //!
-//! Four types own its state. Routes call the other three, and caches call the servers. Nothing calls back.
+//! Four types own the state. Routes call servers and clients, and caches call servers. Nothing calls back.
 //!
 //! | type | owns |
 //! |---|---|
-//! | `route::Routes` | routes, and requests that may be asked of another pool |
+//! | `route::Routes` | routes, and *attempts*: requests that may be retried in another pool |
 //! | `cache::Caches` | the values of hot keys |
-//! | `servers::Servers` | connections to servers, their health, and writes in flight |
+//! | `servers::Servers` | connections to servers (*backends*), their health, and writes in flight |
 //! | `clients::Clients` | clients, and their replies in order |
 //!
-//! The proxy carries values between them: `request` toward servers, and `reply` back. For rarer work it lends them to `Router`,
-//! `Broadcast` or `Apart`, which cannot call the proxy. This is the way of a get that misses the cache:
+//! The module `request` moves requests toward servers, and `reply` moves replies back. A request takes two steps: `Proxy::decide` says what
+//! happens to each key, and then the decision is carried out. The README follows a multi-get through the code.
 //!
 //! ```text
-//!  Proxy::client_received          lib.rs
-//!    read_request, ask_one         request/mod.rs      several keys, large values and whole pools branch off here
-//!      Caches::look                cache.rs
-//!      Servers::lane_of            servers/mod.rs      the ring names a server
-//!      Servers::send_read          servers/sharing.rs  gets of a hot key wait here, and share the next request
-//!        Asked::push               asked.rs
-//!  Proxy::backend_received         reply/mod.rs        the oldest request of the connection owns the reply
-//!    Clients::pass_piece           clients/mod.rs
-//!      Client::deliver             clients/client.rs   in the order of the client's requests
+//!  Proxy::client_received       lib.rs
+//!    Proxy::read_request        request/admit.rs       parses a request, and checks the login and the limits
+//!      Proxy::decide            request/decide.rs      a hit, a shared get, an attempt, a server, or a failure
+//!      Proxy::send_single_key   request/single_key.rs  carries the decision out; `multi_get.rs` does so for several keys
+//!  Proxy::backend_received      reply/mod.rs           a reply belongs to the oldest request of its connection
+//!    Clients::pass_piece        clients/mod.rs         to the client, or to the gather of a multi-get
+//!      Client::deliver          clients/client.rs      in the order of the client's requests
 //! ```
 //!
 //! # Calls and actions
@@ -32,73 +30,71 @@
 //! | the shell | calls |
 //! |---|---|
 //! | accepted a client | [`client_opened`](Proxy::client_opened) |
-//! | may read from a client | [`client_wants`](Proxy::client_wants) bytes at most, then [`client_received`](Proxy::client_received); at the end of the stream [`postpone_end`](Proxy::postpone_end), and if that declines [`client_ended`](Proxy::client_ended) |
+//! | may read from a client | [`client_wants`](Proxy::client_wants) for the maximum size, then [`client_received`](Proxy::client_received); at the end of the stream [`postpone_end`](Proxy::postpone_end), and if that returns `false`, [`client_ended`](Proxy::client_ended) |
 //! | lost a client | [`client_closed`](Proxy::client_closed) |
 //! | begins a step of a connection to a server | [`backend_connecting`](Proxy::backend_connecting) |
 //! | connected to a server, or did not | [`backend_connected`](Proxy::backend_connected), [`backend_closed`](Proxy::backend_closed) |
 //! | may read from a server | if [`backend_wants`](Proxy::backend_wants): [`backend_received`](Proxy::backend_received), [`backend_closed`](Proxy::backend_closed) |
 //! | has handled all that was ready | [`next_action`](Proxy::next_action) until there is none |
 //! | has waited for one [`TICK`] | [`tick`](Proxy::tick) |
-//! | heard that other nodes have given keys up | [`leases_returned`](Proxy::leases_returned) |
-//! | wants to know what became of a sample of requests | [`trace`](Proxy::trace) before, [`next_trace`](Proxy::next_trace) when it has no more actions |
+//! | heard that other nodes have dropped keys from their caches | [`leases_returned`](Proxy::leases_returned) |
+//! | wants traces of a sample of requests | [`trace`](Proxy::trace) once, then [`next_trace`](Proxy::next_trace) after each run of actions |
 //!
-//! Requests of all clients that were ready together thus leave for a server in one write.
+//! Because actions run last, the requests of all clients that were ready together reach a server in one write.
 //!
 //! # Order
 //!
-//! A client's replies leave in the order of its requests. Each request has a place in the client's queue; bytes of the
-//! foremost reply go out as they come, those of others are held. A client keeps to one connection of each server, so
-//! that its requests are also carried out in their order. Every request to a server has exactly one reply: quiet forms
-//! are sent as their loud ones, and the node keeps from the client what it did not ask for. So the node also learns when
-//! each write is done. Gets of a hot key may wait in the node and share a request; `servers::sharing` says how they keep their order.
+//! A client gets its replies in the order of its requests. Each request has a slot in the client's queue. The oldest reply is sent as it
+//! arrives, and later ones are buffered. A thread has a few shared connections to each server, its *lanes*. A client always uses the same
+//! lane, so a server also executes its requests in order. Quiet requests are sent in their *loud* form, which always gets a reply, and the
+//! node hides that reply from the client. So the node learns when each write is done. Gets of a hot key may wait and share one request:
+//! `servers::sharing` explains how they stay in order.
 //!
 //! # Bounds
 //!
 //! | what | bound | beyond it |
 //! |---|---|---|
-//! | requests of a client without a reply | [`MAX_PIPELINE`] | its next ones are not read |
+//! | requests of a client without a reply | [`MAX_PIPELINE`] | its next requests are not read |
 //! | keys whose values a client waits for | [`FIRST_KEYS`] to [`MAX_KEYS`], or those of one request | its next requests are not read |
-//! | bytes that wait for a client | [`MAX_UNSENT`] | its next requests are not read, and the server's connection is set apart (`apart`) |
-//! | bytes that wait for all clients of a thread | half of [`MAX_HELD_REPLIES`] | gets of large values wait, and clients that take nothing are closed (`clients::memory`): `cut_slow` |
-//! | the same, if waiting does not help | [`MAX_HELD_REPLIES`] | the client with the most bytes for the longest time is closed: `cut_slow` |
-//! | replies to the gets that share one request | [`MAX_HELD_REPLIES`] | the others wait for the next request |
+//! | unsent output of a client | [`MAX_UNSENT`] | its next requests are not read, and the server's connection is detached (`reply::flow_control`) |
+//! | buffered replies of a thread | half of [`MAX_HELD_REPLIES`] | gets of large values wait, and clients that read nothing are closed (`clients::memory`): `cut_slow` |
+//! | buffered replies of a thread, if waiting does not help | [`MAX_HELD_REPLIES`] | the client with the most bytes for the longest time is closed: `cut_slow` |
+//! | total size of the replies to one shared request | [`MAX_HELD_REPLIES`] | further gets wait for the next request |
 //! | keys whose gets are shared, by connection | 1,024 | gets of others are sent one by one |
-//! | connections that are set apart, by server | 128 | the client that has stood still for longest is closed, after a second: `cut_slow` |
-//! | bytes on their way to a server on a connection | [`MAX_ON_THE_WAY`] | clients that want it are not read |
+//! | detached connections, by server | 128 | the client that has read nothing for longest is closed, after a second: `cut_slow` |
+//! | unanswered request bytes on a server connection | [`MAX_ON_THE_WAY`] | clients that need the connection are not read |
 //! | a value that is held until it has arrived | [`MAX_HELD_VALUE`]; 1 MiB for a conditional write to replicas | a larger one is streamed over a connection of its own |
-//! | a line of gets that is held until it has arrived | [`MAX_HELD_LINE`] | the keys of a longer one are asked for part by part |
+//! | a get's line that is held until it has arrived | [`MAX_HELD_LINE`] | the keys of a longer one are sent in batches |
 //! | requests behind a write that waits for other nodes | 1,024 reserved keys; 1 MiB for 64 clients, 16 KiB for others | later keys are recalled when the next write waits |
-//! | connections with a value under way, by server | [`MAX_UPLOADS`] | clients with one more are not read |
-//! | keys fetched from an older pool to fill a newer one | 256, of up to 1 MiB | others are missed |
-//! | keys fetched from one replica to refill another | 256, of up to 1 MiB | others wait for as long as a reply may take, and are then missed |
-//! | bytes on their way to a server of a shadow | 256 KiB | not sent: `shadow_dropped` |
+//! | uploads of large values, by server | [`MAX_UPLOADS`] | clients with a further upload are not read |
+//! | keys fetched from an older pool to fill a newer one | 256, of up to 1 MiB | further keys are misses |
+//! | keys fetched from one replica to refill another | 256, of up to 1 MiB | further keys wait until the reply timeout, and are then misses |
+//! | unanswered request bytes for a server of a shadow pool | 256 KiB | further requests are not mirrored: `shadow_dropped` |
 //!
-//! What operators limit besides, pool by pool, is in [`limits`].
+//! The limits that operators configure for each pool are in [`limits`].
 //!
-//! While the thread has memory, no client waits for another one that reads or sends slowly. A client that does not take its replies gets a server's
-//! connection to itself: see `apart`. So does a client that sends a large value: see `upload`.
+//! While the thread has memory, a slow client delays no other. A client that does not read its replies gets a server connection to itself:
+//! see `reply::flow_control`. So does a client that sends a large value: see `request::upload`.
 //!
 //! # Failures
 //!
-//! A server that does not answer in time, closes a connection with requests on it, sends what cannot be the reply to a request or
-//! cannot be reached has failed.
-//! Its requests get `SERVER_ERROR` (binary: status 0x86), but for those that had not been sent and reads that had no part
-//! of their reply: these are asked once more on a new connection. So a connection that the server closed while nobody used it fails
-//! no request. One thread probes each server, with a jittered pause, over a connection of its own. A server that takes no
-//! connection is down at once, any other after so many failures in a row; after so many it is also ejected, if it may be. An
-//! answered probe brings it back, or the flush after it if the pool has `flush_on_return`. While a server takes connections but answers no
-//! probe, requests for it fail at once. A multi-get has the values of the other servers, and
-//! [`MissOnError`](limits::MissOnError) says whether the failed keys are reported as missing.
+//! A server has failed if it is unreachable, times out, sends a malformed reply, or closes a connection with requests on it. Those requests
+//! get `SERVER_ERROR` (binary: status 0x86). After a close, unsent requests and unanswered reads are retried on a new connection instead.
+//! One thread probes each server at jittered intervals, over a separate connection. A server that refuses connections is down at once, and
+//! any other after the configured number of consecutive failures. That number also ejects it, if `auto_eject` is set. A successful probe
+//! brings it back, after a flush if the pool has `flush_on_return`. While a server accepts connections but answers no probe, its requests
+//! fail at once. A multi-get still returns the values of the other servers, and [`MissOnError`](limits::MissOnError) says whether the
+//! failed keys are reported as missing.
 //!
-//! The thread's own delay does not count against a server. The wait for a reply begins when the request has left, and leaves out a stall of
-//! the thread: see `servers::stall`.
+//! A delay of the thread itself does not count against a server. The reply timeout starts when the request has been sent, and excludes
+//! stalls of the thread: see `servers::stall`.
 //!
-//! Requests of a [`route`] whose key several pools may have are asked of the next one before their client is told.
+//! If a [`route`] has several pools for a key, a failed request is tried in the next pool before its client gets an error.
 //!
-//! A write that has waited in the node is refused if its client may have gone on without it: see `clients::hold`.
+//! A write that has waited in the node is refused if its client may have timed out: see `clients::late_writes`.
 //!
-//! A connection that was given up with writes on it stays open, unused, until they are answered or the server
-//! closes it: as long as one of them may still be carried out its key is not cached.
+//! A timed-out connection with writes on it *lingers*: it stays open, unused, until the server answers them or closes it. The key of a
+//! write is not cached as long as the server may still execute that write.
 
 mod binary;
 mod buffer;
@@ -158,28 +154,28 @@ pub use servers::health::Health;
 
 /// The interval at which to call [`Proxy::tick`]. If a call comes late, the proxy assumes that its own thread was stalled.
 pub const TICK: Duration = Duration::from_millis(20);
-/// Requests of a client that may wait for their replies.
+/// Maximum number of a client's requests that wait for their replies.
 pub const MAX_PIPELINE: usize = 1024;
-/// Keys whose values a client may wait for. With more its next requests are not read.
+/// Maximum number of keys whose values a client waits for. At this limit, its next requests are not read.
 pub const MAX_KEYS: u32 = 64;
-/// The same for a client that has just come or does not take its replies. One more is allowed with each reply.
+/// The initial limit of pending keys, for a client that is new or slow. Each reply raises it by one, up to [`MAX_KEYS`].
 pub const FIRST_KEYS: u32 = 8;
-/// Bytes that may wait for a client to take them. Fewer in tests, so that the simulation gets there.
+/// Maximum size of a client's unsent output, in bytes. It is smaller in tests, so that the simulation reaches it.
 pub const MAX_UNSENT: usize = if cfg!(test) { 64 << 10 } else { 1 << 20 };
-/// Bytes that may be on their way to a server on one connection, those it has not answered included.
+/// Maximum size of the unsent and unanswered requests on one server connection, in bytes.
 pub const MAX_ON_THE_WAY: usize = 4 << 20;
-/// Bytes of a value, its line end included, that are held until all of it has come.
+/// Maximum size in bytes of a value that is buffered until it is complete, including its line end. A larger value is streamed.
 pub const MAX_HELD_VALUE: usize = 64 << 10;
-/// Bytes of a line with keys that are held until all of it has come.
+/// Maximum size in bytes of a get's line that is buffered until it is complete. The keys of a longer line are sent in batches.
 pub const MAX_HELD_LINE: usize = 64 << 10;
-/// Requests on their way to a server over connections of their own.
+/// Maximum number of a thread's concurrent uploads to one server. Each has a connection to itself.
 pub const MAX_UPLOADS: usize = 16;
-/// Bytes that are held for all clients of a thread.
+/// Maximum total size of the replies that a thread buffers for its clients, in bytes.
 pub const MAX_HELD_REPLIES: usize = if cfg!(test) { 32 << 20 } else { 256 << 20 };
 /// Maximum bytes of pipelines and large values that a thread buffers for its clients, beyond the usual input of each.
 pub const MAX_HELD_REQUESTS: usize =
     clients::lookahead::MAX_LONG_READERS * clients::lookahead::MAX_READ_AHEAD;
-/// How long a client may leave its replies, or a request that it has begun to send, where they are, unless told.
+/// The default for how long a client may leave a reply unread or a request unfinished.
 pub const MAX_STALL: Duration = Duration::from_secs(60);
 
 /// Returns [`MAX_HELD_REPLIES`], or less under a memory limit.
@@ -188,42 +184,42 @@ pub fn max_held_replies() -> usize {
 }
 /// Minimum size in bytes of a reply that waits while the thread is short of memory.
 const LARGE_REPLY: usize = 16 << 10;
-/// How long a client may take nothing while others need its memory or its server connection.
-const MAX_STILL: Duration = Duration::from_secs(1);
-/// Connections of a thread to a server of a pool, at most.
+/// How long a client may read nothing while others need its memory or its server connection.
+const MAX_UNREAD: Duration = Duration::from_secs(1);
+/// Maximum number of shared connections from a thread to one server of a pool.
 pub const MAX_LANES: u8 = 64;
-/// Bytes that are read from a client at a time.
+/// Maximum number of bytes in one read from a client.
 const READ_BYTES: usize = 16 << 10;
-/// The same while a large value comes.
+/// Maximum number of bytes in one read from a client that is sending a large value.
 const READ_VALUE_BYTES: usize = 128 << 10;
 
-/// What the shell has to do.
+/// A task that the shell has to carry out for the proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Send [`client_output`](Proxy::client_output) and report it to [`client_sent`](Proxy::client_sent). What does not go at once
-    /// is to be sent when it does.
+    /// Send [`client_output`](Proxy::client_output), and call [`client_sent`](Proxy::client_sent). If the socket blocks, send the rest when
+    /// it is writable again.
     SendToClient(ClientId),
-    /// The same to a server: [`backend_output`](Proxy::backend_output), [`backend_sent`](Proxy::backend_sent).
+    /// Send [`backend_output`](Proxy::backend_output) to a server, and call [`backend_sent`](Proxy::backend_sent).
     SendToBackend(BackendId),
-    /// Read from the client again, which had to wait.
+    /// Resume reading from a client that had to wait.
     ReadClient(ClientId),
-    /// Read from the server again, which had to wait.
+    /// Resume reading from a server connection that was paused.
     ReadBackend(BackendId),
     /// Close the client's connection; the proxy has forgotten it.
     CloseClient(ClientId),
-    /// This proxy has [retired](Proxy::retire), and nothing of the client's is under way: [`hand_over`](Proxy::hand_over).
+    /// Move an idle client to the successor of this [retired](Proxy::retire) proxy, by calling [`hand_over`](Proxy::hand_over).
     HandOver(ClientId),
-    /// Close the connection to a server, or stop trying; the proxy has forgotten it.
+    /// Close a server connection, or cancel the attempt to open it. The proxy has forgotten it.
     CloseBackend(BackendId),
     /// Connect to a server.
     Connect(BackendId, ServerId),
-    /// A server is down, and why, or up again (`None`). One thread says so for all. For the log.
+    /// Log that a server is down for this reason, or up again (`None`). Only one thread reports each change.
     Health(ServerId, Option<Arc<str>>),
-    /// A server was ejected, or has its keys again, in all threads. For the log.
+    /// Log that a server was ejected from its pool's ring, or has rejoined it. The change applies to all threads.
     Changed {
         /// The pool's index.
         pool: u16,
-        /// What happened.
+        /// The server, and whether it was ejected or has returned.
         change: Change,
     },
 }
@@ -236,15 +232,15 @@ pub struct Proxy {
     caches: Caches,
     routes: Routes,
     announcements: Announcements,
-    /// The request that is being read, if it is for several keys.
+    /// The state of the multi-get that is being sent. It is stored here so that its allocations are reused.
     multi_get: MultiGet,
     /// When the next tick is due. The first is due at once.
     next_tick: Nanos,
 }
 
 impl Proxy {
-    /// The proxy of thread `thread` of those that `pools` were made for. `seed` keys its jitter and the ids of its writes: no
-    /// two proxies of a pool may have the same.
+    /// Creates the proxy for the thread with index `thread`. `seed` determines its jitter and its write ids, so it must differ between all
+    /// proxies of a pool.
     ///
     /// # Panics
     /// If a pool was made for fewer threads.
@@ -261,7 +257,7 @@ impl Proxy {
         }
     }
 
-    /// A client has connected at `frontend`: a pool's index, or a route.
+    /// Registers a client that has connected to a pool or a route, and returns its id.
     pub fn client_opened(&mut self, frontend: impl Into<FrontendId>, now: Nanos) -> ClientId {
         self.set_time(now);
         let (pool, route, frontend) = match frontend.into() {
@@ -274,14 +270,14 @@ impl Proxy {
         let frontend = Arc::clone(frontend);
         let local_pool = &mut self.servers.pools[usize::from(pool)];
         local_pool.counters.clients_opened += 1;
-        // A route's other pools may have more connections, or fewer.
+        // The pools of a route may have different numbers of lanes, so each pool reduces this number itself.
         let lanes = if route.is_some() { MAX_LANES } else { local_pool.shared.pool().lanes };
         let lane = (local_pool.clients % u32::from(lanes)) as u8;
         local_pool.clients = local_pool.clients.wrapping_add(1);
         self.clients.table.insert(Client::new(pool, route, frontend, lane, now))
     }
 
-    /// How many bytes to read from the client at most; 0 if none before [`Action::ReadClient`].
+    /// Returns the maximum number of bytes to read from a client. If it is 0, wait for [`Action::ReadClient`].
     pub fn client_wants(&self, id: ClientId) -> usize {
         match self.clients.get(id) {
             Some(client) if client.ending || self.clients.leaves_requests(client.input_state) => 0,
@@ -294,7 +290,7 @@ impl Proxy {
         }
     }
 
-    /// `bytes` came from the client.
+    /// Executes the requests in `bytes`, which were read from a client. Incomplete or blocked requests are buffered.
     pub fn client_received(&mut self, id: ClientId, bytes: &[u8], now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
         let Some(client) = self.clients.get_mut(id) else { return };
@@ -333,11 +329,11 @@ impl Proxy {
         }
     }
 
-    /// The client will send nothing more. What it asked for is answered, then its connection is closed.
+    /// Notes that a client has sent its last byte. Its pending requests are answered, and then its connection is closed.
     pub fn client_ended(&mut self, id: ClientId, now: Nanos) {
         self.set_time(now);
         match self.clients.get(id).map(|client| client.input_state) {
-            // What it was sending has no end.
+            // The value that the client was uploading will never be complete.
             Some(InputState::Value { .. }) => self.clients.disconnect(id, None),
             _ => self.clients.end(id),
         }
@@ -345,19 +341,19 @@ impl Proxy {
         self.count_closed();
     }
 
-    /// The client's connection is gone.
+    /// Forgets a client whose connection has been closed or reset.
     pub fn client_closed(&mut self, id: ClientId, now: Nanos) {
         self.set_time(now);
         self.clients.remove(id, None);
         self.count_closed();
     }
 
-    /// What is to be sent to the client.
+    /// Returns the bytes that are ready to be sent to a client.
     pub fn client_output(&self, id: ClientId) -> &[u8] {
         self.clients.get(id).map_or(&[], Client::unsent)
     }
 
-    /// The first `len` bytes of it were sent.
+    /// Notes that the first `len` bytes of [`client_output`](Self::client_output) have been sent.
     pub fn client_sent(&mut self, id: ClientId, len: usize, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
         let Some(client) = self.clients.table.get_mut(id) else { return };
@@ -365,7 +361,7 @@ impl Proxy {
         self.settle(sink);
     }
 
-    /// The next bytes for the server. More may follow once these are sent.
+    /// Returns the next bytes to send to a server. More may follow once these are sent.
     pub fn backend_output(&self, id: BackendId) -> &[u8] {
         match self.servers.backends.get(id) {
             Some(backend) if !matches!(backend.phase, Phase::Connecting(_)) => backend.outgoing.unsent(),
@@ -373,19 +369,19 @@ impl Proxy {
         }
     }
 
-    /// The first `len` bytes of it were sent.
+    /// Notes that the first `len` bytes of [`backend_output`](Self::backend_output) have been sent.
     pub fn backend_sent(&mut self, id: BackendId, len: usize, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
         self.servers.sent(id, len);
         self.settle(sink);
     }
 
-    /// What is to be done next.
+    /// Returns the shell's next task, or `None` if there is nothing to do.
     pub fn next_action(&mut self) -> Option<Action> {
         self.servers.next_action().or_else(|| self.clients.next_action())
     }
 
-    /// Other nodes have given keys up, or may have: clients that waited for that go on. Also fetches the keys that other nodes wait for.
+    /// Retries the writes that wait for other nodes to drop their keys. Also fetches the hot keys that other nodes wait for.
     pub fn leases_returned(&mut self, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
         self.clients.wake_lease_waiters();
@@ -395,7 +391,7 @@ impl Proxy {
         self.settle(sink);
     }
 
-    /// No more clients will come: those that are idle are closed, others when what they have begun is done.
+    /// Begins a graceful shutdown. Idle clients are closed now, and others after their last pending reply.
     pub fn drain(&mut self, now: Nanos) {
         self.set_time(now);
         self.clients.context.draining = true;
@@ -403,17 +399,17 @@ impl Proxy {
         self.count_closed();
     }
 
-    /// Requests that servers have not answered yet.
+    /// Returns the number of requests that servers have not answered yet.
     pub fn in_flight(&self) -> usize {
         self.servers.in_flight
     }
 
-    /// Clients that are connected.
+    /// Returns the number of connected clients.
     pub fn clients(&self) -> usize {
         self.clients.table.len()
     }
 
-    /// Does what is due at `now`: deadlines, probes, ejections, the hot keys' window; publishes the counters.
+    /// Runs the periodic work: it checks timeouts, sends probes, ages the hot keys and publishes the counters.
     pub fn tick(&mut self, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
         debug_assert_eq!(
@@ -450,7 +446,7 @@ impl Proxy {
         self.settle(sink);
     }
 
-    /// Lets everything go on that was held up and need not be any longer.
+    /// Resumes all clients, server connections and refills that no longer have to wait. Most events end with this call.
     fn settle(&mut self, sink: &mut dyn Transmit) {
         self.clients.limit_held();
         loop {
@@ -481,25 +477,25 @@ impl Proxy {
         }
     }
 
-    /// The connection is made.
+    /// Notes that a server connection has been established.
     pub fn backend_connected(&mut self, id: BackendId, now: Nanos) {
         self.set_time(now);
         self.servers.connected(id);
     }
 
-    /// The shell has closed all connections to servers, and will not use this proxy any more.
+    /// Drops all server connections. Call this when the shell has closed them, and will not use this proxy again.
     pub fn forget_servers(&mut self) {
-        // Other proxies wait for connections that may still have requests.
+        // Other proxies count these connections, and flush a returning server only when they are gone.
         self.servers.backends.clear();
         self.servers.in_flight = 0;
     }
 
-    /// The protocol of a connection that is being made. `None` if the proxy has given it up.
+    /// Returns the protocol of a server connection, or `None` if the proxy has already closed it.
     pub fn backend_protocol(&self, id: BackendId) -> Option<Protocol> {
         self.servers.backends.get(id).map(|backend| backend.protocol)
     }
 
-    /// Serves `routes`, too, which lead to its pools.
+    /// Adds `routes`, whose destinations are pools of this proxy.
     ///
     /// # Panics
     /// If a route leads to a pool that is not there, or was made for fewer threads.
@@ -514,14 +510,14 @@ impl Proxy {
         self
     }
 
-    /// Has `bucket`, which other connections of the same client may share, limit the client's requests; none does without.
+    /// Sets the rate limiter of a client, or removes it with `None`. Several connections from one address may share a limiter.
     pub fn limit_client(&mut self, id: ClientId, bucket: Option<Arc<TokenBucket>>) {
         if let Some(client) = self.clients.get_mut(id) {
             client.bucket = bucket;
         }
     }
 
-    /// Counts the clients that are gone, and closes the connections of their unfinished values.
+    /// Counts the closed clients, and closes the server connections of their unfinished uploads.
     #[inline]
     fn count_closed(&mut self) {
         while let Some(ClosedClient { pool, reason, uploads }) = self.clients.closed.pop() {

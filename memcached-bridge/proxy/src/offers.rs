@@ -1,4 +1,4 @@
-//! Offers cached values to the kernel, and counts its hits. See [`memcached_bridge::offers`].
+//! Copies cached values into the eBPF cache in the kernel, and counts that cache's hits. See [`memcached_bridge::offers`].
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hot::refresh_window;
@@ -9,12 +9,13 @@ use crate::route::Target;
 use crate::{ClientId, Outcome, Proxy};
 
 impl Proxy {
-    /// Returns a number that changes whenever a cache answers with a value.
+    /// Returns the number of keys that this thread's caches have answered with a value.
     pub fn cache_hits(&self) -> u64 {
         self.caches.hits
     }
 
-    /// Whether the client's next get would be answered from the cache without any check, once [`client_output`](Self::client_output) is sent.
+    /// Whether the kernel may answer the client's next get. The client must be logged in, use text, and have no rate limit and no pending
+    /// request.
     pub fn may_be_bypassed(&self, id: ClientId) -> bool {
         self.clients.get(id).is_some_and(|client| {
             let is_limited = client.bucket.is_some() || client.frontend.bucket.is_some();
@@ -33,7 +34,7 @@ impl Proxy {
         get.keys().all(|key| matches!(self.routes.target_of(&self.servers, client, &key), Target::Pool(_)))
     }
 
-    /// Offers the cached values of a client's request to the kernel.
+    /// Copies the cached values of a client's get into the eBPF cache.
     pub fn offer(&mut self, id: ClientId, get: &Get<'_>, shelf: Shelf<'_>, now: Nanos) {
         for key in get.keys() {
             self.offer_key(id, get, &key, shelf, now);
@@ -54,10 +55,10 @@ impl Proxy {
         let pool = &mut self.servers.pools[pool_lane.pool_index()];
         let (table, hash) = (self.caches.table(pool_lane)?, pool.shared.hash(key));
         let hit = table.peek(hash, key)?;
-        // The kernel's program sends only values.
+        // The eBPF program cannot answer with a miss, so cached misses are not copied.
         let item = hit.stored()?;
         let (marks, open_until) = pool.shared.coherence().guard(shelf.offers, hash, hit.stamp(), now)?;
-        // The last gets of a value's life come to the node, which then fetches the value again.
+        // The kernel's entry expires early, so that some gets reach the node in time to trigger a refresh.
         let until = open_until.min(hit.expires() - refresh_window(pool.cache?.lease));
         let terms =
             Terms { marks, life: until.since(now), account: Account::of_pool(pool_lane.pool_index())? };
@@ -67,7 +68,7 @@ impl Proxy {
         Some(())
     }
 
-    /// Adds the kernel's hits to the counters of the pools. Only the first thread does.
+    /// Adds the eBPF cache's hits to the pools' counters. Only thread 0 does this, so that each hit is counted once.
     pub fn count_kernel_hits(&mut self, offers: &Offers) {
         if self.servers.thread != 0 || self.clients.context.retired {
             return;

@@ -1,4 +1,4 @@
-//! A pool of memcached servers behind an address of the node's own, and what its threads share.
+//! The configuration of a pool of memcached servers, and the state that all threads share for it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,56 +26,56 @@ use crate::token::Tokens;
 pub struct Server {
     /// The name the key distribution hashes (`host:port` or an alias, as twemproxy has it).
     pub name: String,
-    /// Where the shell reaches it. Servers of two pools with the same address are one server. A URL, such as
-    /// `dns://memcached.example:11211`, is the place of a list that has not come yet.
+    /// The server's address. Entries of two pools with the same address are one server. A URL, such as `dns://memcached.example:11211`, is
+    /// a placeholder for a list of servers that has not been resolved yet.
     pub address: String,
-    /// Its share of the keys, relative to the others'.
+    /// The server's share of the keys, relative to the weights of the others.
     pub weight: u32,
 }
 
 impl Server {
-    /// Whether this stands for a list of servers that has not come yet: it cannot be reached.
+    /// Whether this is only a placeholder for an unresolved list of servers. It cannot be connected to.
     pub fn is_awaited(&self) -> bool {
         self.address.contains("://")
     }
 }
 
-/// How long a server may take.
+/// The timeouts for a server.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadlines {
-    /// Until it has taken a connection.
+    /// The maximum time to establish a connection.
     pub connect: Duration,
-    /// Until it answers, or goes on answering.
+    /// The maximum time until the next bytes of an awaited reply.
     pub reply: Duration,
 }
 
-/// A pool served over connections. Every field is valid: the node's config has checked it.
+/// The configuration of a pool. The node has already validated each field.
 #[derive(Clone, Debug)]
 pub struct Pool {
-    /// Its name in counters and on the admin page.
+    /// The pool's name in metrics and on the admin page.
     pub name: String,
-    /// At least one server.
+    /// The pool's servers. There is at least one.
     pub servers: Vec<Server>,
-    /// How a key finds its server.
+    /// The hash function and distribution that map keys to servers.
     pub placement: Placement,
     /// The hot-key cache; `None` switches it off, and with it all tracking of writes.
     pub cache: Option<CacheLimits>,
     /// Whether other nodes may serve the pool, too. The module `neighbours` of `memcached-part` then keeps an
     /// [`Agreement`](memcached_bridge::coherence::Agreement) with them.
     pub shared: bool,
-    /// How long servers may take.
+    /// The connect and reply timeouts.
     pub deadlines: Deadlines,
-    /// When a server is ejected, and when it is asked whether it is back.
+    /// The settings for health probes and for ejecting failed servers.
     pub probing: Probing,
-    /// Connections of each thread to each server, at least 1; clients are spread over them.
+    /// The number of shared connections from each thread to each server, at least 1. Clients are spread over them.
     pub lanes: u8,
-    /// What clients may do.
+    /// The limits for the pool's clients.
     pub limits: ClientLimits,
-    /// Who is served, if not everybody: clients speak binary then, and authenticate themselves first.
+    /// The users and passwords with which clients must log in, or `None` if no login is needed.
     pub credentials: Option<Arc<Credentials>>,
 }
 
-/// A pool as its threads share it.
+/// The state of a pool that all threads share.
 #[derive(Debug)]
 pub struct SharedPool {
     pool: Pool,
@@ -89,22 +89,22 @@ pub struct SharedPool {
     probes_binary: AtomicBool,
 }
 
-/// What one thread shows of a pool.
+/// The statistics that one thread publishes for a pool.
 #[derive(Clone, Debug)]
 pub struct ThreadView {
-    /// Its counters: [`ProxyCounters`].
+    /// The published values of the thread's [`ProxyCounters`].
     pub counters: Arc<Published>,
     /// Requests by verb and outcome.
     pub requests: Arc<RequestCounts>,
     /// How long each server took to answer.
     pub latencies: Arc<Latencies>,
-    /// Requests by server, and the cache.
+    /// The number of requests for each server, and the statistics of the cache.
     pub status: Arc<WorkerStatus>,
 }
 
 impl SharedPool {
-    /// The shared state of `pool` for `threads` threads. `seed` keys the hash of keys, so that clients cannot choose
-    /// colliding ones; take it from the system's random numbers.
+    /// Creates the shared state of `pool` for `threads` threads. `seed` must be random: it keys the hash of keys, so that clients cannot
+    /// choose colliding ones.
     ///
     /// # Errors
     /// If no ring can be built over the pool's servers.
@@ -118,15 +118,15 @@ impl SharedPool {
         let mut limits = CoherenceLimits { seed, ..CoherenceLimits::default() };
         match pool.cache {
             Some(cache) => (limits.lease, limits.quarantine) = (cache.lease, 4 * cache.lease),
-            // Nothing is tracked then.
+            // Without a cache no write is tracked, so the tables can have their minimum size.
             None => (limits.buckets, limits.in_flight) = (1, 1),
         }
         limits.shared = pool.shared && pool.cache.is_some();
         Tracking::new(&pool.name, limits, None)
     }
 
-    /// The shared state of `pool`, which takes this one's place from `now` on; until `apart`, clients of both are served.
-    /// Writes of either void what the other has cached; where that cannot be, nothing is cached until `apart`.
+    /// Creates the shared state of `pool`, which replaces this pool in a reload. Both serve clients until the time `apart`. Writes through
+    /// either invalidate the cache of both. If they cannot share that state, the new pool caches nothing until `apart`.
     ///
     /// # Errors
     /// If no ring can be built over the pool's servers.
@@ -165,8 +165,8 @@ impl SharedPool {
         Ok(successor)
     }
 
-    /// The shared state of `pool` for `threads` threads, whose writes void what others that share `tracking` have cached, and
-    /// theirs what it has. All go by one clock.
+    /// Like [`Self::new`], but shares `tracking` with other users of the pool, so that writes through any of them invalidate the caches of
+    /// all. They must all use the same clock.
     ///
     /// # Errors
     /// If no ring can be built over the pool's servers.
@@ -208,12 +208,12 @@ impl SharedPool {
         &self.pool
     }
 
-    /// What others on the node need to touch the pool, too.
+    /// Returns the cache and write tracking, which other parts of the node share if they serve the same pool.
     pub fn tracking(&self) -> &Tracking {
         &self.tracking
     }
 
-    /// Epochs and writes in flight.
+    /// Returns the state that keeps cached values current: the keys' epochs, and the writes in flight.
     pub fn coherence(&self) -> &Arc<Coherence> {
         &self.tracking.coherence
     }
@@ -239,17 +239,17 @@ impl SharedPool {
         self.probes_binary.store(protocol == Protocol::Text, Ordering::Relaxed);
     }
 
-    /// What each thread shows.
+    /// Returns the statistics of each thread.
     pub fn threads(&self) -> &[ThreadView] {
         &self.threads
     }
 
-    /// What the pool's own clients pass.
+    /// Returns the limits and passwords for clients that connect to the pool itself, and not through a route.
     pub(crate) fn frontend(&self) -> &Arc<Frontend> {
         &self.frontend
     }
 
-    /// Puts `key` in doubt. If there is no room to remember it, its server is emptied instead.
+    /// Marks this replica's value of `key` as possibly outdated. If too many keys are marked, the whole server is flushed instead.
     pub(crate) fn doubt_or_flush(&self, server: usize, key: &[u8]) {
         if self.tracking.doubts.is_full() {
             self.health.demand_flush(server);

@@ -1,20 +1,21 @@
-//! Quiet requests: sent to the server in their loud form, and what the client is not told then.
+//! Quiet requests. The node sends them in their *loud* form, which always gets a reply, and hides the replies that the client does not
+//! expect.
 
 use memcached_bridge::protocol::binary::Header;
 use memcached_bridge::protocol::{Dialect, MetaFlags, Request, Verb};
 
-/// Which replies the client did not ask for.
+/// The replies that are hidden from the client of a quiet request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Quiet {
-    /// It wants each.
+    /// The request is not quiet, so no reply is hidden.
     No,
-    /// None, not even errors: `noreply`.
+    /// Each reply is hidden, even an error, as `noreply` demands.
     Always,
-    /// A reply that begins with this code: `EN` or `HD`.
+    /// A meta reply that begins with this code is hidden: `EN` or `HD`.
     Code([u8; 2]),
-    /// The number, or that there is one: `ma` with `q`.
+    /// The success replies of a quiet `ma` are hidden: `HD` and `VA`.
     Counted,
-    /// A binary reply with this status.
+    /// A binary reply with this status is hidden.
     Status(u16),
 }
 
@@ -22,7 +23,7 @@ pub(crate) enum Quiet {
 pub(crate) const KEY_NOT_FOUND: u16 = 1;
 
 impl Quiet {
-    /// What is not to be told of `request`. As memcached 1.6.18 does it.
+    /// Returns the replies that memcached 1.6.18 would omit for `request`.
     pub(crate) fn of(request: &Request<'_>) -> Quiet {
         if !request.quiet {
             return Quiet::No;
@@ -37,7 +38,7 @@ impl Quiet {
         }
     }
 
-    /// Whether the client is not told of a reply that begins so.
+    /// Whether a reply that begins with `reply` is hidden from the client.
     pub(crate) fn hides(self, reply: &[u8]) -> bool {
         match self {
             Quiet::No => false,
@@ -49,14 +50,14 @@ impl Quiet {
     }
 }
 
-/// A counter that is made if it is missing says so in spite of `q`, and nothing in a loud reply tells that it was made. And nobody
-/// here knows what `q` does beside an unknown flag. Such a command is sent as it is, with `mn` behind it.
+/// Whether a quiet meta request is forwarded unchanged, with `mn` behind it to mark the end of its reply. That is needed for unknown flags,
+/// and for `ma` with `N`: it replies despite `q` if it creates the item, which its loud reply would not reveal.
 pub(crate) fn needs_noop(request: &Request<'_>) -> bool {
     let Dialect::Meta(flags) = request.dialect else { return false };
     request.quiet && (request.unknown.is_some() || request.verb == Verb::MetaArithmetic && flags.has(b'N'))
 }
 
-/// Appends the head of a text request that is `quiet` in its loud form.
+/// Appends the head of a quiet text request without its `noreply` or `q`.
 pub(crate) fn push_loud(out: &mut Vec<u8>, request: &Request<'_>, head: &[u8]) {
     let line = line(head);
     match request.dialect {
@@ -66,7 +67,7 @@ pub(crate) fn push_loud(out: &mut Vec<u8>, request: &Request<'_>, head: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// The line that memcached reads: up to its end or its first NUL.
+/// Returns the command line as memcached reads it: up to the line end or the first NUL byte.
 fn line(head: &[u8]) -> &[u8] {
     let line = head.strip_suffix(b"\n").unwrap_or(head);
     let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -91,7 +92,7 @@ fn trim_spaces(line: &[u8]) -> &[u8] {
     &line[..end]
 }
 
-/// The opcode that asks the same as `opcode`, and for a reply in any case.
+/// Returns the loud counterpart of a quiet binary opcode, such as `get` for `getq`. Other opcodes are returned unchanged.
 pub(crate) fn loud_opcode(opcode: u8) -> u8 {
     match opcode {
         0x09 => 0x00,

@@ -1,12 +1,12 @@
-//! Recache tokens that the node's own reads have won.
+//! Returns the recache tokens that the node's own reads have won by accident.
 //!
 //! memcached tells the first `mg` of a stale item to renew it (`W`), and the others to wait (`Z`). The node's reads cannot opt out, and
 //! the node renews nothing. So it passes the token on, without changing the item's CAS value:
 //!
 //! 1. It marks the item stale again, and names the CAS value that the item keeps (`md KEY I C7 E7`).
 //! 2. Older servers, such as memcached 1.6.18, refuse the flag `E`. The node then keeps the token, and turns the next `Z` for the key into `W`.
-//! 3. If no client asks for [`MAX_HELD`], the clients that renew the item may use another node. The node then marks the item stale
-//!    without `E`. This is the only step that changes the CAS value. Without it the item would stay stale until it expires.
+//! 3. If no client reads the key within [`MAX_HELD`], the clients that renew it may be using another node. The node then marks the item
+//!    stale without `E`. This is the only step that changes the CAS value. Without it, the item would stay stale until it expires.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,14 +24,14 @@ use crate::servers::{PoolLane, Servers};
 
 /// How long the node keeps a token for its own clients.
 pub(crate) const MAX_HELD: Duration = Duration::from_secs(10);
-/// Tokens that the node keeps for a pool. Further ones go back to their servers at once, as in step 3.
+/// Maximum number of tokens that the node keeps for a pool. Further ones go back to their servers at once, without the flag `E`.
 const MAX_TOKENS: usize = 4096;
 
 /// The tokens that the node keeps for the clients of a pool. All threads share them.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
     by_key: Mutex<BTreeMap<Vec<u8>, Token>>,
-    /// Whether there are any, so that replies need no lock.
+    /// Whether `by_key` is not empty. Most replies check only this, and so need no lock.
     has_any: AtomicBool,
 }
 
@@ -108,7 +108,7 @@ pub(crate) fn hand_over(servers: &Servers, id: BackendId, front: &InFlight, repl
         return None;
     }
     let (_, key, _) = request_of(servers, id, front)?;
-    // With `W` the item was marked stale again, and the node's token is obsolete.
+    // The node's token ends here in any case. If the reply has `W` and no `Z`, the server has issued a new token itself.
     tokens.change(|by_key| by_key.remove(&key)).filter(|_| words().any(|word| word == b"Z"))?;
     let words: Vec<&[u8]> = words().filter(|word| *word != b"Z").chain([&b"W"[..]]).collect();
     Some([&words.join(&b' '), &reply[line.len()..]].concat())
@@ -124,7 +124,7 @@ fn request_of(servers: &Servers, id: BackendId, front: &InFlight) -> Option<(usi
     Some((usize::from(backend.server.pool), request.key()?.to_vec(), request.cas))
 }
 
-/// Marks the item with this CAS value stale again. That is no write for caches, because they hold no stale item.
+/// Marks the item with this CAS value stale again. That need not invalidate any cache, because stale items are never cached.
 fn mark_stale(servers: &mut Servers, pool: usize, key: &[u8], cas: u64, keeps_cas: bool) {
     let Ok(backend) = servers.connection_for(PoolLane { pool: pool as u16, lane: 0 }, key, Protocol::Text)
     else {

@@ -1,4 +1,4 @@
-//! A client: what it has sent and is not read yet, the replies it waits for, and the bytes on their way to it.
+//! The state of one client connection: its buffered input, its queue of pending replies, and its output.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,50 +24,50 @@ use crate::trace::Tracer;
 use crate::{Action, FIRST_KEYS, MAX_KEYS, MAX_PIPELINE, MAX_UNSENT, READ_BYTES};
 
 slotmap::new_key_type! {
-    /// A client's connection. Never names another one later.
+    /// Identifies a client connection. An id is never reused.
     pub struct ClientId;
 }
 
-/// Parts of a reply that are sent together, at most.
+/// Maximum number of byte slices in one delivery to a client.
 pub const MAX_SLICES: usize = 64;
 
-/// Where bytes can be sent to a client at once, without a copy.
+/// Writes to a client's socket directly, so that large values need not be copied into its output buffer.
 pub trait Transmit {
-    /// Sends as much of `parts`, one after the other, as goes without waiting. They are [`MAX_SLICES`] and one at most.
-    /// Returns how many bytes that was, 0 if the client is gone.
+    /// Sends as much of `slices` as the socket accepts without blocking. There are at most [`MAX_SLICES`] + 1 of them. Returns the number
+    /// of bytes sent, which is 0 if the client is gone.
     fn transmit(&mut self, client: ClientId, slices: &[&[u8]]) -> usize;
 }
 
-/// Bytes of a part from which on a copy costs more than to send it from where it is.
+/// Minimum size of a slice that is sent directly. Copying a shorter one costs less than a system call.
 const MIN_DIRECT_BYTES: usize = 8 * 1024;
-/// Bytes that are gathered for one system call at most: what fits the processor's cache.
+/// Size in bytes at which buffered output is sent at once. This much still fits into the CPU cache.
 const MAX_BATCH_BYTES: usize = 128 * 1024;
 
-/// What the next bytes of a client are.
+/// The meaning of the next bytes that a client sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum InputState {
-    /// Requests.
+    /// The beginning of a request.
     Requests,
     /// More keys of a [long get](crate::request::long_get).
     Keys,
-    /// `left` bytes of a value for a server.
+    /// The remaining `left` bytes of a value that is being streamed to `backend`.
     Value { backend: BackendId, left: usize },
-    /// So many bytes that nobody wants.
+    /// The remaining bytes of a refused value, which are discarded.
     Discard(usize),
 }
 
-/// Why no more of a client's requests are read for now.
+/// The reason why a client's next request is not executed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// They are.
+    /// The client does not wait.
     No,
-    /// A connection has no room for more, or a server for more values.
+    /// The server connection is full, or the server has no free connection for an upload.
     Capacity,
     /// The next request is a get, and the thread has no [memory](super::memory) for its reply.
     Memory,
-    /// The client has too much to take, or too many requests without a reply.
+    /// The client has too much unsent output, or too many requests without a reply.
     Replies,
-    /// The next request may be carried out only when all before it are done.
+    /// The next request must wait until all earlier requests of the client have been answered.
     Barrier,
     /// The next request is a write of a key that other nodes have in their caches.
     Leases,
@@ -75,7 +75,7 @@ pub(crate) enum Wait {
     OlderPool,
 }
 
-/// The deletes or flushes in older pools that precede a request.
+/// The state of the deletes or flushes that older pools (`warm_from`) must confirm before a request is sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clearing {
     /// The number of replies that have not come yet.
@@ -86,128 +86,128 @@ pub(crate) struct Clearing {
 /// A reply in a client's queue.
 #[derive(Debug, Default)]
 pub(crate) struct Reply {
-    /// What came before it was its turn.
+    /// The bytes that have arrived while an earlier reply was still pending.
     held: Vec<u8>,
-    /// Keys whose values servers were asked for.
+    /// The number of keys that the request fetches from servers.
     keys: u32,
     done: bool,
 }
 
-/// Whether a server's connection may go on.
+/// The backpressure after a delivery to a client. It tells whether the server's connection should be read further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
     Continue,
-    /// The client takes no more now.
+    /// The client's output buffer is full.
     ClientFull,
-    /// It is not the reply's turn, and much of it is held.
+    /// The reply waits behind an earlier reply of the client, and [`MAX_UNSENT`] bytes of it are already buffered.
     ReplyBacklog,
-    /// It is not the turn of this part's values, and much of them is held.
+    /// This part of a multi-get waits behind another server's value, and [`MAX_UNSENT`] bytes of it are already buffered.
     PartBacklog,
-    /// There is no such client any more.
+    /// The client has disconnected.
     ClientGone,
 }
 
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Its pool; with a route the one that keys of no prefix go to, which counts what it does as a client.
+    /// The index of the client's pool. For a route it is the default pool, whose counters include the client.
     pub(crate) pool: u16,
-    /// Its limits and passwords.
+    /// The limits and passwords of the address that the client connected to.
     pub(crate) frontend: Arc<Frontend>,
-    /// The route that it came in by.
+    /// The index of the client's route, or `None` if the client connected to a pool.
     pub(crate) route: Option<u16>,
-    /// Which of each server's connections it uses; with a route that many, counted round.
+    /// Selects which of each server's shared connections the client uses. A route takes it modulo each pool's number of lanes.
     pub(crate) lane: u8,
     pub(crate) protocol: Option<Protocol>,
     pub(crate) input_state: InputState,
-    /// Where the value that is being read goes besides.
+    /// The connections to further replicas that also receive the value that is being streamed.
     pub(crate) replica_uploads: Vec<BackendId>,
     pub(crate) wait: Wait,
-    /// Nothing more is read: what was asked is answered, then the connection is closed.
+    /// Whether reading has ended. The connection is closed once all pending replies have been sent.
     pub(crate) ending: bool,
-    /// An action to send is under way.
+    /// Whether an [`Action::SendToClient`] for this client is already queued.
     pub(crate) is_send_queued: bool,
-    /// What is not read yet. Holds no whole request before it is `awaited` bytes long.
+    /// Bytes that have been received but not executed. They are not parsed again until there are `needed_len` of them.
     pub(crate) input: Vec<u8>,
     pub(crate) needed_len: usize,
     /// The number of bytes at the front of `input` that have been executed. It is never all of them.
     pub(crate) input_start: usize,
-    /// The reservations of its writes, if one of them has had to wait for other nodes.
+    /// The keys reserved for the client's pipelined writes, if one of those has had to wait for other nodes.
     pub(crate) lookahead: Option<Box<Lookahead>>,
     pub(crate) write_timer: WriteTimer,
     queue: Queue<Reply>,
-    /// The place of its last conditional write to replicas, by the hash of the key. Empty while `queue` is empty.
+    /// The reply slot of the client's last conditional write to replicas, by key hash. It is cleared when `queue` becomes empty.
     pub(crate) conditional_writes: BTreeMap<u64, ReplySlot>,
     /// The permit to hold the large value of a conditional write until all replicas have it.
     pub(crate) value_permit: Option<Arc<()>>,
-    /// Keys of all replies in the queue.
+    /// The number of keys that all pending requests fetch from servers.
     keys: u32,
-    /// As many keys it may wait for: few until it has taken some replies.
+    /// The limit for `keys`. It starts at [`FIRST_KEYS`], and grows with each reply up to [`MAX_KEYS`].
     window: u32,
     front: ReplySlot,
-    /// Bytes that came of the foremost reply so far.
+    /// The number of bytes of the oldest pending reply that have been delivered.
     front_bytes: usize,
     out: Buffer,
-    /// Bytes of its replies that are held: in `out`, in `queue` and in gathers.
+    /// The total size of the replies that are buffered for the client: in `out`, in `queue` and in gathers.
     pub(crate) held_bytes: usize,
-    /// A server's connection was [set apart](crate::reply::flow_control) with requests of this client on it. The next request
-    /// goes over another connection, so all replies must have come before.
+    /// Whether the next request must wait for all pending replies, because it could overtake an earlier request. For example, an earlier
+    /// one may be on a [detached](crate::reply::flow_control) connection.
     pub(crate) needs_barrier: bool,
-    /// The last bytes did not all go: no use trying before the shell says that some did.
+    /// Whether the socket refused part of the last direct write. No other is tried until the shell reports progress.
     blocked: bool,
-    /// Connections that are not read until the client takes more, and the place they wait for.
+    /// The server connections that are paused until the client reads more, each with the slot of its next reply.
     pub(crate) paused_backends: Vec<(BackendId, ReplySlot)>,
-    /// When it last got on with what it had to take or send.
+    /// Detects a client that stalls while it sends a request or reads a reply.
     pub(crate) progress: Progress,
-    /// How long it has taken nothing while the thread was short of memory.
-    pub(super) still_for: Duration,
+    /// How long the client has read nothing while the thread was short of memory.
+    pub(super) unread_for: Duration,
     /// The last time at which the client accepted some output, however little.
     pub(crate) last_sent: Nanos,
     /// Bytes that are reserved for the get that has waited for memory, until its reply comes.
     pub(super) reserved_bytes: usize,
-    /// Its share of requests, if that is limited.
+    /// The rate limiter for the client's requests, if it has one.
     pub(crate) bucket: Option<Arc<TokenBucket>>,
-    /// How far it has authenticated itself.
+    /// The state of the client's login.
     pub(crate) sasl: SaslState,
-    /// The request at the front of its input was counted as one.
+    /// Whether the request at the front of the input has already been charged to the rate limits.
     pub(crate) is_counted: bool,
-    /// Present once older pools have been sent their part of the request at the front of its input.
+    /// Present once the next request's deletes or flushes have been sent to the older pools.
     pub(crate) clearing: Option<Clearing>,
-    /// Bytes that it gets instead of the reply at this place, when that reply is complete.
+    /// An error that replaces the reply in this slot, once that reply is complete.
     pub(crate) substitute: Option<Box<(ReplySlot, Vec<u8>)>>,
-    /// The get whose keys are asked for part by part.
+    /// The state of a get whose line is so long that its keys are sent in batches.
     pub(crate) long_get: Option<Box<LongGet>>,
 }
 
-/// What all clients of a thread share.
+/// The buffers, queues and totals that all clients of a thread share.
 #[derive(Debug, Default)]
 pub(crate) struct ClientContext {
     pub(crate) spares: BufferPool,
     pub(crate) actions: VecDeque<Action>,
-    /// Clients that may be read again.
+    /// Clients that no longer wait, and whose buffered requests are executed next.
     pub(crate) resumable: VecDeque<ClientId>,
-    /// Clients whose next request waits for other nodes.
+    /// Clients whose next request is a write that waits until other nodes have dropped its key.
     pub(crate) lease_waiters: Vec<ClientId>,
     /// Counts the clients with a long read-ahead: see [`Lookahead::request_permit`].
     pub(crate) read_ahead_permits: Arc<()>,
-    /// Connections that may be read again.
+    /// Paused server connections that may be read again.
     pub(crate) released: Vec<BackendId>,
-    /// Bytes of replies that are held for clients.
+    /// The total size of the replies that are buffered for all clients.
     pub(crate) held_bytes: usize,
-    /// The limit of `held`.
+    /// The limit for `held_bytes`. Above it, clients are disconnected.
     pub(super) max_held_bytes: usize,
-    /// The part of `held` that clients can take now.
+    /// The part of `held_bytes` that is in output buffers, ready to be sent.
     pub(super) unsent_bytes: usize,
-    /// The sum of the clients' reservations.
+    /// The memory that is reserved for the replies of clients that have waited for memory.
     pub(super) reserved_bytes: usize,
-    /// Clients that may be done.
+    /// Clients that may be ready to be closed or handed over.
     pub(crate) finished: Vec<ClientId>,
-    /// Clients are closed as soon as they are idle.
+    /// Whether the node is shutting down. Clients are then closed as soon as they are idle.
     pub(crate) draining: bool,
-    /// Another proxy reads the clients' next requests.
+    /// Whether a reload has replaced this proxy. Its successor reads the clients' next requests.
     pub(crate) retired: bool,
     /// Failed reads that were reported as misses, by the pool of their client.
     pub(crate) misses_on_error: Vec<u64>,
-    /// What became of a sample of requests.
+    /// Records traces for a sample of requests.
     pub(crate) tracer: Tracer,
 }
 
@@ -242,7 +242,7 @@ impl Client {
             blocked: false,
             paused_backends: Vec::new(),
             progress: Progress::new(now),
-            still_for: Duration::ZERO,
+            unread_for: Duration::ZERO,
             last_sent: now,
             reserved_bytes: 0,
             bucket: None,
@@ -254,7 +254,7 @@ impl Client {
         }
     }
 
-    /// `len` bytes came: of what it had begun, or of something new.
+    /// Notes that `len` bytes were received. The first bytes of a new request restart the stall timer.
     pub(crate) fn received(&mut self, len: usize, now: Nanos) {
         self.write_timer.note_input(now);
         if self.input.is_empty() && self.input_state == InputState::Requests {
@@ -264,7 +264,7 @@ impl Client {
         }
     }
 
-    /// Returns how many more bytes to read while the client waits. The node reads on, so that it sees the client give up.
+    /// Returns how many more bytes to read while the client waits. The node keeps reading in order to notice if the client disconnects.
     pub(crate) fn read_ahead(&self) -> usize {
         let limit = match &self.lookahead {
             _ if self.write_timer.is_at_end => 0,
@@ -276,40 +276,40 @@ impl Client {
         limit.saturating_sub(self.input.len() - self.input_start)
     }
 
-    /// The next `len` bytes are the data block of a request that was refused.
+    /// Discards the next `len` bytes of input, which are the data block of a refused request.
     pub(crate) fn discard_input(&mut self, len: usize) {
         self.needed_len = 0;
         self.input_state = if len > 0 { InputState::Discard(len) } else { InputState::Requests };
     }
 
-    /// The request at the front of its input is done with.
+    /// Resets the per-request state after a request has been consumed.
     pub(crate) fn finish_request(&mut self, now: Nanos) {
         self.is_counted = false;
         self.clearing = None;
         self.progress = Progress::new(now);
     }
 
-    /// Replies that are not all passed on.
+    /// Returns the number of replies that have not been delivered completely.
     pub(crate) fn pending_replies(&self) -> usize {
         self.queue.len()
     }
 
-    /// Whether the reply at `place` is still in the queue.
+    /// Whether the reply in `slot` is still pending.
     pub(crate) fn awaits(&self, slot: ReplySlot) -> bool {
         slot.behind(self.front) < self.queue.len()
     }
 
-    /// Whether the reply at `place` is the next one, and the client can take more.
+    /// Whether the reply in `slot` is the oldest pending one, and the output buffer has room.
     pub(super) fn is_ready_for(&self, slot: ReplySlot) -> bool {
         slot == self.front && !self.is_full()
     }
 
-    /// It has as many requests without a reply as it may, or as many bytes to take.
+    /// Whether the client has reached its limit of pending requests, pending keys or unsent bytes.
     pub(crate) fn is_saturated(&self) -> bool {
         self.queue.len() >= MAX_PIPELINE || self.keys >= self.window || self.is_full()
     }
 
-    /// Servers were asked for the values of `keys` keys, for the last reply in the queue.
+    /// Notes that the client's newest request fetches `keys` more keys from servers.
     pub(crate) fn add_pending_keys(&mut self, keys: u32) {
         if let Some(reply) = self.queue.back_mut() {
             reply.keys += keys;
@@ -331,7 +331,7 @@ impl Client {
         self.needs_barrier
     }
 
-    /// Whether its next request has to wait for replies of older pools.
+    /// Stops reading the client while older pools have not confirmed its deletes or flushes. Returns `true` if it waits.
     pub(crate) fn waits_for_older(&mut self) -> bool {
         let waits = self.clearing.is_some_and(|clearing| clearing.pending > 0);
         if waits {
@@ -340,7 +340,7 @@ impl Client {
         waits
     }
 
-    /// `bytes` more are held for the client.
+    /// Adds `bytes` to the memory that the client's buffered replies use.
     pub(crate) fn hold_bytes(&mut self, bytes: usize, context: &mut ClientContext) {
         self.held_bytes += bytes;
         context.held_bytes += bytes;
@@ -349,13 +349,13 @@ impl Client {
         }
     }
 
-    /// `bytes` fewer are held for the client.
+    /// Subtracts `bytes` from the memory that the client's buffered replies use.
     pub(crate) fn release_bytes(&mut self, bytes: usize, context: &mut ClientContext) {
         self.held_bytes -= bytes;
         context.held_bytes -= bytes;
     }
 
-    /// It has as much to take as it may have.
+    /// Whether the client has [`MAX_UNSENT`] bytes of unsent output.
     pub(crate) fn is_full(&self) -> bool {
         self.out.len() >= MAX_UNSENT
     }
@@ -364,17 +364,17 @@ impl Client {
         self.out.as_slice()
     }
 
-    /// Nothing more will be done for it.
+    /// Whether reading has ended and all replies have been sent, so that the connection can be closed.
     pub(crate) fn is_done(&self) -> bool {
         self.ending && self.queue.is_empty() && self.out.is_empty()
     }
 
-    /// Nothing of it is under way in either direction.
+    /// Whether the client has no buffered input, no pending reply and no unsent output.
     pub(crate) fn is_idle(&self) -> bool {
         self.is_answered() && self.out.is_empty()
     }
 
-    /// All that it has sent has a reply, which may still be unsent.
+    /// Whether each request that the client has sent has been answered. The replies may still be unsent.
     pub(crate) fn is_answered(&self) -> bool {
         self.queue.is_empty() && self.input.is_empty() && self.input_state == InputState::Requests
     }
@@ -384,7 +384,7 @@ impl Client {
         self.is_idle() && (self.protocol.is_some() || self.progress.age(now) >= FIRST_REQUEST)
     }
 
-    /// Everything it asked is answered, and it may go on with another proxy.
+    /// Whether the client is between two requests and has received all replies, so that another proxy can take it over.
     pub(crate) fn may_hand_over(&self) -> bool {
         self.queue.is_empty()
             && self.out.is_empty()
@@ -392,19 +392,19 @@ impl Client {
             && !self.ending
     }
 
-    /// A place for the reply to one more request.
+    /// Appends a pending reply to the client's queue, and returns its slot.
     pub(crate) fn reserve_slot(&mut self) -> ReplySlot {
         let slot = self.next_slot();
         self.queue.push_back(Reply::default());
         slot
     }
 
-    /// The place that the reply to the next request will have.
+    /// Returns the slot that [`Self::reserve_slot`] will return next.
     pub(crate) fn next_slot(&self) -> ReplySlot {
         ReplySlot(self.front.0.wrapping_add(self.queue.len() as u32))
     }
 
-    /// Takes back the last `len` bytes of the reply at `place`, or all of it if it is shorter. Returns `false` if some of them have left.
+    /// Removes up to `len` bytes from the end of the reply in `slot`. Returns `false` if some of them have already been sent.
     pub(crate) fn take_back(
         &mut self,
         id: ClientId,
@@ -418,7 +418,7 @@ impl Client {
         if behind > 0 {
             reply.held.truncate(reply.held.len() - len);
         } else {
-            // Nothing is behind it yet.
+            // The oldest reply is incomplete, so its bytes are the last ones in the output buffer.
             let Some(before) = self.out.len().checked_sub(len) else { return false };
             self.out.truncate(before);
             self.front_bytes -= len;
@@ -430,7 +430,7 @@ impl Client {
         true
     }
 
-    /// More bytes of the reply at `place`, its last ones if `done`: `parts`, one after the other.
+    /// Appends `slices` to the reply in `slot`, which is complete if `done`. A reply is buffered until all earlier ones are complete.
     pub(crate) fn deliver(
         &mut self,
         id: ClientId,
@@ -467,7 +467,7 @@ impl Client {
         if done {
             self.advance(id, context);
         } else if !self.paused_backends.is_empty() {
-            // It may have taken at once what others wait for.
+            // A direct write may have emptied the output buffer, so paused connections may be able to resume.
             self.wake_waiters(id, context);
         }
         if !self.is_full() {
@@ -491,7 +491,7 @@ impl Client {
         let len = slices.iter().map(|slice| slice.len()).sum::<usize>();
         self.front_bytes += len;
         let is_long = slices.iter().any(|slice| slice.len() >= MIN_DIRECT_BYTES);
-        // In the midst of a reply more follows, and a copy costs less than a system call.
+        // In the middle of a reply, more bytes will follow, and copying these costs less than an extra system call.
         if is_long && (done || self.out.len() + len >= MAX_BATCH_BYTES) {
             self.push(id, slices, context, sink);
         } else {
@@ -502,13 +502,13 @@ impl Client {
                 }
             }
         }
-        // A little that more is to follow is worth no packet of its own.
+        // A short beginning of a reply is not worth a packet of its own. It leaves with the rest.
         if self.out.len() >= MIN_DIRECT_BYTES {
             self.queue_send(id, context);
         }
     }
 
-    /// Sends what waits and `parts` as far as that goes at once. The rest of them waits then.
+    /// Writes the buffered output and `slices` to the socket, and buffers whatever the socket does not accept.
     fn push(&mut self, id: ClientId, slices: &[&[u8]], context: &mut ClientContext, sink: &mut dyn Transmit) {
         let mut sent = 0;
         if !self.blocked {
@@ -529,7 +529,7 @@ impl Client {
         }
     }
 
-    /// Takes what is done from the front of the queue. What is then at the front goes out as far as it came.
+    /// Removes the completed replies from the front of the queue, and moves the buffered bytes of the following ones to the output.
     fn advance(&mut self, id: ClientId, context: &mut ClientContext) {
         self.end_reservation(context);
         while let Some(done) = self.queue.pop_front_if(|reply| reply.done) {
@@ -567,23 +567,23 @@ impl Client {
         }
     }
 
-    /// `len` bytes were sent.
+    /// Notes that the shell has sent the first `len` bytes of the output.
     pub(crate) fn sent(&mut self, id: ClientId, len: usize, now: Nanos, context: &mut ClientContext) {
         if self.is_full() {
-            // The client has not been read meanwhile.
+            // A full client is not read, so its next request may have been waiting in the socket until now.
             self.write_timer.note_input(now);
         }
         self.out.advance(len, &mut context.spares);
         self.release_bytes(len, context);
         context.unsent_bytes -= len;
         self.blocked = false;
-        self.still_for = Duration::ZERO;
+        self.unread_for = Duration::ZERO;
         self.last_sent = now;
         self.progress.moved(len, now);
         self.wake_waiters(id, context);
     }
 
-    /// Frees what waited for the client to take or get its replies.
+    /// Resumes the client and its paused server connections, if the replies or the buffer space that they waited for are there.
     pub(crate) fn wake_waiters(&mut self, id: ClientId, context: &mut ClientContext) {
         let room = self.out.len() < MAX_UNSENT / 2;
         let ready = match self.wait {
@@ -614,7 +614,7 @@ impl Client {
         }
     }
 
-    /// Gives back what it held. Returns the connections that waited for it.
+    /// Frees the buffers of a closed client. Returns the server connections that were paused for it.
     pub(crate) fn release_buffers(mut self, context: &mut ClientContext) -> Vec<(BackendId, ReplySlot)> {
         context.held_bytes -= self.held_bytes;
         context.unsent_bytes -= self.out.len();

@@ -1,13 +1,13 @@
-//! Decides whether a write that has waited in the node may still leave. A write leaves soon, or never.
+//! Refuses writes that have waited in the node for so long that they could overwrite a newer value.
 //!
-//! A client that times out goes on, and may store a newer value or delete the key through another connection. The abandoned write must not
-//! replace that. So the node refuses a write in two cases:
+//! A client that times out may then store a newer value, or delete the key, through another connection. The abandoned write must not undo
+//! that. So the node refuses a write in two cases:
 //!
 //! - It has waited for other nodes beyond a [deadline](memcached_bridge::coherence::Coherence::max_hold).
 //! - It expects a reply, and its client has given up.
 //!
-//! TCP does not tell a closed connection from one whose client has only shut down its sending side. The time does: such a client shuts down
-//! right after its last request, and a client that times out closes later. Either gets a reply that says what has happened.
+//! TCP does not distinguish a closed connection from a half-closed one, but the timing does. A client half-closes right after its last
+//! request, whereas a client that times out closes later. Both get a reply that says whether the write was executed.
 
 use std::time::Duration;
 
@@ -25,11 +25,11 @@ pub const MIN_CLIENT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Tracks how long a client's requests have waited in the node, and whether the client has given up on them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WriteTimer {
-    /// The last time at which the node may have had bytes of the client to read.
+    /// The latest time at which the client may have sent its last bytes.
     last_input: Nanos,
     /// Time at which the next request has waited too long. `None` unless it has waited for other nodes.
     deadline: Option<Nanos>,
-    /// Number of bytes at the front of the input that were there at a deadline.
+    /// The number of bytes at the front of the input that had already arrived when the deadline passed. Writes in them are refused.
     overdue_bytes: usize,
     /// Whether the shell has reached the end of the client's stream.
     pub(crate) is_at_end: bool,
@@ -69,8 +69,7 @@ impl WriteTimer {
         self.deadline.get_or_insert(deadline);
     }
 
-    /// Marks the `buffered` bytes as overdue if the deadline has passed. A delete may wait for longer, so bytes that arrive behind it
-    /// get a new deadline.
+    /// Marks all `buffered` input bytes as overdue if the deadline has passed. Requests that arrive later get a new deadline.
     pub(crate) fn expire(&mut self, buffered: usize, now: Nanos) {
         if self.deadline.is_some_and(|deadline| now >= deadline) {
             self.overdue_bytes = buffered;
@@ -87,7 +86,7 @@ impl WriteTimer {
         self.overdue_bytes = self.overdue_bytes.saturating_sub(len);
     }
 
-    /// Returns why the client's next request must not be executed any more.
+    /// Returns the error for a write that is overdue or abandoned, or `None` if the request may be executed.
     #[inline]
     pub(crate) fn refusal(&self, request: &Request<'_>) -> Option<Failure> {
         let failure = if self.overdue_bytes > 0 {

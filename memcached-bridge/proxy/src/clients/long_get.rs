@@ -8,18 +8,18 @@ use super::client::{Client, ClientContext};
 
 pub(crate) const END: &[u8] = b"END\r\n";
 
-/// A get whose keys are asked for part by part.
+/// A get whose line is so long that its keys are sent in batches.
 #[derive(Debug)]
 pub(crate) struct LongGet {
     pub(crate) verb: Verb,
     pub(crate) exptime: i64,
-    /// Bytes of keys that are asked for at a time.
+    /// The maximum size of a batch, in bytes of the request line.
     pub(crate) batch_len: usize,
-    /// What is said in place of `END`.
+    /// The first error, which ends the reply instead of `END`.
     pub(crate) failure: Option<Vec<u8>>,
-    /// The other keys are not asked for.
+    /// Whether the remaining keys are skipped.
     pub(crate) is_refused: bool,
-    /// The keys that are being asked for are the last ones.
+    /// Whether the current batch is the last one.
     pub(crate) is_last: bool,
 }
 
@@ -31,7 +31,7 @@ impl LongGet {
 }
 
 impl Client {
-    /// The last line of a reply with values, which would be `end`. Empty if more keys of the same request follow.
+    /// Returns the last line of a multi-get's reply. `end` is `END` or an error. The line is empty if more batches of a long get follow.
     pub(crate) fn end_of_items(
         &mut self,
         end: Cow<'static, [u8]>,

@@ -1,4 +1,4 @@
-//! The reservations of a client whose write waits for other nodes. [`crate::request::lookahead`] makes them.
+//! The key reservations of a client whose write waits for other nodes. [`crate::request::lookahead`] creates them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const RESERVATION_TTL: Duration = Duration::from_secs(1);
 /// A key that a later request of the pipeline writes.
 #[derive(Debug)]
 pub(crate) struct ReservedKey {
-    /// The offset of the request's end.
+    /// The stream offset of the end of the request that writes the key.
     pub(crate) end: u64,
     pub(crate) pool: u16,
     pub(crate) hash: u64,
@@ -70,7 +70,7 @@ impl Lookahead {
         while self.later.pop_front_if(|key| key.end <= self.executed).is_some() {}
     }
 
-    /// Whether the client needs this state no longer.
+    /// Whether no reservation is left and little input is buffered, so that the client can drop this state.
     pub(crate) fn is_finished(&self, buffered: usize) -> bool {
         self.front.is_empty() && self.executed >= self.searched && buffered < READ_BYTES
     }

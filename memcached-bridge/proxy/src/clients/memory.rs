@@ -1,7 +1,7 @@
-//! Backpressure for a crowd: replies wait while a thread holds too much for its clients.
+//! Backpressure for many clients at once: replies wait while a thread buffers too much for its clients.
 //!
-//! The cache and shared gets make replies at the speed of memory, and a server may have a faster link than the clients. So the bytes
-//! that are held decide what may go on:
+//! The cache and shared gets produce replies at the speed of memory, and a server may have a faster link than the clients. So the total
+//! size of the buffered replies decides what has to wait:
 //!
 //! | part of [`max_held_replies`](crate::max_held_replies) | above it |
 //! |---|---|
@@ -9,13 +9,13 @@
 //! | three quarters | multi-gets wait too, and a server's connection is paused when it adds to a client's backlog |
 //! | all | clients are closed |
 //!
-//! A *deferred* reply is complete as far as its server is concerned, so the requests behind it do not wait. All deferred replies with
-//! the same value share one copy of it.
+//! A *deferred* reply has been read from its server but not delivered, so the requests behind it do not wait. All deferred replies with the
+//! same value share one copy of it. A *joined* get is one that shares the reply to another get.
 //!
 //! A client that is woken reserves the expected size of its reply. Otherwise all would be woken before the first reply has come.
 //!
-//! Replies that came before their turn are held too, but no client can take them. So paused connections and due replies always go on
-//! while little is unsent. Clients that take nothing for [`MAX_STILL`] are closed if they keep others waiting.
+//! Replies that wait behind an earlier reply use memory too, but no client can read them. So paused connections and deferred replies always
+//! resume while little output is unsent. Clients that read nothing for [`MAX_UNREAD`] are closed if they keep others waiting.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,32 +29,34 @@ use super::{Clients, CloseReason};
 use crate::in_flight::{InFlight, Owner};
 use crate::limits::Progress;
 use crate::servers::backend::BackendId;
-use crate::{LARGE_REPLY, MAX_STILL};
+use crate::{LARGE_REPLY, MAX_UNREAD};
 
 /// Maximum number of deferred replies that one event checks. Without a limit, each event would walk all that are not due.
 const MAX_CHECKS_PER_EVENT: usize = 32;
 
-/// Everything that waits until the thread holds less for its clients.
+/// The server connections, replies and clients that wait until the thread buffers less for its clients.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryWaiters {
     backends: Vec<BackendId>,
-    /// Replies that are not due move to the back. Their order does not matter, because each client has only one that is next.
+    /// The deferred replies. The search moves those that are not due to the back, which is safe because [`Clients::is_due`] keeps each
+    /// client's order.
     replies: VecDeque<Box<DeferredReply>>,
-    /// The number of replies that have been checked, and the number at which the current tick's pass over all of them ends.
+    /// The total number of checks that the search for due replies has made.
     pub(crate) checked_replies: usize,
+    /// The value of `checked_replies` at which the current tick has checked each deferred reply once.
     end_of_pass: usize,
-    /// The values of `replies`, each once. They count as held.
+    /// The distinct values of the deferred replies. They count towards the thread's buffered bytes.
     values: BTreeSet<Arc<[u8]>>,
-    /// Each client with the expected size of its reply in bytes.
+    /// The clients whose get waits, each with the expected size of its reply in bytes.
     clients: VecDeque<(ClientId, usize)>,
 }
 
-/// A reply to a joined get that its client has not been given yet.
+/// The reply to a joined get, which is not delivered until there is memory for its client's copy.
 #[derive(Debug)]
 struct DeferredReply {
     client: ClientId,
     request: InFlight,
-    /// The piece that consists of `head` and `value`.
+    /// Describes the first piece of the reply, whose bytes are `head` followed by `value`.
     piece: Piece,
     /// The line or header, which may differ from client to client.
     head: Vec<u8>,
@@ -93,7 +95,7 @@ impl ClientContext {
         self.held_bytes > self.max_held_bytes / 4 * 3
     }
 
-    /// Whether clients have so much to take that waiting for them frees memory.
+    /// Whether so much output is unsent that waiting for clients to read it will free memory.
     fn has_much_unsent(&self) -> bool {
         self.unsent_bytes > self.max_held_bytes / 8
     }
@@ -110,13 +112,13 @@ impl Client {
 }
 
 impl Clients {
-    /// Whether a client's get may have to wait. Its own reservation does not count.
+    /// Whether memory is so short that a client's get may have to wait. A client with a reservation ignores all reservations.
     #[inline]
     pub(crate) fn is_short_of_memory(&self, id: ClientId) -> bool {
         self.context.is_half_taken() && (self.table[id].reserved_bytes == 0 || self.context.is_half_full())
     }
 
-    /// Stops reading a client until the thread holds less. Its reply is expected to have `reply_len` bytes.
+    /// Stops reading a client until the thread has memory for a reply of `reply_len` bytes.
     pub(crate) fn wait_for_memory(&mut self, id: ClientId, reply_len: usize) {
         let client = &mut self.table[id];
         client.wait = Wait::Memory;
@@ -124,7 +126,7 @@ impl Clients {
         self.memory_waiters.clients.push_back((id, reply_len));
     }
 
-    /// Returns `true` if the caller must pause a connection that has just brought bytes for a client. It is released later.
+    /// Returns `true` if the caller must pause `backend`, because memory is nearly full and its client has a backlog. It is resumed later.
     pub(crate) fn pause_for_memory(&mut self, id: ClientId, backend: BackendId) -> bool {
         let must_pause = self.must_pause_servers() && self.get(id).is_some_and(Client::has_backlog);
         if must_pause {
@@ -138,7 +140,7 @@ impl Clients {
         self.context.is_nearly_full() && self.context.has_much_unsent()
     }
 
-    /// Defers a piece of the reply to a joined get, if it has to wait. Returns `false` if the caller must pass it on.
+    /// Defers a piece of the reply to a joined get if memory is short. Returns `false` if the caller must deliver the piece.
     #[inline]
     pub(super) fn defer(&mut self, request: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
         if let Some(reply) = self.memory_waiters.replies.back_mut()
@@ -180,7 +182,7 @@ impl Clients {
         shared
     }
 
-    /// Lets the next waiter go on if there is memory for it. Returns `false` if none can.
+    /// Resumes the next connection, reply or client that waits for memory. Returns `false` if none can be resumed now.
     #[inline]
     pub(crate) fn resume_memory_waiter(&mut self, sink: &mut dyn Transmit) -> bool {
         if self.memory_waiters.is_empty() {
@@ -230,7 +232,7 @@ impl Clients {
         None
     }
 
-    /// Whether a reply is the next that its client can take, or nobody waits for it any more.
+    /// Whether a deferred reply is the next one for a client that can accept it, or its client has disconnected.
     fn is_due(&self, reply: &DeferredReply) -> bool {
         let Some(client) = self.get(reply.client) else { return true };
         match reply.request.owner {
@@ -244,7 +246,7 @@ impl Clients {
     }
 
     fn pass_deferred(&mut self, reply: DeferredReply, sink: &mut dyn Transmit) {
-        // The set has the other reference.
+        // If this is the last reply with the value, the only other reference is the one in `values`.
         if Arc::strong_count(&reply.value) == 2 {
             self.memory_waiters.values.remove(&reply.value);
             self.context.held_bytes -= reply.value.len();
@@ -252,7 +254,7 @@ impl Clients {
         let mut bytes = Vec::new();
         if let Some(client) = self.table.get_mut(reply.client) {
             if client.unsent().is_empty() {
-                // The wait was not the client's fault.
+                // The node has made the client wait, so that time must not count as a stall.
                 client.progress = Progress::new(self.now);
             }
             bytes = [&reply.head[..], &reply.value].concat();
@@ -263,15 +265,15 @@ impl Clients {
         }
     }
 
-    /// Whether the thread holds so little that no get is about to wait.
+    /// Whether the thread buffers so little that no get is close to waiting for memory.
     pub(crate) fn has_ample_memory(&self) -> bool {
         self.memory_waiters.is_empty() && self.context.held_bytes <= self.context.max_held_bytes / 4
     }
 
-    /// Closes the clients that have taken nothing for [`MAX_STILL`], if others wait mostly because of them. `elapsed` is the time since
-    /// the last call, without stalls of the thread.
+    /// Closes the clients that have read nothing for [`MAX_UNREAD`], if they are the main reason why others wait for memory. `elapsed` is
+    /// the time since the last call, not counting stalls of the thread.
     ///
-    /// On a crowded link, a client that reads may also seem to stand still for a while. It is spared as long as enough others move.
+    /// On a congested link, even a client that reads may make no progress for a while. It is spared as long as enough others do.
     pub(crate) fn disconnect_non_readers(&mut self, elapsed: Duration) {
         if !self.context.is_half_taken() {
             return;
@@ -281,8 +283,8 @@ impl Clients {
         for (id, client) in self.table.iter_mut().filter(|(_, client)| !client.unsent().is_empty()) {
             // The short beginning of a reply may not have been offered to the client yet.
             client.queue_send(id, &mut self.context);
-            client.still_for += elapsed;
-            if client.still_for >= MAX_STILL {
+            client.unread_for += elapsed;
+            if client.unread_for >= MAX_UNREAD {
                 still.push(id);
                 still_bytes += client.held_bytes;
             }

@@ -18,12 +18,12 @@ use crate::quiet::Quiet;
 /// The reads that get a miss instead of an error when they fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MissOnError {
-    /// None.
+    /// Each failed read gets an error.
     Never,
-    /// Gets of several keys, and quiet gets: the meta and binary protocols make their multi-gets of these.
+    /// Multi-gets and quiet gets get a miss. The meta and binary protocols build their multi-gets from quiet gets.
     #[default]
     MultiGet,
-    /// All.
+    /// Each failed read gets a miss.
     Always,
 }
 
@@ -57,14 +57,14 @@ impl Client {
         failure: Failure,
         context: &mut ClientContext,
     ) -> Vec<u8> {
-        // The node is about to delete a key that is in doubt.
+        // A key that is in doubt is about to be deleted, so a miss is the right reply.
         if entry.verb.fetches() && (failure == Failure::InDoubt || self.gets_miss(entry)) {
             return self.count_miss(entry, head, context);
         }
         if entry.quiet == Quiet::Always { Vec::new() } else { failure.reply(entry.tag) }
     }
 
-    /// Whether a read is a miss when it fails.
+    /// Whether the client's `miss_on_error` setting turns a failure of this read into a miss.
     fn gets_miss(&self, entry: &InFlight) -> bool {
         match self.frontend.limits.miss_on_error {
             MissOnError::Never => false,
@@ -79,7 +79,7 @@ impl Client {
         if entry.is_quiet() { Vec::new() } else { miss(entry, head) }
     }
 
-    /// Returns whether a multi-get that would end with `line` ends with `END` instead, and counts that.
+    /// Returns `true`, and counts a miss, if `line` is a server error that `miss_on_error` replaces with `END`.
     pub(super) fn hides_error(&self, line: &[u8], context: &mut ClientContext) -> bool {
         let hides =
             line.starts_with(b"SERVER_ERROR") && self.frontend.limits.miss_on_error != MissOnError::Never;

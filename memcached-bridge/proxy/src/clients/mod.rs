@@ -1,6 +1,6 @@
 //! The clients of a thread, and their replies in the order of their requests.
 //!
-//! [`Clients`] calls no other part of the proxy. It lists the clients and connections that may go on, and the clients that are gone.
+//! [`Clients`] calls no other part of the proxy. It only lists the clients and server connections that may resume, and the closed clients.
 
 pub(crate) mod client;
 pub(crate) mod gather;
@@ -31,7 +31,7 @@ use client::{Client, ClientContext, ClientId, Flow, InputState, Transmit, Wait};
 use gather::{Gathers, HalfItem};
 use memory::MemoryWaiters;
 
-/// How often clients that stand still are looked for.
+/// The interval between two searches for stalled clients.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The clients of a thread.
@@ -48,12 +48,12 @@ pub(crate) struct Clients {
     next_stall_check: Nanos,
 }
 
-/// A client that is gone.
+/// A closed client that the proxy has not counted yet.
 #[derive(Debug)]
 pub(crate) struct ClosedClient {
     pub(crate) pool: u16,
     pub(crate) reason: Option<CloseReason>,
-    /// Connections to servers that got only a part of a value before its client left.
+    /// The server connections on which the client has left an upload unfinished.
     pub(crate) uploads: Vec<BackendId>,
 }
 
@@ -112,13 +112,12 @@ impl Clients {
         }
     }
 
-    /// Whether the client's next request is left to a successor.
+    /// Whether the client's next request must be left unread, because this proxy has retired and its successor will execute it.
     pub(crate) fn leaves_requests(&self, input_state: InputState) -> bool {
         self.context.retired && input_state == InputState::Requests
     }
 
-    /// A request was carried out or refused. Before the next one the client has to take some of its replies, if there are
-    /// many.
+    /// Notes that a request has been consumed. A client with too many pending replies then waits until it has read some.
     pub(crate) fn finish_request(&mut self, id: ClientId) {
         let Some(client) = self.table.get_mut(id) else { return };
         client.finish_request(self.now);
@@ -136,7 +135,7 @@ impl Clients {
         Dispatch::Blocked
     }
 
-    /// Lets a client go on if it waits for this reason.
+    /// Resumes a client if it is waiting for `reason`.
     pub(crate) fn wake(&mut self, id: ClientId, reason: Wait) {
         if let Some(client) = self.table.get_mut(id).filter(|client| client.wait == reason) {
             client.wait = Wait::No;
@@ -144,14 +143,14 @@ impl Clients {
         }
     }
 
-    /// Lets the clients try again whose writes wait for other nodes.
+    /// Resumes the clients whose writes wait for other nodes, so that they check again.
     pub(crate) fn wake_lease_waiters(&mut self) {
         for id in std::mem::take(&mut self.context.lease_waiters) {
             self.wake(id, Wait::Leases);
         }
     }
 
-    /// Passes `parts` of the reply at `place` on, its last ones if `done`.
+    /// Appends `slices` to a client's reply in `slot`, which is complete if `done`.
     #[inline]
     pub(crate) fn deliver(
         &mut self,
@@ -165,7 +164,7 @@ impl Clients {
         client.deliver(id, slot, slices, done, &mut self.context, sink)
     }
 
-    /// Passes a piece of a server's reply on to the client that waits for it, if one does. The reply to a joined get may be deferred.
+    /// Delivers a piece of a server's reply to its client or gather. The reply to a joined get may be deferred while memory is short.
     #[inline]
     pub(crate) fn pass_piece(
         &mut self,
@@ -204,13 +203,13 @@ impl Clients {
         }
     }
 
-    /// Answers the client's next request, in its turn.
+    /// Queues `bytes` as the complete reply to the client's current request.
     pub(crate) fn reply(&mut self, id: ClientId, bytes: &[u8], sink: &mut dyn Transmit) {
         let slot = self.table[id].reserve_slot();
         self.deliver(id, slot, &[bytes], true, sink);
     }
 
-    /// Answers the client's next request with a value of the cache.
+    /// Like [`Self::reply`], for a reply from the cache. It also records the hit in the request's trace.
     #[inline]
     pub(crate) fn reply_cached(&mut self, id: ClientId, bytes: &[u8], sink: &mut dyn Transmit) {
         let client = &mut self.table[id];
@@ -219,12 +218,12 @@ impl Clients {
         client.deliver(id, slot, &[bytes], true, &mut self.context, sink);
     }
 
-    /// Returns the last line of a reply with values in which nothing has failed.
+    /// Returns the last line of a multi-get's reply if no key has failed. That is `END`, except within a long get.
     pub(crate) fn end_of_items(&mut self, id: ClientId) -> Cow<'static, [u8]> {
         self.table[id].end_of_items(Cow::Borrowed(long_get::END), &mut self.context)
     }
 
-    /// Tells the client why `asked` has no reply of a server.
+    /// Answers a request that was not sent to any server with an error, or with a miss if `miss_on_error` applies.
     pub(crate) fn refuse(
         &mut self,
         request: &ClientRequest<'_>,
@@ -257,8 +256,7 @@ impl Clients {
         self.requests[usize::from(self.table[request.client].pool)].count(request.parsed.verb, outcome);
     }
 
-    /// Tells the client of a request why it is not answered, or that its key is missing. `head` is the beginning of the request, and may
-    /// be empty for all but `mg` and binary gets.
+    /// Ends the reply to a failed request with an error or a miss. `head` is the request's head, which only `mg` and binary gets need.
     pub(crate) fn report_failure(
         &mut self,
         entry: &InFlight,
@@ -270,7 +268,7 @@ impl Clients {
             Owner::Client { client, slot } => {
                 self.context.tracer.failed(client, slot, Outcome::Unavailable);
                 let Some(receiver) = self.table.get_mut(client) else { return };
-                // A multi-get keeps its whole items.
+                // A multi-get keeps its complete items, and loses only the incomplete one.
                 let len = if entry.keys > 0 { entry.item_len as usize } else { usize::MAX };
                 if entry.begun && !entry.hidden && !receiver.take_back(client, slot, len, &mut self.context) {
                     return self.disconnect(client, Some(CloseReason::HalfReply));
@@ -296,7 +294,7 @@ impl Clients {
         }
     }
 
-    /// The rest of the value that is on its way from `client` does not go to `backend`, and if that was the last one nowhere.
+    /// Removes the connection `lost` from a client's upload. If no other replica is left, the rest of the value is discarded.
     pub(crate) fn leave_upload(&mut self, id: ClientId, lost: BackendId) {
         let Some(client) = self.table.get_mut(id) else { return };
         client.replica_uploads.retain(|copy| *copy != lost);
@@ -310,14 +308,14 @@ impl Clients {
         }
     }
 
-    /// Nothing more is read from the client.
+    /// Stops reading from a client. Its connection is closed after the last pending reply.
     pub(crate) fn end(&mut self, id: ClientId) {
         let Some(client) = self.table.get_mut(id) else { return };
         client.ending = true;
         client.wake_waiters(id, &mut self.context);
     }
 
-    /// Closes clients whose last byte was sent, and while the node drains those that are idle. Offers those that leave.
+    /// Closes the clients that are done, and idle ones during a shutdown. After a reload, offers idle clients to the successor.
     pub(crate) fn close_finished(&mut self) {
         while let Some(id) = self.context.finished.pop() {
             let Some(client) = self.table.get(id) else { continue };
@@ -334,7 +332,7 @@ impl Clients {
         self.close_finished();
     }
 
-    /// Closes clients that stand still for too long, and releases expired reservations.
+    /// Closes the clients that have exceeded their stall timeout, and releases expired key reservations.
     pub(crate) fn disconnect_stalled(&mut self) {
         if self.now < self.next_stall_check {
             return;
@@ -356,8 +354,8 @@ impl Clients {
         }
     }
 
-    /// Closes clients while more is held for them than a thread may hold: first those with the most bytes for the longest
-    /// time. This is the last resort, for the replies that cannot [wait](memory).
+    /// Closes clients while the buffered replies exceed the thread's limit, beginning with the largest product of bytes and stall time.
+    /// This is the last resort, for replies that cannot [wait](memory).
     pub(crate) fn limit_held(&mut self) {
         while self.context.held_bytes > self.context.max_held_bytes {
             let cost =

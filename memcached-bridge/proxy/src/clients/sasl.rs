@@ -1,5 +1,5 @@
-//! Clients that have to authenticate themselves: by SASL PLAIN if they speak binary, as at a memcached with `-S`, and otherwise by the
-//! text protocol's [`login`]. Before that, a connection answers `version` in binary and nothing else.
+//! Authenticates clients: binary ones by SASL PLAIN, as `memcached -S` does, and others by the text protocol's [`login`]. Before its login,
+//! a client gets a reply only to the binary `version`.
 
 use memcached_bridge::login;
 use memcached_bridge::login::credentials::Credentials;
@@ -10,16 +10,16 @@ use memcached_bridge::protocol::{Head, Protocol, Verb};
 use super::Clients;
 use super::client::{ClientId, Transmit};
 
-/// What becomes of the request at the front of a client's input.
+/// The result of checking a request against the client's login.
 pub(crate) enum AuthCheck {
-    /// It may be carried out.
+    /// The request may be executed.
     Pass,
-    /// It was dealt with, and is so long; 0 if more of it has to come.
+    /// The request was answered here, and has this many bytes. 0 means that it is incomplete.
     Done(usize),
 }
 
 impl Clients {
-    /// Answers what has to do with authentication, and refuses what has to wait for it.
+    /// Answers login requests, and refuses other requests until the client has logged in.
     pub(crate) fn check_authentication(
         &mut self,
         id: ClientId,

@@ -1,12 +1,12 @@
-//! What clients of a pool may do: requests per second, sizes and lives of items, and how long they may take.
+//! The configurable limits for a pool's clients: request rate, value size, TTL, and stall timeout.
 //!
-//! A request beyond a limit is refused in its turn, so that its client can go on at once with what it does on a miss. Slowing
-//! the client down instead would run into its deadline, and clients give a server up that misses deadlines.
+//! A request over a limit is refused at once, so its client can fall back as it does after a miss. Delaying the request instead would hit
+//! the client's timeout, and many clients then mark the server as dead.
 //!
 //! | module | what it is |
 //! |---|---|
-//! | `ttl` | requests with a shorter life for their item |
-//! | `progress` | who stands still |
+//! | `ttl` | clamps the TTLs in requests |
+//! | `progress` | detects stalled clients |
 
 mod progress;
 mod ttl;
@@ -26,20 +26,20 @@ pub use crate::clients::misses::MissOnError;
 pub use progress::{ENOUGH_BYTES, FIRST_REQUEST, Progress};
 pub use ttl::MaxTtl;
 
-/// The limits of a pool. None unless told.
+/// The limits for the clients of a pool or route. By default, only the stall timeout applies.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientLimits {
-    /// Requests of all clients together.
+    /// The maximum request rate of all clients together.
     pub rate: Option<Rate>,
     /// The largest value in bytes.
     pub max_value: Option<usize>,
-    /// The longest life of an item; what is to live longer lives as long.
+    /// The maximum TTL. A request with a longer TTL, or with none, gets this one.
     pub max_ttl: Option<MaxTtl>,
     /// How long a client may leave a request unfinished or a reply unread.
     pub stall: Duration,
     /// The reads that get a miss instead of an error when they fail.
     pub miss_on_error: MissOnError,
-    /// The Unix time in seconds when [`Nanos`] was 0; what expires at a point in time is measured by it.
+    /// The Unix time in seconds at which [`Nanos`] was 0. It is needed for expiry times that are Unix times.
     pub unix_at_zero: u64,
 }
 
@@ -57,8 +57,8 @@ impl ClientLimits {
 }
 
 impl Client {
-    /// Why the request that stands at the front of the client's input is not carried out, if it is beyond a limit. Asked
-    /// again for the same request, it says the same and counts it once.
+    /// Returns the error for the client's current request if it exceeds a size or rate limit. A request that waits and is parsed again is
+    /// charged only once.
     pub(crate) fn check_limits(
         &mut self,
         servers: &mut Servers,
@@ -89,14 +89,15 @@ impl Client {
         None
     }
 
-    /// The head of `request` with a shorter life for its item, if it asks for a longer one than the pool allows.
+    /// Returns the request's head with its TTL clamped to `max_ttl`, or `None` if the TTL is within that limit.
     pub(crate) fn lower_ttl(&self, now: Nanos, request: &Request<'_>, head: &[u8]) -> Option<Vec<u8>> {
         let limits = &self.frontend.limits;
         limits.max_ttl?.lower(request, head, limits.unix(now))
     }
 }
 
-/// What a request costs: one for each key. What the node answers itself is free, so that a client finds its place again.
+/// Returns the rate limit tokens that a request costs: one for each key. Requests such as `version` are free, because clients use them to
+/// resynchronize.
 fn tokens(request: &Request<'_>) -> u32 {
     match request.verb {
         Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => 0,

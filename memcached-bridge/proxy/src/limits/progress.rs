@@ -1,15 +1,15 @@
-//! Whether a client gets on with what it has begun, or holds its place by a byte now and then.
+//! Detects stalled clients, including those that keep a connection alive by moving a byte now and then.
 
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 
-/// Bytes that count as getting on.
+/// The number of bytes that a client must send or read to count as making progress.
 pub const ENOUGH_BYTES: usize = 64 * 1024;
-/// Time that a new client has for its first request if the node stops just then.
+/// The time that a new client gets for its first request if the node is shutting down.
 pub const FIRST_REQUEST: Duration = Duration::from_millis(100);
 
-/// When a client last got on: a request was complete, or enough bytes had moved.
+/// The last time at which a client made progress: it completed a request, or moved [`ENOUGH_BYTES`].
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     since: Nanos,
@@ -17,12 +17,12 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// It begins now.
+    /// Starts the timer at `now`.
     pub fn new(now: Nanos) -> Self {
         Self { since: now, moved: 0 }
     }
 
-    /// So many bytes of what is unfinished came or went.
+    /// Counts `bytes` that the client has sent or read, and restarts the timer if they add up to enough.
     pub fn moved(&mut self, bytes: usize, now: Nanos) {
         self.moved += bytes;
         if self.moved >= ENOUGH_BYTES {
@@ -30,7 +30,7 @@ impl Progress {
         }
     }
 
-    /// How long ago it got on.
+    /// Returns the time since the client last made progress.
     pub fn age(&self, now: Nanos) -> Duration {
         now.since(self.since)
     }

@@ -1,4 +1,4 @@
-//! Requests with a longer life for their item than the pool allows, with the pool's in its place.
+//! Clamps the TTLs in requests to a maximum, in all three protocols.
 
 use std::ops::Range;
 
@@ -6,21 +6,20 @@ use memcached_bridge::protocol::ascii::{i32_of, line_of};
 use memcached_bridge::protocol::binary::HEADER_LEN;
 use memcached_bridge::protocol::{Dialect, MAX_TTL_SECONDS, MetaFlags, Request, Verb, render};
 
-/// The binary expiry that makes no item, of `incr` and `decr`.
+/// The expiry time with which a binary `incr` or `decr` does not create a missing item.
 const DO_NOT_CREATE: i64 = u32::MAX as i64;
 
-/// The longest life of an item.
+/// The maximum TTL of an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MaxTtl {
-    /// In seconds; 1 to [`MAX_TTL_SECONDS`].
+    /// The TTL in seconds, from 1 to [`MAX_TTL_SECONDS`].
     pub seconds: u32,
 }
 
 impl MaxTtl {
-    /// The head of `request`, which is in `head`, with what lives too long in it lowered. `None` if nothing does. `unix`
-    /// is the time in seconds.
+    /// Returns `head` with each TTL clamped, or `None` if none is too long. `unix` is the current Unix time in seconds.
     ///
-    /// An `ms` without a `T` gets one; if it had as many flags as there may be, what is returned is no request any more.
+    /// An `ms` without the flag `T` gets one. If it already had the maximum number of flags, the result is not a valid request.
     pub fn lower(self, request: &Request<'_>, head: &[u8], unix: u64) -> Option<Vec<u8>> {
         match request.dialect {
             Dialect::Binary { .. } => self.lower_binary(request, head, unix),
@@ -72,8 +71,8 @@ impl MaxTtl {
         Some(lowered)
     }
 
-    /// `T` sets a life; `N` is that of an item which is made. Without a `T`, the item of `ms` lives for ever, and so does
-    /// the empty item that `md` with `x` leaves.
+    /// Clamps the flags `T` (the TTL) and `N` (the TTL of an item created on a miss). Adds `T` to `ms`, and to `md` with `x`, because their
+    /// items would otherwise never expire.
     fn lower_meta(
         self,
         request: &Request<'_>,
@@ -82,7 +81,7 @@ impl MaxTtl {
         unix: u64,
     ) -> Option<Vec<u8>> {
         let exceeds = |flag: u8, argument: &[u8]| {
-            // As the server reads it: what is too wide for 32 bits is cut down, and so may be 0 or small again.
+            // memcached truncates the number to 32 bits, so a huge TTL may become 0 or small. Read it the same way.
             let ttl = i32_of(argument).map(i64::from);
             matches!(flag, b'T' | b'N') && ttl.is_none_or(|ttl| self.is_exceeded(ttl, unix))
         };
@@ -109,7 +108,7 @@ impl MaxTtl {
     }
 }
 
-/// Where the words of a command line are.
+/// Returns the byte range of each word in a command line.
 fn tokens(head: &[u8]) -> impl Iterator<Item = Range<usize>> {
     let line = line_of(head);
     let mut at = 0;

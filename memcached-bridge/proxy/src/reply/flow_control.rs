@@ -1,20 +1,19 @@
-//! Connections to servers that are set apart, so that nobody waits behind replies that a client does not take.
+//! Detaches and pauses server connections, so that a client that reads slowly does not delay others.
 //!
-//! Clients share a server's connection, and replies come in the order of the requests. So a shared connection is never
-//! stopped for one client: what it does not take is held for it. Once a client has [`MAX_UNSENT`] bytes to take and more
-//! under way, its connection is set apart:
+//! Clients share a server connection, and its replies arrive in order. So a shared connection is never paused for one client; that client's
+//! replies are buffered instead. Once it has [`MAX_UNSENT`] bytes buffered and more to come, the connection is *detached* from its lane:
 //!
 //! 1. New requests go over another connection.
-//! 2. Reads of other clients that wait on this one are asked again on the other one.
-//! 3. Writes of other clients cannot be repeated. Until they are answered the connection is read on.
-//! 4. Then the connection is read as fast as its client takes the replies. If the client leaves, it is closed.
+//! 2. Pending reads of other clients are retried on that other connection.
+//! 3. Pending writes of other clients cannot be retried, so the detached connection is read until they are answered.
+//! 4. From then on, it is read only as fast as its client reads. If the client disconnects, the connection is closed.
 //!
-//! A get of more than [`MAX_KEYS`] keys sets its connection apart at once if the reply will be long. The server's last reply to many
-//! keys tells how long its values are. A short reply is worth no connection: to open one costs more than a hundred short values.
-//! A get of fewer keys does the same if its reply will have [`MAX_UNSENT`] bytes. Otherwise step 2 would fetch the values of others twice.
+//! A get of more than [`MAX_KEYS`] keys detaches its connection at once if its reply is likely to be long, judging by the server's last
+//! multi-get. A short reply is not worth that, because a new connection costs more than a hundred short values. A get of fewer keys does
+//! the same if its reply is likely to have [`MAX_UNSENT`] bytes. Otherwise step 2 would fetch other clients' values twice.
 //!
-//! A connection on which all is answered is used again. While [`MAX_DETACHED`] connections are set apart no other one is: it
-//! is read on, and the thread's [memory](crate::clients::memory) bounds what is held.
+//! A detached connection is reused once all its requests are answered. At [`MAX_DETACHED`] connections, no further one is detached. The
+//! shared connection is then read on, and only the thread's [memory](crate::clients::memory) limit bounds the buffered replies.
 
 use crate::clients::client::{ClientId, Flow};
 use crate::clients::{Clients, CloseReason};
@@ -23,14 +22,14 @@ use crate::route::Routes;
 use crate::servers::Servers;
 use crate::servers::backend::{Backend, BackendId, Role, ServerId};
 use crate::servers::server::FEW_KEYS;
-use crate::{MAX_KEYS, MAX_STILL, MAX_UNSENT};
+use crate::{MAX_KEYS, MAX_UNREAD, MAX_UNSENT};
 
-/// Connections of a thread to one server that may be set apart at a time.
+/// Maximum number of a thread's detached connections to one server.
 const MAX_DETACHED: usize = 128;
-/// Bytes of a reply that others are not to wait behind.
+/// Expected size in bytes at which the reply to a large multi-get gets a connection to itself.
 const LONG_REPLY: usize = 128 << 10;
 
-/// Sets connections apart, and pauses them. It neither reads requests nor delivers replies.
+/// Detaches and pauses server connections. It neither reads requests nor delivers replies.
 pub(crate) struct FlowControl<'a> {
     pub(crate) routes: &'a mut Routes,
     pub(crate) servers: &'a mut Servers,
@@ -42,7 +41,7 @@ impl FlowControl<'_> {
         super::client_slot_of(self.routes, self.clients, owner)
     }
 
-    /// Stops reading a connection if the client of its reply has as much as it may, and nobody else waits.
+    /// Reacts to backpressure from a client: detaches the connection, and pauses it if no other client waits on it.
     pub(super) fn apply(&mut self, id: BackendId, front: &InFlight, len: usize, flow: Flow) {
         match flow {
             Flow::Continue => return,
@@ -52,7 +51,7 @@ impl FlowControl<'_> {
         let Some((client, slot)) = self.client_slot_of(front.owner) else { return };
         // The checks below must see all that the client awaits from this connection.
         self.servers.send_waiting_reads_of(client, id);
-        // What the reply waits for may come on the same connection.
+        // The part that the multi-get waits for may be on this same connection. Pausing it would then deadlock.
         if flow == Flow::PartBacklog && !self.move_other_parts(id, front.owner, client, slot) {
             return;
         }
@@ -83,7 +82,7 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Stops reading a connection whose replies the thread has no memory for.
+    /// Pauses a server connection if the thread has no memory left for its replies.
     pub(super) fn pause_for_memory(&mut self, id: BackendId, front: &InFlight) {
         let Some((client, _)) = self.client_slot_of(front.owner) else { return };
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
@@ -93,13 +92,13 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Asks for the other parts of `owner`'s reply over the next connection of the lane, such as the hot keys of a multi-get. Returns
-    /// `false` if one stays on this connection, which then cannot be paused.
+    /// Moves the other parts of the same multi-get, such as its shared gets, to the lane's next connection. Returns `false` if one has to
+    /// stay, so that this connection must not be paused.
     fn move_other_parts(&mut self, id: BackendId, owner: Owner, client: ClientId, slot: ReplySlot) -> bool {
         if !self.has_another_part(id, owner) {
             return true;
         }
-        // A later request of the client would overtake the parts.
+        // If the client has sent a later request, that one would overtake the moved parts.
         if self.clients.get(client).is_none_or(|client| client.next_slot() != slot.next()) {
             return false;
         }
@@ -114,13 +113,13 @@ impl FlowControl<'_> {
         !self.has_another_part(id, owner)
     }
 
-    /// Whether a connection has another part of the same reply on it.
+    /// Whether a connection also carries another part of the gather that `owner` belongs to.
     fn has_another_part(&self, id: BackendId, owner: Owner) -> bool {
         let Some(backend) = self.servers.backends.get(id) else { return false };
         backend.in_flight.iter().any(|entry| is_another_part(self.routes.final_owner(entry.owner), owner))
     }
 
-    /// `len` bytes came for a client that is gone. If there are many, others need not wait for the rest.
+    /// Counts `len` reply bytes for a client that has disconnected. If there are many, other clients move to another connection.
     fn count_wasted(&mut self, id: BackendId, len: usize) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         if backend.is_single_use {
@@ -134,7 +133,7 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Closes a connection that was set apart if nobody waits for what is on it.
+    /// Closes a detached connection if none of its remaining replies is needed.
     pub(super) fn close_if_unused(&mut self, id: BackendId) {
         let nobody = (ClientId::default(), ReplySlot::default());
         let is_unused = self.servers.backends.get(id).is_some_and(|backend| {
@@ -151,16 +150,16 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Sets a shared connection apart for `client`, whose replies are many, and has others go on without it.
+    /// Detaches a shared connection for the slow `client`, and moves the reads of other clients to another connection.
     fn detach_for(&mut self, id: BackendId, client: ClientId) {
         if self.leave_lane(id) {
             self.move_reads(id, client);
-            self.mark_clients(id);
+            self.set_barriers(id);
         }
     }
 
-    /// Sets a shared connection apart if a long reply will come on it, to its newest request, which is for so many `keys`. What is on it
-    /// comes before that.
+    /// Detaches a shared connection if its newest request, which has `keys` keys, is likely to get a long reply. Earlier requests stay on
+    /// it, because their replies come first.
     pub(crate) fn detach_if_long(&mut self, id: BackendId, keys: u32) {
         let Some(server) = self.servers.backends.get(id).map(|backend| backend.server) else { return };
         let expected = self.servers.server_mut(server).item_len.map(|len| len.saturating_mul(keys as usize));
@@ -170,12 +169,12 @@ impl FlowControl<'_> {
             _ => expected.is_none_or(|len| len >= LONG_REPLY),
         };
         if is_long && self.leave_lane(id) {
-            self.mark_clients(id);
+            self.set_barriers(id);
         }
     }
 
-    /// Takes a shared connection out of its lane: the next request begins another one. `false` if it is in none, or too many
-    /// have left theirs.
+    /// Removes a shared connection from its lane, so that the next request opens a new one. Returns `false` if it is in no lane, or if too
+    /// many connections are already detached.
     fn leave_lane(&mut self, id: BackendId) -> bool {
         let Some(backend) = self.servers.backends.get(id) else { return false };
         let server = backend.server;
@@ -183,7 +182,7 @@ impl FlowControl<'_> {
             return false;
         }
         if self.servers.server_mut(server).detached.len() >= MAX_DETACHED {
-            // Its connection is free when that is settled.
+            // The slowest client's connection becomes free only after this event, too late for this one.
             self.disconnect_slowest(server);
             return false;
         }
@@ -199,8 +198,8 @@ impl FlowControl<'_> {
         true
     }
 
-    /// Asks reads on a connection again over the next one of its lane, except those of `slow`. A client with anything else on
-    /// the connection keeps its reads there, too, so that its requests are carried out in order.
+    /// Retries a connection's reads on the lane's next connection, except those of the client `slow`. A client with any request that cannot
+    /// move keeps all its reads here, so that its requests stay in order.
     fn move_reads(&mut self, id: BackendId, slow: ClientId) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let client_of = |entry: &InFlight| self.client_slot_of(entry.owner).map(|(client, _)| client);
@@ -215,7 +214,7 @@ impl FlowControl<'_> {
         self.move_entries(id, |_| moves.next() == Some(true));
     }
 
-    /// Asks requests of a connection again over the next one of its lane. `moves` is called for each request, the oldest first.
+    /// Retries the requests for which `moves` returns `true` on the lane's next connection. `moves` sees the oldest request first.
     fn move_entries(&mut self, id: BackendId, mut moves: impl FnMut(&InFlight) -> bool) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         let mut from = Backend::new(backend.server, backend.protocol, backend.role, self.servers.now);
@@ -233,8 +232,8 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Has the clients with requests on a connection wait for their replies before they go on over another one.
-    fn mark_clients(&mut self, id: BackendId) {
+    /// Makes each client with requests on a detached connection wait for their replies before its next request.
+    fn set_barriers(&mut self, id: BackendId) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let clients = backend.in_flight.iter().filter_map(|entry| self.client_slot_of(entry.owner));
         let clients: Vec<ClientId> = clients.map(|(client, _)| client).collect();
@@ -245,7 +244,7 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Frees one of a server's detached connections. Disconnects the client that has read nothing for longest, if that is [`MAX_STILL`].
+    /// Frees one of a server's detached connections. Disconnects the client that has read nothing for longest, if that is [`MAX_UNREAD`].
     fn disconnect_slowest(&mut self, server: ServerId) {
         let now = self.servers.now;
         let detached = self.servers.server_mut(server).detached.clone();
@@ -256,14 +255,14 @@ impl FlowControl<'_> {
             Some((client.progress.age(now).min(now.since(client.last_sent)), id))
         });
         if let Some((idle_time, client)) = idle_times.max()
-            && idle_time >= MAX_STILL
+            && idle_time >= MAX_UNREAD
         {
             self.clients.disconnect(client, Some(CloseReason::Slow));
         }
     }
 
-    /// Whether the reply to a request must come though `client` does not take its reply at `place`: another client waits for
-    /// it, or it is that client's and comes before that place, or it tells the end of a write.
+    /// Whether a reply must be read although `client` is blocked at `slot`. That is so if it is for another client, for an earlier slot of
+    /// `client`, or for a write whose end the cache must learn.
     fn is_awaited(&self, entry: &InFlight, client: ClientId, slot: ReplySlot) -> bool {
         match self.client_slot_of(entry.owner) {
             Some((other, before)) if other == client => before.is_before(slot),
@@ -276,8 +275,7 @@ impl FlowControl<'_> {
     }
 }
 
-/// Whether a request may be asked again over another connection. A write to copies may be repeated after a failure, but here it would
-/// come once more behind those of others.
+/// Whether a request may be moved to another connection. Only reads may: a repeated write could undo a later write of another client.
 fn may_move(entry: &InFlight) -> bool {
     entry.repeatable && entry.verb.fetches() && !entry.begun && entry.repeats < MAX_REPEATS
 }

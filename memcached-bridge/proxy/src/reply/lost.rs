@@ -1,4 +1,4 @@
-//! Requests whose connection ends or whose server does not answer in time: they are asked again, or fail.
+//! Retries or fails the requests of a server connection that has been lost or has timed out.
 
 use fabric_dataplane::time::Nanos;
 
@@ -13,14 +13,14 @@ use crate::servers::stall::Stall;
 use crate::{Proxy, TICK};
 
 impl Proxy {
-    /// The connection could not be made. `why` is for people, such as "connection refused".
+    /// Notes that a connection could not be established. `why` is a message for the log, such as "connection refused".
     pub fn backend_unreachable(&mut self, id: BackendId, why: &str, now: Nanos, sink: &mut dyn Transmit) {
         self.servers.probe_refused(id, why);
         self.backend_closed(id, now, sink);
     }
 
-    /// The server does not let the node in over this connection. Requests of clients on it fail, but do not count against the server: it may
-    /// serve clients of the other protocol. A probe takes the server for down, unless the other protocol is still to be tried.
+    /// Notes that a server has refused the node's login. The connection's requests fail, but that does not count against the server, which
+    /// may accept the other protocol. A refused probe marks the server as down once both protocols have been tried.
     pub fn backend_refused(
         &mut self,
         id: BackendId,
@@ -33,7 +33,7 @@ impl Proxy {
         self.backend_closed(id, now, sink);
     }
 
-    /// The connection could not be made, or is gone.
+    /// Notes that a server connection has been closed, or could not be established.
     pub fn backend_closed(&mut self, id: BackendId, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
         let Some(backend) = self.servers.backends.get(id) else { return };
@@ -43,23 +43,24 @@ impl Proxy {
             Phase::Up => Failure::Closed,
         };
         self.servers.server_mut(server).lost |= failure == Failure::Closed;
-        self.lose(id, failure, sink);
+        self.fail_connection(id, failure, sink);
         if self.servers.awaits_servers(server) {
-            // There is nobody to be spared, and the next request is told the same reason.
+            // The server is only a placeholder, so it needs no pause between attempts. The next request then gets the same, more exact
+            // error.
             self.servers.server_mut(server).retry_at = Nanos(0);
         }
         self.settle(sink);
     }
 
-    /// A connection ended, or is of no more use: its requests are asked again or fail.
-    pub(super) fn lose(&mut self, id: BackendId, failure: Failure, sink: &mut dyn Transmit) {
+    /// Closes a failed connection, and retries or fails its requests.
+    pub(super) fn fail_connection(&mut self, id: BackendId, failure: Failure, sink: &mut dyn Transmit) {
         if let Some(backend) = self.servers.close_failed(id, failure) {
-            self.settle_requests(id, backend, failure, sink);
+            self.retry_or_fail(id, backend, failure, sink);
         }
     }
 
-    /// Asks what may be asked again on another connection, and lets the others fail.
-    fn settle_requests(
+    /// Retries the requests of a closed connection that are safe to retry, and fails the others.
+    fn retry_or_fail(
         &mut self,
         id: BackendId,
         mut backend: Backend,
@@ -77,7 +78,7 @@ impl Proxy {
             let unsent = !backend.outgoing.is_sent(entry.end);
             is_closed && !entry.begun && (unsent || entry.repeatable) && entry.repeats < MAX_REPEATS
         };
-        // What may be asked elsewhere goes together, so that it is carried out in the order in which it was asked.
+        // If one routed request has to fail over, all of them do, so that the next pool executes them in their original order.
         let is_attempt = |entry: &InFlight| entry.may_fail_over || matches!(entry.owner, Owner::Attempt(_));
         let attempts_move = in_flight.iter().any(|entry| is_attempt(entry) && !may_repeat(entry));
         let stays = |entry: &InFlight| may_repeat(entry) && !(attempts_move && is_attempt(entry));
@@ -94,7 +95,7 @@ impl Proxy {
         }
     }
 
-    /// Asks for the keys of a line elsewhere.
+    /// Fails over the keys of a multi-get's fragment, one by one. Returns `false` if their client has disconnected.
     fn split(
         &mut self,
         from: &Backend,
@@ -112,7 +113,7 @@ impl Proxy {
         self.router(sink).split_fragment(entry, line, from.server.pool, failure)
     }
 
-    /// A request will not be answered.
+    /// Fails a request that its server will not answer. An attempt may still fail over to another pool.
     fn fail(
         &mut self,
         backend: &mut Backend,
@@ -158,7 +159,7 @@ impl Proxy {
         self.clients.has_abandoned(client, entry)
     }
 
-    /// Fails the abandoned writes that wait for a connection to be made.
+    /// Fails the abandoned writes on a connection that is still being established, before they can be sent.
     fn withdraw_abandoned(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         if backend.phase == Phase::Up || backend.uploader.is_some() {
@@ -168,24 +169,24 @@ impl Proxy {
         if is_abandoned.contains(&true)
             && let Some(withdrawn) = self.servers.withdraw(id, &is_abandoned)
         {
-            self.settle_requests(id, withdrawn, Failure::Abandoned, sink);
+            self.retry_or_fail(id, withdrawn, Failure::Abandoned, sink);
         }
     }
 
-    /// Gives a connection up whose server does not answer: its requests fail. It stays open while writes are on it.
+    /// Fails the requests of a connection whose server does not answer. The connection stays open while it has unanswered writes.
     fn give_up(&mut self, id: BackendId, failure: Failure, sink: &mut dyn Transmit) {
         if let Some(backend) = self.servers.linger(id, failure) {
-            self.settle_requests(id, backend, failure, sink);
+            self.retry_or_fail(id, backend, failure, sink);
         }
     }
 
-    /// Looks at every connection to a server.
+    /// Checks each server connection for timeouts, abandoned writes and a pending flush of its server.
     pub(crate) fn check_backends(&mut self, sink: &mut dyn Transmit) {
         let now = self.servers.now;
         let stall = Stall { from: std::mem::replace(&mut self.next_tick, now + TICK), until: now };
         let ids: Vec<BackendId> = self.servers.backends.keys().collect();
         for id in ids {
-            self.leave_if_emptied(id, sink);
+            self.close_for_flush(id, sink);
             self.withdraw_abandoned(id, sink);
             let Some(backend) = self.servers.backends.get_mut(id) else { continue };
             backend.wasted = 0;
@@ -198,7 +199,7 @@ impl Proxy {
                 Timeout::Unreachable => {
                     let (server, probes) = (backend.server, backend.role == Role::Probe);
                     self.servers.probe_refused(id, "takes no connection in time");
-                    self.lose(id, Failure::Unreachable, sink);
+                    self.fail_connection(id, Failure::Unreachable, sink);
                     if probes {
                         self.servers.pools[pool].shared.health().probe_lost(usize::from(server.server), true);
                     }
@@ -211,8 +212,8 @@ impl Proxy {
         }
     }
 
-    /// Leaves a connection to a server that is to be emptied, unless it has requests that may be answered.
-    fn leave_if_emptied(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+    /// Closes a connection to a server that must be flushed before it returns. One with requests that can still be answered stays open.
+    fn close_for_flush(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let health = self.servers.pools[usize::from(backend.server.pool)].shared.health();
         let serves_clients =
@@ -221,10 +222,10 @@ impl Proxy {
             return;
         }
         if backend.in_flight.is_empty() || backend.uploader.is_some() {
-            // The server does not store a value that has not come to its end.
-            self.lose(id, Failure::Closed, sink);
+            // Closing is safe during an upload, because the server does not store an incomplete value.
+            self.fail_connection(id, Failure::Closed, sink);
         } else if backend.paused_for.is_some() {
-            // A slow client does not hold the server up.
+            // A connection that is paused for a slow client must not delay the server's return.
             self.give_up(id, Failure::Closed, sink);
             self.resume_backend(id, sink);
         }

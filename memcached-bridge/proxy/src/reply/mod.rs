@@ -1,4 +1,4 @@
-//! Replies of servers, on to whom they are for.
+//! Reads the servers' replies, and passes each to its owner. A reply is handled in *pieces*: lines, items, or sections of a large item.
 
 pub(crate) mod flow_control;
 mod lost;
@@ -19,17 +19,17 @@ use crate::route::{PieceAction, Routes};
 use crate::servers::backend::{Backend, BackendId};
 use crate::{Action, LARGE_REPLY, Proxy, token};
 
-/// What memcached says to a connection beyond its limit, whatever it asks, before it closes it.
+/// The line that memcached sends before it closes a connection that exceeds its connection limit.
 const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
-/// The longest item of a multi-get that is held until all of it has come, in bytes. It is memcached's default limit.
+/// Maximum size in bytes of a multi-get's item that is buffered until it is complete. It is memcached's default item size limit.
 ///
-/// If a server dies in the middle of such an item, the client has none of it, and can get the other values.
+/// If a server dies in the middle of such an item, the client has received none of it, and can still get the other values.
 pub(crate) const MAX_WHOLE_ITEM: usize = 1 << 20;
 
 /// The result of reading one piece of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PieceResult {
-    /// The piece had so many bytes.
+    /// A piece of this many bytes was read.
     Piece(usize),
     /// More bytes must arrive before anything can be returned.
     Incomplete,
@@ -38,12 +38,12 @@ enum PieceResult {
 }
 
 impl Proxy {
-    /// Whether to read from the server now; if not, not before [`Action::ReadBackend`].
+    /// Whether the shell should read from a server connection. If not, it waits for [`Action::ReadBackend`].
     pub fn backend_wants(&self, id: BackendId) -> bool {
         self.servers.backends.get(id).is_some_and(|backend| backend.paused_for.is_none())
     }
 
-    /// `bytes` came from the server.
+    /// Handles `bytes` that were read from a server connection.
     pub fn backend_received(
         &mut self,
         id: BackendId,
@@ -58,15 +58,15 @@ impl Proxy {
         let pool = usize::from(backend.server.pool);
         self.servers.pools[pool].counters.bytes_from_servers += bytes.len() as u64;
         if !self.servers.pools[pool].shared.coherence().may_acknowledge(now) && backend.may_write_later() {
-            // Other nodes may cache the keys of these writes. That is no fault of the server.
-            backend.is_spared = true;
-            self.lose(id, Failure::CutOff, sink);
+            // This node is cut off, so other nodes may cache these keys, and the writes must fail. The server is not to blame.
+            backend.is_blameless = true;
+            self.fail_connection(id, Failure::CutOff, sink);
         }
         self.read_replies(id, bytes, sink);
         self.settle(sink);
     }
 
-    /// Reads from a connection again that was paused.
+    /// Resumes reading from a paused server connection.
     pub(crate) fn resume_backend(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         if backend.paused_for.take().is_none() {
@@ -80,7 +80,7 @@ impl Proxy {
         }
     }
 
-    /// Reads what was kept of the connection's input, and `bytes` behind it.
+    /// Reads the replies in a connection's buffered input and in `bytes`, and buffers an incomplete remainder.
     fn read_replies(&mut self, id: BackendId, bytes: &[u8], sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         let mut at = 0;
@@ -93,7 +93,7 @@ impl Proxy {
                 if kept.is_empty() || at == bytes.len() || !self.backend_wants(id) {
                     break;
                 }
-                // What is kept is the beginning of a line, a header or an item: its end is all that is missing.
+                // The buffer has the beginning of a line, header or item. Copy only the bytes that complete it, and read the rest in place.
                 let rest = &bytes[at..];
                 let of_item = self.servers.backends.get_mut(id).and_then(|backend| backend.missing.take());
                 let missing = of_item.or_else(|| match protocol {
@@ -118,7 +118,7 @@ impl Proxy {
         }
     }
 
-    /// Reads pieces of replies from the front of `input`. Returns how many of its bytes are done with.
+    /// Reads pieces of replies from the front of `input`. Returns the number of bytes consumed.
     fn read_pieces(&mut self, id: BackendId, input: &[u8], sink: &mut dyn Transmit) -> usize {
         let mut at = 0;
         loop {
@@ -140,7 +140,7 @@ impl Proxy {
         }
     }
 
-    /// Reads the next piece of the reply to `front`, the foremost request of a connection, from the front of `input`.
+    /// Reads the next piece of the reply to `front`, the oldest request of a connection, from `input`.
     #[inline]
     fn read_piece(
         &mut self,
@@ -152,7 +152,7 @@ impl Proxy {
         let Some(backend) = self.servers.backends.get_mut(id) else { return PieceResult::Closed };
         let piece = match backend.delimiter.next(front.shape, front.verb, input) {
             Ok(None) => return PieceResult::Incomplete,
-            Ok(Some(piece)) if front.begun || answers(backend, &front, input) => piece,
+            Ok(Some(piece)) if front.begun || matches_request(backend, &front, input) => piece,
             Ok(Some(_)) | Err(Garbled) => {
                 self.garbled(id, sink);
                 return PieceResult::Closed;
@@ -181,18 +181,18 @@ impl Proxy {
             self.servers.note_large_item(id, bytes, item_len);
         }
         self.arrived(id, front, &piece, bytes, sink);
-        if leaves_value(&front, &piece, input) {
-            self.give_up_stream(id, sink);
+        if may_execute_value(&front, &piece, input) {
+            self.close_out_of_sync(id, sink);
             return PieceResult::Closed;
         }
         PieceResult::Piece(piece.len)
     }
 
-    /// Closes a connection whose next replies may answer what was no request. Reads on it are asked again.
-    fn give_up_stream(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+    /// Closes a connection whose server may execute a refused value as commands, and so send extra replies. Its reads are retried.
+    fn close_out_of_sync(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         if !backend.in_flight.is_empty() || backend.uploader.is_some() {
-            self.lose(id, Failure::Closed, sink);
+            self.fail_connection(id, Failure::Closed, sink);
         } else {
             self.servers.abandon(id);
         }
@@ -202,10 +202,10 @@ impl Proxy {
         if let Some(backend) = self.servers.backends.get(id) {
             self.servers.pools[usize::from(backend.server.pool)].counters.replies_garbled += 1;
         }
-        self.lose(id, Failure::Garbled, sink);
+        self.fail_connection(id, Failure::Garbled, sink);
     }
 
-    /// A piece of the reply to the foremost request of a connection.
+    /// Handles a piece of the reply to `front`, the oldest request of a connection, and passes it to the request's owner.
     fn arrived(
         &mut self,
         id: BackendId,
@@ -217,7 +217,7 @@ impl Proxy {
         let mut front = front;
         let begins = !front.begun;
         if begins && bytes == TOO_MANY_CONNECTIONS {
-            return self.lose(id, Failure::Unreachable, sink);
+            return self.fail_connection(id, Failure::Unreachable, sink);
         }
         let failed = self.request_if_failed(id, &front, piece, bytes);
         let with_token = if begins { self.pass_token(id, &front, bytes) } else { None };
@@ -253,13 +253,13 @@ impl Proxy {
         if flow != Flow::Continue {
             self.flow_control().apply(id, &front, piece.len, flow);
         }
-        // The pieces of a deferred reply must follow each other.
+        // Never pause within the reply to a joined get: [`Clients::defer`] needs its pieces back to back.
         if self.clients.must_pause_servers() && (piece.last || !front.is_joined) {
             self.flow_control().pause_for_memory(id, &front);
         }
     }
 
-    /// Returns a copy of the foremost request if it is a read, and `piece` is its server's error.
+    /// Returns a copy of the oldest request if it is a read and `piece` is a server error. The copy is needed to render a miss.
     #[inline]
     fn request_if_failed(
         &self,
@@ -273,7 +273,7 @@ impl Proxy {
         (is_whole && is_failed_read(front, bytes)).then(|| request().unwrap_or_default().to_vec())
     }
 
-    /// Returns the first piece of a reply with a recache token that the node has kept, if the reply is to have one.
+    /// Handles recache [tokens](crate::token). Returns the rewritten first piece of an `mg` reply if its client gets the node's token.
     #[inline]
     fn pass_token(&mut self, id: BackendId, front: &InFlight, bytes: &[u8]) -> Option<Vec<u8>> {
         if front.owner == Owner::Token {
@@ -288,7 +288,7 @@ impl Proxy {
         if is_of_client { token::hand_over(&self.servers, id, front, bytes) } else { None }
     }
 
-    /// The first piece: the server has carried the request out.
+    /// Handles the first piece of a reply, which proves that the server has executed the request: ends its writes, and counts it.
     fn reply_begins(&mut self, id: BackendId, front: &mut InFlight, piece: &Piece, bytes: &[u8]) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         front.begun = true;
@@ -327,7 +327,7 @@ impl Proxy {
     }
 }
 
-/// The client that a reply is for, and the reply's place in its queue.
+/// Returns the client and the reply slot that a reply is finally for, or `None` if it is for the node itself.
 pub(crate) fn client_slot_of(
     routes: &Routes,
     clients: &Clients,
@@ -340,14 +340,15 @@ pub(crate) fn client_slot_of(
     }
 }
 
-/// Whether the item at the front of `reply` belongs to a multi-get, or is a binary error that may become a miss.
+/// Whether the item at the front of `reply` must be buffered until it is complete: it belongs to a multi-get, or is an error that may
+/// become a miss.
 fn needs_whole_items(routes: &Routes, front: &InFlight, reply: &[u8]) -> bool {
     let owner = routes.final_owner(front.owner);
     let is_of_several = front.keys > 0 || front.is_quiet() || matches!(owner, Owner::Part(_));
     front.verb.fetches() && is_of_several || is_failed_read(front, reply)
 }
 
-/// A whole reply to a get of one server is one piece.
+/// Extends an item's piece by the `END` that follows it, so that a whole reply is delivered in one step.
 #[inline]
 fn with_end(piece: Piece, front: &InFlight, input: &[u8]) -> Piece {
     const END: &[u8] = b"END\r\n";
@@ -359,10 +360,9 @@ fn with_end(piece: Piece, front: &InFlight, input: &[u8]) -> Piece {
     piece
 }
 
-/// Whether a reply that begins so names what the foremost request of a connection asked for: a key, or an opaque. Not the opcode, for
-/// copies of a key get another one.
+/// Whether `reply` matches the oldest request by its key or opaque. The opcode is not compared, because replicas may get another one.
 #[inline]
-fn answers(backend: &Backend, front: &InFlight, reply: &[u8]) -> bool {
+fn matches_request(backend: &Backend, front: &InFlight, reply: &[u8]) -> bool {
     match front.tag {
         Some(tag) => Header::parse(reply).is_some_and(|header| header.opaque == tag.opaque),
         None if front.shape != Shape::Items => true,
@@ -373,9 +373,9 @@ fn answers(backend: &Backend, front: &InFlight, reply: &[u8]) -> bool {
     }
 }
 
-/// Whether the server may take the request's value for commands, since it has refused the line before it. memcached does so with
-/// commands that its version does not have.
-fn leaves_value(front: &InFlight, piece: &Piece, reply: &[u8]) -> bool {
+/// Whether the server has rejected a storage command's line, and so may execute its value as commands. memcached does that for commands
+/// that its version does not know.
+fn may_execute_value(front: &InFlight, piece: &Piece, reply: &[u8]) -> bool {
     const REFUSALS: [&[u8]; 2] = [b"ERROR", b"CLIENT_ERROR bad command line format"];
     piece.kind == Kind::Status
         && front.tag.is_none()
@@ -383,7 +383,7 @@ fn leaves_value(front: &InFlight, piece: &Piece, reply: &[u8]) -> bool {
         && REFUSALS.iter().any(|refusal| reply.starts_with(refusal))
 }
 
-/// What a reply that begins so says.
+/// Classifies a reply by its first piece, for the request counters.
 fn outcome(front: &InFlight, piece: &Piece, bytes: &[u8]) -> Outcome {
     if front.tag.is_some() {
         let status = Header::parse(bytes).map_or(u16::MAX, |header| header.status);

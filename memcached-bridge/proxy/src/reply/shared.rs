@@ -19,10 +19,10 @@ impl Proxy {
         let reply = own_reply(&shared, &front, backend.outgoing.range(0, front.end).unwrap_or_default());
         let rest = reply.get(backend.reply_len..).unwrap_or_default();
         if self.read_piece(id, front, rest, sink) == PieceResult::Incomplete {
-            // The server has answered before it had the whole request.
+            // The shared reply is incomplete, so the server must have answered before it had the whole request.
             return self.garbled(id, sink);
         }
-        // Replies before their turn may fill the memory, and then nothing pauses the connection.
+        // Replies that wait behind earlier ones pause no connection, so enforce the memory limit after each copy.
         self.clients.limit_held();
         if let Some(backend) = self.servers.backends.get_mut(id)
             && backend.in_flight.front().is_some_and(|next| next.is_joined)

@@ -156,19 +156,20 @@ impl Proxy {
         if self.read_request(id, delete, sink) == 0 {
             self.clients[id].substitute = None;
             if self.clients[id].wait == Wait::Leases {
-                // The search for later writes must begin behind the value.
+                // The search for later writes must skip this request's value, not only the shorter delete.
                 self.reserve_waiting(request, request.head.len() + len);
             }
             return 0;
         }
         self.clients.count_failed(request, slot, failure.outcome());
-        // A client has room for only one error that replaces a delete's reply, so its next request waits for that reply.
+        // A client can have only one substituted reply at a time, so its next request waits for this one.
         self.clients[id].needs_barrier = true;
         self.clients[id].discard_input(len);
         request.head.len()
     }
 
-    /// Returns whether a large value is held for further replicas. If no permit is free, it is streamed, and they get a delete.
+    /// Whether a large value is buffered, so that follower replicas can get it later. Without a free permit it is streamed, and they get a
+    /// delete.
     fn holds_large_value(&mut self, request: &ClientRequest<'_>, len: usize) -> bool {
         let id = request.client;
         if !self.routes.holds_for_followers(&self.servers, &self.clients[id], &request.parsed, len) {

@@ -1,4 +1,4 @@
-//! Writes to pools that other nodes serve, too. These nodes drop the key from their caches before the write goes to its server.
+//! Announces writes to pools that other nodes also serve. Those nodes drop the key from their caches before the write is sent.
 
 use memcached_bridge::protocol::{Class, Request};
 
@@ -15,25 +15,25 @@ use crate::servers::server::LocalPool;
 #[derive(Debug)]
 struct AnnouncedWrite {
     pool: u16,
-    /// Hash of the key. `None` for all keys.
+    /// The hash of the written key, or `None` for `flush_all`.
     hash: Option<u64>,
     /// Whether this pool gets the write only after another pool has accepted it.
     follows: bool,
 }
 
-/// Why a write does not leave now.
+/// The reason why a write cannot be sent now.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum WriteBlock {
-    /// Its client waits for other nodes. The caller is to [reserve](super::lookahead) its keys.
+    /// The write waits for other nodes. The caller must [reserve](super::lookahead) its keys.
     Waits,
-    /// The caller is to refuse it.
+    /// The caller must refuse the write with this error.
     Refused(Failure),
 }
 
 /// The announced writes of the request that is being read.
 #[derive(Debug)]
 pub(crate) struct Announcements {
-    /// Whether other nodes serve one of the pools, too.
+    /// Whether other nodes also serve at least one of the pools.
     shares_pools: bool,
     writes: Vec<AnnouncedWrite>,
 }
@@ -43,8 +43,8 @@ impl Announcements {
         Self { shares_pools: servers.pools.iter().any(LocalPool::is_shared), writes: Vec::new() }
     }
 
-    /// Announces what `asked` writes, until [`retract`](Self::retract). If other nodes have it in their caches, its client waits.
-    /// A write that has [waited too long](crate::clients::late_writes) is refused.
+    /// Announces the keys that `request` writes, until [`retract`](Self::retract) is called. If other nodes cache one of them, the client
+    /// has to wait. A write that has [waited too long](crate::clients::late_writes) is refused.
     pub(super) fn announce(
         &mut self,
         routes: &Routes,
@@ -76,7 +76,7 @@ impl Announcements {
                 follows,
             }));
         }
-        // All of them, so that all are recalled at once.
+        // Continue after a key that has to wait, so that the other nodes recall all keys at once.
         let mut max_hold = None;
         for write in announced {
             let coherence = servers.pools[usize::from(write.pool)].shared.coherence();
@@ -99,12 +99,12 @@ impl Announcements {
         Err(WriteBlock::Waits)
     }
 
-    /// The request that was [announced](Self::announce) is on its way if it `left`, or else does not leave now.
+    /// Ends the announcements of the current request. `left` tells whether the request was sent.
     pub(super) fn retract(&mut self, servers: &Servers, left: bool) {
         for AnnouncedWrite { pool, hash, follows } in self.writes.drain(..) {
             let coherence = servers.pools[usize::from(pool)].shared.coherence();
             match hash.filter(|_| follows && left) {
-                // So that no other node has the key in its cache when this pool is written.
+                // This pool gets the write later, and no other node may cache the key until then.
                 Some(hash) => coherence.retract_later(hash, servers.now),
                 None => coherence.retract(hash),
             }

@@ -1,4 +1,4 @@
-//! `flush_all` and `verbosity`: every server gets them, the client one reply.
+//! Sends `flush_all` and `verbosity` to all servers, and merges their replies into one.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::route::Routes;
 use crate::servers::Servers;
 use crate::servers::backend::{BackendId, ServerId};
 
-/// The [`FLUSH_MARGIN`] of a flush at a Unix time: by so much the clocks of node and server may differ.
+/// Replaces [`FLUSH_MARGIN`] for a flush at a Unix time. The clocks of node and server may differ by this much.
 const CLOCK_MARGIN: Duration = Duration::from_secs(60);
 
 /// Sends a request to all servers that its client may reach.
@@ -78,26 +78,26 @@ impl Broadcast<'_> {
         Dispatch::Consumed
     }
 
-    /// The time around a delayed flush.
+    /// Returns the interval in which the servers will execute a delayed `flush_all`, or `None` if it is not delayed.
     fn flushed_later(&self, request: &ClientRequest<'_>) -> Option<(Nanos, Nanos)> {
         let delay = u64::try_from(request.parsed.exptime).ok().filter(|delay| *delay > 0)?;
         if delay <= u64::from(MAX_TTL_SECONDS) {
             let acts = self.servers.now + Duration::from_secs(delay);
             return Some((acts - FLUSH_MARGIN, acts + FLUSH_MARGIN));
         }
-        // A time in the past is now.
+        // memcached executes a flush with a Unix time in the past at once, so it is not delayed.
         let unix = self.clients[request.client].frontend.limits.unix(self.servers.now);
         let acts = self.servers.now + Duration::from_secs(delay.checked_sub(unix)?);
         Some((acts - CLOCK_MARGIN, acts + CLOCK_MARGIN))
     }
 
-    /// All servers that a client may reach, but for those that are ejected.
+    /// Returns all servers that a client's requests may reach, except ejected ones.
     pub(super) fn servers_of(&self, client: ClientId) -> Vec<ServerId> {
         let pools = self.routes.pools_of(&self.clients[client]);
         pools.into_iter().flat_map(|pool| self.servers.members_of(pool)).collect()
     }
 
-    /// The client's connection to each of `servers`, and why there are not more.
+    /// Returns the client's connection to each reachable one of `servers`, and the error if one is unreachable.
     pub(super) fn lanes_to(
         &mut self,
         request: &ClientRequest<'_>,
@@ -114,7 +114,7 @@ impl Broadcast<'_> {
         (lanes, failure)
     }
 
-    /// Sends `asked` over each connection, to be merged into one reply. Each server's reply has this `shape`.
+    /// Sends `request` on each connection of `parts`, and merges the replies. Each server's reply has the format `shape`.
     pub(super) fn post_parts(
         &mut self,
         request: &ClientRequest<'_>,
@@ -152,7 +152,7 @@ impl Broadcast<'_> {
     }
 }
 
-/// Appends the command whose reply ends one of this `shape`, if there has to be one.
+/// Appends a sentinel command (`version` or a no-op) if a reply of this `shape` has no recognizable end of its own.
 fn push_marker(out: &mut Vec<u8>, shape: Shape, tag: Option<BinaryTag>) {
     match (shape, tag) {
         (Shape::Text, _) => out.extend_from_slice(b"version\r\n"),

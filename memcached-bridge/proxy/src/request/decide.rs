@@ -70,7 +70,8 @@ impl Proxy {
         }
 
         if let Some(destination) = key.destination {
-            // A multi-get sends such keys in one command, and makes attempts of them only if their server fails.
+            // If a plain read can only fail over, a multi-get puts the key into its server's fragment, and makes an attempt after a
+            // failure.
             let needs_one_pool = origin != Origin::SingleKey && is_miss_final && !request.writes();
             if !needs_one_pool {
                 return Decision::Attempt(destination);

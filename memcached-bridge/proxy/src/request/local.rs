@@ -8,7 +8,7 @@ use crate::clients::Clients;
 use crate::clients::client::Transmit;
 
 impl Clients {
-    /// Answers `version`, `quit`, `mn`, the binary no-op, and refuses SASL, where nobody has to authenticate.
+    /// Answers `version`, `quit`, `mn` and the binary no-op. SASL gets an error, because it arrives here only if no login is configured.
     pub(super) fn answer(&mut self, request: &ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
         let mut reply = self.context.spares.take();
         push_answer(&mut reply, request);

@@ -1,10 +1,10 @@
-//! Gets with a line that is too long to be held.
+//! Long gets: multi-gets whose line is too long to be buffered.
 //!
-//! memcached takes a `get` of any length, and clients make use of it: a thousand keys or a hundred thousand are one line. Of such a line
-//! the node asks servers for the keys that have come, waits for their values, and goes on with the next keys. `END` comes behind the last.
+//! memcached accepts a `get` of any length, and clients send up to a hundred thousand keys in one line. The node sends the keys that have
+//! arrived as one batch, waits for their values, and continues with the next batch. `END` follows the last batch.
 //!
-//! An error on the way stands in place of `END`, unless it is [reported as a miss](crate::clients::misses). After a key that is too long nothing more is
-//! asked for.
+//! An error in any batch replaces the final `END`, unless it is [reported as a miss](crate::clients::misses). After a key that is too long,
+//! the remaining keys are skipped.
 
 use memcached_bridge::protocol::{
     Dialect, Head, Keys, Protocol, ProtocolError, Request, Verb, ascii, render,
@@ -16,12 +16,11 @@ use crate::clients::client::{ClientId, InputState, Transmit};
 use crate::clients::long_get::LongGet;
 use crate::{MAX_HELD_LINE, Proxy};
 
-/// Bytes of a line of `gat` or `gats` that are asked for at a time. Each key is a write, and the table of writes in flight is bounded.
+/// The batch size for `gat` and `gats`, in bytes. It is small because each key is a write, and the table of writes in flight is bounded.
 pub(crate) const MAX_HELD_GAT: usize = 4 << 10;
 
 impl Proxy {
-    /// Begins to read the get at the front of `rest` if its line is too long to be held. Returns the length of what stands before its
-    /// keys.
+    /// Begins a long get if the line at the front of `rest` is too long to be buffered. Returns the length of the text before its keys.
     pub(super) fn begin_long_get(&mut self, id: ClientId, rest: &[u8]) -> Option<usize> {
         let touches = rest.trim_ascii_start().starts_with(b"gat");
         let batch_len = if touches { MAX_HELD_GAT } else { MAX_HELD_LINE };
@@ -37,7 +36,7 @@ impl Proxy {
         };
         let (request, refusal) = match Protocol::Text.parse_head(lowered.as_deref().unwrap_or(&head)) {
             Head::Complete { request, .. } => (request, None),
-            // The time of a `gat` is none.
+            // Only the expiry time of a `gat` can be invalid here.
             Head::Invalid(invalid) => (Request::new(Verb::Gat, Dialect::Ascii), Some(invalid.error)),
             Head::Incomplete => return None,
         };
@@ -51,7 +50,7 @@ impl Proxy {
         Some(before.len())
     }
 
-    /// Asks for the next keys of a long get. Returns how many bytes of `rest` are done with.
+    /// Sends the next batch of a long get. Returns the number of bytes consumed from `rest`.
     pub(super) fn continue_long_get(&mut self, id: ClientId, rest: &[u8], sink: &mut dyn Transmit) -> usize {
         let client = &mut self.clients[id];
         if client.wait_for_replies() {
@@ -97,7 +96,7 @@ impl Proxy {
         len
     }
 
-    /// Asks servers for `keys`. `false` if that cannot be done yet.
+    /// Sends one batch of `keys` as a multi-get. Returns `false` if the client has to wait.
     fn send_batch(&mut self, id: ClientId, keys: Keys<'_>, sink: &mut dyn Transmit) -> bool {
         let Some(long) = &self.clients[id].long_get else { return true };
         let parsed = Request { keys, exptime: long.exptime, ..Request::new(long.verb, Dialect::Ascii) };
@@ -114,7 +113,7 @@ impl Proxy {
         match self.announcements.announce(&self.routes, &mut self.servers, &mut self.clients, &request) {
             Ok(()) => {}
             Err(WriteBlock::Waits) => {
-                // The end of the line is not known, so no search begins there.
+                // The end of the line is not known yet, so the search for later writes cannot start behind it.
                 self.reserve_waiting(&request, 0);
                 return false;
             }

@@ -1,4 +1,4 @@
-//! Recalls the keys of a pipeline together.
+//! Recalls all keys that a pipeline writes from other nodes' caches at the same time.
 //!
 //! A write of a hot key [waits](super::announced) until other nodes have dropped the key. Meanwhile the node reads on, and reserves the keys
 //! of the client's later writes. A reservation starts the key's recall, and prevents new leases until the write has left. So the pipeline

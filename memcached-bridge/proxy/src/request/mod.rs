@@ -1,4 +1,4 @@
-//! Requests out of a client's bytes, and what becomes of each.
+//! Executes the requests in a client's input: `admit` parses and checks each one, `decide` routes its keys, and other modules send it.
 
 mod admit;
 pub(crate) mod announced;
@@ -24,14 +24,14 @@ use crate::{Action, Proxy, READ_BYTES};
 use broadcast::Broadcast;
 
 impl Proxy {
-    /// Reads what the client has sent from `input`. Returns how many of its bytes are done with.
+    /// Executes the requests in `input` until one has to wait. Returns the number of bytes consumed.
     pub(crate) fn read_requests(&mut self, id: ClientId, input: &[u8], sink: &mut dyn Transmit) -> usize {
         let done = self.execute_requests(id, input, sink);
         self.look_ahead(id, &input[done..]);
         done
     }
 
-    /// Executes requests until one has to wait or is incomplete. Returns their length.
+    /// Runs the client's input state machine over `input`, until a request has to wait or is incomplete. Returns the bytes consumed.
     fn execute_requests(&mut self, id: ClientId, input: &[u8], sink: &mut dyn Transmit) -> usize {
         let mut at = 0;
         loop {
@@ -76,7 +76,7 @@ impl Proxy {
         }
     }
 
-    /// Goes on with what was kept of the client's bytes.
+    /// Executes the requests in a client's buffered input.
     pub(crate) fn read_buffered(&mut self, id: ClientId, sink: &mut dyn Transmit) {
         let Some(client) = self.clients.table.get_mut(id) else { return };
         let mut input = std::mem::take(&mut client.input);
@@ -88,7 +88,8 @@ impl Proxy {
             return self.clients.context.spares.put(input);
         };
         if done > start && buffered >= READ_BYTES {
-            // The buffer may have been full, so an end of the stream that the shell finds now may be much older.
+            // The buffer may have been full, so the client may have half-closed long before the shell notices. That must not look like a
+            // timeout.
             client.write_timer.note_input(self.servers.now);
         }
         // Moving a long remainder after each request would take quadratic time.
@@ -101,7 +102,7 @@ impl Proxy {
         client.input = input;
     }
 
-    /// The client need not wait any longer.
+    /// Executes the buffered requests of a client that no longer waits, and tells the shell to read from it again.
     pub(crate) fn resume_client(&mut self, id: ClientId, sink: &mut dyn Transmit) {
         if let Some(client) = self.clients.get_mut(id) {
             client.progress = Progress::new(self.servers.now);

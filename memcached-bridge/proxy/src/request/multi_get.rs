@@ -84,7 +84,7 @@ impl Proxy {
             self.flush_hits(request.client, get.slot, None, sink);
             self.send_parts(request, ordered_keys, &mut get, sink);
         }
-        // These append requests to server connections, so they must follow the fragments.
+        // Overtaken gets and shadow requests are written to server connections, so they must come after the fragments are posted.
         for key in get.overtaken_keys.drain(..) {
             self.servers.send_overtaken_read(request.client, &key);
         }
@@ -114,7 +114,7 @@ impl Proxy {
         get: &mut MultiGet,
         sink: &mut dyn Transmit,
     ) {
-        // Hits have no backpressure, but the replies of servers do.
+        // Hits cannot be paused, but server replies can. So a client with too much buffered gets its values from the servers.
         let accepts_hits = !self.clients[request.client].is_full() && get.items.cached_len() < MAX_UNSENT;
         let mut key = self.route_key(request, key);
         let part = match self.decide(request, &mut key, Origin::MultiGet { accepts_hits }) {

@@ -1,4 +1,4 @@
-//! Command lines in a spelling that all versions of memcached read alike.
+//! Normalizes command lines, so that all versions of memcached parse them in the same way.
 //!
 //! A server that reads a line differently than the node may send no reply, or two. All later replies on the shared connection would
 //! then reach the wrong clients. The node reads lines as memcached 1.6.18 does, and rewrites those that 1.6.45 reads differently:
@@ -13,10 +13,10 @@
 
 use memcached_bridge::protocol::{DataBlock, Dialect, Request, Verb, ascii, render};
 
-/// Digits of a length that always fit into 31 bits.
+/// Maximum number of digits of a value length that always fits into 31 bits.
 const MAX_DIGITS: usize = 9;
 
-/// Returns the line `head` of `request` in the common spelling; `None` if it can be sent as it is.
+/// Returns the normalized form of the command line `head`, or `None` if it can be sent as it is.
 #[inline]
 pub(crate) fn respelled(request: &Request<'_>, head: &[u8], block: Option<DataBlock>) -> Option<Vec<u8>> {
     if matches!(request.dialect, Dialect::Binary { .. }) {

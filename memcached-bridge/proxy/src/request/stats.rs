@@ -3,15 +3,15 @@
 //! | request | reply of several servers |
 //! |---|---|
 //! | `stats`, `stats items`, `stats slabs`, `stats sizes`, `stats detail dump` | their numbers added up (see `listing`) |
-//! | `stats settings` | that of the first |
-//! | `stats reset`, `stats detail on`, `stats detail off`, `cache_memlimit` | the usual word, if all say it |
-//! | `stats conns`, `stats cachedump`, `lru_crawler metadump`, `lru_crawler mgdump` | all lines, and one end |
-//! | anything else | their numbers added up, or what the first says |
+//! | `stats settings` | the first server's settings |
+//! | `stats reset`, `stats detail on`, `stats detail off`, `cache_memlimit` | `OK` or `RESET`, if all servers succeed |
+//! | `stats conns`, `stats cachedump`, `lru_crawler metadump`, `lru_crawler mgdump` | the lines of all servers, and one end marker |
+//! | anything else | the numbers added up, or else the first server's reply |
 //!
-//! One server's reply is passed on as it comes.
+//! If there is only one server, its reply is passed on unchanged.
 //!
-//! Some of these replies have no end that is certain: keys with line ends in them stand there as they are, and
-//! `stats sizes_enable` of memcached 1.6.18 has no `END`. Such a command has a connection to itself, which is closed behind it.
+//! Some of these replies have no reliable end: dumped keys may contain line ends, and `stats sizes_enable` of memcached 1.6.18 has no
+//! `END`. Such a command gets a connection to itself, which is closed after the reply.
 
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Dialect, Invalid, ProtocolError, Request, Verb};
@@ -25,22 +25,22 @@ use crate::failure::Failure;
 use crate::quiet::Quiet;
 use crate::servers::backend::{BackendId, ServerId};
 
-/// What is asked for.
+/// The kind of a statistics request, which determines how its replies are delimited and merged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
     /// `STAT` lines with numbers.
     Numbers,
-    /// The same, but those of one server stand for all.
+    /// `STAT` lines that are not added up. The first server's values stand for all.
     Settings,
-    /// An action, with this reply when it is done.
+    /// A command such as `stats reset`, with its success reply.
     Action(&'static [u8]),
     /// `STAT` lines about connections.
     Connections,
-    /// `PREFIX` lines.
+    /// The `PREFIX` lines of `stats detail dump`.
     Prefixes,
-    /// A line for each item.
+    /// A dump of keys, with one line for each item.
     Items,
-    /// Something that is not known here.
+    /// A subcommand that the node does not know.
     Other,
 }
 
@@ -63,7 +63,7 @@ impl Form {
         }
     }
 
-    /// What one server's reply looks like.
+    /// Returns the format of each server's reply.
     fn shape(self, is_binary: bool) -> Shape {
         match self {
             _ if is_binary => Shape::BinaryListing,
@@ -74,7 +74,7 @@ impl Form {
         }
     }
 
-    /// How replies of several servers become one.
+    /// Returns the way in which the replies of `parts` servers are merged.
     fn merge(self, request: &ClientRequest<'_>, parts: usize) -> Merge {
         match self {
             Form::Action(reply) => Merge::Done { reply: reply.to_vec(), quiet: Quiet::No },
@@ -87,12 +87,12 @@ impl Form {
     }
 }
 
-/// A line that the parser does not know, if it asks for all keys or sets the memory of the servers.
+/// Returns a `stats` request for `lru_crawler metadump`, `lru_crawler mgdump` and `cache_memlimit`, which the parser reports as unknown.
 pub(crate) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'static>> {
     if invalid.error != ProtocolError::UnknownCommand {
         return None;
     }
-    // The server has to reply.
+    // Reject `noreply` and unusual spellings, because the node needs exactly one reply from each server.
     if !has_plain_words(&input[..invalid.consumed]) || words(input).any(|word| word == b"noreply") {
         return None;
     }
@@ -126,7 +126,7 @@ impl Broadcast<'_> {
         let parts = backends.into_iter().map(|backend| (backend, None)).collect();
         self.post_parts(request, shape, parts, failure, merge, sink);
         if matches!(shape, Shape::Dump | Shape::Text) {
-            // What is asked for behind a long listing would have to be held.
+            // A dump can be huge, and the replies to later requests would have to be buffered until its end.
             self.clients[request.client].wait_for_replies();
         }
         Dispatch::Consumed
@@ -142,8 +142,8 @@ impl Broadcast<'_> {
         if up.is_empty() { all } else { up }
     }
 
-    /// A connection to each server that is closed behind its next reply. `None` if the client has to wait: for its earlier
-    /// replies, since the request overtakes others, or for room.
+    /// Returns a single-use connection to each server, and the error if one is unreachable. Returns `None` if the client has to wait for a
+    /// free connection, or for its earlier replies, which this request would overtake.
     fn connections_for(
         &mut self,
         request: &ClientRequest<'_>,

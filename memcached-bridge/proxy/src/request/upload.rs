@@ -1,7 +1,6 @@
-//! Large values, from the client to the server as they come, over a connection that nobody else waits for.
+//! Uploads: large values that are streamed to their server as they arrive, over a connection that no other client uses.
 //!
-//! The client's requests before it must be answered first, and those behind it are not read before it is, since they go
-//! over another connection.
+//! An upload bypasses the client's shared connection. So it waits for the client's earlier replies, and later requests wait for its reply.
 
 use crate::Proxy;
 use crate::client_request::{ClientRequest, Dispatch};
@@ -36,7 +35,7 @@ impl Proxy {
                 Some(Err(failure)) => return self.clients.refuse_value(request, len, failure, sink),
                 Some(Ok(())) => {}
             }
-            self.routes.shadow_leaves_out(id, &key);
+            self.routes.count_unshadowed_upload(id, &key);
             if self.routes.goes_to_all_replicas(id, &request.parsed) {
                 return self.router(sink).begin_upload_to_replicas(request, &key, id, len);
             }
@@ -52,7 +51,7 @@ impl Proxy {
         let writes = match self.servers.begin_write(pool_lane.pool_index(), &request.parsed, &key) {
             Ok(writes) => writes,
             Err(failure) => {
-                self.servers.upload_is_idle(backend);
+                self.servers.release_upload(backend);
                 return self.clients.refuse_value(request, len, failure, sink);
             }
         };
@@ -97,7 +96,7 @@ impl Proxy {
             client.input_state = InputState::Value { backend, left };
             return consumed;
         }
-        backends().for_each(|backend| self.servers.value_is_whole(backend));
+        backends().for_each(|backend| self.servers.finish_upload(backend));
         client.replica_uploads.clear();
         client.input_state = InputState::Requests;
         client.wait_for_replies();

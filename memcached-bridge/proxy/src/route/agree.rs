@@ -1,20 +1,20 @@
-//! Copies that may differ, and how they agree again. Only for *tracked* destinations: those that [balance](super::balance) reads or
-//! [refill](super::refill) replicas.
+//! Finds keys whose replicas may differ, and repairs them. This applies only to *tracked* destinations: those that
+//! [balance](super::balance) reads or [refill](super::refill) replicas.
 //!
-//! A key is in doubt in a copy that may have an old value of it:
+//! A key is *in doubt* in a replica that may have an outdated value of it:
 //!
-//! - after two writes at the same time, in all copies but the deciding one: they may have been carried out in another order there;
-//! - after a write that did not reach the copy, or that it did not answer;
-//! - after a write that creates the key if it is missing, in all copies but the deciding one: each copy evicts keys by itself;
-//! - after a `flush_all` while the key was written, in all copies but the deciding one.
+//! - after two concurrent writes, in all replicas but the deciding one, because they may have executed them in another order;
+//! - after a write that did not reach the replica, or that it did not answer;
+//! - after a write that creates a missing key, in all replicas but the deciding one, because each evicts keys independently;
+//! - after a `flush_all` that was concurrent with a write of the key, in all replicas but the deciding one.
 //!
-//! The copy is not read while the key is in doubt. The node deletes the key there, as soon as nobody writes it. A replica that is
-//! refilled from is emptied if it has missed a `flush_all`, or more writes than the node can remember.
+//! A replica is not read while the key is in doubt there. The node deletes the key in it as soon as nobody writes the key. A replica that
+//! is a source of refills is flushed if it has missed a `flush_all`, or more writes than the node can remember.
 //!
-//! **No two writes overlap unseen.** A write is counted in the pools of all copies before it leaves for any, and a copy's count ends with its
-//! answer. If two copies carry two writes out in different order, then both writes were counted in one of the pools at the same time: the
-//! later one sees the other. A write that one copy decides has no count in the others before they follow, so it is held in
-//! the destination's first pool from its beginning until they are counted.
+//! **Concurrent writes are always detected.** A write is registered in the pools of all replicas before it is sent to any, and each
+//! registration ends with that replica's reply. If two replicas execute two writes in different orders, both writes were registered in one
+//! pool at the same time, so the later one sees the earlier. A conditional write reaches the followers only after the deciding replica, so
+//! it stays registered (*held*) in the destination's first pool until the followers' registrations begin.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,18 +31,18 @@ use crate::in_flight::{InFlight, Owner, WriteRange};
 use crate::servers::Servers;
 use crate::servers::backend::{Backend, Role, ServerId};
 
-/// Keys that a thread deletes in a copy at each tick.
+/// Maximum number of doubtful keys that a thread deletes in one replica at each tick.
 const MAX_DELETES_PER_TICK: usize = 256;
 
-/// A key that is being deleted in a copy that may have an old value.
+/// A key that is being deleted in a replica, because the replica may have an outdated value.
 #[derive(Debug)]
 pub(super) struct Doubt {
     pool: u16,
     hash: u64,
     key: Arc<[u8]>,
-    /// Somebody else writes the key: it has to be deleted once more.
+    /// Whether another write of the key was in flight. The key must then be deleted once more.
     is_contested: bool,
-    /// The copy says that it is not there any more.
+    /// Whether the replica has confirmed that the key is gone.
     is_deleted: bool,
 }
 
@@ -53,8 +53,8 @@ impl Doubt {
 }
 
 impl Router<'_> {
-    /// A write of `key` is about to leave for the copies in the pools `sent`. It was begun in the pools `begun`, in some perhaps twice. `decides` is the
-    /// pool whose copy decides, and `replaces` says whether the write replaces the whole item.
+    /// Puts `key` in doubt in each replica that may differ after a write. The write is sent to the pools `sent`, and registered in the
+    /// pools `begun`, in some perhaps twice. `decides` is the deciding pool, and `replaces` says whether the write replaces the whole item.
     pub(super) fn doubt_others(
         &self,
         id: DestinationId,
@@ -83,7 +83,7 @@ impl Router<'_> {
         }
     }
 
-    /// Whether `copies` have more writes of `key` in flight than the one that was `begun` in these pools.
+    /// Whether another write of `key` is in flight in one of `replicas`. `begun` lists the caller's own registrations, which do not count.
     fn is_contested(&self, replicas: &[u16], key: &[u8], begun: &[u16]) -> bool {
         replicas.iter().any(|pool| {
             let shared = &self.servers.pools[usize::from(*pool)].shared;
@@ -92,7 +92,7 @@ impl Router<'_> {
         })
     }
 
-    /// Marks the key of a write that has just been sent as doubtful in each copy that may differ afterwards.
+    /// Puts the key of a write that has just been sent in doubt in each replica that may differ afterwards.
     pub(super) fn doubt_attempt(&mut self, id: AttemptId) {
         let Some(attempt) =
             self.routes.attempts.get(id).filter(|attempt| self.routes.is_tracked(attempt.destination))
@@ -116,8 +116,8 @@ impl Router<'_> {
             Head::Complete { request, .. } if commands::creates_if_missing(&request)
         );
         if !may_differ && self.routes.destination(destination).refills() {
-            // The deciding replica may lack the key, and then the others have the only copy. A write that it decides puts them in doubt when
-            // they follow. A read that touches changes only the TTL, and the longest of two concurrent TTLs is as right as the other.
+            // Put nothing in doubt yet: if the deciding replica lacks the key, the others have its only value. A conditional write does so
+            // when the followers get it. A touch changes only the TTL, and either of two concurrent TTLs is acceptable.
             self.routes.attempts[id].is_contested = self.is_contested(&replicas, &key, &begun);
             return;
         }
@@ -125,7 +125,7 @@ impl Router<'_> {
         self.doubt_others(destination, &key, decides, &begun, alike, false);
     }
 
-    /// A client's `flush_all` is counted in all pools of its route, and is about to leave for their servers.
+    /// Notes that a client's `flush_all` has been queued for all pools of its route. Concurrent writes to replicas are then in doubt.
     pub(crate) fn flush_has_begun(&mut self, client: ClientId) {
         let Some(route) = self.clients.get(client).and_then(|client| client.route) else { return };
         if self.routes.shares_servers(&self.clients[client]) {
@@ -141,7 +141,7 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// A number that changes when a write of `key` begins or ends in one of its copies. `None` while one is under way.
+    /// Returns a version number that changes whenever a write of `key` begins or ends in any replica. Returns `None` during a write.
     pub(super) fn agreement(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Option<u64> {
         let mut sum = 0u64;
         for (at, pool) in self.destination(id).all_replicas().enumerate() {
@@ -149,17 +149,17 @@ impl Routes {
                 continue;
             }
             let local_pool = &servers.pools[usize::from(pool)];
-            // Without a cache nobody counts writes.
+            // A pool without a cache does not track writes, so it has no version number.
             local_pool.cache.as_ref()?;
             let coherence = local_pool.shared.coherence();
             let stamp = coherence.stamp(&coherence.snapshot(servers.now), local_pool.shared.hash(key))?;
-            // Both only grow.
+            // Both epochs only grow, so their sum changes whenever one of them does.
             sum = sum.wrapping_add(stamp.bucket_epoch).wrapping_add(stamp.pool_epoch);
         }
         Some(sum)
     }
 
-    /// Whether the copy in `pool` may have an old value of `key`.
+    /// Whether the replica in `pool` may have an outdated value of `key`.
     pub(super) fn is_in_doubt(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
         let local_pool = &servers.pools[usize::from(pool)];
         let shared = &local_pool.shared;
@@ -167,12 +167,12 @@ impl Routes {
         self.is_tracked(id) && (shared.tracking().doubts.has(shared.hash(key)) || needs_flush())
     }
 
-    /// Whether the copy in `pool` must not answer for `key`, even if no other one can.
+    /// Whether the replica in `pool` must not answer for `key`, even if no other replica can.
     pub(crate) fn is_barred(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
         self.destination(id).refills() && self.is_in_doubt(servers, id, key, pool)
     }
 
-    /// Whether the node tracks the keys in which the copies of a destination may differ.
+    /// Whether the node tracks the keys in which the replicas of a destination may differ.
     pub(super) fn is_tracked(&self, id: DestinationId) -> bool {
         self.destination(id).is_tracked()
     }
@@ -181,7 +181,7 @@ impl Routes {
         self.table.iter().any(|route| route.shared.refilled.contains(&pool))
     }
 
-    /// Puts `key` in doubt in `pool`.
+    /// Marks the value of `key` in `pool` as possibly outdated, so that it is not read and will be deleted.
     pub(super) fn doubt(&self, servers: &Servers, pool: u16, key: &[u8]) {
         let local_pool = &servers.pools[usize::from(pool)];
         if self.is_refilled(pool) {
@@ -198,7 +198,7 @@ impl Routes {
         }
     }
 
-    /// Begins to hold a write that one copy decides, or that may wait for an older pool.
+    /// Registers a write in the destination's first pool until [`Self::release`], to cover the time in which it waits between two pools.
     pub(super) fn hold(&self, servers: &mut Servers, id: DestinationId, key: &[u8]) -> Option<WriteRange> {
         if !self.destination(id).may_reorder() {
             return None;
@@ -207,7 +207,7 @@ impl Routes {
         servers.begin_write_anyway(usize::from(self.destination(id).pool), &request, key).ok().flatten()
     }
 
-    /// Ends the hold of an attempt, if it has one.
+    /// Ends the registration that [`Self::hold`] has made for an attempt, if there is one.
     pub(super) fn release(&mut self, servers: &mut Servers, id: AttemptId) {
         let Some(attempt) = self.attempts.get_mut(id) else { return };
         if let (Some(held), destination) = (attempt.held.take(), attempt.destination) {
@@ -215,7 +215,7 @@ impl Routes {
         }
     }
 
-    /// A write was lost on its way to a server, or its answer was: its key is in doubt there.
+    /// Puts the key of a write in doubt at a server whose connection was lost before it replied.
     pub(crate) fn doubt_lost(&self, servers: &Servers, connection: &Backend, entry: &InFlight, begins: u64) {
         if entry.verb == Verb::FlushAll && entry.owner != Owner::Probe {
             self.flush_missed(servers, connection.server);
@@ -223,7 +223,7 @@ impl Routes {
         self.doubt_write(servers, connection, entry, begins, |_, _| true);
     }
 
-    /// The key of a write on its way to a copy is in doubt there if `is_doubtful` says so of its route and the key.
+    /// Puts the key of an unanswered write in doubt at its replica, if `is_doubtful` returns `true` for its route and key.
     fn doubt_write(
         &self,
         servers: &Servers,
@@ -236,7 +236,7 @@ impl Routes {
         let Some(WriteRange { hash: Some(hash), .. }) = entry.writes.filter(|_| !entry.begun) else { return };
         let is_tracked = |(_, route): &(u16, &LocalRoute)| route.shared.tracked.contains(&pool);
         let Some((route, _)) = (0..).zip(&self.table).find(is_tracked) else { return };
-        // A connection does not keep the bytes of a large value.
+        // An upload connection discards the bytes that it has sent, so its request head is stored separately.
         let head = match connection.role {
             Role::Upload => Some(&connection.upload_head[..]),
             _ => connection.outgoing.range(begins, entry.end),
@@ -252,8 +252,8 @@ impl Routes {
         }
     }
 
-    /// Doubts the keys of writes that are on their way while a thread flushes all: copies may carry out one before the other or after it. To be
-    /// called before the answer to a write is read.
+    /// Puts the keys of all writes in flight in doubt if any thread has sent a `flush_all` since the last call. Replicas may execute the
+    /// flush and a write in different orders. Call this before reading the reply to a write.
     pub(crate) fn check_flushes(&mut self, servers: &Servers) {
         let mut is_flushed = false;
         for route in &mut self.table {
@@ -279,7 +279,7 @@ impl Routes {
         }
     }
 
-    /// Deletes keys in copies that may have old values of them.
+    /// Deletes the keys that are in doubt from their replicas.
     pub(crate) fn settle_doubts(&mut self, servers: &mut Servers) {
         for route in 0..self.table.len() as u16 {
             for pool in self.table[usize::from(route)].shared.tracked.clone() {
@@ -317,7 +317,7 @@ impl Routes {
         servers.post(backend, InFlight { owner: Owner::Attempt(attempt), writes, ..template });
     }
 
-    /// The copy has answered the delete of a key that was in doubt.
+    /// Handles a replica's reply to the delete of a doubtful key. If the delete succeeded undisturbed, the doubt ends.
     pub(super) fn doubt_answered(&mut self, servers: &mut Servers, id: AttemptId) {
         let Some(attempt) = self.attempts.get_mut(id) else { return };
         if let Step::Settle(doubt) = &attempt.step
@@ -326,14 +326,14 @@ impl Routes {
         {
             servers.pools[usize::from(doubt.pool)].shared.tracking().doubts.settled(doubt.hash);
             let (destination, pool, key) = (attempt.destination, doubt.pool, Arc::clone(&doubt.key));
-            attempt.step = Step::Ask;
+            attempt.step = Step::First;
             self.refill_deleted(servers, destination, pool, key);
         }
         self.forget_attempt(servers, id);
     }
 }
 
-/// The key has to be deleted later.
+/// Puts a doubtful key back into the queue, so that a later tick deletes it.
 pub(super) fn keep_doubt(servers: &Servers, Doubt { pool, hash, key, .. }: Doubt) {
     servers.pools[usize::from(pool)].shared.tracking().doubts.put_back(hash, key);
 }

@@ -1,11 +1,10 @@
-//! Requests that may be asked elsewhere: the pools of a destination in turn, until one answers.
+//! *Attempts*: requests that are sent to the pools of a destination in turn, until one of them answers.
 //!
-//! An attempt keeps a copy of its request until it is answered, so that it can be asked again wherever it is to be asked
-//! next. Its pools are those that hold copies of its key and then those to fail over to. A pool whose server of the key is
-//! known to be down is not asked while there is another one.
+//! An attempt keeps a copy of its request, so that it can send it again. It tries the destination's *chain* of pools: the replicas, and
+//! then the failover pools. It skips a pool whose server for the key is known to be down, as long as another pool is left.
 //!
-//! What leads on is that a server cannot be reached, does not answer in time, or ends its connection before the reply has
-//! begun. Whatever a server answers is an answer; only a miss leads on, where that is configured.
+//! An attempt moves on to the next pool if the server is unreachable, times out, or closes the connection before its reply begins. Any
+//! reply is final, even an error. The exception is a miss, if `failover_on_miss` is set.
 
 use memcached_bridge::protocol::delimit::{Kind, Piece, Shape};
 use memcached_bridge::protocol::{Head, Protocol, Request};
@@ -27,57 +26,57 @@ use crate::servers::Servers;
 use crate::servers::sharing::{ReadId, Sharing, is_shareable};
 
 slotmap::new_key_type! {
-    /// A request that may be asked elsewhere.
+    /// Identifies an [`Attempt`].
     pub(crate) struct AttemptId;
 }
 
-/// A destination of a route.
+/// Identifies a destination by the index of its route, and its index in that route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DestinationId {
     pub(super) route: u16,
     pub(super) index: u16,
 }
 
-/// A request that may be asked elsewhere.
+/// A request that a route may send to several pools in turn.
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    /// Whom the reply is for: a client, or a part of a reply to one.
+    /// The receiver of the final reply: a client, or a part of a gather.
     pub(super) owner: Owner,
     pub(super) client: ClientId,
     pub(super) destination: DestinationId,
-    /// Which of the destination's pools is asked.
+    /// The position in the destination's chain of the pool that has the request now.
     pub(super) at: usize,
     pub(super) lane: u8,
     pub(super) protocol: Protocol,
-    /// The request as it is sent.
+    /// The request in the form in which it is sent to servers.
     pub(super) bytes: Vec<u8>,
-    /// What is known of it, wherever it is sent.
+    /// The template for the request's in-flight entry on each connection that it is sent to.
     pub(super) template: InFlight,
-    /// The reply that is being read leads on; it is kept for the case that nothing better comes.
+    /// Whether the current reply is buffered in `reply` instead of being delivered. The client gets it if no better one follows.
     pub(super) is_intercepted: bool,
-    /// If it is done, other copies follow, or the key is deleted in the older pool.
+    /// Whether this is a write that, if it succeeds, must also be sent to the followers, or delete its key in the older pool.
     pub(super) decides: bool,
     pub(super) reply: Vec<u8>,
     pub(super) step: Step,
-    /// It is a read that another copy answers than the one that decides.
+    /// Present if this is a read that was sent to a faster replica instead of the deciding one.
     pub(super) balanced_read: Option<BalancedRead>,
-    /// What keeps others from taking the key for unwritten until all copies follow.
+    /// The registration that marks the key as being written until all followers have been sent the write.
     pub(super) held: Option<WriteRange>,
-    /// Another write of its key was in flight when it left, or a flush has begun since. That matters only if it succeeds.
+    /// Whether another write of the key was in flight when this one was sent, or a flush has begun since.
     pub(super) is_contested: bool,
     pub(super) stale: Stale,
 }
 
-/// What a reply's piece is to an attempt.
+/// The way in which an attempt has handled a piece of a reply.
 pub(crate) enum PieceAction {
-    /// It is for this owner.
+    /// The caller must deliver the piece to this owner.
     Forward(Owner),
-    /// It was kept; with the last piece the attempt [goes on](Router::advance_attempt).
+    /// The attempt has buffered the piece. After the last piece, the caller must call [`Router::advance_attempt`].
     Buffered,
 }
 
 impl Attempt {
-    /// Returns an attempt of the node's own, in text, that is not sent yet.
+    /// Returns an unsent attempt for a text request of the node itself, which has no client.
     pub(super) fn new(destination: DestinationId, template: InFlight, step: Step) -> Self {
         Self {
             owner: Owner::Nobody,
@@ -106,7 +105,7 @@ impl Attempt {
         }
     }
 
-    /// The reply that was kept, as its client is to get it.
+    /// Returns the buffered reply as the client expects it: without the node's `mn` sentinel, and with the client's own opcode.
     pub(super) fn client_reply(&self) -> Vec<u8> {
         let reply = &self.reply[..];
         let reply = match self.template.shape {
@@ -121,7 +120,7 @@ impl Attempt {
 }
 
 impl Destination {
-    /// The pools that are asked in turn.
+    /// Returns the pools in the order in which an attempt tries them: all replicas, and then the failover pools.
     pub(super) fn chain(&self) -> impl Iterator<Item = u16> + '_ {
         self.all_replicas().chain(self.failover.iter().copied())
     }
@@ -132,7 +131,7 @@ impl Destination {
 }
 
 impl Router<'_> {
-    /// The same with `bytes` in place of the request's own.
+    /// Creates an attempt that will send `bytes` for a client's request. [`Self::begin_attempt`] sends it.
     pub(super) fn new_attempt(
         &mut self,
         request: &ClientRequest<'_>,
@@ -150,11 +149,11 @@ impl Router<'_> {
         };
         let key = request.parsed.key().filter(|_| decides);
         let held = key.and_then(|key| self.routes.hold(self.servers, destination, &key));
-        let new = Attempt::new(destination, template, Step::Ask);
+        let new = Attempt::new(destination, template, Step::First);
         self.routes.attempts.insert(Attempt { client, lane, protocol, bytes, decides, held, ..new })
     }
 
-    /// The reply that led on is all there.
+    /// Takes an attempt's next step after its buffered reply is complete: it tries another pool, writes the followers, or ends.
     pub(crate) fn advance_attempt(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         match attempt.step {
@@ -162,7 +161,7 @@ impl Router<'_> {
             Step::Clear { is_confirmed: true } => return self.cleared(id, Ok(())),
             Step::Clear { is_confirmed: false } => return self.cleared(id, Err(Failure::OlderRefused)),
             Step::Refill(_) => return self.advance_refill(id, true),
-            Step::Ask | Step::Again | Step::Settle(_) => {}
+            Step::First | Step::Repeated | Step::Settle(_) => {}
         }
         if attempt.stale.is_mismatch(&attempt.reply) {
             return self.store_stale(id);
@@ -176,7 +175,7 @@ impl Router<'_> {
         let Some(attempt) = self.routes.attempts.get(id) else { return };
         let is_warmed = self.routes.destination(attempt.destination).warm_from.is_some();
         if attempt.decides && commands::is_done(attempt.protocol == Protocol::Binary, &attempt.reply) {
-            return if is_warmed { self.clear(id) } else { self.follow(id) };
+            return if is_warmed { self.clear(id) } else { self.write_followers(id) };
         }
         if self.routes.destination(attempt.destination).refills() {
             return self.refill_missed(id);
@@ -191,10 +190,10 @@ impl Router<'_> {
         }
     }
 
-    /// Sends the request of an attempt again, as if it had just come. An attempt of the node's own has none, and ends.
+    /// Sends an attempt's request again, beginning with the first pool. An attempt of the node itself has no request, and ends here.
     pub(super) fn resend(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
-        (attempt.step, attempt.is_intercepted) = (Step::Again, false);
+        (attempt.step, attempt.is_intercepted) = (Step::Repeated, false);
         let destination = attempt.destination;
         let needs_hold = attempt.decides && attempt.held.is_none();
         let Some(key) = attempt.key() else {
@@ -220,7 +219,7 @@ impl Router<'_> {
         attempt.is_write() && self.clients.has_abandoned(attempt.client, &attempt.template)
     }
 
-    /// The reply that was kept is the answer after all.
+    /// Ends an attempt by delivering its buffered reply, because no better reply will come.
     pub(super) fn reply_from_buffer(&mut self, id: AttemptId) {
         let failed =
             self.routes.attempts.get(id).filter(|attempt| is_failed_read(&attempt.template, &attempt.reply));
@@ -238,7 +237,7 @@ impl Router<'_> {
         self.routes.spares.put(bytes);
     }
 
-    /// A server will not answer an attempt. Returns whether it is asked elsewhere; if not, the failure is for its owner.
+    /// Fails an attempt over after its server has failed. Returns `Err` with the owner if the caller must report the failure to it.
     pub(crate) fn attempt_failed(
         &mut self,
         id: AttemptId,
@@ -248,7 +247,7 @@ impl Router<'_> {
         self.routes.note_answer(self.servers, id, entry.sent);
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return Ok(()) };
         let (owner, client, destination) = (attempt.owner, attempt.client, attempt.destination);
-        // After another copy the one that decides is asked.
+        // A balanced read starts again with the deciding replica. Any other request goes to the next pool.
         let next = if attempt.balanced_read.take().is_some() { None } else { Some(attempt.at + 1) };
         let nobody_waits = !self.clients.table.contains_key(client);
         if matches!(attempt.step, Step::Warm(_)) {
@@ -263,7 +262,7 @@ impl Router<'_> {
             self.advance_refill(id, false);
             return Ok(());
         }
-        // What may have been done is not done twice: the next copy would pass it on to this one.
+        // A conditional write that may have been executed is not retried. The next replica would forward it to this one a second time.
         let may_be_done = attempt.decides && failure != Failure::Unreachable;
         let begun = entry.begun && !attempt.is_intercepted;
         if nobody_waits || begun || may_be_done {
@@ -277,7 +276,7 @@ impl Router<'_> {
         self.routes.counters(destination).out_of_pools += 1;
         let has_kept = self.routes.attempts.get(id).is_some_and(|attempt| !attempt.reply.is_empty());
         if has_kept {
-            // A miss that was not believed is still an answer.
+            // An earlier pool has answered with a miss, which is better than an error.
             self.reply_from_buffer(id);
             return Ok(());
         }
@@ -295,7 +294,7 @@ impl Routes {
         &mut self.table[usize::from(id.route)].counters
     }
 
-    /// Which of the destination's pools is to be asked first for `key`: the first if all are down. Copies that may have an old value come last.
+    /// Returns the chain position of the first pool whose server for `key` is up, or 0 if none is. Replicas that are in doubt come last.
     pub(crate) fn first_up(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> usize {
         let chain = || self.destination(id).chain().enumerate();
         let is_up =
@@ -304,7 +303,7 @@ impl Routes {
         chain().position(is_sure).or_else(|| chain().position(is_up)).unwrap_or(0)
     }
 
-    /// Returns the final receiver of a reply: `owner` itself, or the owner of an attempt. An attempt that has ended has nobody.
+    /// Returns the final receiver of a reply: `owner` itself, or the owner of an attempt. For an ended attempt it is [`Owner::Nobody`].
     pub(crate) fn final_owner(&self, owner: Owner) -> Owner {
         let Owner::Attempt(id) = owner else { return owner };
         self.attempts.get(id).map_or(Owner::Nobody, |attempt| attempt.owner)
@@ -313,13 +312,13 @@ impl Routes {
     /// Whether the reply that an attempt waits for is meant for its client, and not for the node.
     pub(crate) fn answers_client(&self, id: AttemptId) -> bool {
         let is_final = |attempt: &Attempt| {
-            matches!(attempt.step, Step::Ask | Step::Again) && attempt.balanced_read.is_none()
+            matches!(attempt.step, Step::First | Step::Repeated) && attempt.balanced_read.is_none()
         };
         self.attempts.get(id).is_some_and(is_final)
     }
 
-    /// Asks the destination's pools in turn until one can be: from the one at `from` on, or from the first that is not known
-    /// to be down. Returns which it was; if there is none the attempt is left as it was.
+    /// Sends an attempt to the first pool that can take it, starting at the chain position `from`, or else at the first pool that is up.
+    /// Returns that pool's position. After an error, the attempt is unchanged.
     pub(super) fn send_from(
         &mut self,
         servers: &mut Servers,
@@ -349,13 +348,13 @@ impl Routes {
             return Err(Failure::Unreachable);
         };
         let Some(key) = request.key() else { return Err(Failure::Unreachable) };
-        // An earlier get of the client may have failed over just before this request, and wait at the next pool.
+        // An earlier get of the client may just have failed over, and be queued at the next pool. This request must not overtake it.
         servers.keep_order(client, &request);
         let first = from.unwrap_or_else(|| self.first_up(servers, destination, &key));
         let mut why = Failure::Unreachable;
         for at in first.. {
             let Some(pool) = self.destination(destination).chain_pool(at) else { break };
-            // The first is asked even if all are down: somebody has to find out that it is back.
+            // If all pools are down, the first is tried anyway, because it may have come back.
             let is_known_to_be_down = (at > first || from.is_some()) && servers.is_down(pool, &key);
             if is_known_to_be_down || self.is_duplicate_server(servers, destination, &key, at) {
                 continue;
@@ -421,7 +420,7 @@ impl Routes {
         Ok(())
     }
 
-    /// The head of `request` with a shorter life for its item, if it goes to a pool that is failed over to.
+    /// Returns the request's head with its TTL clamped to `failover_ttl`, if position `at` is a failover pool and the TTL is longer.
     pub(crate) fn failover_head(
         &self,
         servers: &Servers,
@@ -434,7 +433,7 @@ impl Routes {
         ttl.lower(request, head, self.table[usize::from(id.route)].shared.frontend().limits.unix(servers.now))
     }
 
-    /// A piece of the reply to an attempt has come.
+    /// Handles a piece of the reply to an attempt. The piece is buffered if the attempt has a further step, and forwarded otherwise.
     pub(crate) fn attempt_arrived(
         &mut self,
         servers: &mut Servers,
@@ -473,7 +472,7 @@ impl Routes {
         PieceAction::Forward(owner)
     }
 
-    /// Whether a reply that begins so is not the last word.
+    /// Whether a reply that begins with `bytes` must be buffered, because the attempt has a further step to take.
     fn is_intercepted(
         &self,
         servers: &Servers,
@@ -493,7 +492,7 @@ impl Routes {
         }
         let destination = self.destination(attempt.destination);
         if destination.warm_from.is_some() || destination.refills() {
-            return matches!(attempt.step, Step::Ask) && commands::is_unmet(front, piece, bytes);
+            return matches!(attempt.step, Step::First) && commands::is_unmet(front, piece, bytes);
         }
         destination.failover_on_miss
             && attempt.template.repeatable
@@ -515,12 +514,12 @@ impl Routes {
     }
 }
 
-/// Where a request goes.
+/// The pool of a destination's chain that a request is sent to, with the lane and protocol of the connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChainPool {
     pub(super) pool: u16,
     pub(super) lane: u8,
     pub(super) protocol: Protocol,
-    /// Which of its destination's pools it is.
+    /// The position of the pool in its destination's chain.
     pub(super) at: usize,
 }

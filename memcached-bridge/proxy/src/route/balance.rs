@@ -1,28 +1,27 @@
-//! Reads for the copy that answers fastest.
+//! Sends each read to the replica that answers fastest.
 //!
-//! Of two copies at random, a read goes to the one with the lower *cost*: how long its server takes to answer, times the requests that
-//! wait there. A slow answer raises the cost at once, faster ones lower it bit by bit (known as "peak EWMA" from finagle and linkerd). So
-//! copies of different strength get what they can carry.
+//! A read compares two random replicas, and goes to the one with the lower *cost*: its server's response time multiplied by its queue
+//! length. A slow reply raises the cost at once, and fast ones lower it gradually ("peak EWMA", as in Finagle and Linkerd). So each replica
+//! gets a share of the reads that matches its speed.
 //!
 //! # No read returns an older value than the one before
 //!
-//! One copy decides the order of writes: the first that is up. Another copy's answer counts only if it is the same as what the deciding
-//! copy would say. For that:
+//! The first replica that is up decides the order of writes. Another replica's reply is used only if the deciding replica would give the
+//! same one. That needs three conditions:
 //!
-//! 1. No write of the key was under way in any copy when the read left, and none has begun when the answer is here. The counts of
-//!    [`coherence`](memcached_bridge::coherence) tell.
-//! 2. The copies were equal before. Two writes at the same time may leave them different, and so does a write that one of them
-//!    misses. Then the key is in doubt in all copies but the deciding one, and is read there, until the node has deleted it in the others.
-//!    See [`agree`](super::agree).
-//! 3. The other copy has the key. It may have been deleted there by the node.
+//! 1. No write of the key was in flight in any replica when the read was sent, and none has begun before its reply. The epochs of
+//!    [`coherence`](memcached_bridge::coherence) show that.
+//! 2. The replicas were equal before. Concurrent or missed writes may leave them different. The key is then in doubt, and is read only at
+//!    the deciding replica until the node has deleted it in the others. See [`agree`](super::agree).
+//! 3. The other replica has the key. A miss proves nothing, because the node may have deleted the key there.
 //!
-//! Otherwise the deciding copy is asked, too. Reads that return a CAS unique always go to it.
+//! Otherwise the read is repeated at the deciding replica. Reads that return a CAS value always go there.
 //!
 //! # The order of a client's requests
 //!
-//! A read may be asked twice, so a later request for the same key could overtake it. Hence a request waits while an earlier one for its
-//! key is at another copy, and a key with a request under way is not read from another copy. A request that may have to wait
-//! for a [refill](super::refill) or for an [older pool](super::warm) holds later ones up in the same way.
+//! A read may be sent twice, so a later request for the same key could overtake it. Therefore a request waits while an earlier read of its
+//! key is at another replica, and a key with a pending request is read only at the deciding replica. A request that may have to wait for a
+//! [refill](super::refill) or for an [older pool](super::warm) blocks later ones in the same way.
 
 use std::time::Duration;
 
@@ -40,16 +39,16 @@ use crate::clients::client::{ClientId, Wait};
 use crate::in_flight::{InFlight, ReplySlot};
 use crate::servers::Servers;
 
-/// How long a slow answer counts: after this time its weight is a third.
+/// The time constant of the moving average. After this time, a measurement has about a third of its weight.
 const DECAY_TIME: Duration = Duration::from_millis(250);
-/// Shorter times count as equal.
+/// The lower bound for response times in a cost. Shorter times count as equal.
 const MIN_RESPONSE_TIME: Duration = Duration::from_micros(20);
-/// Copies among which is chosen.
+/// Maximum number of replicas that a read chooses from.
 const MAX_REPLICAS: usize = 16;
-/// Flags of `mg` whose replies all copies agree on.
+/// The flags of `mg` for which all replicas with the same item give the same reply.
 const REPLICA_INDEPENDENT_FLAGS: &[u8] = b"vfskOqbt";
 
-/// How long a server takes to answer reads, as one thread sees it.
+/// A moving average of a server's response time, which jumps up to each peak. Each thread has its own.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PeakEwma {
     nanos: f64,
@@ -57,14 +56,14 @@ pub(super) struct PeakEwma {
 }
 
 impl PeakEwma {
-    /// An answer took so long.
+    /// Records a response time of `nanos` nanoseconds.
     fn took(&mut self, nanos: f64, now: Nanos) {
         let weight = self.weight(now);
         let smoothed = self.nanos * weight + nanos * (1.0 - weight);
         (self.nanos, self.at) = (smoothed.max(nanos), now);
     }
 
-    /// What is left of the time: a server that is not asked any more gets another try.
+    /// Returns the average in nanoseconds. It decays while the server gets no reads, so a slow server is tried again later.
     fn at(&self, now: Nanos) -> f64 {
         self.nanos * self.weight(now)
     }
@@ -74,28 +73,28 @@ impl PeakEwma {
     }
 }
 
-/// What a thread knows of the copies of a route.
+/// One thread's state for balancing a route's reads, and for keeping each client's requests in order.
 #[derive(Debug)]
 pub(crate) struct Balance {
-    /// By pool and server.
+    /// `response_times[pool][server]` is the average for that server.
     response_times: Vec<Vec<PeakEwma>>,
-    /// By client: its requests for keys with copies that are not answered yet, and maybe some that are.
+    /// Each client's pending requests that a later request could overtake. Answered ones are removed lazily.
     outstanding: SecondaryMap<ClientId, Vec<Outstanding>>,
     random: Random,
     #[cfg(test)]
     pub(crate) without: Option<Rule>,
 }
 
-/// A request for a key with copies.
+/// A client's pending request to a destination that may reorder requests.
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     slot: ReplySlot,
-    /// `None` for a request with several keys.
+    /// The hash of the request's key, or `None` if it has several keys.
     key: Option<u64>,
     blocks: Blocks,
 }
 
-/// The client's later requests for the same key that must wait for a request, because it may be sent again or late.
+/// The later requests of the same client and key that must wait for a request, because it may be sent again or late.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Blocks {
     Nothing,
@@ -109,23 +108,23 @@ impl Outstanding {
     }
 }
 
-/// A read that is answered by another copy than the one that decides.
+/// A read that was sent to another replica than the deciding one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BalancedRead {
-    /// The place of the copy's pool in the chain of its destination.
+    /// The position of that replica in the destination's chain.
     pub(super) at: usize,
-    /// What [`Routes::agreement`] said when the read left.
+    /// The key's version from [`Routes::agreement`] when the read was sent.
     agreement: u64,
 }
 
-/// The rules that keep reads of the fastest copy and refills right. Tests switch one off, to see that it is missed.
+/// The rules that keep balanced reads and refills consistent. Tests disable each in turn, to prove that the simulation then fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// An answer counts only if no write has begun meanwhile.
+    /// Another replica's reply is used only if no write of the key has begun meanwhile.
     Agreement,
-    /// Copies that may differ are not read.
+    /// A replica is not read while the key is in doubt there.
     Doubts,
-    /// A refill that a write has overtaken is deleted.
+    /// A refilled item is deleted again if a write was concurrent with the refill.
     Overtaking,
 }
 
@@ -141,7 +140,7 @@ impl Balance {
         }
     }
 
-    /// Two different numbers below `bound`, which is at least 2.
+    /// Returns two different random numbers below `bound`, which must be at least 2.
     fn two_below(&mut self, bound: usize) -> (usize, usize) {
         let random = self.random.word() as usize;
         let first = random % bound;
@@ -150,14 +149,14 @@ impl Balance {
 }
 
 impl Router<'_> {
-    /// Chooses the copy that answers a read. `None` if that is the copy that decides.
+    /// Chooses the replica for a read. Returns `None` if the deciding replica is to answer it.
     pub(super) fn balanced_read(
         &mut self,
         request: &ClientRequest<'_>,
         key: &[u8],
         id: DestinationId,
     ) -> Option<BalancedRead> {
-        if !self.routes.is_balanced(id) || !is_same_everywhere(&request.parsed) {
+        if !self.routes.is_balanced(id) || !is_replica_independent(&request.parsed) {
             return None;
         }
         let agreement = self.routes.agreement(self.servers, id, key)?;
@@ -173,7 +172,7 @@ impl Router<'_> {
         let number = self.routes.key_hash(self.servers, id, key);
         let waiting = self.clients[request.client].pending_replies();
         let outstanding = self.outstanding(request.client, id.route);
-        // Requests that are not listed may be for this key, too.
+        // A pending request that is not in the list may also be for this key.
         let may_overtake =
             outstanding.len() < waiting || outstanding.iter().any(|other| other.may_be_for(number));
         if replicas.len() < 2 || may_overtake {
@@ -188,7 +187,7 @@ impl Router<'_> {
         (at != decides).then_some(BalancedRead { at, agreement })
     }
 
-    /// Another copy's answer did not count.
+    /// Repeats a balanced read at the deciding replica, because the other replica's reply cannot be used.
     pub(super) fn send_to_decider(&mut self, id: AttemptId) {
         let Some(destination) = self.routes.attempts.get(id).map(|attempt| attempt.destination) else {
             return;
@@ -199,7 +198,7 @@ impl Router<'_> {
         }
     }
 
-    /// Whether a client's request for `key` has to wait until an earlier one is answered.
+    /// Makes the client wait if its request could overtake an earlier one for `key`. Returns `true` if it waits.
     pub(crate) fn must_wait_for_key(
         &mut self,
         request: &ClientRequest<'_>,
@@ -213,7 +212,7 @@ impl Router<'_> {
         self.must_wait_for(request, id.route, |other| other.may_be_for(key))
     }
 
-    /// The same for a request for many keys or all.
+    /// Like [`Self::must_wait_for_key`], for a multi-get or a `flush_all`, which may concern any key.
     pub(crate) fn must_wait_for_all_keys(&mut self, request: &ClientRequest<'_>) -> bool {
         let (client, parsed) = (request.client, &request.parsed);
         let route = self.clients[client].route;
@@ -243,7 +242,7 @@ impl Router<'_> {
         waits
     }
 
-    /// A client's request for `key` has this place in its queue.
+    /// Records the client's request for `key` in `slot`, so that later requests for the key do not overtake it.
     pub(super) fn note_outstanding(
         &mut self,
         client: ClientId,
@@ -258,7 +257,7 @@ impl Router<'_> {
         }
     }
 
-    /// Notes that `asked`, the client's latest request, has several keys, and one of them goes to this destination.
+    /// Like [`Self::note_outstanding`], for the client's newest request, which is a multi-get with a key of this destination.
     pub(super) fn note_outstanding_keys(&mut self, request: &ClientRequest<'_>, id: DestinationId) {
         let blocks = self.routes.blocks(id, request);
         if blocks == Blocks::Nothing {
@@ -286,7 +285,7 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Returns the later requests that must wait for `asked` if it goes to the first pool of a destination.
+    /// Returns the later requests that must wait for `request` if it goes to the first pool of a destination.
     pub(super) fn blocks(&self, id: DestinationId, request: &ClientRequest<'_>) -> Blocks {
         let destination = self.destination(id);
         match destination.warm_from {
@@ -297,7 +296,7 @@ impl Routes {
         }
     }
 
-    /// Whether reads of a destination go to the copy that answers fastest.
+    /// Whether reads of a destination go to the replica that answers fastest.
     fn is_balanced(&self, id: DestinationId) -> bool {
         self.destination(id).reads == Reads::Fastest
     }
@@ -313,7 +312,7 @@ impl Routes {
         false
     }
 
-    /// What it costs to ask a copy.
+    /// Returns the cost of reading `key` in `pool`: its server's response time multiplied by the length of its queue.
     fn cost(
         &self,
         servers: &Servers,
@@ -348,7 +347,7 @@ impl Routes {
         self.balance_mut(id).response_times[pool][server].took(now.since(sent).as_nanos() as f64, now);
     }
 
-    /// The server that an attempt has asked has answered it, or has not in time. The request was sent at `sent`.
+    /// Records the response time of a read that was sent at `sent`, and has now been answered or has failed.
     pub(super) fn note_answer(&mut self, servers: &Servers, id: AttemptId, sent: Nanos) {
         let Some(attempt) = self.attempts.get(id) else { return };
         let (destination, at) = (attempt.destination, attempt.at);
@@ -361,7 +360,7 @@ impl Routes {
         }
     }
 
-    /// Whether the answer of another copy is what the deciding copy would say.
+    /// Whether the reply to a balanced read is certainly the one that the deciding replica would give.
     pub(super) fn is_agreed(
         &self,
         servers: &Servers,
@@ -392,20 +391,20 @@ impl Routes {
     }
 }
 
-/// Whether all copies with the same item answer a request alike.
-fn is_same_everywhere(request: &Request<'_>) -> bool {
+/// Whether all replicas that have the same item give the same reply to a request.
+fn is_replica_independent(request: &Request<'_>) -> bool {
     match request.dialect {
         _ if request.class() != Class::Read => false,
         Dialect::Ascii => request.verb == Verb::Get,
         Dialect::Meta(flags) if request.verb == Verb::MetaGet => {
             flags.iter().all(|(flag, _)| REPLICA_INDEPENDENT_FLAGS.contains(&flag))
         }
-        // Each binary reply has a CAS unique.
+        // Each binary reply has a CAS value, which differs between replicas.
         _ => false,
     }
 }
 
-/// Whether a reply to `mg` tells one of several clients to renew the item: the deciding copy chooses that one.
+/// Whether an `mg` reply has a recache flag (`W`, `X` or `Z`). Only the deciding replica may choose the client that renews an item.
 fn is_stale(reply: &[u8]) -> bool {
     let line = reply.split(|byte| *byte == b'\r').next().unwrap_or_default();
     line.split(|byte| *byte == b' ').skip(1).any(|word| matches!(word, b"W" | b"X" | b"Z"))

@@ -3,7 +3,7 @@
 //! | write | order |
 //! |---|---|
 //! | `set`, `delete`, and values that are streamed | delete in the older pool; write |
-//! | `incr`, `decr`, `append`, `prepend` | write, after a miss with a copy of the item; delete in the older pool |
+//! | `incr`, `decr`, `append`, `prepend` | write (after a miss: copy the item and write again); delete in the older pool |
 //! | others, which need the item and may remove it or shorten its TTL | copy the item; delete in the older pool; write |
 //! | `flush_all` | flush the older pool; flush the others |
 //!
@@ -36,12 +36,12 @@ impl Attempt {
         !self.template.repeatable
     }
 
-    /// Whether it is a write that goes to the newer pool only after the delete in the older one.
+    /// Whether the attempt is a write that goes to the newer pool only after the delete in the older pool.
     pub(super) fn clears_first(&self) -> bool {
         self.is_write() && !self.decides
     }
 
-    /// Whether it is a write that does not depend on the item.
+    /// Whether the attempt is a write whose effect does not depend on the stored item, such as `set` or `delete`.
     fn is_unconditional(&self) -> bool {
         let head = self.protocol.parse_head(&self.bytes);
         matches!(head, Head::Complete { request, .. } if Effect::of(&request) == Effect::Unconditional)

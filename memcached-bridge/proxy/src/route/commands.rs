@@ -1,5 +1,4 @@
-//! What requests do and what replies say, as far as it matters to routes; and requests as those get them that follow a
-//! decision.
+//! Classifies requests and replies for routes, and renders the requests that routes send themselves.
 
 use memcached_bridge::protocol::binary::{HEADER_LEN, Header};
 use memcached_bridge::protocol::delimit::{Kind, Piece, Shape};
@@ -7,16 +6,16 @@ use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Ve
 
 use crate::in_flight::InFlight;
 
-/// What a request does to copies of its key.
+/// The effect of a request on the replicas of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// The same whatever a copy has: it can go to all at once.
+    /// A write such as `set`, which does not depend on the stored item. It goes to all replicas at once.
     Unconditional,
-    /// It depends on what is there: one copy decides, and the others follow if it was done.
+    /// A write such as `add` or `incr`, which depends on the stored item. One replica decides, and the others follow if it succeeds.
     Conditional,
-    /// It is a read that touches: it is answered by one, and the others do it, too.
+    /// A read that also changes the TTL, such as `gat`. One replica answers it, and the others execute it too.
     Touch,
-    /// None.
+    /// A plain read, which changes nothing.
     Read,
 }
 
@@ -37,7 +36,7 @@ impl Effect {
     }
 }
 
-/// Whether a request that [sets](Effect::Unconditional) leaves nothing of the old item. `block` is its data block.
+/// Whether an [unconditional](Effect::Unconditional) write leaves nothing of the old item. `block` is its data block.
 ///
 /// `md` with `I` or `x` keeps the item. So does a request that the server refuses.
 pub(super) fn replaces_item(request: &Request<'_>, block: &[u8]) -> bool {
@@ -49,8 +48,8 @@ pub(super) fn replaces_item(request: &Request<'_>, block: &[u8]) -> bool {
     }
 }
 
-/// Whether a request changes the item if there is one, and else creates another: `N` of the meta commands, and a binary `incr` or
-/// `decr` with an initial value. A copy that has evicted the key then gets another value than a copy that has not.
+/// Whether a request updates an existing item but creates a missing one: a meta command with `N`, or a binary `incr` or `decr` with an
+/// initial value. A replica that has evicted the key then ends up with a different value.
 pub(super) fn creates_if_missing(request: &Request<'_>) -> bool {
     match request.dialect {
         Dialect::Meta(flags) => flags.has(b'N'),
@@ -74,14 +73,13 @@ pub(crate) fn is_addition(request: &Request<'_>) -> bool {
     request.verb == Verb::MetaSet && flags.mode().is_some_and(|mode| mode.eq_ignore_ascii_case(&b'e'))
 }
 
-/// Whether `ms` with these flags stores whatever is there.
+/// Whether an `ms` with these flags is a plain `set`, which stores its value unconditionally.
 fn mode_stores(flags: MetaFlags<'_>) -> bool {
     flags.mode().is_none_or(|mode| mode.eq_ignore_ascii_case(&b's'))
 }
 
-/// Appends `request`, whose loud form is `head` and `rest`, as a copy gets it when another one has done it: without the
-/// condition that was met there, for what the copy has may be something else. An `ms` that stored a stale item (`is_stale`) gets the
-/// oldest CAS value instead.
+/// Appends a conditional write in the form for a follower: without its condition, which the deciding replica has already checked. `head`
+/// and `rest` are the loud request. An `ms` that stored a stale item (`is_stale`) gets the oldest CAS value, `C1`.
 pub(super) fn push_followed(
     out: &mut Vec<u8>,
     request: &Request<'_>,
@@ -121,7 +119,7 @@ pub(super) fn push_followed(
 
 const SET: u8 = 0x01;
 
-/// `<verb> <key> <flags> <exptime> <bytes> ...` as a `set`.
+/// Appends the line of a text storage command, such as `add` or `cas`, rewritten as a `set`.
 fn push_set(out: &mut Vec<u8>, head: &[u8]) {
     out.extend_from_slice(b"set");
     for word in
@@ -133,7 +131,7 @@ fn push_set(out: &mut Vec<u8>, head: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends the line of a meta command with the flags that `stays` accepts, without its end.
+/// Appends the line of a meta command without its line end, keeping only the flags that `stays` accepts.
 fn push_meta(out: &mut Vec<u8>, flags: MetaFlags<'_>, head: &[u8], stays: impl Fn(&[u8]) -> bool) {
     let line = ascii::line_of(head);
     out.extend_from_slice(&line[..line.len() - flags.as_bytes().len()]);
@@ -143,7 +141,7 @@ fn push_meta(out: &mut Vec<u8>, flags: MetaFlags<'_>, head: &[u8], stays: impl F
     }
 }
 
-/// Returns the meta command in `bytes`, and what follows it, without a flag.
+/// Returns a copy of the meta request in `bytes`, including its value, with `flag` removed.
 pub(super) fn without_flag(bytes: &[u8], flag: u8) -> Vec<u8> {
     let Head::Complete { request: Request { dialect: Dialect::Meta(flags), .. }, consumed, .. } =
         Protocol::Text.parse_head(bytes)
@@ -168,7 +166,7 @@ pub(super) fn push_get(out: &mut Vec<u8>, request: &Request<'_>, key: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a delete of `key` in text, of the item with the CAS unique `cas` alone if there is one.
+/// Appends an `md` of `key`. With `cas`, it deletes the item only if that is its CAS value.
 pub(super) fn push_delete(out: &mut Vec<u8>, key: &[u8], cas: Option<u64>) {
     push_command(out, b"md ", key);
     if let Some(cas) = cas {
@@ -200,7 +198,7 @@ fn push_command(out: &mut Vec<u8>, command: &[u8], key: &[u8]) {
     }
 }
 
-/// Appends an addition of `key` in text, which does nothing if the key is there. Its reply has the CAS unique of the new item.
+/// Appends an `ms` in add mode, which does nothing if `key` exists. Its reply has the CAS value of the new item.
 pub(super) fn push_add(out: &mut Vec<u8>, key: &[u8], flags: u32, exptime: u64, value: &[u8]) {
     out.extend_from_slice(b"ms ");
     let plain = render::is_plain(key);
@@ -220,7 +218,7 @@ pub(super) fn push_add(out: &mut Vec<u8>, key: &[u8], flags: u32, exptime: u64, 
     out.extend_from_slice(b"\r\n");
 }
 
-/// Whether an [addition](push_add) was done, and the CAS unique of its item if the server tells it.
+/// Parses the reply to [`push_add`]. Returns `None` if nothing was stored, and otherwise the new CAS value if the reply has one.
 pub(super) fn added(reply: &[u8]) -> Option<Option<u64>> {
     reply.starts_with(b"HD").then(|| cas_of(reply))
 }
@@ -232,7 +230,7 @@ pub(super) fn cas_of(reply: &[u8]) -> Option<u64> {
     std::str::from_utf8(cas).ok()?.parse().ok()
 }
 
-/// Whether a binary or text reply that begins so says that what was asked is done.
+/// Whether a binary or text reply reports success.
 pub(super) fn is_done(is_binary: bool, reply: &[u8]) -> bool {
     if is_binary {
         return Header::parse(reply).is_some_and(|header| header.status == 0);
@@ -241,13 +239,13 @@ pub(super) fn is_done(is_binary: bool, reply: &[u8]) -> bool {
     reply.first().is_some_and(u8::is_ascii_digit) || DONE.iter().any(|done| reply.starts_with(done))
 }
 
-/// Whether a reply that begins so says that its key is not there.
+/// Whether the first piece of a reply says that the key is missing.
 pub(super) fn is_miss(front: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
     const KEY_NOT_FOUND: u16 = 1;
     match front.shape {
         Shape::Items => piece.kind == Kind::End,
         Shape::Meta => bytes.starts_with(b"EN") || bytes.starts_with(b"NF"),
-        // A quiet miss says nothing.
+        // A quiet miss has no reply, so the reply to the `mn` sentinel comes first.
         Shape::MetaThenNoop => bytes.starts_with(b"MN"),
         Shape::Line => bytes.starts_with(b"NOT_FOUND"),
         Shape::Binary => Header::parse(bytes).is_some_and(|header| header.status == KEY_NOT_FOUND),
@@ -255,7 +253,7 @@ pub(super) fn is_miss(front: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
     }
 }
 
-/// Whether a reply that begins so may say that its key is not there, where it would have to be.
+/// Whether the first piece of a reply is a miss, or a "not stored" for a command that needs an existing item.
 pub(super) fn is_unmet(front: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
     const NOT_STORED: u16 = 5;
     let needs_the_key = matches!(front.verb, Verb::Append | Verb::Prepend | Verb::Replace | Verb::MetaSet);

@@ -1,4 +1,4 @@
-//! What a thread counts for each route.
+//! The counters that each thread keeps for each route.
 
 fabric_dataplane::counters! {
     /// Counters of one route in one thread.

@@ -44,14 +44,14 @@ pub(super) fn separate_reads(destinations: &mut Vec<Destination>) -> Vec<u16> {
 }
 
 impl Destination {
-    /// Whether it has replicas that may be read unchecked. Tracked replicas are checked as `agree` describes.
+    /// Whether the destination has replicas whose replies are used without checks. Tracked replicas are checked as `agree` describes.
     fn has_followers(&self) -> bool {
         !self.replicas.is_empty() && !self.is_tracked()
     }
 }
 
 impl Routes {
-    /// Like [`Self::target_of`], but returns the replicas in the order for reads if any of them may answer `request`.
+    /// Like [`Self::target_of`], but a read that any replica may answer gets the destination that lists the nearest replica first.
     #[inline]
     pub(crate) fn target_for(
         &self,
@@ -102,7 +102,7 @@ impl Routes {
 }
 
 impl Router<'_> {
-    /// Notes that the client's request at `place` is a conditional write of `key`.
+    /// Notes that the client's request in `slot` is a conditional write of `key`.
     pub(super) fn note_conditional_write(
         &mut self,
         request: &ClientRequest<'_>,
@@ -122,7 +122,7 @@ impl Router<'_> {
         client.conditional_writes = writes;
     }
 
-    /// Makes the client wait if `asked` could reach a follower before one of the client's earlier conditional writes.
+    /// Makes the client wait if `request` could reach a follower before one of the client's earlier conditional writes.
     pub(crate) fn must_wait_for_followers(&mut self, request: &ClientRequest<'_>) -> bool {
         let (client, parsed) = (&self.clients[request.client], &request.parsed);
         if client.conditional_writes.is_empty() {

@@ -1,4 +1,4 @@
-//! Requests for keys of several pools: what becomes of one, and which is asked first.
+//! Starts the requests whose destination has several pools, and sends each to the first pool that can take it.
 
 use memcached_bridge::protocol::Verb;
 
@@ -55,7 +55,7 @@ impl Router<'_> {
         Dispatch::Consumed
     }
 
-    /// An attempt to get one key of several.
+    /// Creates an unsent attempt for one key of a multi-get.
     pub(crate) fn attempt_key(
         &mut self,
         request: &ClientRequest<'_>,
@@ -68,7 +68,7 @@ impl Router<'_> {
         self.new_attempt(request, destination, bytes, request.multi_get_in_flight(self.servers.now))
     }
 
-    /// Asks the pools of an attempt's destination for the first time; its reply is for `to`.
+    /// Sends a new attempt for the first time. Its final reply goes to `owner`.
     pub(crate) fn begin_attempt(&mut self, id: AttemptId, owner: Owner) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         attempt.owner = owner;
@@ -112,7 +112,7 @@ impl Router<'_> {
         }
     }
 
-    /// Asks the pools of an attempt's destination from the one at `next` on; its reply is for `to`.
+    /// Sends an attempt to the pools from chain position `next` on. If none is left, `owner` gets `failure`.
     pub(super) fn fail_over_from(&mut self, id: AttemptId, owner: Owner, next: usize, failure: Failure) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         attempt.owner = owner;

@@ -1,46 +1,44 @@
 //! Routes: one address for the keys of several pools.
 //!
-//! A client of a route is served as one of a pool is, but for the question whose keys it asks for: each key goes where the
-//! longest of the route's prefixes that it begins with leads, and where `default` does if there is none. A get of keys of
-//! several pools is gathered from all of them; `flush_all`, `verbosity` and `stats` are for every pool that the route leads
-//! to. Keys are not changed on their way.
+//! Each key goes to the *destination* of the longest prefix that it begins with, or to `default`. A multi-get is gathered from all pools
+//! that have its keys. `flush_all`, `verbosity` and `stats` go to every pool of the route. Keys are never rewritten.
 //!
 //! # More than one pool for a key
 //!
-//! A destination may name pools to fail over to. The first of its pools whose server of the key is not known to be down is
-//! asked, and the next one if that server fails; misses lead on if `failover_on_miss` says so. Values that are stored at a
-//! pool failed over to live for `failover_ttl` at most, since nobody deletes them there once the first pool is back; a delete
-//! goes to all pools of the destination while these are up. A pool that was down returns with the values it had.
+//! A destination may name failover pools. A request goes to the first pool whose server for the key is not known to be down, and to the
+//! next pool if that server fails. With `failover_on_miss`, a miss also goes on to the next pool. Values in a failover pool get a TTL of at
+//! most `failover_ttl`, because nobody overwrites them there once the first pool is back. A delete goes to all pools that are up. A pool
+//! that was down returns with the values it had.
 //!
-//! A destination may name replicas. Reads are answered by the nearest copy that is up, or by the [fastest](Reads::Fastest). A write goes to all copies that are up,
-//! and its client is told when all of them have answered or failed; `copies` and `decider` say which copy decides what. One acknowledgement is
-//! enough, unless [`require_all_copies`](Destination::require_all_copies) is set. Copies differ after one was down, and when two
-//! clients write a key at the same time. While all copies are up no read returns a value from before an acknowledged write.
-//! With `failover_on_miss`, a replica that lacks a key is refilled from the others; see `refill`.
+//! A destination may name replicas. The nearest replica that is up answers reads, or else the [fastest](Reads::Fastest). A write goes to
+//! all replicas that are up, and its client gets a reply when all have answered or failed: see `replicas` and `decider`. One
+//! acknowledgement is enough, unless [`require_all_copies`](Destination::require_all_copies) is set. Replicas can differ after one was
+//! down, or after concurrent writes of a key. While all are up, no read returns a value from before an acknowledged write. With
+//! `failover_on_miss`, a replica that lacks a key is refilled from the others: see `refill`.
 //!
-//! A destination may name an older pool to be [filled from](Destination::warm_from); `warm` says how, and why no deleted value
-//! stays.
+//! A destination may name an older pool to be [filled from](Destination::warm_from). `warm` explains how, and why no deleted value
+//! survives.
 //!
-//! Pools may share servers. A server that has a key in several pools of its destination counts as one copy; see `overlap`.
+//! Pools may share servers. A server that has a key in several pools of its destination counts as one replica: see `overlap`.
 //!
 //! | module | what it is |
 //! |---|---|
 //! | `prefixes` | the longest prefix of a key |
-//! | `several` | a request whose key several pools may have |
-//! | `attempt` | a request that is asked of several pools in turn |
-//! | `copies`, `form` | writes to several copies, and what those get that follow |
+//! | `dispatch` | starts a request whose destination has several pools |
+//! | `attempt` | a request that is sent to several pools in turn |
+//! | `replicas`, `commands` | writes to all replicas, and the commands that routes send |
 //! | `decider` | the deciding replica, and the reads that may use a nearer one |
-//! | `split` | lines of gets whose server failed |
-//! | `uploads` | large values to several copies |
-//! | `balance` | reads for the copy that answers fastest |
-//! | `agree` | copies that may differ, and how they agree again |
+//! | `split` | fails over the keys of a multi-get |
+//! | `uploads` | streams large values to all replicas |
+//! | `balance` | sends reads to the fastest replica |
+//! | `agree` | finds and repairs replicas that may differ |
 //! | `refill` | a replica that lacks a key gets it from another one |
 //! | `stale` | writes that store a stale item on all replicas |
 //! | `overlap` | servers that several pools of a destination have |
 //! | `warm` | a pool that is filled from an older one |
-//! | `clear` | writes to such a pool, which delete their key in the older one |
-//! | `shadow` | a sample of requests for another pool |
-//! | `counters` | what is counted |
+//! | `clear` | writes to a pool that is being filled, which delete their key in the older pool |
+//! | `shadow` | mirrors a sample of requests to another pool |
+//! | `counters` | the counters of a route |
 
 mod agree;
 mod attempt;
@@ -90,59 +88,59 @@ pub use counters::RouteCounters;
 pub use overlap::canonical_address;
 pub use shadow::{Shadow, Share};
 
-/// Where a route's keys go. Pools go by their index in the order in which the [`Proxy`](crate::Proxy) is given them.
+/// The configuration of a route. It names pools by their index in the list that the [`Proxy`](crate::Proxy) was created with.
 #[derive(Clone, Debug)]
 pub struct Route {
-    /// Its name in counters and on the admin page.
+    /// The route's name in metrics and on the admin page.
     pub name: String,
-    /// Where keys go that begin with none of the prefixes.
+    /// The destination of keys that match no prefix.
     pub default: Destination,
-    /// Prefixes, none twice, and where keys go that begin with them: the longest counts.
+    /// Distinct prefixes, each with its destination. A key uses the longest prefix that it begins with.
     pub prefixes: Vec<(Vec<u8>, Destination)>,
-    /// What its clients may do.
+    /// The limits for the route's clients.
     pub limits: ClientLimits,
-    /// Who is served, if not everybody: clients speak binary then, and authenticate themselves first.
+    /// The users and passwords with which clients must log in, or `None` if no login is needed.
     pub credentials: Option<Arc<Credentials>>,
 }
 
-/// Where a key goes.
+/// The pools that serve the keys of one prefix, and their roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Destination {
-    /// The pool that has it: with replicas the nearest, by which reads are answered.
+    /// The primary pool. With replicas, it is the nearest one, which answers reads.
     pub pool: u16,
-    /// Pools that have copies of it, the next nearest first.
+    /// The pools that store further replicas of each key, the nearest first.
     pub replicas: Vec<u16>,
     /// `pool` and all `replicas`, in the order in which they decide conditional writes. They decide as they are listed if this is empty,
     /// and with [`Reads::Fastest`] or `failover_on_miss`.
     pub deciding_order: Vec<u16>,
-    /// Whether a write is refused while a copy is down, and fails if one does not acknowledge it.
+    /// Whether a write is refused while any replica is down, and fails unless all replicas acknowledge it.
     pub require_all_copies: bool,
-    /// Which copy answers reads.
+    /// The policy that chooses the replica for a read.
     pub reads: Reads,
-    /// An older pool, which is asked for what `pool` does not have: it is added there. Only without the others below and above.
+    /// An older pool from which missing items are copied into `pool`. It cannot be combined with replicas or failover.
     pub warm_from: Option<u16>,
-    /// Where a sample of its requests goes, too.
+    /// A pool that gets a copy of the requests for a sample of the keys.
     pub shadow: Option<Shadow>,
-    /// The pools that are asked in turn when its server fails.
+    /// The pools that are tried in turn when the key's server fails.
     pub failover: Vec<u16>,
-    /// How long at most an item lives that is stored in one of these.
+    /// The maximum TTL of an item that is stored in a failover pool.
     pub failover_ttl: Option<MaxTtl>,
-    /// Whether a key that one does not have is asked of the next, too. A replica then gets the item, and each needs a cache: it counts writes.
+    /// Whether a miss is retried in the next pool. A replica that missed then gets the item. Each replica needs a cache, to track writes.
     pub failover_on_miss: bool,
 }
 
-/// Which copy of a key answers reads.
+/// The policy that chooses the replica for a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
-    /// The nearest that is up.
+    /// The nearest replica that is up answers.
     #[default]
     Nearest,
-    /// The one that answers fastest. Each pool with copies needs a cache: it counts writes.
+    /// The fastest replica answers. Each replica's pool needs a cache, which tracks the writes.
     Fastest,
 }
 
 impl Destination {
-    /// `pool`, and nothing else.
+    /// Returns a destination that has only `pool`.
     pub fn of(pool: u16) -> Self {
         Self {
             pool,
@@ -158,12 +156,12 @@ impl Destination {
         }
     }
 
-    /// The pools that may hold its keys.
+    /// Returns all pools that may store the destination's keys. The shadow is not among them.
     fn pools(&self) -> impl Iterator<Item = u16> + '_ {
         self.chain().chain(self.warm_from)
     }
 
-    /// The pools that have copies of its keys, in the order in which they are asked.
+    /// Returns `pool` followed by the further replicas.
     fn all_replicas(&self) -> impl Iterator<Item = u16> + '_ {
         std::iter::once(self.pool).chain(self.replicas.iter().copied())
     }
@@ -173,7 +171,7 @@ impl Destination {
         self.failover_on_miss && !self.replicas.is_empty()
     }
 
-    /// Whether the node tracks the keys in which its copies may differ: see `agree`.
+    /// Whether the node tracks the keys in which the replicas may differ: see `agree`.
     fn is_tracked(&self) -> bool {
         self.reads == Reads::Fastest || self.refills()
     }
@@ -183,7 +181,7 @@ impl Destination {
         self.is_tracked() || self.warm_from.is_some()
     }
 
-    /// How many of so many copies have to acknowledge a write.
+    /// Returns the number of acknowledgements that a write to `replicas` replicas needs.
     fn acks_needed(&self, replicas: usize) -> usize {
         if self.require_all_copies { replicas } else { 1 }
     }
@@ -193,7 +191,7 @@ impl Destination {
         self.warm_from.is_none() && !self.failover_on_miss
     }
 
-    /// Whether its keys are asked of one pool alone.
+    /// Whether the destination has only one pool.
     fn is_plain(&self) -> bool {
         self.replicas.is_empty()
             && self.failover.is_empty()
@@ -202,35 +200,35 @@ impl Destination {
     }
 }
 
-/// A route as threads share it.
+/// The state of a route that all threads share.
 #[derive(Debug)]
 pub struct SharedRoute {
     name: String,
     prefixes: Prefixes,
-    /// In the order of the prefixes, then the default, then those that only serve reads: see `decider`.
+    /// The destination of each prefix, then the default, then the variants with a different replica order for reads: see `decider`.
     destinations: Vec<Destination>,
     /// The index of the destination that serves reads, for each prefix and then for the default.
     for_reads: Vec<u16>,
-    /// The pools that it leads to, none twice.
+    /// The distinct pools of all destinations, without shadows.
     pools: Vec<u16>,
-    /// The same with shadows.
+    /// The distinct pools of all destinations, including shadows.
     all: Vec<u16>,
-    /// The copies of tracked destinations, none twice.
+    /// The distinct replica pools of all [tracked](Destination::is_tracked) destinations.
     tracked: Vec<u16>,
-    /// The copies of destinations that refill, none twice.
+    /// The distinct replica pools of all destinations that [refill](Destination::refills).
     refilled: Vec<u16>,
     /// Whether one of its destinations [may reorder](Destination::may_reorder) requests.
     may_reorder: bool,
     has_shadow: bool,
-    /// How often all threads together have flushed them.
+    /// The number of `flush_all` commands that all threads have sent to the tracked replicas.
     flushes: AtomicU64,
     frontend: Arc<Frontend>,
-    /// By thread: [`RouteCounters`].
+    /// The published [`RouteCounters`] of each thread.
     threads: Vec<Arc<Published>>,
 }
 
 impl SharedRoute {
-    /// The shared state of `route` for `threads` threads.
+    /// Creates the shared state of `route` for `threads` threads.
     pub fn new(route: Route, threads: usize) -> Arc<Self> {
         let Route { name, default, prefixes, limits, credentials } = route;
         let (prefixes, mut destinations): (Vec<Vec<u8>>, Vec<Destination>) = prefixes.into_iter().unzip();
@@ -263,17 +261,17 @@ impl SharedRoute {
         })
     }
 
-    /// What each thread has counted.
+    /// Returns the published [`RouteCounters`] of each thread.
     pub fn threads(&self) -> &[Arc<Published>] {
         &self.threads
     }
 
-    /// Its name.
+    /// Returns the route's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Who is served, if not everybody.
+    /// Returns the users and passwords with which clients must log in, if a login is needed.
     pub fn credentials(&self) -> Option<&Arc<Credentials>> {
         self.frontend.credentials.as_ref()
     }
@@ -287,7 +285,7 @@ impl SharedRoute {
         &self.frontend
     }
 
-    /// The pool of keys of no prefix.
+    /// Returns the pool that answers reads of keys that match no prefix.
     pub(crate) fn default_pool(&self) -> u16 {
         self.destinations[usize::from(self.for_reads[self.for_reads.len() - 1])].pool
     }
@@ -320,16 +318,16 @@ pub(crate) struct RoutedKey<'a> {
     pub(crate) missed_hash: Option<u64>,
 }
 
-/// Where a key goes.
+/// The result of matching a key against a client's route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// To one pool.
+    /// The key belongs to a single pool.
     Pool(PoolLane),
-    /// To this destination of several.
+    /// The key belongs to a destination with several pools.
     Destination(DestinationId),
 }
 
-/// A thread's part of a route.
+/// One thread's state for a route.
 #[derive(Debug)]
 pub(crate) struct LocalRoute {
     pub(crate) shared: Arc<SharedRoute>,
@@ -337,7 +335,7 @@ pub(crate) struct LocalRoute {
     view: Arc<Published>,
     overlap: Overlap,
     pub(crate) balance: Balance,
-    /// The flushes that this thread has heeded.
+    /// The value of [`SharedRoute::flushes`] when this thread last checked it.
     flushes: u64,
 }
 
@@ -355,24 +353,24 @@ impl LocalRoute {
         self.view.publish(&self.counters);
     }
 
-    /// Adopts the rings in force of the pools that it leads to.
+    /// Updates the thread's hash rings for all pools of the route.
     pub(crate) fn adopt_rings(&self, pools: &mut [LocalPool]) {
         self.shared.all.iter().for_each(|pool| pools[usize::from(*pool)].adopt_ring());
     }
 }
 
-/// The routes of a thread, and its requests that may be asked elsewhere.
+/// The routes of a thread, and their attempts in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     pub(crate) table: Vec<LocalRoute>,
     pub(crate) attempts: SlotMap<AttemptId, Attempt>,
-    /// Attempts that wait for an older pool.
+    /// The number of attempts that are copying an item from an older pool.
     pub(crate) warming: usize,
     pub(crate) refills: Refills,
     spares: BufferPool,
 }
 
-/// [`Routes`] with the parts that they borrow for a step that concerns a client.
+/// Borrows [`Routes`] together with the servers and clients, for the steps of a route that send requests or deliver replies.
 pub(crate) struct Router<'a> {
     pub(crate) routes: &'a mut Routes,
     pub(crate) servers: &'a mut Servers,
@@ -403,7 +401,7 @@ impl Routes {
         RoutedKey { bytes: key, pool_lane, destination, chain_index, missed_hash: None }
     }
 
-    /// Where a client's `key` goes. Replicas are in the deciding order.
+    /// Returns the pool or destination of a client's `key`. A destination lists its replicas in the deciding order.
     #[inline]
     pub(crate) fn target_of(&self, servers: &Servers, client: &Client, key: &[u8]) -> Target {
         match client.route {
@@ -422,7 +420,7 @@ impl Routes {
         Target::Destination(DestinationId { route, index: index as u16 })
     }
 
-    /// All pools that a client may ask.
+    /// Returns all pools that answer a client's requests. Shadows are not among them.
     pub(crate) fn pools_of(&self, client: &Client) -> Vec<u16> {
         match client.route {
             None => vec![client.pool],

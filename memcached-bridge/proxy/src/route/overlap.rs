@@ -1,8 +1,8 @@
-//! Servers that several pools of a destination have.
+//! Handles servers that belong to several pools of one destination.
 //!
-//! Pools may share servers, as when a third server joins two and the new pool is filled from the old one. So the pools of a destination may
-//! have a key on the same server. That server is then asked once, over the connection of the first of these pools: a write that
-//! is sent twice counts double, and a delete for the old pool removes what the new one has just stored.
+//! Pools may share servers, for example when a new pool adds a third server to the two of the pool that it is filled from. If two pools
+//! have a key on the same server, only the first pool sends the request. Otherwise an `incr` would count twice, and the delete for the old
+//! pool would remove the value that the new pool has just stored.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -14,7 +14,7 @@ use crate::pool::Pool;
 use crate::servers::Servers;
 use crate::servers::backend::ServerId;
 
-/// Port of an address that names none.
+/// The port of an address that does not name one.
 const DEFAULT_PORT: u16 = 11_211;
 
 /// Returns the address of a server in a form that is the same for all spellings: `LocalHost`, `localhost:11211` and `127.0.0.1:11211` are
@@ -38,12 +38,12 @@ pub fn canonical_address(address: &str) -> String {
     address.parse::<SocketAddr>().map_or(address, |ip| ip.to_string())
 }
 
-/// Which servers of a thread's pools are the same, and which destinations of a route that matters to.
+/// Records which servers of a thread's pools are the same machine, and which destinations of a route have such servers.
 #[derive(Debug)]
 pub(super) struct Overlap {
-    /// By pool and server: a number that all entries with the same address have.
+    /// `servers[pool][server]` is an id. Entries with equal addresses share it.
     servers: Vec<Vec<u32>>,
-    /// By destination: whether two of its pools share a server.
+    /// For each destination, whether two of its pools share a server.
     destinations: Vec<bool>,
 }
 
@@ -93,8 +93,7 @@ impl Routes {
         server(one) == server(other)
     }
 
-    /// Whether `key` is on the same server in the pool at `at` of a destination's chain and in one before it. Then the pool at `at` is
-    /// not asked.
+    /// Whether an earlier pool of the chain has `key` on the same server as the pool at position `at`. That pool is then skipped.
     pub(super) fn is_duplicate_server(
         &self,
         servers: &Servers,
@@ -122,7 +121,7 @@ impl Routes {
         all.len() < count
     }
 
-    /// Leaves each server once in `all`, so that its statistics are not added up with themselves.
+    /// Removes duplicate servers from `all`, so that their statistics are not counted twice.
     pub(crate) fn count_servers_once(&self, client: &Client, all: &mut Vec<ServerId>) {
         let Some(route) = client.route else { return };
         let servers = &self.table[usize::from(route)].overlap.servers;
@@ -130,7 +129,7 @@ impl Routes {
         all.retain(|server| counted.insert(servers[usize::from(server.pool)][usize::from(server.server)]));
     }
 
-    /// Keeps `key` out of the caches of pools that share the server on which the first of them writes it.
+    /// Invalidates `key` in the cache of each pool that is skipped for a write, because an earlier pool has the key on the same server.
     pub(super) fn invalidate_overlapping(&self, servers: &Servers, id: DestinationId, key: &[u8]) {
         if self.overlap(id).is_none() {
             return;

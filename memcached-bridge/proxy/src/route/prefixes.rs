@@ -1,21 +1,21 @@
-//! The longest prefix of a key, in one binary search.
+//! Finds the longest matching prefix of a key with one binary search.
 //!
-//! In the order of bytes, the longest prefix of a key is the last entry that is not greater than the key, or a prefix of
-//! that entry: whatever stands between a prefix and the key begins with the prefix, too.
+//! In sorted order, a key's longest prefix is the last entry that is not greater than the key, or else a prefix of that entry. That holds
+//! because each entry between a prefix and the key also begins with that prefix.
 
-/// Prefixes, by which a key finds the longest it begins with.
+/// A set of prefixes that supports longest-prefix matching.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
-    /// In the order of their bytes.
+    /// The prefixes in lexicographic order.
     sorted: Vec<Entry>,
 }
 
 #[derive(Debug)]
 struct Entry {
     prefix: Vec<u8>,
-    /// Its place in the order in which they were given.
+    /// The index of the prefix in the list that was passed to [`Prefixes::new`].
     index: usize,
-    /// The longest other entry that it begins with.
+    /// The position in `sorted` of the longest other prefix that this one begins with.
     parent: Option<usize>,
 }
 
@@ -39,7 +39,7 @@ impl Prefixes {
         Self { sorted }
     }
 
-    /// The place of the longest prefix that `key` begins with, in the order in which they were given.
+    /// Returns the index, in the original list, of the longest prefix that `key` begins with.
     pub(super) fn longest_of(&self, key: &[u8]) -> Option<usize> {
         let mut at = self.sorted.partition_point(|entry| entry.prefix.as_slice() <= key).checked_sub(1)?;
         while !key.starts_with(&self.sorted[at].prefix) {

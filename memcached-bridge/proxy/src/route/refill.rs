@@ -6,12 +6,12 @@
 //!
 //! # No deleted or overwritten value comes back
 //!
-//! 1. A replica that may have missed a write of the key is in doubt. It is no source, and answers no request.
+//! 1. A replica that may have missed a write of the key is in doubt. It is not used as a source, and answers no request for the key.
 //! 2. The item is added only if no write of the key was in flight in any replica when the fetch left, and none has begun since.
 //!    Otherwise it is fetched again.
 //! 3. A write can still overtake the addition. So the key is in doubt in the target until the addition is answered, and the source
 //!    answers meanwhile. If a write has begun by then, the key stays in doubt until it is deleted in the target.
-//! 4. Replicas expire an item up to a clock step apart. An item that is so close to its end is not added.
+//! 4. Replicas may expire an item up to one clock step apart. An item that expires within that step is not added.
 //!
 //! Stale items are not added either: `ms` cannot create one.
 
@@ -33,11 +33,11 @@ use crate::pool::SharedPool;
 use crate::servers::Servers;
 use crate::token;
 
-/// Refills of a thread that are in flight at a time. Each holds up to 1 MiB. Others wait.
+/// Maximum number of a thread's refills in flight. Each buffers up to 1 MiB. Further refills wait.
 const MAX_RUNNING: usize = 256;
-/// Waiting refills of a thread beyond which the node starts none of its own. Those of clients are bounded by their pipelines.
+/// Maximum number of waiting refills at which the node still queues one of its own. Those of clients are bounded by their pipelines.
 const MAX_WAITING: usize = 4096;
-/// How often an item is fetched while its key is being written.
+/// Maximum number of fetches for one refill. A fetch is repeated if the key was written meanwhile.
 const MAX_FETCHES: u8 = 8;
 /// The longest step of memcached's clock, in seconds.
 const CLOCK_STEP_S: u32 = 2;
@@ -45,7 +45,7 @@ const CLOCK_STEP_S: u32 = 2;
 /// The refills of a thread.
 #[derive(Debug, Default)]
 pub(crate) struct Refills {
-    /// Attempts whose step is [`Step::Refill`].
+    /// The number of attempts whose step is [`Step::Refill`].
     pub(super) running: usize,
     /// Refills that have not begun, with their deadlines.
     waiting: VecDeque<(Nanos, Box<Refill>)>,
@@ -60,7 +60,7 @@ pub(super) struct Refill {
     key: Arc<[u8]>,
     /// The pool that lacks the key.
     target: u16,
-    /// The index of the source among the destination's copies.
+    /// The position of the source in the destination's chain.
     source: usize,
     fetches: u8,
     /// The result of [`Routes::agreement`] when the fetch left.
@@ -132,7 +132,7 @@ impl Router<'_> {
             return self.reply_from_buffer(id);
         }
         if commands::is_addition(&request) {
-            // It was refused because the key is there.
+            // An add fails only if the key exists, so there is nothing to refill.
             return self.reply_from_buffer(id);
         }
         self.routes.counters(destination).missed_over += 1;
@@ -163,7 +163,7 @@ impl Router<'_> {
         self.routes.spares.put(reply);
     }
 
-    /// Asks the source for the item, or the next replica that can be one. Without one, the miss stands.
+    /// Fetches the item from the current source, or from the next replica that can be one. If there is none, the client gets the miss.
     fn fetch_item(&mut self, mut refill: Box<Refill>) {
         while let Some(pool) = self.routes.destination(refill.destination).chain_pool(refill.source) {
             refill.agreement = self.routes.agreement(self.servers, refill.destination, &refill.key);
@@ -205,7 +205,7 @@ impl Router<'_> {
                 return self.fetch_item(refill);
             }
         };
-        // Before the epochs are read: a write that begins later must find the mark.
+        // Create the guard before reading the epochs, so that each write that begins later finds the key in doubt.
         let guard = DoubtGuard::new(self.servers, &refill);
         let agreement = self.routes.agreement(self.servers, destination, &refill.key);
         let is_current = agreement.is_some()
@@ -231,7 +231,7 @@ impl Router<'_> {
     ) {
         let pool_lane = self.servers.pool_lane(refill.target, refill.lane);
         let request = Request::new(Verb::MetaSet, Dialect::Meta(MetaFlags::default()));
-        // It counts as a write, so that nobody deletes the key as doubtful before the item is there.
+        // The addition is registered as a write, so that the doubtful key is not deleted before the item is stored.
         let begun = self.servers.connection_for(pool_lane, &refill.key, Protocol::Text).and_then(|backend| {
             Ok((backend, self.servers.begin_write(pool_lane.pool_index(), &request, &refill.key)?))
         });
@@ -253,7 +253,7 @@ impl Router<'_> {
     fn item_added(&mut self, refill: &Refill, mut guard: DoubtGuard, reply: Option<&[u8]>) {
         let source =
             self.routes.destination(refill.destination).chain_pool(refill.source).unwrap_or(refill.target);
-        // A write of the key begins in the source, too, or puts it in doubt.
+        // A concurrent write would have changed the key's epochs in the source, or put the source in doubt.
         let is_unwritten = stamp(self.servers, source, &refill.key) == refill.stamp
             && self.routes.is_source(self.servers, refill, source)
             || self.routes.is_without(refill.destination, Rule::Overtaking);
@@ -277,13 +277,13 @@ impl Routes {
             return self.counters(id).refills_skipped += 1;
         }
         let template = InFlight::new(Owner::Nobody, Verb::MetaGet, Shape::Meta, servers.now);
-        let attempt = self.attempts.insert(Attempt::new(id, template, Step::Again));
+        let attempt = self.attempts.insert(Attempt::new(id, template, Step::Repeated));
         self.queue_refill(servers, attempt, pool, key);
     }
 
     fn queue_refill(&mut self, servers: &Servers, attempt: AttemptId, target: u16, key: Arc<[u8]>) {
         let Some(&Attempt { destination, lane, .. }) = self.attempts.get(attempt) else { return };
-        let (agreement, stamp, guard, reply) = (None, None, None, Vec::new());
+
         let refill = Refill {
             attempt,
             destination,
@@ -292,10 +292,10 @@ impl Routes {
             target,
             source: 0,
             fetches: 0,
-            agreement,
-            stamp,
-            guard,
-            reply,
+            agreement: None,
+            stamp: None,
+            guard: None,
+            reply: Vec::new(),
         };
         let deadline = servers.now + servers.pools[usize::from(target)].shared.pool().deadlines.reply;
         self.refills.waiting.push_back((deadline, Box::new(refill)));

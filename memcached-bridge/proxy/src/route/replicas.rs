@@ -1,8 +1,8 @@
-//! Writes to all copies of a key.
+//! Sends writes to all replicas of a key.
 //!
-//! What does the same whatever a copy has (`set`, `delete`) goes to all at once. Everything else is decided by one copy, the
-//! first that is up in the [deciding order](super::decider): only there does a CAS unique mean what its client
-//! saw. If it was done there, the others get it without its condition. So copies agree again however they differed.
+//! An unconditional write (`set`, `delete`) goes to all replicas at once. Any other write goes first to the deciding replica, which is the
+//! first that is up in the [deciding order](super::decider), because clients get their CAS values from there. If it succeeds, the other
+//! replicas get it without its condition. So the replicas agree afterwards, even if they differed before.
 
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Head, Protocol, Request, Verb};
@@ -21,7 +21,7 @@ use crate::quiet::Quiet;
 use crate::servers::backend::{BackendId, Phase};
 use crate::servers::{PoolLane, Servers};
 
-/// A copy that is up.
+/// A write to one replica that is up: its pool, its connection, and its registration with the cache.
 pub(super) struct ReplicaWrite {
     pub(super) pool: u16,
     pub(super) backend: BackendId,
@@ -29,7 +29,7 @@ pub(super) struct ReplicaWrite {
 }
 
 impl Router<'_> {
-    /// Sends `asked`, which does the same everywhere, to all copies of its key.
+    /// Sends an unconditional write to all replicas of its key, and merges their replies.
     pub(super) fn write_replicas(
         &mut self,
         request: &ClientRequest<'_>,
@@ -58,7 +58,7 @@ impl Router<'_> {
         let merge = Merge::Acks(Acks::new(needed, replicas.len(), None, Quiet::of(&request.parsed)));
         let gather = self.clients.gathers.begin(request.client, slot, merge, replicas.len(), None);
         let mut template = request.loud_in_flight(Owner::Nobody, None, self.servers.now);
-        // It does the same if it is done twice.
+        // An unconditional write is idempotent, so it may be retried.
         template.repeatable = true;
         let mut bytes = self.routes.spares.take();
         push_head(&mut bytes, request);
@@ -71,8 +71,8 @@ impl Router<'_> {
         Dispatch::Consumed
     }
 
-    /// Deletes a key in the other pools that are to follow a large value which one pool alone decides: nobody holds the value
-    /// until it has.
+    /// Deletes a key in the followers while its conditional write is streamed to the deciding replica. The node does not buffer such a
+    /// value, so the followers cannot get it later.
     pub(crate) fn delete_from_followers(
         &mut self,
         id: DestinationId,
@@ -93,7 +93,7 @@ impl Router<'_> {
         self.doubt_others(id, key, decides.pool, &begun, &begun, false);
     }
 
-    /// A write of `key` is about to leave for these copies.
+    /// Puts `key` in doubt in the replicas that a write to `replicas` leaves out, or that a concurrent write may make differ.
     fn doubt_without(
         &self,
         id: DestinationId,
@@ -107,14 +107,14 @@ impl Router<'_> {
         }
     }
 
-    /// The same for copies in these pools. A write that `replaces` the item ends earlier doubts about its key.
+    /// Like [`Self::doubt_without`], for a write to the pools `sent`. A write that `replaces` the item ends earlier doubts about its key.
     pub(super) fn doubt_unsent(&self, id: DestinationId, key: &[u8], sent: &[u16], replaces: bool) {
         let decides = self.routes.destination(id).chain_pool(self.routes.first_up(self.servers, id, key));
         self.doubt_others(id, key, decides.unwrap_or_default(), sent, sent, replaces);
     }
 
-    /// The copy that decides has done what was asked: the others follow, and then the client is told.
-    pub(super) fn follow(&mut self, id: AttemptId) {
+    /// Sends a conditional write to the followers after it has succeeded in the deciding replica. The client's reply waits for them.
+    pub(super) fn write_followers(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         let (destination, at, lane, protocol) =
             (attempt.destination, attempt.at, attempt.lane, attempt.protocol);
@@ -147,7 +147,7 @@ impl Router<'_> {
                 &bytes[consumed..],
                 is_stale,
             );
-            // A copy that is up and does not follow is old: the client is told.
+            // If a replica is up but cannot be sent the write, it keeps an old value. The client must then get an error.
             let needed = if all_begun { needed } else { usize::MAX };
             let owner = self.wait_for_followers(id, client, slot, &replicas, needed);
             for (part, replica) in (0u16..).zip(&replicas) {
@@ -169,7 +169,8 @@ impl Router<'_> {
         self.routes.spares.put(bytes);
     }
 
-    /// Has the client told what the copy that decided said, once the others have followed. Returns the owner of their replies.
+    /// Ends an attempt, and lets its client's reply wait for the followers. Returns a function that gives the owner of each follower's
+    /// reply.
     fn wait_for_followers(
         &mut self,
         id: AttemptId,
@@ -199,7 +200,7 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Returns the pools that get a write only after the first copy has accepted it.
+    /// Returns the pools that get a write only after the deciding replica has accepted it.
     pub(crate) fn followers(
         &self,
         servers: &Servers,
@@ -236,7 +237,7 @@ impl Routes {
         (replicas.into_iter().filter(|pool| !has_decided(*pool)).collect(), needed)
     }
 
-    /// The pools that have copies of `key`, each on a server of its own.
+    /// Returns the replica pools of `key`, without those that share its server with an earlier one.
     pub(super) fn replicas_of(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Vec<u16> {
         let replicas = self.destination(id).all_replicas().enumerate();
         replicas
@@ -245,8 +246,8 @@ impl Routes {
             .collect()
     }
 
-    /// Has others do what an attempt has one pool do, whatever comes of it: a delete in all pools that may have its key, and
-    /// a read that touches in all copies.
+    /// Repeats an attempt's request in other pools, and discards their replies: a delete in all pools of the chain, a touch in all
+    /// replicas.
     pub(super) fn spread(&mut self, servers: &mut Servers, id: AttemptId, effect: Effect) {
         let Some(attempt) = self.attempts.get(id) else { return };
         let (destination, at, lane, protocol, template) =
@@ -281,7 +282,7 @@ impl Routes {
                         .is_ok();
                 self.counters(destination).spread += u64::from(is_posted);
                 if !is_posted && self.destination(destination).refills() {
-                    // Its item may outlive the others, and be refilled after they have expired.
+                    // This replica has missed the new TTL. Its item could outlive the others, and then be copied back to them by a refill.
                     self.doubt(servers, pool, &key);
                 }
             }
@@ -293,7 +294,7 @@ impl Routes {
     }
 }
 
-/// Connections to those that are up.
+/// Returns a connection to the key's server in each of `pools`, leaving out the servers that are down.
 fn connect_replicas(
     servers: &mut Servers,
     pools: &[u16],
@@ -309,7 +310,7 @@ fn connect_replicas(
         let open = *local_pool.servers[usize::from(server.0)].lane_mut(protocol, pool_lane.lane);
         let is_open =
             open.and_then(|id| servers.backends.get(id)).is_some_and(|backend| backend.phase == Phase::Up);
-        // A server that takes no further connections, since it has too many, is written over those it has.
+        // A server at its connection limit counts as down, but still gets writes over a connection that is already open.
         if !is_open && servers.is_down(pool, key) {
             continue;
         }
@@ -320,8 +321,8 @@ fn connect_replicas(
     replicas
 }
 
-/// Counts the write in every pool that it goes to, before it leaves for any. Copies of pools with too many writes in flight
-/// are left out. Returns whether there are none of these.
+/// Registers a write in each replica's pool before it is sent to any. A pool with too many writes in flight is removed from `replicas`.
+/// Returns `true` if none was removed.
 pub(super) fn begin_replica_writes(
     servers: &mut Servers,
     replicas: &mut Vec<ReplicaWrite>,

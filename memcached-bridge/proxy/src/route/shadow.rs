@@ -1,9 +1,9 @@
-//! A sample of a destination's requests, sent to another pool as well, whose answers nobody waits for.
+//! Mirrors a sample of a destination's requests to a *shadow* pool, whose replies are discarded.
 //!
-//! The sample is one of keys, the same in every thread and on every node: all that is asked of these keys goes to the shadow, so
-//! that its hit ratio says something. It never slows a client down: what would have to wait is not sent.
+//! The sample is chosen by key, in the same way on each thread and node. The shadow gets all requests for those keys, so its hit ratio is
+//! realistic. It never slows a client down: a request that would have to wait is not mirrored.
 //!
-//! A shadow may share servers with the other pools. A write is not sent to a server again that may get it from another pool.
+//! A shadow may share servers with the other pools. A write is not mirrored to a server that may also get it from another pool.
 
 use memcached_bridge::hashing::KeyHash;
 use memcached_bridge::protocol::Class;
@@ -13,36 +13,36 @@ use super::{Router, Routes, Target, commands};
 use crate::client_request::ClientRequest;
 use crate::in_flight::{InFlight, Owner};
 
-/// Bytes on their way to a server of the shadow beyond which nothing more is sent to it.
+/// Maximum number of unanswered bytes on a connection to a shadow's server. Further requests are not mirrored.
 const MAX_ON_THE_WAY: usize = 256 << 10;
 
-/// A sample of keys.
+/// A fraction of all keys, stored as a threshold for their hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share(u32);
 
 impl Share {
-    /// This share of all keys, 0 to 1.
+    /// Returns the sample that has this fraction of all keys, from 0 to 1.
     pub fn of(share: f64) -> Self {
         Self((share.clamp(0.0, 1.0) * f64::from(u32::MAX)) as u32)
     }
 
     fn has(self, key: &[u8]) -> bool {
-        // FNV hardly mixes the last bytes of a key into its upper bits: Fibonacci hashing does.
+        // FNV hardly mixes a key's last bytes into the upper bits of its hash, so multiply by the golden ratio (Fibonacci hashing).
         KeyHash::Fnv1a32.hash(key).wrapping_mul(0x9e37_79b9) <= self.0 && self.0 > 0
     }
 }
 
-/// Where a sample goes.
+/// The configuration of a shadow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shadow {
-    /// The pool.
+    /// The index of the pool that gets the mirrored requests.
     pub pool: u16,
-    /// Which keys.
+    /// The keys whose requests are mirrored.
     pub share: Share,
 }
 
 impl Router<'_> {
-    /// Sends `asked`, which names `key` alone, to the shadow of its destination, too, if the key is in the sample.
+    /// Mirrors a request for one key to the shadow of its destination, if the key is in the sample.
     pub(crate) fn shadow(&mut self, request: &ClientRequest<'_>, key: &[u8], id: DestinationId) {
         let Some(shadow) = self.routes.destination(id).shadow.filter(|shadow| shadow.share.has(key)) else {
             return;
@@ -100,8 +100,8 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Notes that a large value is not sent to the shadow: it is never held as a whole.
-    pub(crate) fn shadow_leaves_out(&mut self, id: DestinationId, key: &[u8]) {
+    /// Counts a streamed value as dropped if its key is in the shadow's sample. Streamed values are never mirrored.
+    pub(crate) fn count_unshadowed_upload(&mut self, id: DestinationId, key: &[u8]) {
         if self.destination(id).shadow.is_some_and(|shadow| shadow.share.has(key)) {
             self.counters(id).shadow_dropped += 1;
         }

@@ -1,4 +1,4 @@
-//! Lines of gets whose server failed: each of their keys is asked for by itself, where it may be next.
+//! Fails over the keys of a multi-get's fragment whose server has failed. Each key becomes an attempt of its own.
 
 use memcached_bridge::protocol::{Head, Protocol};
 
@@ -9,8 +9,7 @@ use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 
 impl Router<'_> {
-    /// Asks for the keys of a line elsewhere that `pool` did not answer; `line` is how it was sent. `false` if none of its
-    /// client is there any more.
+    /// Sends each key of a fragment to the next pool after `pool`. `line` is the fragment's command. Returns `false` if its client is gone.
     pub(crate) fn split_fragment(
         &mut self,
         entry: &InFlight,
@@ -35,7 +34,7 @@ impl Router<'_> {
         if !self.clients.table.contains_key(client) {
             return false;
         }
-        // The line's own part is its first key's.
+        // The first key keeps the fragment's own part, and the others get the new parts.
         let own = match entry.owner {
             Owner::Part(part) => Some(part.part),
             _ => None,
@@ -49,7 +48,7 @@ impl Router<'_> {
         true
     }
 
-    /// Asks for one key in the pool behind `failed`, if there is one.
+    /// Sends one key of a multi-get to the pool after `failed` in its chain. If there is none, `owner` gets `failure`.
     fn fail_over_key(
         &mut self,
         request: &ClientRequest<'_>,

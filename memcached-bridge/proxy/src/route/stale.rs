@@ -1,4 +1,4 @@
-//! `ms` with `I` and `C` on replicas.
+//! Replicates an `ms` with the flags `I` and `C`, which may store a stale item.
 //!
 //! Such a write stores a fresh item if the CAS value matches, and a stale one if it is older. The reply is `HD` both times, and only the
 //! deciding replica knows the CAS value. So the node first sends the write without `I`, and with `I` only after `EX`. Then it knows
@@ -25,7 +25,7 @@ pub(super) enum Stale {
 }
 
 impl Stale {
-    /// Whether `reply` calls for the write with `I`.
+    /// Whether `reply` is the CAS mismatch (`EX`) after which the write must be sent again with the flag `I`.
     pub(super) fn is_mismatch(&self, reply: &[u8]) -> bool {
         matches!(self, Stale::Unknown(_)) && reply.starts_with(b"EX")
     }

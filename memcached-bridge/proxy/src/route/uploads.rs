@@ -1,4 +1,4 @@
-//! Large values to several copies: streamed to all at the pace of the slowest, and held by none.
+//! Streams a large value to all replicas at once, at the speed of the slowest. The node never buffers the whole value.
 
 use memcached_bridge::protocol::Request;
 
@@ -14,7 +14,7 @@ use crate::in_flight::Owner;
 use crate::quiet::Quiet;
 
 impl Router<'_> {
-    /// Begins to forward a large value to all copies of its key. Returns the length of its head, 0 if it cannot be done yet.
+    /// Begins to stream a value with a data block of `len` bytes to all replicas of its key.
     pub(crate) fn begin_upload_to_replicas(
         &mut self,
         request: &ClientRequest<'_>,
@@ -31,13 +31,13 @@ impl Router<'_> {
         let needed = self.routes.destination(id).acks_needed(all);
         self.routes.counters(id).copies_missing += u64::from(up < all);
         if up < needed || !are_all_tracked {
-            backends.into_iter().for_each(|backend| self.servers.upload_is_idle(backend));
+            backends.into_iter().for_each(|backend| self.servers.release_upload(backend));
             return self.clients.refuse_value(request, len, Failure::TooFewCopies, self.sink);
         }
         self.routes.invalidate_overlapping(self.servers, id, key);
         if self.routes.is_tracked(id) {
             let sent: Vec<u16> = replicas.iter().map(|replica| replica.pool).collect();
-            // The value may never come to its end, and then the old item stays.
+            // The upload may break off, and then the old item stays. So it does not end earlier doubts about the key.
             self.doubt_unsent(id, key, &sent, false);
         }
         let client = &mut self.clients[request.client];
@@ -56,7 +56,7 @@ impl Router<'_> {
         Dispatch::Consumed
     }
 
-    /// A connection to each copy that is up, and how many copies there are. `None` if the client has to wait for one.
+    /// Returns an upload connection to each replica that is up, and the total number of replicas. Returns `None` if the client has to wait.
     fn upload_connections(
         &mut self,
         request: &ClientRequest<'_>,
@@ -73,7 +73,7 @@ impl Router<'_> {
             match self.servers.upload_connection(server, request.protocol(), request.client) {
                 Ok(Some(backend)) => replicas.push(ReplicaWrite { pool, backend, writes: None }),
                 Ok(None) => {
-                    replicas.iter().for_each(|replica| self.servers.upload_is_idle(replica.backend));
+                    replicas.iter().for_each(|replica| self.servers.release_upload(replica.backend));
                     self.clients.wait_for_room(request.client);
                     return None;
                 }
@@ -85,7 +85,7 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Whether a large value goes to all copies at once. What one copy decides is streamed to that one.
+    /// Whether a request is an unconditional write to a destination with replicas, and so goes to all of them at once.
     pub(crate) fn goes_to_all_replicas(&self, id: DestinationId, request: &Request<'_>) -> bool {
         self.has_replicas(id) && Effect::of(request) == Effect::Unconditional
     }

@@ -28,30 +28,30 @@ use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
 
-/// Keys that are being fetched, in a thread. The misses of others are passed on.
+/// Maximum number of items that a thread copies at a time. Further misses are returned to their clients.
 const MAX_WARMING: usize = 256;
-/// The longest reply of the older pool that is kept, in bytes.
+/// Maximum size in bytes of a reply from which an item is copied.
 const MAX_FETCHED: usize = (1 << 20) + 4096;
 
-/// How far an attempt is.
+/// The step that an attempt is currently waiting for.
 #[derive(Debug, Default)]
 pub(super) enum Step {
-    /// Its pools are asked.
+    /// The client's request has been sent to a pool of the chain.
     #[default]
-    Ask,
+    First,
     /// The item is being copied from the older pool.
     Warm(Warming),
     /// The key is being deleted in the older pool, or that pool is being flushed.
     Clear { is_confirmed: bool },
-    /// The pool is asked again, whatever it says.
-    Again,
+    /// The client's request has been sent again, and a further miss is final.
+    Repeated,
     /// A key that is in doubt is being deleted.
     Settle(Doubt),
     /// The item is being fetched from another replica, or added.
     Refill(Box<Refill>),
 }
 
-/// The copying of one item.
+/// The state of copying one item from the older pool.
 #[derive(Debug)]
 pub(super) struct Warming {
     stage: Stage,
@@ -73,7 +73,7 @@ enum Stage {
 }
 
 impl Step {
-    /// Keeps more of a reply that is for the node. `false` if this is none.
+    /// Consumes a piece of the reply to a request that the node sent itself. Returns `false` if the reply is to the client's request.
     pub(super) fn keep(&mut self, bytes: &[u8]) -> bool {
         let reply = match self {
             Step::Warm(warming) => &mut warming.reply,
@@ -86,7 +86,7 @@ impl Step {
                 *is_confirmed = [b"HD", b"NF", b"OK"].iter().any(|code| bytes.starts_with(*code));
                 return true;
             }
-            Step::Ask | Step::Again => return false,
+            Step::First | Step::Repeated => return false,
         };
         append_or_spoil(reply, bytes, MAX_FETCHED);
         true
@@ -101,7 +101,8 @@ impl Router<'_> {
             self.routes.counters(destination).warm_misses += 1;
             return self.reply_from_buffer(id);
         };
-        // A server of both pools keeps only the later of two delayed flushes, so the older pool may not be the first to be emptied.
+        // Copy nothing around a delayed flush. A server in both pools keeps only the later flush time, so the older pool may be flushed
+        // last.
         let newer = &self.servers.pools[usize::from(self.routes.destination(destination).pool)];
         let may_fetch = self.routes.warming < MAX_WARMING
             && !self.servers.is_down(older, &key)
@@ -148,7 +149,7 @@ impl Router<'_> {
             return self.end_without_copy(id);
         };
         self.routes.counters(destination).warm_hits += 1;
-        // With no time left, it is gone before it could be answered.
+        // The item expires within a second, and a TTL of 0 would store it for ever.
         if ttl == Some(0) {
             return self.end_without_copy(id);
         }
@@ -203,12 +204,12 @@ impl Router<'_> {
         Ok(())
     }
 
-    /// Goes on with a request whose key the newer pool may have now.
+    /// Continues a request after its item may have been copied to the newer pool.
     fn end_warming(&mut self, id: AttemptId) {
         if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.resend(id) }
     }
 
-    /// Goes on with a request for which nothing was copied. If it has missed, that miss stands.
+    /// Continues a request for which nothing was copied. If it has already missed, the client gets that miss.
     fn end_without_copy(&mut self, id: AttemptId) {
         if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.reply_from_buffer(id) }
     }
@@ -266,7 +267,7 @@ impl Routes {
         match ttl {
             None => 0,
             Some(ttl) if ttl <= MAX_TTL_SECONDS => u64::from(ttl),
-            // Beyond this, a number is a point in time.
+            // memcached reads an expiry time of more than 30 days as a Unix time.
             Some(ttl) => limits.unix(servers.now) + u64::from(ttl),
         }
     }

@@ -1,4 +1,4 @@
-//! A connection to a server, shared by all clients of the thread, or with one value under way.
+//! A *backend*: one connection from a thread to a server, with its output buffer and its requests in flight.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,11 +15,11 @@ use crate::clients::client::ClientId;
 use crate::in_flight::{InFlight, Owner};
 
 slotmap::new_key_type! {
-    /// A connection to a server. Never names another one later.
+    /// Identifies a connection to a server. An id is never reused.
     pub struct BackendId;
 }
 
-/// A server of a pool.
+/// Identifies a server of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ServerId {
     /// The pool's index in the order in which the [`Proxy`](crate::Proxy) was given them.
@@ -28,22 +28,22 @@ pub struct ServerId {
     pub server: u16,
 }
 
-/// Who uses a connection.
+/// The purpose of a server connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The clients of a lane.
+    /// The connection is shared by all clients of one lane.
     Shared { lane: u8 },
-    /// One client, for one request at a time: with a large value, or with a reply whose end is not certain.
+    /// The connection serves one request at a time: a large value, or a command whose reply has no reliable end.
     Upload,
-    /// The node, to see whether the server is back.
+    /// The connection carries the node's health probes.
     Probe,
-    /// Nobody: it was given up, and is open only to learn what becomes of its writes.
+    /// The connection has timed out. It stays open only to learn when the server has executed its writes.
     Lingering,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Since when it waits for the current step, such as the TLS handshake.
+    /// The connection is being established. The time is the start of the current step, such as the TLS handshake.
     Connecting(Nanos),
     Up,
 }
@@ -54,11 +54,11 @@ pub(crate) struct Backend {
     pub(crate) protocol: Protocol,
     pub(crate) role: Role,
     pub(crate) phase: Phase,
-    /// Counts it among the connections on which its server may have requests of clients.
+    /// Counts this connection in the server's shared health. A server is flushed only when no such connection is left.
     pub(crate) in_use: Option<InUse>,
     pub(crate) outgoing: Outgoing,
     pub(crate) in_flight: VecDeque<InFlight>,
-    /// Fills under way, in the order of their requests.
+    /// The cache fills in flight, in the order of their requests.
     pub(crate) fills: VecDeque<PendingFill>,
     pub(crate) hot_reads: HotReads,
     /// The index of the fragment that the current multi-get is writing to `outgoing`.
@@ -66,34 +66,34 @@ pub(crate) struct Backend {
     /// The reply that the joined gets at the front of `in_flight` share, as far as it has come.
     pub(crate) shared_reply: Vec<u8>,
     pub(crate) delimiter: Delimiter,
-    /// Bytes that have come of the foremost reply.
+    /// The number of bytes received of the reply to the oldest request.
     pub(crate) reply_len: usize,
-    /// Input that is not read yet.
+    /// Bytes that have been received but not parsed.
     pub(crate) input: Vec<u8>,
-    /// Bytes that `input` lacks, if it is the beginning of an item that is passed on only as a whole.
+    /// The number of bytes that `input` still needs, if it has the beginning of an item that must be delivered whole.
     pub(crate) missing: Option<usize>,
-    /// It is not read until this client takes more, or the turn of its reply has come.
+    /// The client whose backpressure has paused reading from this connection.
     pub(crate) paused_for: Option<ClientId>,
-    /// It has left its lane: see [`apart`](crate::reply::flow_control).
+    /// Whether the connection has been [detached](crate::reply::flow_control) from its lane, and gets no new requests.
     pub(crate) is_detached: bool,
-    /// It is closed behind its next reply, which may be followed by anything.
+    /// Whether the connection is closed after its next reply, because the end of that reply is not reliable.
     pub(crate) is_single_use: bool,
-    /// Bytes since the last tick that came for clients that are gone.
+    /// The number of reply bytes since the last tick whose clients had already disconnected.
     pub(crate) wasted: usize,
-    /// An action to send is under way.
+    /// Whether the connection is already in the queue of those with bytes to send.
     pub(crate) is_send_queued: bool,
-    /// Clients that wait for room.
+    /// The clients that wait until this connection has room for their requests.
     pub(crate) waiting: Vec<ClientId>,
-    /// The client whose value is under way.
+    /// The client that is streaming a value over this connection.
     pub(crate) uploader: Option<ClientId>,
     /// The head of the last request with a large value.
     pub(crate) upload_head: Vec<u8>,
-    /// When it last received something, sent a part of its oldest request, or went on after a pause.
+    /// The start of the reply timeout: the last time at which the connection received bytes, sent part of its oldest request, or resumed.
     pub(crate) progress: Nanos,
     /// The thread's longest stall during the current wait for the server.
     pub(crate) stall: Stall,
-    /// Its end does not count against the server.
-    pub(crate) is_spared: bool,
+    /// Whether the end of this connection is not counted as a failure of the server.
+    pub(crate) is_blameless: bool,
 }
 
 impl Backend {
@@ -124,7 +124,7 @@ impl Backend {
             upload_head: Vec::new(),
             progress: now,
             stall: Stall::default(),
-            is_spared: false,
+            is_blameless: false,
         }
     }
 
@@ -137,7 +137,7 @@ impl Backend {
         }
     }
 
-    /// Whether the server may still execute a write on it.
+    /// Whether the connection has an unanswered write, which the server may still execute.
     pub(crate) fn may_write_later(&self) -> bool {
         let reads = |entry: &InFlight| {
             entry.repeatable
@@ -155,8 +155,8 @@ impl Backend {
         Some((last, self.outgoing.range(start, last.end)?))
     }
 
-    /// Moves the requests for which `is_withdrawn` holds to the returned copy. Those beyond its end stay. Nothing may have been sent
-    /// yet, and no get may wait.
+    /// Moves each request whose flag in `is_withdrawn` is set to a new `Backend`, and returns that. Requests without a flag stay. Call this
+    /// only before anything has been sent, and while no shared get is queued.
     pub(crate) fn withdraw(&mut self, is_withdrawn: &[bool], now: Nanos) -> Backend {
         let mut withdrawn = Backend::new(self.server, self.protocol, self.role, now);
         let outgoing = std::mem::take(&mut self.outgoing);
@@ -171,7 +171,7 @@ impl Backend {
         withdrawn
     }
 
-    /// When the oldest request on it began to wait for its reply. `None` if none does, or its reply cannot come now.
+    /// Returns the time at which the reply timeout of the oldest request started. Returns `None` if no timeout is running.
     pub(crate) fn waits_since(&self) -> Option<Nanos> {
         if self.paused_for.is_some() || self.uploader.is_some() || self.role == Role::Lingering {
             return None;
@@ -180,24 +180,24 @@ impl Backend {
     }
 }
 
-/// Bytes on their way to a server. They are kept until the request that they are of is answered: a connection that the
-/// server had closed before it read them is replaced by another one.
+/// The output buffer of a server connection. A request stays in it until it is answered, so that it can be retried on a new connection.
+/// Positions are offsets from the start of the stream.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outgoing {
     bytes: Vec<u8>,
-    /// The place of the first of `bytes` in the stream.
+    /// The stream offset of `bytes[0]`.
     start: u64,
     sent: u64,
     answered: u64,
-    /// The parts of the stream behind `sent` that are left out, in their order.
+    /// The unsent ranges of the stream that will be skipped, in order. They hold the joined gets.
     skipped: VecDeque<Range<u64>>,
 }
 
-/// Memory from which on what was answered is cut off while there is more behind it.
+/// Minimum number of answered bytes that are worth removing from the front of a buffer that is not empty.
 const MIN_COMPACTED_BYTES: usize = 64 * 1024;
 
 impl Outgoing {
-    /// Where requests are written.
+    /// Returns the buffer to which requests are appended.
     pub(crate) fn tail(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
@@ -214,12 +214,12 @@ impl Outgoing {
         self.advance(0);
     }
 
-    /// The end of what was written so far.
+    /// Returns the stream offset of the end of the buffer.
     pub(crate) fn end(&self) -> u64 {
         self.start + self.bytes.len() as u64
     }
 
-    /// Bytes that are not sent, or not answered.
+    /// Returns the number of bytes that are unsent or unanswered.
     pub(crate) fn len(&self) -> usize {
         (self.end() - self.sent.min(self.answered)) as usize
     }
@@ -239,7 +239,7 @@ impl Outgoing {
         self.compact();
     }
 
-    /// Whether all up to `end` has been sent.
+    /// Whether all bytes before the offset `end` have been sent.
     pub(crate) fn is_sent(&self, end: u64) -> bool {
         self.sent >= end
     }
@@ -249,13 +249,13 @@ impl Outgoing {
         self.answered >= end
     }
 
-    /// What was written before `end` will not be needed again.
+    /// Notes that all requests before the offset `end` have been answered, so that their bytes can be dropped.
     pub(crate) fn answered(&mut self, end: u64) {
         self.answered = self.answered.max(end);
         self.compact();
     }
 
-    /// The bytes from `start` to `end`, if they are still there.
+    /// Returns the unanswered bytes between the offsets `start` and `end`, or `None` if they have been dropped.
     pub(crate) fn range(&self, start: u64, end: u64) -> Option<&[u8]> {
         let start = start.max(self.answered).checked_sub(self.start)?;
         self.bytes.get(start as usize..end.checked_sub(self.start)? as usize)
@@ -277,7 +277,7 @@ impl Outgoing {
     }
 }
 
-/// A fill under way, and the part of its reply that has arrived.
+/// A cache fill in flight, and the part of its reply that has arrived.
 #[derive(Debug)]
 pub(crate) struct PendingFill {
     pub(crate) fill: Fill,

@@ -1,4 +1,4 @@
-//! Connections that end, and what that says about their servers. The caller gets the requests that were on them.
+//! Closes server connections, and counts failures against their servers. The caller retries or fails their requests.
 
 use memcached_bridge::hashing::MemberIndex;
 
@@ -9,20 +9,20 @@ use crate::Action;
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 
-/// Connections with unanswered writes that are kept for one server.
+/// Maximum number of timed-out connections to one server that stay open for their unanswered writes.
 const MAX_LINGERING: usize = 16;
 
-/// Why a server does not let the node in.
+/// The reason why a server has refused the node's login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginRefusal {
-    /// For people, such as "refuses the user name or password".
+    /// A message for the log, such as "refuses the user name or password".
     pub why: String,
-    /// Whether it does not answer a login by the connection's protocol. It may answer one by the other.
+    /// Whether the server does not support a login in this connection's protocol. It may accept one in the other protocol.
     pub is_of_protocol: bool,
 }
 
 impl Servers {
-    /// Notes that a server does not let the node in over this connection.
+    /// Notes that a server has refused the node's login on this connection.
     pub(crate) fn login_refused(&mut self, id: BackendId, refusal: &LoginRefusal) {
         let Some(backend) = self.backends.get(id) else { return };
         let (server, protocol, is_probe) = (backend.server, backend.protocol, backend.role == Role::Probe);
@@ -39,7 +39,7 @@ impl Servers {
             return self.probe_refused(id, &refusal.why);
         }
         if let Some(backend) = self.backends.get_mut(id) {
-            backend.is_spared = true;
+            backend.is_blameless = true;
         }
     }
 
@@ -50,7 +50,7 @@ impl Servers {
         self.count_loss(&backend, failure);
         match backend.role {
             Role::Lingering => {}
-            _ if backend.is_spared => {}
+            _ if backend.is_blameless => {}
             Role::Probe => self.probe_lost(&backend, failure),
             _ if backend.in_flight.is_empty() => {}
             _ => self.server_failed(backend.server, failure),
@@ -95,7 +95,7 @@ impl Servers {
         Some(given_up)
     }
 
-    /// Takes requests off a connection that is not made yet. Returns a copy of the connection with these requests.
+    /// Removes the flagged requests from a connection that is not established yet. Returns them in a separate `Backend`.
     pub(crate) fn withdraw(&mut self, id: BackendId, is_withdrawn: &[bool]) -> Option<Backend> {
         self.send_waiting_reads(id);
         let backend = self.backends.get_mut(id)?;
@@ -111,7 +111,7 @@ impl Servers {
         Some(withdrawn)
     }
 
-    /// Forgets a connection that is of no more use.
+    /// Removes a connection, and tells the shell to close it. Returns the connection with its unanswered requests.
     pub(crate) fn close(&mut self, id: BackendId) -> Option<Backend> {
         self.send_waiting_reads(id);
         let backend = self.backends.remove(id)?;
@@ -127,7 +127,7 @@ impl Servers {
         Some(backend)
     }
 
-    /// Closes a connection through no fault of its server, as when the client of a value is gone.
+    /// Closes a connection without counting a failure, for example because its client disconnected during an upload.
     pub(crate) fn abandon(&mut self, backend: BackendId) {
         if let Some(backend) = self.close(backend) {
             self.woken.extend(backend.waiting);
@@ -144,7 +144,7 @@ impl Servers {
         }
     }
 
-    /// Moves a request to another connection of its lane.
+    /// Sends a request of the connection `from` again on the current connection of its lane. Returns `false` if that is not possible.
     pub(crate) fn retry(&mut self, from: &Backend, entry: &InFlight, begins: u64) -> bool {
         let Role::Shared { lane } = from.role else { return false };
         let pool_lane = PoolLane { pool: from.server.pool, lane };

@@ -1,8 +1,8 @@
-//! Health of servers: probes, failures and deadlines, and what follows from them.
+//! Monitors the health of servers with probes, failure counts and timeouts.
 //!
-//! A server is up or down; that is its [`Health`]. Whether it is ejected from the ring follows from it, and is decided in
-//! [`members`](memcached_bridge::members): `auto_eject` may forbid it, and the last server stays. With `flush_on_return` a server that was down is
-//! emptied before it is up again: see `emptying`.
+//! [`Health`] says whether a server is up or down. [`members`](memcached_bridge::members) decides whether a server that is down is also
+//! ejected from the ring: that needs `auto_eject`, and the last server always stays. With `flush_on_return`, a server is flushed before it
+//! counts as up again: see `emptying`.
 
 mod emptying;
 mod shared;
@@ -25,7 +25,7 @@ use crate::in_flight::{InFlight, Owner};
 pub use shared::Health;
 pub(crate) use shared::{ConnectionState, InUse};
 
-/// A question of the node's own without a key, and the shape of its reply.
+/// Returns the bytes of the node's own `version` or `flush_all` request, and the format of its reply.
 fn probe_request(protocol: Protocol, verb: Verb) -> (Vec<u8>, Shape) {
     let (line, opcode) = match verb {
         Verb::FlushAll => ("flush_all\r\n", 0x08),
@@ -41,12 +41,12 @@ fn probe_request(protocol: Protocol, verb: Verb) -> (Vec<u8>, Shape) {
     }
 }
 
-/// Returns between half of `pause` and one and a half, so that many nodes do not ask at once.
-fn around(pause: Duration, jitter: &mut Random) -> Duration {
+/// Returns a random time between 0.5 and 1.5 times `pause`, so that many nodes do not probe at the same moment.
+fn jittered(pause: Duration, jitter: &mut Random) -> Duration {
     pause.mul_f64(0.5 + jitter.unit())
 }
 
-/// What is due on a connection.
+/// The timeout that has expired on a connection, if any.
 pub(crate) enum Timeout {
     None,
     Unreachable,
@@ -54,25 +54,25 @@ pub(crate) enum Timeout {
 }
 
 impl Servers {
-    /// A request of a client to a server failed, or a connection for one.
+    /// Counts a failed request or connection against a server, and pauses new connections to it if necessary.
     pub(crate) fn server_failed(&mut self, server: ServerId, failure: Failure) {
         let fails_often = self.count_failure(server, failure);
         let probing = self.pools[usize::from(server.pool)].shared.pool().probing;
-        // A server that closed its connection is asked on another one at once.
+        // A server that merely closed a connection gets no pause, so that its requests are retried at once.
         if failure == Failure::Unreachable || fails_often && probing.auto_eject {
-            let (now, retry_at) = (self.now, self.now + around(probing.interval, &mut self.jitter));
+            let (now, retry_at) = (self.now, self.now + jittered(probing.interval, &mut self.jitter));
             let state = self.server_mut(server);
             (state.paused_at, state.retry_at) = (now, retry_at);
         }
     }
 
-    /// Returns whether the server has failed so often in a row that it is down.
+    /// Counts a consecutive failure. Returns `true` if the server has reached the limit, and is now marked as down.
     fn count_failure(&mut self, server: ServerId, failure: Failure) -> bool {
         let local_pool = &mut self.pools[usize::from(server.pool)];
         let index = usize::from(server.server);
         let (state, returns) = (&mut local_pool.servers[index], local_pool.shared.health().returns(index));
         if std::mem::replace(&mut state.returns, returns) != returns {
-            // Another thread has found it up again.
+            // The server has come back since this thread's last failure, so the count starts again.
             state.failures = 0;
         }
         state.failures = state.failures.saturating_add(1);
@@ -87,7 +87,7 @@ impl Servers {
         true
     }
 
-    /// A server is known to be down.
+    /// Marks a server as down, and logs the reason if it was up.
     pub(crate) fn server_down(&mut self, server: ServerId, why: &str) {
         let health = self.pools[usize::from(server.pool)].shared.health();
         let why = Arc::from(why);
@@ -105,7 +105,7 @@ impl Servers {
         local_pool.adopt_ring();
     }
 
-    /// Asks each server now and then whether it answers. Each is asked by one thread.
+    /// Sends the health probes that are due in a pool. Each server is probed by only one thread.
     pub(crate) fn watch(&mut self, pool: usize) {
         let threads = self.pools[pool].shared.threads().len();
         for index in (usize::from(self.thread)..self.pools[pool].servers.len()).step_by(threads) {
@@ -123,7 +123,7 @@ impl Servers {
             if self.now < state.probe_at || state.probe.is_some_and(sent_probe) {
                 continue;
             }
-            state.probe_at = self.now + around(local_pool.shared.pool().probing.interval, &mut self.jitter);
+            state.probe_at = self.now + jittered(local_pool.shared.pool().probing.interval, &mut self.jitter);
             local_pool.counters.probes_sent += 1;
             let keeps = state.answers_since.is_some() || local_pool.shared.health().is_up(index);
             let kept = state.probe.filter(|_| keeps);
@@ -131,8 +131,8 @@ impl Servers {
         }
     }
 
-    /// Asks a server for its version: over the connection that was `kept`, or else over a new one. A server that is down has to
-    /// take a new one: it may have too many.
+    /// Sends `version` to a server, over the connection `kept` or else a new one. A server that is down must accept a new connection,
+    /// because it may have reached its connection limit.
     fn probe(&mut self, server: ServerId, kept: Option<BackendId>) {
         let probe = kept.unwrap_or_else(|| {
             if let Some(old) = self.server_mut(server).probe {
@@ -142,7 +142,7 @@ impl Servers {
             self.connect(server, protocol, Role::Probe)
         });
         self.server_mut(server).probe = Some(probe);
-        if self.empty(server, probe) {
+        if self.send_flush(server, probe) {
             return;
         }
         let Some(backend) = self.backends.get_mut(probe) else { return };
@@ -151,7 +151,7 @@ impl Servers {
         self.post(probe, InFlight::new(Owner::Probe, Verb::Version, shape, self.now));
     }
 
-    /// A server answered the probe `asked` with `reply`.
+    /// Handles the reply to a probe or to the node's own `flush_all`, and marks the server as up if it is ready.
     pub(crate) fn probe_answered(&mut self, id: BackendId, sent_probe: &InFlight, reply: &[u8]) {
         let Some(server) = self.backends.get(id).map(|probe| probe.server) else { return };
         let index = usize::from(server.server);
@@ -178,8 +178,8 @@ impl Servers {
         }
     }
 
-    /// Whether a server that answers probes may get requests again. One that hung executes the writes first that it had not read, so that they do
-    /// not overwrite later ones. If they take longer than a reply may, it is not waited for.
+    /// Whether a server that answers probes again may get requests. One that hung must first execute its old writes, so that they cannot
+    /// overwrite newer ones. The node waits for those at most one reply timeout.
     fn may_return(&mut self, server: ServerId) -> bool {
         let (now, index) = (self.now, usize::from(server.server));
         let local_pool = &mut self.pools[usize::from(server.pool)];
@@ -199,18 +199,18 @@ impl Servers {
         !waits
     }
 
-    /// A server that takes no connection for a probe is down. One that takes no further connection of a client may be up.
+    /// Marks a server as down if the refused connection was a probe. Refusing a client's connection may only mean that the server is full.
     pub(crate) fn probe_refused(&mut self, id: BackendId, why: &str) {
         if let Some(probe) = self.backends.get(id).filter(|backend| backend.role == Role::Probe) {
             self.server_down(probe.server, why);
         }
     }
 
-    /// The connection ended over which a server is watched.
+    /// Handles the loss of a server's probe connection.
     pub(super) fn probe_lost(&mut self, probe: &Backend, failure: Failure) {
         self.server_mut(probe.server).answers_since = None;
         if probe.in_flight.is_empty() {
-            // The server may have ended, too.
+            // An idle probe connection may have closed because the server stopped, so probe again at once.
             self.server_mut(probe.server).probe_at = self.now;
             return;
         }
@@ -224,7 +224,7 @@ impl Servers {
         self.count_failure(probe.server, failure);
     }
 
-    /// Returns whether the server of a connection has missed a deadline. `stall` is the delay of this tick.
+    /// Returns the timeout that has expired on a connection. `stall` is the delay of the current tick, which does not count.
     pub(crate) fn due(&mut self, id: BackendId, stall: Stall) -> Timeout {
         let Some(backend) = self.backends.get_mut(id) else { return Timeout::None };
         let deadlines = self.pools[usize::from(backend.server.pool)].shared.pool().deadlines;
@@ -248,7 +248,7 @@ mod tests {
     fn pauses_differ_and_stay_around_what_was_asked() {
         let mut jitter = Random(7);
         let pause = Duration::from_millis(200);
-        let pauses: Vec<Duration> = (0..1000).map(|_| around(pause, &mut jitter)).collect();
+        let pauses: Vec<Duration> = (0..1000).map(|_| jittered(pause, &mut jitter)).collect();
         assert!(pauses.iter().all(|other| (pause / 2..=pause * 3 / 2).contains(other)));
         let (least, most) = (pauses.iter().min().unwrap(), pauses.iter().max().unwrap());
         assert!(*least < pause * 6 / 10 && *most > pause * 14 / 10, "{least:?} {most:?}");

@@ -7,7 +7,7 @@ use memcached_bridge::protocol::{Head, Request};
 use super::Servers;
 use super::backend::BackendId;
 
-/// Maximum number of keys. One more begins a new set.
+/// Maximum number of remembered keys. When it is reached, all are forgotten.
 const MAX_LARGE_KEYS: usize = 4096;
 
 /// The size of each value in bytes, by a hash of its key that is the same in all pools.
@@ -32,7 +32,7 @@ impl Servers {
         self.large_keys.0.insert(self.thread_hash(key), len);
     }
 
-    /// Notes the key of an item of `len` bytes that begins with `item`, and answers the foremost request of a connection.
+    /// Remembers that an item has `len` bytes. Its key comes from the first bytes, `item`, or else from the connection's oldest request.
     pub(crate) fn note_large_item(&mut self, id: BackendId, item: &[u8], len: usize) {
         if let Some(line) = item.strip_prefix(b"VALUE ") {
             return self.note_large_key(line.split(|byte| *byte == b' ').next().unwrap_or_default(), len);

@@ -1,4 +1,4 @@
-//! Stores the [`marker`] on a pool's servers, and looks for it there.
+//! Stores and checks the [`marker`], an item that tells other nodes not to cache while this node writes without announcing it.
 
 use memcached_bridge::coherence::marker;
 use memcached_bridge::hashing::MemberIndex;
@@ -20,7 +20,7 @@ impl Servers {
         let pool_lane = PoolLane { pool: pool as u16, lane: 0 };
         let request = self.pools[pool].shared.coherence().marker_request().to_vec();
         for server in 0..self.pools[pool].servers.len() {
-            // An open connection carries writes, whatever the probes have found.
+            // An open connection may carry writes even if the probes say that the server is down.
             let is_open = self.pools[pool].servers[server].lane(Protocol::Text, pool_lane.lane).is_some();
             if (is_open || takes_text && self.pools[pool].shared.health().is_up(server))
                 && let Ok(backend) = self.connection(pool_lane, MemberIndex(server as u16), Protocol::Text)
@@ -30,7 +30,7 @@ impl Servers {
         }
     }
 
-    /// Looks for the marker before a fill. The reply comes before that to the fill.
+    /// Sends a check for the marker ahead of a fill on the same connection, so that its reply arrives first.
     pub(crate) fn check_marker(&mut self, pool_lane: PoolLane, backend: BackendId) {
         if self.pools[pool_lane.pool_index()].shared.coherence().checks_marker() {
             self.send_about_marker(backend, Verb::MetaDebug, marker::CHECK);

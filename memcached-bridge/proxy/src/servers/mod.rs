@@ -1,6 +1,6 @@
 //! The servers of a thread's pools, and its connections to them.
 //!
-//! [`Servers`] calls no other part of the proxy. It knows clients only by their ids, and lists those that need not wait any longer.
+//! [`Servers`] calls no other part of the proxy. It knows clients only by their ids, and lists those that may resume.
 
 pub(crate) mod backend;
 pub(crate) mod ending;
@@ -40,11 +40,11 @@ pub(crate) struct Servers {
     pub(crate) now: Nanos,
     pub(crate) pools: Vec<LocalPool>,
     pub(crate) backends: SlotMap<BackendId, Backend>,
-    /// Requests in flight on all connections.
+    /// The number of unanswered requests on all connections.
     pub(crate) in_flight: usize,
-    /// The number of the next write.
+    /// The sequence number of the thread's next write. It identifies the write in the table of writes in flight.
     pub(crate) next_write: u64,
-    /// Clients that waited for room, and may go on.
+    /// Clients that waited for room on a connection, and may resume.
     pub(crate) woken: VecDeque<ClientId>,
     pub(crate) waiters: Waiters,
     pub(crate) large_keys: LargeKeys,
@@ -54,7 +54,7 @@ pub(crate) struct Servers {
     jitter: Random,
 }
 
-/// The pool of a key, and which of each server's connections its client uses there.
+/// A pool, and the *lane* that a client uses in it: the index of its shared connection to each server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PoolLane {
     pub(crate) pool: u16,
@@ -76,7 +76,7 @@ impl Servers {
             pools: pools.into_iter().map(|pool| LocalPool::new(pool, thread)).collect(),
             backends: SlotMap::with_key(),
             in_flight: 0,
-            next_write: spread(seed),
+            next_write: first_write_number(seed),
             woken: VecDeque::new(),
             waiters: Waiters::default(),
             large_keys: LargeKeys::default(),
@@ -86,7 +86,7 @@ impl Servers {
         }
     }
 
-    /// Returns the next task of the shell. Sending comes first, so that servers have work meanwhile.
+    /// Returns the shell's next task. Sends come first, so that the servers can work while the shell does the rest.
     pub(crate) fn next_action(&mut self) -> Option<Action> {
         let Some(id) = self.to_backends.pop_front() else { return self.actions.pop_front() };
         self.complete_batch(id);
@@ -96,7 +96,7 @@ impl Servers {
         Some(Action::SendToBackend(id))
     }
 
-    /// `pool` as a client in `lane` of a route uses it.
+    /// Returns the lane in `pool` for a client of a route. `lane` is reduced to the pool's number of lanes.
     pub(crate) fn pool_lane(&self, pool: u16, lane: u8) -> PoolLane {
         PoolLane { pool, lane: lane % self.pools[usize::from(pool)].shared.pool().lanes }
     }
@@ -133,7 +133,7 @@ impl Servers {
         self.connection(pool_lane, self.pools[pool_lane.pool_index()].ring.locate(key), protocol)
     }
 
-    /// The connection to a server. Begins one if there is none.
+    /// Returns a lane's connection to a server, and opens one if there is none. Fails if the server is known to be unreachable.
     pub(crate) fn connection(
         &mut self,
         PoolLane { pool, lane }: PoolLane,
@@ -174,7 +174,7 @@ impl Servers {
         id
     }
 
-    /// Notes that a connection is made.
+    /// Notes that a connection has been established, and queues its buffered requests for sending.
     pub(crate) fn connected(&mut self, id: BackendId) {
         let Some(backend) = self.backends.get_mut(id) else { return };
         backend.phase = Phase::Up;
@@ -183,7 +183,7 @@ impl Servers {
         let is_probe = backend.role == Role::Probe;
         self.server_mut(server).tries_other_protocol &= !is_probe;
         if std::mem::take(&mut self.server_mut(server).lost) {
-            // Whoever is told now that a key is gone must not get it from a cache later.
+            // The server may have restarted empty. Invalidate the cache, so that a key that a client saw missing does not reappear.
             self.pools[usize::from(server.pool)].shared.coherence().bump_pool();
         }
         let Some(backend) = self.backends.get_mut(id) else { return };
@@ -192,7 +192,7 @@ impl Servers {
         }
     }
 
-    /// Whether a connection takes one more request; if not, the client is woken when it does.
+    /// Whether a connection has room for another request. If not, `client` is woken when it has.
     pub(crate) fn has_room(&mut self, backend: BackendId, client: ClientId) -> bool {
         let Some(connection) = self.backends.get_mut(backend) else { return true };
         if connection.outgoing.len() < MAX_ON_THE_WAY {
@@ -203,8 +203,8 @@ impl Servers {
         false
     }
 
-    /// Lets the clients go on that waited for room on a connection, if there is some.
-    fn give_room(&mut self, backend: BackendId) {
+    /// Wakes the clients that wait for room on a connection, once its buffer is less than half full.
+    fn wake_room_waiters(&mut self, backend: BackendId) {
         let Some(connection) = self.backends.get_mut(backend) else { return };
         if connection.waiting.is_empty() || connection.outgoing.len() >= MAX_ON_THE_WAY / 2 {
             return;
@@ -212,7 +212,7 @@ impl Servers {
         self.woken.extend(connection.waiting.drain(..));
     }
 
-    /// Sends the request that `write` appends to the connection's bytes.
+    /// Queues a request on a connection. `write` appends the request's bytes to the output buffer.
     #[inline]
     pub(crate) fn send(&mut self, backend: BackendId, in_flight: InFlight, write: impl FnOnce(&mut Vec<u8>)) {
         let Some(connection) = self.backends.get_mut(backend) else { return };
@@ -220,7 +220,7 @@ impl Servers {
         self.post(backend, in_flight);
     }
 
-    /// Files a request whose bytes were just written to `backend`.
+    /// Adds a request to a connection's in-flight queue. Its bytes must just have been appended to the output buffer.
     pub(crate) fn post(&mut self, backend: BackendId, mut in_flight: InFlight) {
         let Some(connection) = self.backends.get_mut(backend) else { return };
         if !in_flight.is_joined && !matches!(in_flight.owner, Owner::Probe | Owner::Marker) {
@@ -239,7 +239,7 @@ impl Servers {
     /// Notes that `len` bytes have left for a server.
     pub(crate) fn sent(&mut self, id: BackendId, len: usize) {
         let Some(backend) = self.backends.get_mut(id) else { return };
-        // A server cannot answer a request before it has all of it. The bytes of later requests say nothing about the server.
+        // Only sending part of the oldest request restarts the reply timeout, because the server cannot answer before it has all of it.
         if len > 0 && backend.in_flight.front().is_some_and(|front| !backend.outgoing.is_sent(front.end)) {
             backend.progress = self.now;
         }
@@ -248,10 +248,10 @@ impl Servers {
             let sent = backend.outgoing.end() - backend.outgoing.unsent().len() as u64;
             backend.outgoing.answered(sent);
         }
-        self.give_room(id);
+        self.wake_room_waiters(id);
     }
 
-    /// The last piece: the connection is free for the next reply.
+    /// Removes the oldest request of a connection after the last piece of its reply, and sends the shared gets that waited for it.
     pub(crate) fn reply_ends(&mut self, id: BackendId, front: &InFlight) {
         let Some(backend) = self.backends.get_mut(id) else { return };
         self.in_flight -= usize::from(backend.in_flight.pop_front().is_some());
@@ -276,10 +276,10 @@ impl Servers {
         }
         self.send_due_reads(id, front.keys, len);
         match role {
-            Role::Upload if idle && !uploading => self.upload_is_idle(id),
+            Role::Upload if idle && !uploading => self.release_upload(id),
             Role::Lingering if idle => _ = self.close(id),
-            Role::Shared { .. } if idle && is_detached => self.rejoin(id),
-            _ => self.give_room(id),
+            Role::Shared { .. } if idle && is_detached => self.reuse_detached(id),
+            _ => self.wake_room_waiters(id),
         }
     }
 
@@ -287,15 +287,14 @@ impl Servers {
         &mut self.pools[usize::from(server.pool)].servers[usize::from(server.server)]
     }
 
-    /// Whether `server` only stands for a list of servers that has not come yet.
+    /// Whether `server` is only a placeholder for a list of servers that has not been resolved yet.
     pub(crate) fn awaits_servers(&self, server: ServerId) -> bool {
         let servers = &self.pools[usize::from(server.pool)].shared.pool().servers;
         servers[usize::from(server.server)].is_awaited()
     }
 }
 
-/// Where the numbers of writes begin, so that those of different seeds do not meet: Fibonacci hashing, with a bit to spare
-/// for counting on.
-fn spread(seed: u64) -> u64 {
+/// Returns the first write number for `seed`. Fibonacci hashing keeps different seeds far apart, and the shift leaves room to count up.
+fn first_write_number(seed: u64) -> u64 {
     seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1
 }

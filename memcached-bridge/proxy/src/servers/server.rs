@@ -1,4 +1,4 @@
-//! A pool and its servers as one thread sees them: their connections, and whether they are worth asking.
+//! One thread's state for a pool and for each of its servers: their connections and their recent failures.
 
 use std::sync::Arc;
 
@@ -16,34 +16,33 @@ use crate::pool::{SharedPool, ThreadView};
 pub(crate) struct Server {
     text: Vec<Option<BackendId>>,
     binary: Vec<Option<BackendId>>,
-    /// Connections for large values that have none under way.
+    /// The upload connections that are idle, and can be reused.
     pub(crate) idle_uploads: Vec<BackendId>,
-    /// Connections for large values, those that have one included.
+    /// The number of upload connections, both busy and idle.
     pub(crate) uploads: usize,
-    /// Clients that wait for one.
+    /// The clients that wait for a free upload connection.
     pub(crate) upload_waiters: Vec<ClientId>,
-    /// Shared connections that have left their lanes.
+    /// The connections that have been detached from their lanes.
     pub(crate) detached: Vec<BackendId>,
-    /// Bytes for each key in the last reply to more than [`FEW_KEYS`] keys.
+    /// The average reply size for one key, in bytes, in the last multi-get of more than [`FEW_KEYS`] keys.
     pub(crate) item_len: Option<usize>,
-    /// Connections that were given up, the oldest first.
+    /// The timed-out connections that stay open for their unanswered writes, the oldest first.
     pub(crate) lingering: Vec<BackendId>,
-    /// The connection over which this thread watches it.
+    /// The connection over which this thread probes the server.
     pub(crate) probe: Option<BackendId>,
-    /// When it is asked next whether it answers.
+    /// The time of the next probe.
     pub(crate) probe_at: Nanos,
-    /// It did not answer the login of a probe, and is probed by the other protocol before it counts as down.
+    /// Whether the server has refused a probe's login protocol, and gets one probe in the other protocol before it counts as down.
     pub(crate) tries_other_protocol: bool,
-    /// It ended a connection, and there has been no new one: it may have lost what it held.
+    /// Whether the server has closed a connection, and no new one has been established. It may have restarted and lost its items.
     pub(crate) lost: bool,
-    /// Since when it answers probes again, though it still counts as down.
+    /// The time since which the server answers probes again, while it still counts as down.
     pub(crate) answers_since: Option<Nanos>,
-    /// Failures since it last answered.
+    /// The number of failures since the server's last reply.
     pub(crate) failures: u32,
-    /// How often it had come back when it last failed.
+    /// The server's shared count of returns at the time of this thread's last failure. If it has changed, `failures` is outdated.
     pub(crate) returns: u32,
-    /// When this thread last paused its attempts to connect, and when that pause ends. A probe that the server answers ends it
-    /// earlier.
+    /// The time at which this thread paused its connection attempts. The pause ends at `retry_at`, or with a successful probe.
     pub(crate) paused_at: Nanos,
     pub(crate) retry_at: Nanos,
 }
@@ -53,7 +52,7 @@ impl Server {
         Self { text: vec![None; lanes], binary: vec![None; lanes], ..Self::default() }
     }
 
-    /// The shared connection of a lane, if there is one.
+    /// Returns a mutable reference to a lane's shared connection, which is `None` if the lane has none.
     pub(crate) fn lane_mut(&mut self, protocol: Protocol, lane: u8) -> &mut Option<BackendId> {
         match protocol {
             Protocol::Text => &mut self.text[usize::from(lane)],
@@ -61,7 +60,7 @@ impl Server {
         }
     }
 
-    /// The same for a look at it.
+    /// Returns the shared connection of a lane, if it has one.
     pub(crate) fn lane(&self, protocol: Protocol, lane: u8) -> Option<BackendId> {
         match protocol {
             Protocol::Text => self.text[usize::from(lane)],
@@ -69,7 +68,7 @@ impl Server {
         }
     }
 
-    /// Forgets a connection, whatever it was used for.
+    /// Removes a connection from the server's lanes and from all its lists.
     pub(crate) fn forget(&mut self, backend: BackendId) {
         for lane in self.text.iter_mut().chain(&mut self.binary) {
             if *lane == Some(backend) {
@@ -85,7 +84,7 @@ impl Server {
     }
 }
 
-/// A thread's part of a pool.
+/// One thread's state for a pool.
 #[derive(Debug)]
 pub(crate) struct LocalPool {
     pub(crate) shared: Arc<SharedPool>,
@@ -124,7 +123,7 @@ impl LocalPool {
         health.hangs(server) || now < state.retry_at && health.answered_at(server) <= state.paused_at
     }
 
-    /// Adopts the ring in force.
+    /// Updates the thread's copy of the hash ring if a server has been ejected or has returned.
     pub(crate) fn adopt_ring(&mut self) {
         let generation = self.shared.members().generation();
         if generation != self.ring_generation {
@@ -132,7 +131,7 @@ impl LocalPool {
             self.ring = self.shared.members().ring();
             let probing = self.shared.pool().probing;
             for (index, server) in self.servers.iter_mut().enumerate() {
-                // A server that is back begins anew.
+                // A server that has returned starts without failures and without a pause.
                 if self.shared.members().is_alive(index) && server.failures >= probing.failures {
                     (server.failures, server.retry_at) = (0, Nanos(0));
                 }
@@ -145,5 +144,5 @@ impl LocalPool {
     }
 }
 
-/// Keys of a line that are too few to tell how long the values of a server are.
+/// A multi-get with at most this many keys is too small a sample to estimate the size of a server's values.
 pub(crate) const FEW_KEYS: u32 = 8;

@@ -1,19 +1,19 @@
 //! Shared gets: a connection carries one get of a hot key at a time, and the gets that arrive meanwhile share the next request.
 //!
-//! Gets that arrive before that get has left do not wait for its reply: they share a second request in the same write. So a key that
-//! is not cached costs its server one or two replies for each connection and round trip, however many clients read it. This needs
-//! no lease and no message, because the server reads the item after all of these gets have arrived.
+//! If the first get has not been sent yet, later gets do not wait for its reply: they share a second request in the same write. So a key
+//! that is not cached costs its server one or two replies for each connection and round trip, however many clients read it. This needs no
+//! lease and no message, because the server reads the item after all of these gets have arrived.
 //!
 //! ```text
-//!  Servers::send_read      a get waits in its key's queue while an earlier one is under way      sharing/queues.rs
-//!  Servers::send_due_reads the earlier one is answered: the first get is sent, the others join it
-//!  Proxy::repeat_reply     each joined get gets the same reply, with its own opaque              reply/shared.rs
+//!  Servers::queue_get       a get waits in its key's queue while an earlier one is in flight
+//!  Servers::send_due_reads  the earlier one is answered: the first waiting get is sent, and the others join it
+//!  Proxy::repeat_reply      each joined get gets a copy of the reply, with its own opaque (reply/shared.rs)
 //! ```
 //!
-//! A *joined* get is a request of its connection like any other, with its own entry and bytes, but those bytes are not sent. So
-//! backpressure, retries and failover need no rules of their own for it.
+//! A *joined* get has its own in-flight entry and its own bytes in the output buffer, like any other request, but those bytes are not sent.
+//! So backpressure, retries and failover need no special rules for it.
 //!
-//! A multi-get fetches small hot values with its other keys, unless their server has a backlog: see [`Servers::admit_key`].
+//! A multi-get fetches small hot values with its other keys, unless their server has a backlog: see [`Servers::sharing`].
 //!
 //! # Order
 //!
@@ -46,12 +46,12 @@ const HELD_REPLIES_DIVISOR: usize = 8;
 /// lease, so a value that is fetched for the cache still arrives in time.
 const MAX_BACKLOG: Duration = Duration::from_millis(50);
 
-/// The waiting gets of a thread, by their clients.
+/// An index of the thread's waiting gets, by client and key.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     queues: BTreeMap<Ticket, QueueId>,
     next_number: u64,
-    /// Lets gets join a request that was sent, to show that the simulation finds the old values.
+    /// A deliberate bug for tests: gets join a request that was already sent. The simulation must then find outdated values.
     #[cfg(test)]
     pub(crate) joins_sent_requests: bool,
 }
@@ -132,7 +132,7 @@ impl Servers {
         }
     }
 
-    /// Lets a get wait that was not admitted. `request` is its form toward the server.
+    /// Queues a get until the request in flight for its key is answered. `request` has the bytes that it would send to the server.
     pub(crate) fn queue_get(
         &mut self,
         backend: BackendId,
@@ -193,7 +193,8 @@ impl Servers {
 
     /// Sends the waiting gets of a client that its next `request` must not overtake.
     ///
-    /// A write overtakes no get on its server. A read overtakes no get of its key, or the client could see a new value and then an old one.
+    /// A write must not overtake any get for the same server. A read must not overtake a get of its key, or the client could see a new
+    /// value and then an old one.
     #[inline]
     pub(crate) fn keep_order(&mut self, client: ClientId, request: &Request<'_>) {
         if self.waiters.queues.is_empty() {
@@ -228,7 +229,7 @@ impl Servers {
             return;
         }
         for key in request.keys() {
-            // An equal read gets in line behind the waiting one.
+            // An equal read joins the same queue, so it cannot overtake the waiting get.
             if let Some(queue) = self.queue_of_key(client, &key)
                 && ReadId::new(request, queue.read.key) != queue.read
             {
@@ -299,8 +300,8 @@ impl Servers {
         true
     }
 
-    /// Files a request. One that [is joined](InFlight::is_joined) stays so if the connection's last request is equal and unsent.
-    /// Returns whether it does.
+    /// Queues a request on a connection. One [marked as joined](InFlight::is_joined) is not sent if the previous request is equal and still
+    /// unsent. Returns `true` if it was joined.
     pub(super) fn send_or_join(&mut self, backend: BackendId, in_flight: InFlight, request: &[u8]) -> bool {
         let Some(connection) = self.backends.get_mut(backend) else { return false };
         let may_be_joined = |(last, bytes): (&InFlight, &[u8])| {

@@ -1,8 +1,8 @@
-//! Time in which a thread did not look at its connections. It does not count against a server.
+//! Stalls of the thread itself, in which it did not serve its connections. They do not count towards a server's timeout.
 //!
-//! A thread that was paused or starved finds deadlines passed, although replies wait in its sockets, or its requests have not left. It notices
-//! that by a late tick. Each wait for a server leaves out its longest stall, and no others. So a thread whose ticks are all late needs only
-//! one more tick to find a server that hangs.
+//! After a thread was paused or starved, timeouts seem to have expired, although replies wait in its sockets or its requests were never
+//! sent. A late tick reveals such a stall. Each timeout is extended by only its longest stall, so a thread whose ticks are all late still
+//! detects a hung server, one tick later.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
-    /// Returns the length of its part after `start`.
+    /// Returns the length of the part of the stall that lies after `start`.
     pub(crate) fn after(self, start: Nanos) -> Duration {
         self.until.since(self.from.max(start))
     }

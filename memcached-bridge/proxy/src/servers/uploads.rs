@@ -1,4 +1,4 @@
-//! Connections that one client has to itself, and those that wait for their next use.
+//! Manages upload connections, which serve one client at a time, and keeps a few idle ones for reuse.
 
 use memcached_bridge::protocol::Protocol;
 
@@ -10,11 +10,11 @@ use crate::clients::client::ClientId;
 use crate::failure::Failure;
 use crate::in_flight::InFlight;
 
-/// Connections that wait for the next large value, by server.
+/// Maximum number of idle upload connections to one server.
 const MAX_IDLE_UPLOADS: usize = 4;
 
 impl Servers {
-    /// A connection for one more large value. `None` if the client has to wait for it.
+    /// Returns an idle or new upload connection to a server. Returns `None` if the client has to wait for one.
     pub(crate) fn upload_connection(
         &mut self,
         server: ServerId,
@@ -37,7 +37,7 @@ impl Servers {
         Ok(Some(self.connect(server, protocol, Role::Upload)))
     }
 
-    /// Whether one more connection to the server may be used by one client alone; if not, the client is woken when it may.
+    /// Whether a server has fewer than [`MAX_UPLOADS`] busy upload connections. If not, `client` is woken when one is free.
     pub(crate) fn has_upload_room(&mut self, server: ServerId, client: ClientId) -> bool {
         let state = self.server_mut(server);
         if state.uploads - state.idle_uploads.len() < MAX_UPLOADS {
@@ -48,7 +48,7 @@ impl Servers {
         false
     }
 
-    /// A connection that nobody uses.
+    /// Takes one of a server's idle connections that speaks `protocol`.
     pub(super) fn idle_connection(&mut self, server: ServerId, protocol: Protocol) -> Option<BackendId> {
         let speaks =
             |id: &BackendId| self.backends.get(*id).is_some_and(|connection| connection.protocol == protocol);
@@ -81,18 +81,18 @@ impl Servers {
         backend.queue_send(id, &mut self.to_backends);
     }
 
-    pub(crate) fn value_is_whole(&mut self, backend: BackendId) {
+    pub(crate) fn finish_upload(&mut self, backend: BackendId) {
         let Some(connection) = self.backends.get_mut(backend) else { return };
         connection.uploader = None;
         connection.progress = self.now;
-        // A server may refuse a value before it has come.
+        // The server may already have refused the value before all of it was sent.
         if connection.in_flight.is_empty() {
-            self.upload_is_idle(backend);
+            self.release_upload(backend);
         }
     }
 
-    /// A connection for large values has none under way.
-    pub(crate) fn upload_is_idle(&mut self, id: BackendId) {
+    /// Keeps an upload connection for reuse after its request has ended, or closes it if enough are idle.
+    pub(crate) fn release_upload(&mut self, id: BackendId) {
         let Some(backend) = self.backends.get(id) else { return };
         let is_single_use = backend.is_single_use;
         let server = self.server_mut(backend.server);
@@ -105,18 +105,18 @@ impl Servers {
         self.woken.extend(waiting);
     }
 
-    /// All on a connection that was set apart is answered: it is free for whoever needs one.
-    pub(super) fn rejoin(&mut self, id: BackendId) {
+    /// Turns a detached connection into an idle one, after all its requests have been answered.
+    pub(super) fn reuse_detached(&mut self, id: BackendId) {
         let Some(backend) = self.backends.get_mut(id) else { return };
         (backend.is_detached, backend.role) = (false, Role::Upload);
         let server = backend.server;
         let state = self.server_mut(server);
         state.forget(id);
         state.uploads += 1;
-        self.upload_is_idle(id);
+        self.release_upload(id);
     }
 
-    /// Has the clients of a lane share a connection that nobody uses.
+    /// Makes an idle connection the shared connection of a lane.
     pub(super) fn enter_lane(&mut self, id: BackendId, lane: u8) {
         let Some(backend) = self.backends.get_mut(id) else { return };
         backend.role = Role::Shared { lane };

@@ -1,4 +1,4 @@
-//! Writes in flight. A pool with a cache counts each write before it leaves, and until its reply begins.
+//! Tracks writes in flight. A pool with a cache registers each write before it is sent, and does not cache its key until the reply begins.
 
 use memcached_bridge::coherence::{Ended, WriteId};
 use memcached_bridge::protocol::{Class, Dialect, MetaFlags, Request, Verb};
@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::in_flight::WriteRange;
 
 impl Servers {
-    /// Begins to load the epoch and the count that a write of `key` will change. Their tables are larger than the processor's nearest caches.
+    /// Prefetches the table entries that a write of `key` will change. The tables are too large to stay in the CPU's nearest caches.
     #[inline]
     pub(crate) fn prefetch_write(&self, pool: u16, key: &[u8]) {
         let local_pool = &self.pools[usize::from(pool)];
@@ -20,7 +20,7 @@ impl Servers {
         }
     }
 
-    /// Counts a write of `key` before it is forwarded, if values are cached at all.
+    /// Registers a write of `key` before it is sent. Returns `None` for a read, or if the pool has no cache.
     pub(crate) fn begin_write(
         &mut self,
         pool: usize,
@@ -29,7 +29,7 @@ impl Servers {
     ) -> Result<Option<WriteRange>, Failure> {
         let writes = self.begin_write_anyway(pool, request, key)?;
         let shared = &self.pools[pool].shared;
-        // A request was announced when it came. What it becomes later, at another pool, may find the key leased out.
+        // The write was announced only on arrival. If it is sent later, as after a failover, another node may have cached the key since.
         if let Some(WriteRange { first, hash: Some(hash), .. }) = writes
             && shared.coherence().is_leased_out(hash, self.now)
         {
@@ -56,11 +56,11 @@ impl Servers {
         Ok(Some(WriteRange { first: self.next_write - 1, count: 1, hash: Some(hash) }))
     }
 
-    /// Counts a meta command of the node's own that writes `key` and must be sent. Other nodes are told to drop the key, but the write
-    /// does not wait for them.
+    /// Registers a write of `key` that the node itself must send. Other nodes are told to drop the key, but the write does not wait for
+    /// them.
     pub(crate) fn begin_own_write(&mut self, pool: u16, verb: Verb, key: &[u8]) -> Option<WriteRange> {
         let request = Request::new(verb, Dialect::Meta(MetaFlags::default()));
-        // If the write cannot be counted, the key stays out of the cache for a lease instead.
+        // If the write cannot be registered, the key stays out of the cache for one lease instead.
         let writes = self.begin_write_anyway(usize::from(pool), &request, key).unwrap_or_else(|_| {
             self.invalidate(pool, key);
             None
@@ -70,7 +70,7 @@ impl Servers {
         writes
     }
 
-    /// Counts the write with this number of the thread's.
+    /// Registers the write with the sequence number `number` for the key with this `hash`. Fails if too many writes are in flight.
     pub(crate) fn begin_numbered_write(
         &mut self,
         pool: usize,
@@ -86,7 +86,7 @@ impl Servers {
         })
     }
 
-    /// Counts a write to every key, before it is forwarded to one of the servers.
+    /// Registers a `flush_all` for one server as a write of all keys. Does nothing unless `flushes` is set and the pool has a cache.
     pub(crate) fn begin_flush(
         &mut self,
         id: BackendId,
@@ -117,7 +117,7 @@ impl Servers {
         shared.coherence().hurry_after_write(self.now);
     }
 
-    /// Keeps the keys of writes from being cached that are under way for longer than a write is waited for.
+    /// Keeps the keys of a connection's slow writes out of the cache. Their registrations could otherwise expire before their replies.
     pub(crate) fn hold_long_writes(&mut self, id: BackendId) {
         let Some(backend) = self.backends.get(id) else { return };
         let local_pool = &self.pools[usize::from(backend.server.pool)];
@@ -143,7 +143,7 @@ impl Servers {
         }
     }
 
-    /// Keeps `key` out of the cache of a pool for a lease: it is written on its server by way of another pool.
+    /// Keeps `key` out of a pool's cache for one lease. Use this for a write that the pool cannot track, such as one through another pool.
     pub(crate) fn invalidate(&self, pool: u16, key: &[u8]) {
         let local_pool = &self.pools[usize::from(pool)];
         if local_pool.cache.is_none() {

@@ -284,7 +284,7 @@ impl World {
         routes.map(|route| route.counters.refilled).sum()
     }
 
-    /// How often a server's connection was set apart.
+    /// How often a server's connection was detached.
     pub(super) fn set_apart(&self) -> u64 {
         let pools = self.threads.iter().flat_map(|thread| &thread.proxy.servers.pools);
         pools.map(|pool| pool.counters.set_apart).sum()
@@ -636,7 +636,7 @@ impl World {
         let among = if self.below(8) == 0 { self.servers.len() } else { SERVERS };
         let server = self.below(among);
         self.servers[server] = empty_server();
-        if !self.faults.network || self.is_spared(server) || self.below(4) > 0 {
+        if !self.faults.network || self.is_blameless(server) || self.below(4) > 0 {
             return;
         }
         for Thread { proxy, wires, links } in &mut self.threads {
@@ -646,13 +646,13 @@ impl World {
         }
     }
 
-    fn is_spared(&self, server: usize) -> bool {
+    fn is_blameless(&self, server: usize) -> bool {
         self.shape.spares_first() && server < SERVERS
     }
 
     fn break_something(&mut self) {
         let server = self.below(self.servers.len());
-        let server = if self.is_spared(server) { server + SERVERS } else { server };
+        let server = if self.is_blameless(server) { server + SERVERS } else { server };
         match self.below(8) {
             0 | 1 => self.frozen[server] = !self.frozen[server],
             2 => self.refusing[server] = !self.refusing[server],
@@ -679,7 +679,7 @@ impl World {
     /// A connection breaks. Its server may have read what was on its way, or not.
     fn reset(&mut self) {
         let Some((thread, id)) = self.link() else { return };
-        if self.is_spared(self.threads[thread].links[&id].server) {
+        if self.is_blameless(self.threads[thread].links[&id].server) {
             return;
         }
         let most = [0, 10, 100_000][self.below(3)];

@@ -1,16 +1,14 @@
-//! Traces: what became of a sample of requests, and when. What a trace looks like outside is the shell's; it takes them
-//! with [`Proxy::next_trace`](super::Proxy::next_trace).
+//! Records traces for a sample of requests. The shell fetches them with [`Proxy::next_trace`](super::Proxy::next_trace), and exports them.
 //!
-//! Whether a request is in the sample is known when its head is read. From then on until its reply is complete each part
-//! of the proxy that deals with it adds what it knows, by client and place in the client's queue. A request that is not in
-//! the sample costs a countdown, and its reply a look at a table that is empty.
+//! A request is sampled when its head is parsed. Each later step adds to its trace, which it finds by client and reply slot. A request that
+//! is not sampled costs only a decrement and a few checks of an empty list.
 //!
-//! A trace ends when the node has the whole reply. When the client takes it is the client's affair, and not in it.
+//! A trace ends when the node has the whole reply. The time that the client needs to read the reply is not included.
 //!
 //! | module | what it is |
 //! |---|---|
-//! | `sample` | which requests |
-//! | `noted` | what is added where |
+//! | `sample` | chooses the requests to trace |
+//! | `record` | adds events to their traces |
 
 mod record;
 mod sample;
@@ -26,56 +24,56 @@ use crate::in_flight::ReplySlot;
 use crate::servers::backend::ServerId;
 use sample::Sample;
 
-/// Traces of a thread that are under way or were not taken yet. While there are so many no request is traced.
+/// Maximum number of a thread's traces that are open or not fetched yet. At this limit, no further request is traced.
 pub const MAX_TRACES: usize = 64;
-/// Servers' shares that a trace tells of; later ones are only counted.
+/// Maximum number of server requests that a trace describes. Further ones are only counted.
 pub const MAX_SHARES: usize = 64;
 
-/// What became of a request.
+/// The record of one sampled request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trace {
-    /// Whose it was.
+    /// The client that sent the request.
     pub client: ClientId,
     /// The index of the client's pool.
     pub pool: u16,
-    /// What was asked.
+    /// The request's command.
     pub verb: Verb,
-    /// Its first key, as the servers know it; empty if it names none.
+    /// The request's first key, decoded if it was in Base64. It is empty if the request has no key.
     pub key: Vec<u8>,
-    /// A hash of that key, the same as long as the pool stays the same.
+    /// A hash of `key`. It is stable as long as the pool is not replaced.
     pub key_hash: u64,
-    /// How many keys it names.
+    /// The number of keys in the request.
     pub keys: usize,
     /// Bytes of the request, its value included.
     pub request_bytes: usize,
     /// Bytes of the reply.
     pub reply_bytes: usize,
-    /// Keys that were answered from the hot table.
+    /// The number of keys that the cache answered.
     pub hits: usize,
-    /// When its head had come.
+    /// The time at which the request's head was parsed.
     pub began: Nanos,
     /// When the reply was complete.
     pub ended: Nanos,
-    /// What became of it; `None` if the client left before.
+    /// The result of the request, or `None` if the client disconnected first.
     pub outcome: Option<Outcome>,
-    /// Servers that were asked.
+    /// The number of requests that were sent to servers for this request.
     pub servers: usize,
-    /// What these did, the first [`MAX_SHARES`].
+    /// The details of the first [`MAX_SHARES`] server requests.
     pub shares: Vec<Share>,
 }
 
-/// A server's share of a request.
+/// One request to a server within a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
     /// The server.
     pub server: ServerId,
-    /// When it was asked, the last time if that was repeated.
+    /// The time at which the request was sent, or last retried.
     pub sent: Nanos,
-    /// When its reply had come or was given up; `None` if the request ended before.
+    /// The time at which the reply was complete or the server failed. It is `None` if the trace ended first.
     pub ended: Option<Nanos>,
-    /// What it said.
+    /// The result that the server reported.
     pub outcome: Outcome,
-    /// How often it was asked again.
+    /// The number of times that the request was retried.
     pub repeats: u8,
 }
 
@@ -87,21 +85,21 @@ pub(crate) struct Tracer {
     ended: VecDeque<Trace>,
 }
 
-/// A trace under way.
+/// The trace of a request that has not been answered yet.
 #[derive(Debug)]
 struct OpenTrace {
     slot: ReplySlot,
-    /// What went wrong besides what servers said.
+    /// A failure that the node itself detected, such as an unreachable server or a refused request.
     failure: Option<Outcome>,
-    /// The reply is complete.
+    /// Whether the reply is complete.
     done: bool,
-    /// Servers that failed and for which others stood in.
+    /// The servers that failed, but whose failure a replica or a failover pool may have made up for.
     failed_over: Vec<ServerId>,
     trace: Trace,
 }
 
 impl Tracer {
-    /// Nothing is under way.
+    /// Whether no trace is open.
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
         self.open.is_empty()
@@ -115,7 +113,7 @@ impl Tracer {
         self.open.iter_mut().find(|open| open.trace.client == client && open.slot == slot)
     }
 
-    /// `parts` of the reply at `place`, the last ones if `done`.
+    /// Records that `slices` were appended to the reply in `slot`, which is complete if `done`.
     #[inline]
     pub(crate) fn delivered(&mut self, client: ClientId, slot: ReplySlot, slices: &[&[u8]], done: bool) {
         if !self.is_idle()
@@ -126,14 +124,14 @@ impl Tracer {
         }
     }
 
-    /// The last `len` bytes that were delivered at `place` were taken back.
+    /// Records that the last `len` bytes of the reply in `slot` were removed again.
     pub(crate) fn took_back(&mut self, client: ClientId, slot: ReplySlot, len: usize) {
         if let Some(open) = self.open(client, slot) {
             open.trace.reply_bytes = open.trace.reply_bytes.saturating_sub(len);
         }
     }
 
-    /// So many keys were answered from the hot table.
+    /// Records that the cache has answered one key of the request in `slot`.
     #[inline]
     pub(crate) fn count_hit(&mut self, client: ClientId, slot: ReplySlot) {
         if !self.is_idle()
@@ -143,19 +141,19 @@ impl Tracer {
         }
     }
 
-    /// No server has answered, or could be asked.
+    /// Records that the request in `slot` has failed without a server's reply.
     pub(crate) fn failed(&mut self, client: ClientId, slot: ReplySlot, outcome: Outcome) {
         if let Some(open) = self.open(client, slot) {
             open.failure.get_or_insert(outcome);
         }
     }
 
-    /// The client goes on elsewhere, and with it what it had begun to ask.
+    /// Drops the open traces of a client that is handed over to another proxy.
     pub(crate) fn forget(&mut self, client: ClientId) {
         self.open.retain(|open| open.trace.client != client);
     }
 
-    /// The client is gone.
+    /// Ends the open traces of a client that has disconnected.
     pub(crate) fn left(&mut self, client: ClientId, now: Nanos) {
         let (open, ended) = (&mut self.open, &mut self.ended);
         ended.extend(open.extract_if(.., |open| open.trace.client == client).map(|open| open.end(now)));
@@ -174,7 +172,7 @@ impl OpenTrace {
         Trace { ended: now, outcome, ..self.trace }
     }
 
-    /// The worst that went wrong; else whether there was anything.
+    /// Returns the worst error of the request. Without an error, returns whether it was a hit, a success or a miss.
     fn outcome(&self) -> Outcome {
         const WORST_FIRST: [Outcome; 4] =
             [Outcome::Unavailable, Outcome::ServerError, Outcome::ClientError, Outcome::Done];

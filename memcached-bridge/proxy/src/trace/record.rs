@@ -1,4 +1,4 @@
-//! What is added to traces, where it is known.
+//! Starts traces, and adds the servers' replies and failures to them.
 
 use super::sample::Sample;
 use super::{MAX_SHARES, OpenTrace, Share, Trace};
@@ -15,12 +15,13 @@ impl Proxy {
         self.clients.context.tracer.sample = Sample::new(share, seed);
     }
 
-    /// The next trace that has ended.
+    /// Returns the next completed trace.
     pub fn next_trace(&mut self) -> Option<Trace> {
         self.clients.context.tracer.ended.pop_front()
     }
 
-    /// Begins a trace of `asked`, with a data block of `value_len` bytes, if it is read for the first time and in the sample.
+    /// Begins a trace if `request` is sampled. `value_len` is the size of its data block. A request that is parsed again is not sampled
+    /// again.
     #[inline]
     pub(crate) fn sample(&mut self, request: &ClientRequest<'_>, value_len: usize) {
         if !self.clients[request.client].is_counted && self.clients.context.tracer.sample.picks() {
@@ -38,7 +39,7 @@ impl Proxy {
             local_pool.counters.traces_skipped += 1;
             return;
         }
-        // There may be one of a request that had no reply.
+        // Drop a leftover trace in this slot, whose request never got a reply.
         tracer.open.retain(|open| open.trace.client != id || open.slot != slot);
         let key = request.parsed.key().map(|key| key.to_vec()).unwrap_or_default();
         let trace = Trace {
@@ -60,7 +61,7 @@ impl Proxy {
         tracer.open.push(OpenTrace { slot, failure: None, done: false, failed_over: Vec::new(), trace });
     }
 
-    /// The trace of the request that `owner` waits for.
+    /// Returns the open trace of the request whose reply goes to `owner`.
     #[inline]
     fn traced(&mut self, owner: Owner) -> Option<&mut OpenTrace> {
         if self.clients.context.tracer.is_idle() {
@@ -70,7 +71,7 @@ impl Proxy {
         self.clients.context.tracer.open(client, slot)
     }
 
-    /// The reply of `server` to `entry` begins, and says this.
+    /// Records that the reply of `server` to `entry` has begun, with this outcome.
     #[inline]
     pub(crate) fn trace_reply(&mut self, server: ServerId, entry: &InFlight, outcome: Outcome) {
         if let Some(open) = self.traced(entry.owner) {
@@ -78,7 +79,7 @@ impl Proxy {
         }
     }
 
-    /// It is complete.
+    /// Records that the reply to `entry` on the connection `id` is complete.
     #[inline]
     pub(crate) fn trace_reply_end(&mut self, id: BackendId, entry: &InFlight) {
         if self.clients.context.tracer.is_idle() {
@@ -93,10 +94,10 @@ impl Proxy {
         }
     }
 
-    /// `server` will not answer `entry`.
+    /// Records that `server` has failed to answer `entry`.
     pub(crate) fn trace_loss(&mut self, server: ServerId, entry: &InFlight) {
         let now = self.servers.now;
-        // Whether nobody stands in is told when that is known.
+        // If another pool may still answer, the request has not failed yet. A final failure is recorded later.
         let others_may = match entry.owner {
             Owner::Attempt(_) => true,
             Owner::Part(part) => {
@@ -119,7 +120,7 @@ impl OpenTrace {
     fn answered_by(&mut self, server: ServerId, entry: &InFlight, outcome: Outcome) {
         let share = Share { server, sent: entry.sent, ended: None, outcome, repeats: entry.repeats };
         match self.share_of(server) {
-            // It had begun to answer, and then failed.
+            // The server began to answer and then failed, so the failure replaces its first outcome.
             Some(begun) => *begun = share,
             None => {
                 self.trace.servers += 1;
@@ -136,7 +137,7 @@ impl OpenTrace {
         }
     }
 
-    /// The share of a server that has begun to answer.
+    /// Returns the record of a server whose reply has begun but not ended.
     fn share_of(&mut self, server: ServerId) -> Option<&mut Share> {
         self.trace.shares.iter_mut().find(|share| share.server == server && share.ended.is_none())
     }

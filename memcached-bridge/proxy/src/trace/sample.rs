@@ -1,9 +1,8 @@
-//! Which requests are traced.
+//! Chooses the requests that are traced.
 
 use memcached_bridge::random::Random;
 
-/// Picks a share of the requests, at random distances: a fixed rhythm would show always the same requests of
-/// clients that repeat themselves.
+/// Picks a share of the requests at random intervals. A fixed interval would always pick the same request of a client that runs in a loop.
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     share: f64,
@@ -12,7 +11,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// None are picked if `share` is 0.
+    /// Returns a sampler for this `share` of the requests. With a share of 0 it picks none.
     pub(super) fn new(share: f64, seed: u64) -> Self {
         let mut sample = Self { share, left: 0, random: Random(seed) };
         sample.left = sample.distance();
@@ -22,7 +21,7 @@ impl Sample {
     /// Whether the next request is picked.
     #[inline]
     pub(super) fn picks(&mut self) -> bool {
-        // Where none are picked this comes round some time.
+        // Even with a share of 0, the counter reaches 0 after some billions of requests. So the share is checked below.
         self.left = self.left.wrapping_sub(1);
         if self.left > 0 {
             return false;

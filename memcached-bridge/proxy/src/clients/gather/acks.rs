@@ -1,28 +1,27 @@
-//! A write to several copies: what its client is told when all of them have answered or failed.
+//! Merges the replies of several replicas to one write.
 
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
 
 use crate::quiet::Quiet;
 
-/// Bytes of one copy's reply that are kept: servers answer writes with a line.
+/// Maximum number of bytes that are buffered of one replica's reply. A normal reply to a write is a single line.
 const MAX_REPLY: usize = 16 << 10;
 
-/// The replies of copies to a write. A server acknowledges a write by any answer but an error: that a key is not there, too,
-/// is an outcome.
+/// The replies of all replicas to a write. Each reply except an error is an acknowledgement, even `NOT_FOUND` or `NOT_STORED`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Acks {
     needed: usize,
     acks: usize,
-    /// What the copy said that decided.
+    /// The reply of the deciding replica, if the write is conditional and that replica has executed it.
     pub(super) decided: Option<Vec<u8>>,
-    /// By copy, in the deciding order.
+    /// The reply of each replica, in the deciding order.
     replies: Vec<Vec<u8>>,
     done: Vec<bool>,
     pub(super) quiet: Quiet,
 }
 
 impl Acks {
-    /// A write to so many copies, done if `needed` acknowledge it. If one has `decided` already, what it said is the reply.
+    /// Begins a write to `replicas` replicas, which succeeds if `needed` acknowledge it. The client then gets `decided`, if that is given.
     pub(crate) fn new(needed: usize, replicas: usize, decided: Option<Vec<u8>>, quiet: Quiet) -> Self {
         Self {
             needed,
@@ -34,7 +33,7 @@ impl Acks {
         }
     }
 
-    /// More of a copy's reply.
+    /// Appends bytes to the reply of the replica with index `part`.
     pub(crate) fn add(&mut self, part: u16, bytes: &[u8], last: bool) {
         let part = usize::from(part);
         let reply = &mut self.replies[part];
@@ -47,12 +46,12 @@ impl Acks {
         }
     }
 
-    /// Whether as many as needed have acknowledged it.
+    /// Whether enough replicas have acknowledged the write.
     pub(crate) fn is_enough(&self) -> bool {
         self.acks >= self.needed
     }
 
-    /// What the client is told; `failure` is why a copy did not answer.
+    /// Returns the reply for the client. `failure` is the error of a replica that did not answer.
     pub(crate) fn reply(mut self, failure: Option<Vec<u8>>) -> Vec<u8> {
         let nearest = self.done.iter().position(|done| *done);
         let refused = || self.replies.iter().position(|reply| !reply.is_empty() && !is_ack(reply));
@@ -66,10 +65,10 @@ impl Acks {
     }
 }
 
-/// Whether a server that says so has dealt with the write.
+/// Whether a reply acknowledges a write, which is the case unless it is an error.
 fn is_ack(reply: &[u8]) -> bool {
     match Header::parse(reply) {
-        // Done, not found, exists, not stored.
+        // The statuses are: success, key not found, key exists, and not stored.
         Some(header) if header.magic == MAGIC_RESPONSE => matches!(header.status, 0 | 1 | 2 | 5),
         _ => {
             !["SERVER_ERROR", "CLIENT_ERROR", "ERROR"].iter().any(|error| reply.starts_with(error.as_bytes()))

@@ -1,4 +1,4 @@
-//! The statistics of several servers as those of one.
+//! Merges the `stats` replies of several servers into one.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -9,10 +9,10 @@ use crate::binary;
 use crate::failure::Failure;
 use crate::in_flight::BinaryTag;
 
-/// Bytes of one server's statistics that are held.
+/// Maximum size in bytes of one server's statistics.
 const MAX_LISTING: usize = 1 << 20;
 
-/// How numbers of the same name become one.
+/// The way in which the servers' values of one statistic are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Join {
     Sum,
@@ -22,7 +22,7 @@ enum Join {
 }
 
 impl Join {
-    /// By the name without the class of items that may stand before it, as in `items:1:age`.
+    /// Returns the rule for a statistic. A slab class prefix is ignored, so `items:1:age` counts as `age`.
     fn of(name: &[u8]) -> Self {
         match name.rsplit(|&byte| byte == b':').next().unwrap_or_default() {
             b"pid" | b"time" | b"uptime" | b"pointer_size" | b"reserved_fds" | b"max_connections" => {
@@ -37,11 +37,11 @@ impl Join {
     }
 }
 
-/// The statistics of several servers.
+/// The buffered `stats` replies of several servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Listing {
     tag: Option<BinaryTag>,
-    /// What each line begins with.
+    /// The prefix of each line, such as `STAT `.
     word: &'static [u8],
     parts: Vec<Vec<u8>>,
     first_only: bool,
@@ -49,12 +49,12 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// Of so many servers, whose lines begin with `word`. The numbers of the first stand for all if `first_only`.
+    /// Expects replies from `parts` servers. If `first_only` is set, the first server's values are used instead of sums.
     pub(crate) fn new(parts: usize, tag: Option<BinaryTag>, word: &'static [u8], first_only: bool) -> Self {
         Self { tag, word, parts: vec![Vec::new(); parts], first_only, too_long: false }
     }
 
-    /// More of one server's reply.
+    /// Appends bytes to the reply of the server with index `part`.
     pub(crate) fn add(&mut self, part: u16, bytes: &[u8]) {
         let listing = &mut self.parts[usize::from(part)];
         self.too_long |= listing.len() + bytes.len() > MAX_LISTING;
@@ -63,7 +63,7 @@ impl Listing {
         }
     }
 
-    /// One listing of all, in the order of the first.
+    /// Returns the merged statistics, in the order of the first server's reply.
     pub(crate) fn merged(&self) -> Vec<u8> {
         if self.too_long {
             return Failure::StatsTooLong.reply(self.tag);
@@ -75,7 +75,7 @@ impl Listing {
                 None => text_pairs(part, self.word),
                 Some(_) => binary_pairs(part),
             }) else {
-                // An error, or something that is not known here.
+                // The reply is an error or has an unknown format, so the client gets it unchanged.
                 return part.clone();
             };
             for (name, value) in pairs {
@@ -114,10 +114,10 @@ impl Listing {
     }
 }
 
-/// Values that are joined are not longer together: a number, or the counts of a prefix.
+/// Maximum total length in bytes of two values that are combined. Longer values are not numbers.
 const MAX_JOINED: usize = 1024;
 
-/// Two values word by word. Words that are no numbers stay as they are in the first.
+/// Combines two values word by word. A word that is not a number is taken from `first`.
 fn joined(join: Join, first: &[u8], second: &[u8]) -> Vec<u8> {
     let mut others = second.split(|&byte| byte == b' ');
     let word = |word: &[u8]| {
@@ -127,7 +127,7 @@ fn joined(join: Join, first: &[u8], second: &[u8]) -> Vec<u8> {
     first.split(|&byte| byte == b' ').map(word).collect::<Vec<_>>().join(&b' ')
 }
 
-/// Two numbers as one; `None` if they are none.
+/// Combines two numbers. Returns `None` if either is not a number.
 fn number(join: Join, sum: &[u8], value: &[u8]) -> Option<String> {
     let (sum, value) = (std::str::from_utf8(sum).ok()?, std::str::from_utf8(value).ok()?);
     if let (Ok(sum), Ok(value)) = (sum.parse::<u64>(), value.parse::<u64>()) {

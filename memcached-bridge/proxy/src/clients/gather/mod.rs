@@ -1,6 +1,6 @@
-//! One reply out of several servers' parts.
+//! A *gather* merges the replies of several servers into one reply for a client. Each of those replies is a *part*.
 //!
-//! Values go on to the client in the order of their keys (`ordered`), other lines as they come.
+//! The values of a multi-get are delivered in the order of their keys: see `ordered`. Other lines are delivered as they arrive.
 
 mod acks;
 mod listing;
@@ -22,29 +22,30 @@ pub(crate) use listing::Listing;
 pub(crate) use ordered::{CACHED_PART, OrderedItems};
 
 slotmap::new_key_type! {
-    /// A reply that is being put together.
+    /// Identifies a gather.
     pub(crate) struct GatherId;
 }
 
-/// One part of a reply.
+/// Identifies one part of a gather.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartId {
     pub(crate) gather: GatherId,
     pub(crate) part: u16,
 }
 
-/// How parts become one reply.
+/// The way in which the parts of a gather are merged.
 #[derive(Debug)]
 pub(crate) enum Merge {
-    /// Values in their order, then `END`.
+    /// A multi-get: the values in the order of their keys, followed by `END`.
     Items(OrderedItems),
-    /// All lines, and the end of a part. If a part fails behind the first lines, the connection is closed: tools wait for that end.
+    /// A dump: the lines of all parts, and one end marker. If a part fails after the first line, the client is closed, because dump tools
+    /// would wait for the marker.
     Lines { end: Vec<u8>, has_begun: bool },
-    /// This, if all parts say that it was done; else what the first said that did not.
+    /// A command such as `flush_all`: `reply` if all servers succeed, and otherwise the first error.
     Done { reply: Vec<u8>, quiet: Quiet },
-    /// One of the replies, as soon as enough copies have acknowledged a write.
+    /// A write to replicas: one replica's reply, if enough of them have acknowledged the write.
     Acks(Acks),
-    /// Lists of numbers, added up.
+    /// `stats`: the servers' numbers, added up.
     Statistics(Listing),
 }
 
@@ -54,24 +55,24 @@ pub(crate) struct Gather {
     pub(crate) slot: ReplySlot,
     merge: Merge,
     waiting: usize,
-    /// What is said at the end if not all went well, and which part said so.
+    /// The first error, which ends the reply, and the part that sent it.
     failure: Option<(u16, Vec<u8>)>,
 }
 
-/// The part of what no server was asked.
+/// The part number of an error that the node generated itself.
 const NO_PART: u16 = u16::MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gathers {
     table: SlotMap<GatherId, Gather>,
-    /// Not in use, for their memory.
+    /// Cleared multi-get states, which are kept so that their allocations can be reused.
     spare: Vec<OrderedItems>,
 }
 
-/// How many are kept.
+/// Maximum number of spare multi-get states.
 const MAX_SPARE: usize = 64;
 
-/// Where a reply goes.
+/// Delivers a gather's bytes to the reply slot of its client.
 struct ReplyWriter<'a> {
     id: ClientId,
     slot: ReplySlot,
@@ -89,29 +90,29 @@ impl ReplyWriter<'_> {
         self.client.deliver(self.id, self.slot, &[last], true, self.context, self.sink)
     }
 
-    /// Takes back the last `len` bytes. Returns `false` if some of them have left.
+    /// Removes the last `len` bytes from the reply. Returns `false` if some of them have already been sent.
     fn take_back(&mut self, len: usize) -> bool {
         self.client.take_back(self.id, self.slot, len, self.context)
     }
 
-    /// So many bytes wait for their turn.
+    /// Charges `bytes` that the gather buffers to the client's memory.
     fn hold(&mut self, bytes: usize) {
         self.client.hold_bytes(bytes, self.context);
     }
 
-    /// So many bytes no longer do.
+    /// Releases `bytes` that [`Self::hold`] has charged.
     fn release(&mut self, bytes: usize) {
         self.client.release_bytes(bytes, self.context);
     }
 
-    /// A connection may be read again.
+    /// Resumes a paused server connection.
     fn resume(&mut self, backend: Option<BackendId>) {
         self.context.released.extend(backend);
     }
 }
 
 impl Gathers {
-    /// A reply of `parts` parts, of which one more has failed if there is a `failure`.
+    /// Creates a gather that waits for `parts` replies. `failure` is the error of a server that could not even be asked.
     pub(crate) fn begin(
         &mut self,
         client: ClientId,
@@ -124,7 +125,7 @@ impl Gathers {
         self.table.insert(Gather { client, slot, merge, waiting: parts, failure })
     }
 
-    /// Memory for values in their order.
+    /// Returns an empty multi-get state, reusing a spare one if possible.
     pub(crate) fn spare_items(&mut self) -> OrderedItems {
         self.spare.pop().unwrap_or_default()
     }
@@ -133,15 +134,15 @@ impl Gathers {
         self.table.get(id)
     }
 
-    /// `backend` is not read until what is held of this part is passed on.
+    /// Notes that `backend` is paused until the buffered values of this part have been delivered.
     pub(crate) fn pause_part(&mut self, PartId { gather, part }: PartId, backend: BackendId) {
         if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.get_mut(gather) {
             items.pause(part, backend);
         }
     }
 
-    /// A part gives its first key alone, and each of its `more` other keys has a part of its own. Returns the first of these, and the
-    /// client of the reply.
+    /// Splits a failed fragment: its first key keeps the part, and each of its `more` other keys gets a new one. Returns the number of the
+    /// first new part, and the gather's client.
     pub(crate) fn split(&mut self, PartId { gather, part }: PartId, more: usize) -> Option<(u16, ClientId)> {
         let gather = self.table.get_mut(gather)?;
         let Merge::Items(items) = &mut gather.merge else { return None };
@@ -151,7 +152,7 @@ impl Gathers {
         Some((first, gather.client))
     }
 
-    /// A piece of one part.
+    /// Merges a piece of one part's reply. `client` is `None` if the client has disconnected.
     pub(crate) fn arrived(
         &mut self,
         PartId { gather: id, part }: PartId,
@@ -171,7 +172,7 @@ impl Gathers {
             (Merge::Items(items), Kind::Item) => items.arrived(part, bytes, piece.within_item, writer),
             (Merge::Items(_), Kind::End) => Flow::Continue,
             (Merge::Lines { has_begun, .. }, Kind::Item) => {
-                // Newer servers each say `OK` first.
+                // Newer memcached versions begin a dump with `OK`. The client gets only the first server's.
                 let bytes = bytes.strip_prefix(b"OK\r\n").filter(|_| *has_begun).unwrap_or(bytes);
                 *has_begun = true;
                 writer.pass(&[bytes])
@@ -189,7 +190,7 @@ impl Gathers {
                 acks.add(part, bytes, piece.last);
                 Flow::Continue
             }
-            (Merge::Done { reply, .. }, _) if says_done(reply, bytes) => Flow::Continue,
+            (Merge::Done { reply, .. }, _) if reports_success(reply, bytes) => Flow::Continue,
             (_, _) => {
                 let (first, reply_bytes) = gather.failure.get_or_insert((part, Vec::new()));
                 if *first == part {
@@ -201,8 +202,8 @@ impl Gathers {
         if piece.last { self.part_done(id, part, writer) } else { flow }
     }
 
-    /// A part will not come, or not the rest of it. `item_len` bytes have come of an item that has not ended. `Err` if some of them
-    /// have left for the client.
+    /// Ends a part whose server has failed. `item_len` is the number of bytes received of an incomplete item. Returns `Err` if some of
+    /// those have already been sent to the client.
     pub(crate) fn failed(
         &mut self,
         PartId { gather: id, part }: PartId,
@@ -267,7 +268,7 @@ impl Gathers {
         writer.finish(&last)
     }
 
-    /// Keeps the memory of `items`, and has the connections go on that waited for their turn.
+    /// Recycles the state of a finished multi-get, and resumes the server connections that were paused for it.
     fn put(&mut self, mut items: OrderedItems, context: &mut ClientContext) {
         context.released.extend(items.clear());
         if self.spare.len() < MAX_SPARE {
@@ -276,7 +277,7 @@ impl Gathers {
         }
     }
 
-    /// Drops a reply that nobody waits for any more.
+    /// Drops a gather whose reply is no longer needed.
     pub(crate) fn forget(&mut self, id: GatherId, context: &mut ClientContext) {
         if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.remove(id) {
             self.put(items, context);
@@ -284,18 +285,18 @@ impl Gathers {
     }
 }
 
-/// The client was given the beginning of an item whose end is lost.
+/// The client has received the beginning of an item whose end is lost, so it must be disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HalfItem;
 
 impl Gather {
-    /// Returns whether this is a write to replicas whose client expects a reply. One that the deciding replica has executed does not
-    /// count, because the others must follow.
+    /// Whether this is a write to replicas that is not quiet, and that no deciding replica has executed yet. Only such a write may still be
+    /// withdrawn.
     pub(crate) fn is_undecided_loud_write(&self) -> bool {
         matches!(&self.merge, Merge::Acks(acks) if acks.quiet == Quiet::No && acks.decided.is_none())
     }
 
-    /// Whether the reply cannot go on without this part.
+    /// Whether the value of `part` could be delivered now, without waiting for another part.
     pub(super) fn is_ready_for(&self, part: u16) -> bool {
         match &self.merge {
             Merge::Items(items) => items.is_ready_for(part),
@@ -303,14 +304,14 @@ impl Gather {
         }
     }
 
-    /// It is a write's to copies: not each of them has to answer.
+    /// Whether this is a write to replicas, which can succeed although some of them fail.
     pub(crate) fn is_replica_write(&self) -> bool {
         matches!(self.merge, Merge::Acks(_))
     }
 }
 
-/// Whether a part says what `done` says: the same line or, in binary, status 0.
-fn says_done(done: &[u8], part: &[u8]) -> bool {
+/// Whether a server's reply `part` reports success: it equals the text line `done`, or has the binary status 0.
+fn reports_success(done: &[u8], part: &[u8]) -> bool {
     match memcached_bridge::protocol::binary::Header::parse(part) {
         Some(header) if header.magic == memcached_bridge::protocol::binary::MAGIC_RESPONSE => {
             header.status == 0

@@ -1,9 +1,9 @@
-//! Values of several servers in the order in which their keys were asked for.
+//! Puts the values of a multi-get, which come from several servers, into the order of their keys.
 //!
-//! Each server answers for its keys in their order, and leaves out those that it does not have. So the next key's value is the next one
-//! of its server, or there is none. Values that come before their turn are held.
+//! Each server answers its keys in order, and omits those that it does not have. So a key's value is either the next value from its server,
+//! or the key is missing. A value that arrives early is buffered until all earlier keys are resolved.
 //!
-//! A server may be a proxy itself, and answer in another order. What has missed its turn follows at the end.
+//! A server may itself be a proxy that answers in another order. Values that arrive too late are appended at the end of the reply.
 
 use std::collections::VecDeque;
 
@@ -14,32 +14,32 @@ use crate::MAX_UNSENT;
 use crate::clients::client::{Flow, MAX_SLICES};
 use crate::servers::backend::BackendId;
 
-/// The part of values that the node had itself.
+/// The part number of keys that no server answers: cache hits, and keys whose server is unreachable.
 pub(crate) const CACHED_PART: u16 = u16::MAX;
-/// Bytes that an unused part keeps its memory for, at most.
+/// Maximum capacity in bytes that a cleared part keeps for reuse.
 const MAX_SPARE_BYTES: usize = 16 << 10;
-/// Maximum number of parts that an unused reply keeps. Each later use would walk all of them.
+/// Maximum number of parts that a spare multi-get state keeps. Clearing it takes time for each of them.
 const MAX_SPARE_PARTS: usize = 128;
-/// Bytes of a part from which on it gets memory for all that may come before its connection is stopped.
+/// Size in bytes at which a part's buffer grows straight to the size at which its connection is paused.
 const MANY_BYTES: usize = MAX_UNSENT / 4;
 
-/// The keys of a request, and which part of the reply has each.
+/// The unresolved keys of a multi-get, and the part that has the value of each.
 #[derive(Debug, Default)]
 pub(crate) struct KeyOrder {
-    /// The keys as they were asked for, separated by spaces. The next one begins at `at`.
+    /// The keys from the request line, separated by spaces. The first unresolved key begins at offset `at`.
     keys: Vec<u8>,
     at: usize,
     parts: VecDeque<u16>,
 }
 
 impl KeyOrder {
-    /// The next key has this part.
+    /// Appends a key whose value comes from `part`.
     #[inline]
     pub(crate) fn push(&mut self, part: u16) {
         self.parts.push_back(part);
     }
 
-    /// Sets the keys whose parts were pushed.
+    /// Sets the names of the keys. They correspond, in order, to the calls of [`Self::push`].
     pub(crate) fn set_keys(&mut self, keys: Keys<'_>) {
         if let Keys::List(keys) = keys {
             self.keys.extend_from_slice(keys);
@@ -57,14 +57,14 @@ impl KeyOrder {
         self.parts.front().copied()
     }
 
-    /// Whether `item` is that of the next key.
+    /// Whether `item` is the value of the first unresolved key.
     fn is_next(&self, item: &[u8]) -> bool {
         let (Some(item), key) = (item.strip_prefix(b"VALUE "), &self.keys[self.at..]) else { return false };
         let len = item.iter().zip(key).take_while(|(one, other)| one == other && **one != b' ').count();
         item.get(len) == Some(&b' ') && matches!(key.get(len), None | Some(b' '))
     }
 
-    /// The next key has had its turn.
+    /// Moves on to the next key, because the current one has been delivered or is missing.
     fn step(&mut self) {
         self.parts.pop_front();
         let rest = &self.keys[self.at..];
@@ -78,19 +78,19 @@ impl KeyOrder {
     }
 }
 
-/// One server's values that wait for their turn.
+/// The values of one part that have arrived early.
 #[derive(Debug, Default)]
 struct Part {
     held: Vec<u8>,
-    /// Bytes of them that are passed on.
+    /// The number of bytes at the front of `held` that have been delivered.
     passed: usize,
-    /// The lengths of those that are not, as far as they have come.
+    /// The length of each undelivered value in `held`. The last one may still grow.
     lens: VecDeque<usize>,
-    /// The last one has not all come.
+    /// Whether the last value in `held` is incomplete.
     within_item: bool,
-    /// Replies that are still to come.
+    /// The number of server replies that this part still waits for.
     pending_replies: u16,
-    /// Its connection, if that is not read while so much is held.
+    /// The server connection that is paused until the buffered values have been delivered.
     paused: Option<BackendId>,
 }
 
@@ -117,7 +117,7 @@ impl Part {
         }
     }
 
-    /// The first value that is held.
+    /// Returns the first undelivered value.
     fn first(&self) -> Option<&[u8]> {
         self.lens.front().map(|len| &self.held[self.passed..self.passed + len])
     }
@@ -138,21 +138,21 @@ impl Part {
     }
 }
 
-/// The values of a reply, part by part.
+/// The state of a multi-get's reply: the order of its keys, and the values that have arrived early.
 #[derive(Debug, Default)]
 pub(crate) struct OrderedItems {
     pub(crate) order: KeyOrder,
     parts: Vec<Part>,
-    /// Values that the node had itself.
+    /// The cache hits that wait behind a key of a server.
     cached: Part,
-    /// The part whose value is under way to the client.
+    /// The part whose value has been delivered only partly. No other value may be delivered before its end.
     current: Option<u16>,
     /// The number of parts that [`Self::add_part`] has handed out.
     part_count: u16,
 }
 
 impl OrderedItems {
-    /// Each of `keys` has a part of its own.
+    /// Gives each of `keys` a part of its own.
     pub(crate) fn each(&mut self, keys: Keys<'_>) {
         for (part, _) in (0u16..).zip(keys) {
             self.order.push(part);
@@ -167,12 +167,12 @@ impl OrderedItems {
         self.part_count - 1
     }
 
-    /// Whether no key has a part yet.
+    /// Whether no key has been added yet.
     pub(crate) fn is_empty(&self) -> bool {
         self.order.parts.is_empty()
     }
 
-    /// Waits for one more reply of a part.
+    /// Notes that `part` waits for one more server reply.
     pub(crate) fn expect(&mut self, part: u16) {
         let part = usize::from(part);
         if self.parts.len() <= part {
@@ -181,7 +181,7 @@ impl OrderedItems {
         self.parts[part].pending_replies += 1;
     }
 
-    /// Keeps a value of the node's own until the turn of the next key. A cached miss is empty, and only takes its turn.
+    /// Appends a key that the cache has answered, and copies its value. `item` is empty for a cached miss.
     pub(crate) fn push_cached(&mut self, item: &[u8]) {
         if !item.is_empty() {
             self.cached.hold(item, false);
@@ -189,12 +189,12 @@ impl OrderedItems {
         self.order.push(CACHED_PART);
     }
 
-    /// Bytes that are kept.
+    /// Returns the total size of the copied cache hits.
     pub(crate) fn cached_len(&self) -> usize {
         self.cached.held.len()
     }
 
-    /// Has each key of `part` but its first wait for a part of its own: so many, from `first` on.
+    /// Moves each key of `part` except the first to a new part. The `more` new parts are numbered from `first`.
     pub(super) fn split(&mut self, part: u16, first: u16, more: usize) {
         let others = self.order.parts.iter_mut().filter(|other| **other == part).skip(1).take(more);
         others.zip(first..).for_each(|(other, own)| *other = own);
@@ -206,7 +206,7 @@ impl OrderedItems {
         self.current.is_none() && self.order.turn().is_none_or(|turn| turn == part || turn == CACHED_PART)
     }
 
-    /// The number of parts.
+    /// Returns the number of parts.
     pub(super) fn len(&self) -> usize {
         self.parts.len()
     }
@@ -215,7 +215,7 @@ impl OrderedItems {
         if part == CACHED_PART { &mut self.cached } else { &mut self.parts[usize::from(part)] }
     }
 
-    /// A piece of a part's reply: a value, its beginning, or more of it.
+    /// Delivers a piece of a part's reply if it is next in order, and buffers it otherwise. The piece is a value or a section of one.
     pub(super) fn arrived(
         &mut self,
         part: u16,
@@ -238,7 +238,7 @@ impl OrderedItems {
         self.flush_in_order(Some(bytes), writer).unwrap_or(Flow::Continue)
     }
 
-    /// Whether it is the turn of a value that begins so. Keys of the same part before it are missing.
+    /// Whether `item` is next in order. Earlier keys of the same part are skipped, because their server has omitted them.
     fn is_due(&mut self, part: u16, item: &[u8]) -> bool {
         let waits = self.current.is_some() || !self.part(part).lens.is_empty();
         while !waits && self.order.turn() == Some(part) {
@@ -250,9 +250,8 @@ impl OrderedItems {
         false
     }
 
-    /// Passes on the bytes that have `arrived` in their turn, and the held values that follow them. Together they are more often long
-    /// enough to be sent without a copy. `None` if there is nothing. The flow is that of the last bytes: the client may have taken
-    /// everything after it was full.
+    /// Delivers `arrived`, which is next in order, together with the buffered values that follow it. One long write more often avoids a
+    /// copy. Returns the backpressure after the last delivery, or `None` if there was nothing to deliver.
     fn flush_in_order(&mut self, mut arrived: Option<&[u8]>, writer: &mut ReplyWriter<'_>) -> Option<Flow> {
         let (mut flow, mut run) = (None, Run::default());
         while self.current.is_none() {
@@ -280,7 +279,7 @@ impl OrderedItems {
         self.pass(arrived, &mut run, writer).or(flow)
     }
 
-    /// A part with a value that has missed its turn.
+    /// Returns a part that still has a value after all keys are resolved, because its server answered out of order.
     fn late(&self) -> Option<u16> {
         let index = self.parts.iter().position(|part| !part.lens.is_empty())?;
         Some(index as u16)
@@ -307,7 +306,7 @@ impl OrderedItems {
         Some(flow)
     }
 
-    /// One reply of a part is all there.
+    /// Notes that one reply of `part` is complete, and delivers the values that waited for it.
     pub(super) fn done(&mut self, part: u16, writer: &mut ReplyWriter<'_>) -> Flow {
         self.part(part).pending_replies -= 1;
         self.flush_in_order(None, writer).unwrap_or(Flow::Continue)
@@ -331,7 +330,7 @@ impl OrderedItems {
         true
     }
 
-    /// `backend` is not read until what is held of the part is passed on.
+    /// Notes that `backend` is paused until the buffered values of `part` have been delivered.
     pub(super) fn pause(&mut self, part: u16, backend: BackendId) {
         self.part(part).paused = Some(backend);
     }
@@ -342,7 +341,7 @@ impl OrderedItems {
         self.parts.shrink_to(MAX_SPARE_PARTS);
     }
 
-    /// Forgets everything but its memory. Returns the connections that are not read.
+    /// Resets the state, but keeps its allocations. Returns the server connections that were paused for it.
     pub(crate) fn clear(&mut self) -> impl Iterator<Item = BackendId> {
         self.order.clear();
         self.current = None;
@@ -352,7 +351,7 @@ impl OrderedItems {
     }
 }
 
-/// Values that are passed on together: their parts, and where they are.
+/// Buffered values that are delivered in one call. Each entry is a part, an offset in that part's buffer, and a length.
 #[derive(Default)]
 struct Run(arrayvec::ArrayVec<(u16, usize, usize), { MAX_SLICES - 1 }>);
 

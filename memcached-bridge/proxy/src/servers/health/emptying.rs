@@ -1,13 +1,13 @@
-//! Servers that were down are emptied before they are used again, if the pool has `flush_on_return`: they have missed writes. So are
-//! replicas that routes refill from, if they have missed a `flush_all` or too many writes. These count as down until then.
+//! Flushes a server before it is used again, because it has missed writes. That applies to each server that was down if the pool has
+//! `flush_on_return`, and to a source of refills that has missed a `flush_all` or too many writes. It counts as down until then.
 //!
 //! 1. A server that is down gets no requests of clients.
-//! 2. Connections to it are closed, in all threads. Those with unanswered writes stay open until the server has answered the writes or
-//!    closed the connection. After that, no write from before can be executed.
+//! 2. All threads close their connections to it. One with unanswered writes stays open until the server answers or closes it. After that,
+//!    no earlier write can be executed.
 //! 3. When the server has answered a probe and no connection is left, the next probe is `flush_all`.
 //! 4. The reply `OK` brings the server back.
 //!
-//! The flush is a write to all keys, also for the caches of this node and of others that serve the pool.
+//! The flush counts as a write of all keys, so it also invalidates the caches of this node and of other nodes of the pool.
 
 use memcached_bridge::protocol::Verb;
 use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
@@ -20,12 +20,12 @@ use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
 use crate::servers::backend::{BackendId, ServerId};
 
-/// Why a server stays down that answers probes.
+/// The reason that is shown for a server that answers probes but refuses the flush.
 const REFUSES: &str = "does not execute `flush_all`, which `flush_on_return` needs";
 
 impl Servers {
-    /// Sends `flush_all` in place of a probe if it is time for that.
-    pub(super) fn empty(&mut self, server: ServerId, probe: BackendId) -> bool {
+    /// Sends `flush_all` instead of a probe, if the server needs it and has no other connection left. Returns `true` if it was sent.
+    pub(super) fn send_flush(&mut self, server: ServerId, probe: BackendId) -> bool {
         let (local_pool, index) = (&self.pools[usize::from(server.pool)], usize::from(server.server));
         let health = local_pool.shared.health();
         let answers = local_pool.servers[index].answers_since.is_some();
@@ -53,7 +53,7 @@ impl Servers {
         begun.is_ok()
     }
 
-    /// Returns whether the server was emptied, as its `reply` to the flush says.
+    /// Handles a server's reply to the node's flush. Returns `true` if the server may be used again.
     pub(super) fn flush_answered(&mut self, probe: BackendId, server: ServerId, reply: &[u8]) -> bool {
         if let Some(backend) = self.backends.get_mut(probe) {
             backend.in_use = None;
@@ -67,7 +67,7 @@ impl Servers {
             return true;
         }
         if !local_pool.shared.pool().probing.flush_on_return {
-            // It would have refused the flush of a client, too.
+            // The server would have refused the client's `flush_all` too, so it has missed nothing.
             return true;
         }
         let before = local_pool.shared.health().set_down(usize::from(server.server), REFUSES.into());
@@ -77,7 +77,8 @@ impl Servers {
         false
     }
 
-    /// Whether connections with unanswered writes are kept, however many they are. Then the server counts as down, and there will be no more.
+    /// Whether all lingering connections must stay open, as `flush_on_return` requires. The server is then marked as down, so that no more
+    /// pile up.
     pub(crate) fn keeps_unanswered(&mut self, server: ServerId, failure: Failure) -> bool {
         let empties = self.pools[usize::from(server.pool)].shared.pool().probing.flush_on_return;
         if empties {

@@ -18,32 +18,32 @@ pub struct Health {
 
 #[derive(Debug, Default)]
 struct ServerHealth {
-    /// The same as `down.is_some()`, for threads that route requests.
+    /// Mirrors `down.is_some()`, so that routing a request needs no lock.
     is_down: AtomicBool,
-    /// Whether its last probe got no answer in time, or no connection.
+    /// Whether the server's last probe timed out, either while connecting or while waiting for the reply.
     hangs: AtomicBool,
-    /// Whether it has missed writes that only a flush can make up for.
+    /// Whether the server has missed writes, and must be flushed before it is used again.
     needs_flush: AtomicBool,
-    /// Why it is down.
+    /// The reason why the server is down, or `None` if it is up.
     down: Mutex<Option<Arc<str>>>,
-    /// When it last answered a probe, in nanoseconds.
+    /// The time at which the server last answered a probe, in nanoseconds.
     answered_at: AtomicU64,
-    /// How often it was up again after it was down.
+    /// The number of times that the server has come back after being down.
     returns: AtomicU32,
-    /// Connections on which it may have requests of clients, by [`ConnectionState`].
+    /// The number of connections that may carry client requests to the server, for each [`ConnectionState`].
     connections: [AtomicUsize; 2],
 }
 
-/// What a connection is to its server.
+/// The state in which a connection is counted for its server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionState {
-    /// It may get requests.
+    /// The connection is in use.
     Open,
-    /// It was given up. The server may still execute writes on it.
+    /// The connection has timed out, but the server may still execute writes on it.
     GivenUp,
 }
 
-/// Counts a connection to a server until it is dropped.
+/// A guard that counts one connection to a server until it is dropped.
 #[derive(Debug)]
 pub(crate) struct InUse(Arc<ServerHealth>, ConnectionState);
 
@@ -54,14 +54,14 @@ impl Drop for InUse {
 }
 
 impl Health {
-    /// The health of the servers of `pool`, of which nothing is known.
+    /// Returns the initial health of a pool, in which all servers count as up.
     pub(crate) fn new(pool: &Pool) -> Self {
         let servers = pool.servers.iter().map(|_| Arc::default()).collect();
         Self { servers, flush_on_return: pool.probing.flush_on_return }
     }
 
-    /// The health of the servers of `pool`, which takes the place of `old` after a reload. A server that is in both pools keeps its
-    /// health: it may have requests from before.
+    /// Returns the health for `pool`, which replaces `old` in a reload. A server in both pools shares its state, because it may still have
+    /// requests of the old pool.
     pub(crate) fn of_successor(&self, old: &Pool, pool: &Pool) -> Self {
         let health = |server: &Server| {
             let is_same = |old: &Server| (&old.name, &old.address) == (&server.name, &server.address);
@@ -82,19 +82,19 @@ impl Health {
         self.servers[index].down.lock().clone()
     }
 
-    /// Whether server `index` gets no requests of clients until it was emptied.
+    /// Whether server `index` is down and must be flushed before it gets client requests again.
     #[inline]
     pub(crate) fn awaits_flush(&self, index: usize) -> bool {
         !self.is_up(index) && (self.flush_on_return || self.needs_flush(index))
     }
 
-    /// Whether server `index` has missed writes that only a flush can make up for.
+    /// Whether server `index` has missed writes, and must be flushed even without `flush_on_return`.
     #[inline]
     pub(crate) fn needs_flush(&self, index: usize) -> bool {
         self.servers[index].needs_flush.load(Ordering::Acquire)
     }
 
-    /// Has server `index` emptied, as with `flush_on_return`.
+    /// Demands that server `index` is flushed before it is used again.
     pub(crate) fn demand_flush(&self, index: usize) {
         self.servers[index].needs_flush.store(true, Ordering::Release);
     }
@@ -104,7 +104,7 @@ impl Health {
         self.servers[index].needs_flush.store(false, Ordering::Release);
     }
 
-    /// Whether server `index` is down, and clients would wait in vain for a connection to it or for a reply.
+    /// Whether server `index` is down because it times out. Requests for it then fail at once, instead of waiting for the timeout.
     pub(crate) fn hangs(&self, index: usize) -> bool {
         !self.is_up(index) && self.servers[index].hangs.load(Ordering::Relaxed)
     }
@@ -119,7 +119,7 @@ impl Health {
         self.servers[index].returns.load(Ordering::Relaxed)
     }
 
-    /// Counts a connection to server `index` as long as the result lives.
+    /// Counts a connection to server `index` until the returned guard is dropped.
     pub(crate) fn count_connection(&self, index: usize, state: ConnectionState) -> InUse {
         let server = &self.servers[index];
         server.connections[state as usize].fetch_add(1, Ordering::AcqRel);
@@ -136,7 +136,7 @@ impl Health {
         self.servers[index].answered_at.store(now.0, Ordering::Relaxed);
     }
 
-    /// Notes that server `index` did not answer a probe. `hangs` says that it was silent, and refused nothing.
+    /// Notes that a probe of server `index` has failed. `hangs` is `true` for a timeout, and `false` for a refused or closed connection.
     pub(crate) fn probe_lost(&self, index: usize, hangs: bool) {
         self.servers[index].hangs.store(hangs, Ordering::Relaxed);
     }

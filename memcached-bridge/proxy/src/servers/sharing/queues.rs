@@ -3,7 +3,7 @@
 //! A key is hot here once [`HOT_GETS`] equal gets of it are under way at the same time. That does not depend on the cache, so it also
 //! holds for keys that are written more often than they are read, and for pools without a cache.
 //!
-//! A *position* is an offset in the stream to the server. It lies within the request that it stands for.
+//! A *position* identifies a request on its connection. It is a stream offset that lies within the request's bytes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,7 +16,7 @@ use crate::in_flight::InFlight;
 use crate::servers::backend::Outgoing;
 use crate::servers::large_keys::LargeKeys;
 
-/// The number of equal gets under way that make a key hot. Two often meet by chance, and one of them would wait without any gain.
+/// The number of equal gets in flight that make a key hot. Two often coincide by chance, and making one wait would gain nothing.
 const HOT_GETS: u32 = 3;
 /// The size of the direct-mapped table that counts the gets under way.
 const COUNTERS: usize = 32;
@@ -25,29 +25,29 @@ const MAX_HOT_READS: usize = 1024;
 /// The size in bytes below which a multi-get fetches a hot value itself, because that costs less than sharing a request.
 const SHORT_REPLY: usize = 4096;
 
-/// The hot reads of a connection.
+/// The keys that are hot on one connection, with their waiting gets.
 #[derive(Debug, Default)]
 pub(crate) struct HotReads {
     counters: [GetCounter; COUNTERS],
-    /// The number of requests that have been filed on the connection.
+    /// The number of requests that have been queued on the connection so far.
     requests: u64,
     queues: BTreeMap<ReadId, GetQueue>,
     /// The requests of hot reads that are under way, in the order of their positions.
     under_way: VecDeque<(u64, ReadId)>,
-    /// The end of the bytes that the shell has been told to send.
+    /// The stream offset up to which the shell has been told to send.
     announced: u64,
 }
 
 /// Counts the gets of a key that is not hot yet.
 #[derive(Clone, Copy, Debug, Default)]
 struct GetCounter {
-    /// Some bits of the read's hashes.
+    /// The upper bits of the read's hash, which tell reads with the same counter apart.
     tag: u32,
-    /// The number of gets from the first one on.
+    /// The number of equal gets since the one at position `first`.
     gets: u32,
     /// The position of the first get. The count ends with its reply.
     first: u64,
-    /// The number of the request with the last get. A multi-get that repeats a key counts once.
+    /// The sequence number of the request that was counted last. A multi-get that repeats a key counts only once.
     last_request: u64,
 }
 
@@ -104,7 +104,7 @@ impl HotReads {
         self.begin_request(read, outgoing);
     }
 
-    /// Notes that a request has been written to the connection, to its end.
+    /// Notes that a complete request has been written to the connection.
     #[inline]
     pub(crate) fn end_request(&mut self) {
         self.requests += 1;
@@ -122,7 +122,7 @@ impl HotReads {
             counter.last_request = self.requests;
             return counter.gets;
         }
-        // A key that has come twice keeps its slot, so that many cold keys cannot hide it.
+        // A key that was counted twice keeps its counter, so that many cold keys cannot evict it.
         if !is_counting || counter.gets == 1 {
             *counter =
                 GetCounter { tag, gets: 1, first: next_position(outgoing), last_request: self.requests };
@@ -138,7 +138,7 @@ impl HotReads {
         self.under_way.push_back((position, read));
     }
 
-    /// Adds a get that was not admitted to its queue.
+    /// Appends a get to the queue of its key.
     pub(super) fn push(&mut self, read: ReadId, get: WaitingGet, now: Nanos) {
         let queue = self.queues.entry(read).or_default();
         queue.gets.push_back(get);
@@ -177,7 +177,7 @@ impl HotReads {
         // The length of a large value is known as soon as its reply begins.
         let large_len = queue.gets.front().and_then(|get| large_keys.value_len(get.ticket.key));
         let max_gets = match queue.reply_len.max(large_len) {
-            // The thread does nothing else while it repeats a reply.
+            // Limit the total size of the copies, because the thread does nothing else while it makes them.
             Some(len) if len <= max_reply_len => MAX_HELD_REPLIES / len.max(1),
             _ => 1,
         };
@@ -188,7 +188,7 @@ impl HotReads {
         gets
     }
 
-    /// Returns the reads whose last request the shell has not been told of, and whose waiting gets can share a further request.
+    /// Returns the hot reads whose latest request is still unsent, and whose waiting gets can share one more request in the same write.
     #[inline]
     pub(super) fn unannounced(&self) -> Vec<ReadId> {
         let new = self.under_way.iter().rev().take_while(|(position, _)| *position > self.announced);
@@ -206,7 +206,7 @@ impl HotReads {
         self.announced = outgoing.end();
     }
 
-    /// Returns the reads for which gets wait.
+    /// Returns the hot reads that have waiting gets.
     pub(super) fn awaited(&self) -> Vec<ReadId> {
         self.queues.iter().filter(|(_, queue)| !queue.gets.is_empty()).map(|(read, _)| *read).collect()
     }

@@ -1,4 +1,4 @@
-//! The reads that may share a request, and when two of them are equal.
+//! Decides which reads may share a request, and when two of them are equal.
 
 use memcached_bridge::protocol::{Class, Dialect, Head, MetaFlags, Protocol, Request};
 
