@@ -82,6 +82,8 @@ struct HotKey {
 pub(crate) struct CachedItem {
     pool: u16,
     place: ItemPlace,
+    /// The size in bytes of the item's entry in the reply to a multi-get.
+    len: u32,
 }
 
 /// The leading hits of a multi-get. They are delivered together, straight from the hot tables.
@@ -200,15 +202,19 @@ impl Caches {
     /// Adds an item to the batch of a multi-get. Returns `true` if the batch is full, and must be delivered and cleared.
     #[inline]
     pub(crate) fn add_to_batch(&mut self, item: CachedItem) -> bool {
-        self.batch.bytes += item.entry(&self.by_pool).len();
+        self.batch.bytes += item.len as usize;
         self.batch.items.push(item);
         self.batch.items.is_full() || self.batch.bytes >= MAX_BATCH_BYTES
     }
 
     /// Returns the entries of the batch, in their order.
     pub(crate) fn batch(&self) -> ArrayVec<&[u8], MAX_SLICES> {
-        let entries = self.batch.items.iter().map(|item| item.entry(&self.by_pool));
-        std::iter::once(&self.batch.copied[..]).chain(entries).collect()
+        let mut slices = ArrayVec::new();
+        slices.push(&self.batch.copied[..]);
+        for item in &self.batch.items {
+            slices.push(item.entry(&self.by_pool));
+        }
+        slices
     }
 
     pub(crate) fn clear_batch(&mut self) {
@@ -258,7 +264,7 @@ impl Caches {
         if len >= LARGE_REPLY {
             servers.note_large_key(key, len);
         }
-        Some(CachedItem { pool: pool_lane.pool, place })
+        Some(CachedItem { pool: pool_lane.pool, place, len: len as u32 })
     }
 
     /// Counts a get that missed the cache. If its key has become hot, it is scheduled for a fill.

@@ -307,6 +307,7 @@ impl<'a> Hit<'a> {
     }
 
     /// The same without `END\r\n`: one value of a reply to several keys. It is empty for a miss.
+    #[inline]
     pub fn get_entry(&self) -> &'a [u8] {
         let reply = self.get_reply();
         &reply[..reply.len() - END.len()]

@@ -9,6 +9,7 @@ use crate::cache::{CachedItem, Lookup};
 use crate::client_request::ClientRequest;
 use crate::failure::Failure;
 use crate::route::{DestinationId, RoutedKey};
+use crate::servers::PoolLane;
 use crate::servers::backend::BackendId;
 use crate::servers::sharing::{ReadId, Sharing, is_shareable};
 
@@ -39,13 +40,18 @@ pub(super) enum Origin {
 
 impl Proxy {
     /// Returns the pool of one of a request's keys.
-    #[inline]
+    #[inline(always)]
     pub(super) fn route_key<'a>(&self, request: &ClientRequest<'_>, key: &'a [u8]) -> RoutedKey<'a> {
-        self.routes.route_key(&self.servers, &self.clients[request.client], &request.parsed, key)
+        let client = &self.clients[request.client];
+        if client.route.is_some() {
+            return self.routes.route_key(&self.servers, client, &request.parsed, key);
+        }
+        let pool_lane = PoolLane { pool: client.pool, lane: client.lane };
+        RoutedKey { bytes: key, pool_lane, destination: None, chain_index: 0, missed_hash: None }
     }
 
     /// Returns what happens to a key. A hit is counted, and a missing connection to the key's server is opened.
-    #[inline]
+    #[inline(always)]
     pub(super) fn decide(
         &mut self,
         request: &ClientRequest<'_>,

@@ -137,7 +137,10 @@ impl Proxy {
             Verb::Verbosity => self.broadcast().send_to_all(request, sink),
             Verb::Stats => self.broadcast().send_statistics(request, sink),
             Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => self.clients.answer(request, sink),
-            _ => self.send_single_key(request, sink),
+            _ => match request.parsed.key() {
+                Some(key) => self.send_single_key(request, &key, sink),
+                None => Dispatch::Consumed,
+            },
         }
     }
 
@@ -166,14 +169,16 @@ impl Proxy {
     /// Sends a `get`, `gets`, `gat` or `gats`.
     fn send_get(&mut self, request: &ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
         let mut keys = request.parsed.keys();
-        let has_one_key = keys.next().is_some() && keys.next().is_none();
+
         // A single get is forwarded verbatim, so it must be a complete line that is short enough for a server.
         let is_verbatim =
             self.clients[request.client].long_get.is_none() && request.head.len() <= MAX_LINE_LEN;
-        if has_one_key && is_verbatim {
-            self.send_single_key(request, sink)
-        } else {
-            self.send_multi_get(request, sink)
+        if is_verbatim
+            && let Some(key) = keys.next()
+            && keys.next().is_none()
+        {
+            return self.send_single_key(request, &key, sink);
         }
+        self.send_multi_get(request, sink)
     }
 }

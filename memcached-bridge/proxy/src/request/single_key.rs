@@ -15,10 +15,10 @@ impl Proxy {
     pub(super) fn send_single_key(
         &mut self,
         request: &ClientRequest<'_>,
+        key: &[u8],
         sink: &mut dyn Transmit,
     ) -> Dispatch {
-        let Some(bytes) = request.parsed.key() else { return Dispatch::Consumed };
-        let mut key = self.route_key(request, &bytes);
+        let mut key = self.route_key(request, key);
         if let Some(destination) = key.destination
             && self.router(sink).must_wait_for_key(request, destination, key.bytes)
         {

@@ -381,7 +381,6 @@ pub(crate) struct Router<'a> {
 
 impl Routes {
     /// Returns the pool that gets a client's `request` for `key` first. Of several pools, that is the first one whose server is up.
-    #[inline]
     pub(crate) fn route_key<'a>(
         &self,
         servers: &Servers,
