@@ -1,5 +1,6 @@
-//! Finds keys whose replicas may differ, and repairs them. This applies only to *tracked* destinations: those that
-//! [balance](super::balance) reads or [refill](super::refill) replicas.
+//! Finds keys whose replicas may differ, and repairs them. This applies only to *tracked* destinations: those that send reads to the
+//! [fastest replica](super::balance), or that [copy missing items](super::refill) between replicas. The *deciding* replica is the first
+//! one that is up. Its value counts as the correct one.
 //!
 //! A key is *in doubt* in a replica that may have an outdated value of it:
 //!
@@ -8,13 +9,13 @@
 //! - after a write that creates a missing key, in all replicas but the deciding one, because each evicts keys independently;
 //! - after a `flush_all` that was concurrent with a write of the key, in all replicas but the deciding one.
 //!
-//! A replica is not read while the key is in doubt there. The node deletes the key in it as soon as nobody writes the key. A replica that
-//! is a source of refills is flushed if it has missed a `flush_all`, or more writes than the node can remember.
+//! A replica is not read while the key is in doubt there. The proxy deletes the key from that replica as soon as no write of the key is in
+//! flight. A replica from which missing items are copied is flushed if it has missed a `flush_all`, or more writes than the proxy can remember.
 //!
-//! **Concurrent writes are always detected.** A write is registered in the pools of all replicas before it is sent to any, and each
-//! registration ends with that replica's reply. If two replicas execute two writes in different orders, both writes were registered in one
-//! pool at the same time, so the later one sees the earlier. A conditional write reaches the followers only after the deciding replica, so
-//! it stays registered (*held*) in the destination's first pool until the followers' registrations begin.
+//! **Concurrent writes are always detected.** Each pool counts its writes in flight by key. A write is counted in the pools of all replicas
+//! before it is sent to any, and stays counted in each pool until that replica replies. If two replicas execute two writes in different
+//! orders, one pool has counted both at the same time, so the later write sees the earlier one. A conditional write, such as `cas`, goes to
+//! the other replicas only after the deciding one has replied. To cover that gap, it stays counted (*held*) in the destination's first pool.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,7 +32,7 @@ use crate::in_flight::{InFlight, Owner, WriteRange};
 use crate::servers::Servers;
 use crate::servers::backend::{Backend, Role, ServerId};
 
-/// Maximum number of doubtful keys that a thread deletes in one replica at each tick.
+/// Maximum number of possibly outdated keys that a thread deletes from one replica at each timer tick.
 const MAX_DELETES_PER_TICK: usize = 256;
 
 /// A key that is being deleted in a replica, because the replica may have an outdated value.
@@ -40,7 +41,7 @@ pub(super) struct Doubt {
     pool: u16,
     hash: u64,
     key: Arc<[u8]>,
-    /// Whether another write of the key was in flight. The key must then be deleted once more.
+    /// Whether another write of the key was in flight when the delete was sent. The key must then be deleted once more.
     is_contested: bool,
     /// Whether the replica has confirmed that the key is gone.
     is_deleted: bool,
@@ -53,8 +54,11 @@ impl Doubt {
 }
 
 impl Router<'_> {
-    /// Puts `key` in doubt in each replica that may differ after a write. The write is sent to the pools `sent`, and registered in the
-    /// pools `begun`, in some perhaps twice. `decides` is the deciding pool, and `replaces` says whether the write replaces the whole item.
+    /// Called for a write of `key`. Marks the key as possibly outdated in each replica pool that is not in `sent`. If another write of the
+    /// key is in flight, marks it in all replica pools but `decides`, whose value counts as the correct one.
+    ///
+    /// `begun` has an entry for each time that a pool counts this write as in flight, so that it is not mistaken for another write.
+    /// `replaces` says that the write overwrites the whole item. It then clears earlier marks in the pools that are not marked now.
     pub(super) fn doubt_others(
         &self,
         id: DestinationId,
@@ -75,7 +79,7 @@ impl Router<'_> {
             } else if replaces {
                 let shared = &self.servers.pools[usize::from(pool)].shared;
                 shared.tracking().doubts.overwritten(shared.hash(key), key);
-                // Another thread may have begun a write since the first check, and its doubt has just been removed.
+                // Another thread may have begun a write and marked the key since the first check. Restore the mark that was just cleared.
                 if pool != decides && self.is_contested(&replicas, key, begun) {
                     self.routes.doubt(self.servers, pool, key);
                 }
@@ -83,7 +87,8 @@ impl Router<'_> {
         }
     }
 
-    /// Whether another write of `key` is in flight in one of `replicas`. `begun` lists the caller's own registrations, which do not count.
+    /// Whether another write of `key` is in flight in one of `replicas`. Each entry of `begun` is the pool of one of the caller's own writes,
+    /// which are ignored.
     fn is_contested(&self, replicas: &[u16], key: &[u8], begun: &[u16]) -> bool {
         replicas.iter().any(|pool| {
             let shared = &self.servers.pools[usize::from(*pool)].shared;
@@ -92,7 +97,8 @@ impl Router<'_> {
         })
     }
 
-    /// Puts the key of a write that has just been sent in doubt in each replica that may differ afterwards.
+    /// Called after an attempt has sent a write. Marks its key as possibly outdated in each replica that may end up with a different value
+    /// than the replica that got the write first.
     pub(super) fn doubt_attempt(&mut self, id: AttemptId) {
         let Some(attempt) =
             self.routes.attempts.get(id).filter(|attempt| self.routes.is_tracked(attempt.destination))
@@ -116,8 +122,8 @@ impl Router<'_> {
             Head::Complete { request, .. } if commands::creates_if_missing(&request)
         );
         if !may_differ && self.routes.destination(destination).refills() {
-            // Put nothing in doubt yet: if the deciding replica lacks the key, the others have its only value. A conditional write does so
-            // when the followers get it. A touch changes only the TTL, and either of two concurrent TTLs is acceptable.
+            // Do not mark the key as outdated yet: if the first replica lacks it, the others have its only value, which must not be deleted.
+            // For a conditional write, `write_followers` marks the key later. A touch needs no mark: either of two concurrent TTLs is acceptable.
             self.routes.attempts[id].is_contested = self.is_contested(&replicas, &key, &begun);
             return;
         }
@@ -125,11 +131,12 @@ impl Router<'_> {
         self.doubt_others(destination, &key, decides, &begun, alike, false);
     }
 
-    /// Notes that a client's `flush_all` has been queued for all pools of its route. Concurrent writes to replicas are then in doubt.
+    /// Called after a client's `flush_all` has been queued for all pools of its route. Replicas may execute the flush and a concurrent write
+    /// in different orders, so the keys of writes in flight are marked as possibly outdated.
     pub(crate) fn flush_has_begun(&mut self, client: ClientId) {
         let Some(route) = self.clients.get(client).and_then(|client| client.route) else { return };
         if self.routes.shares_servers(&self.clients[client]) {
-            // A server gets the flush from each of its pools. The client's next write must not overtake one of them.
+            // A server that is in several pools gets one flush through each. The client's next write must wait, or a late flush could erase it.
             self.clients[client].needs_barrier = true;
         }
         let shared = &self.routes.table[usize::from(route)].shared;
@@ -153,7 +160,7 @@ impl Routes {
             local_pool.cache.as_ref()?;
             let coherence = local_pool.shared.coherence();
             let stamp = coherence.stamp(&coherence.snapshot(servers.now), local_pool.shared.hash(key))?;
-            // Both epochs only grow, so their sum changes whenever one of them does.
+            // The invalidation counters (epochs) only grow, so their sum changes whenever one of them does.
             sum = sum.wrapping_add(stamp.bucket_epoch).wrapping_add(stamp.pool_epoch);
         }
         Some(sum)
@@ -167,12 +174,14 @@ impl Routes {
         self.is_tracked(id) && (shared.tracking().doubts.has(shared.hash(key)) || needs_flush())
     }
 
-    /// Whether the replica in `pool` must not answer for `key`, even if no other replica can.
+    /// Whether the replica in `pool` must not answer for `key`, even if no other replica can. That is so if it may have an outdated value
+    /// and the destination copies missing items between replicas.
     pub(crate) fn is_barred(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
         self.destination(id).refills() && self.is_in_doubt(servers, id, key, pool)
     }
 
-    /// Whether the node tracks the keys in which the replicas of a destination may differ.
+    /// Whether the proxy records the keys in which a destination's replicas may differ. It does if reads go to the fastest replica, or if
+    /// missing items are copied between replicas.
     pub(super) fn is_tracked(&self, id: DestinationId) -> bool {
         self.destination(id).is_tracked()
     }
@@ -191,14 +200,16 @@ impl Routes {
         }
     }
 
-    /// Notes that a server may have missed a client's `flush_all`. If it is a source of refills, it is emptied before it is used again.
+    /// Handles a server that may have missed a client's `flush_all`. If missing items are copied from its pool to other replicas, the server
+    /// is flushed before it is used again, so that the flushed items do not come back.
     pub(crate) fn flush_missed(&self, servers: &Servers, server: ServerId) {
         if self.is_refilled(server.pool) {
             servers.pools[usize::from(server.pool)].shared.health().demand_flush(usize::from(server.server));
         }
     }
 
-    /// Registers a write in the destination's first pool until [`Self::release`], to cover the time in which it waits between two pools.
+    /// Counts a write of `key` as in flight in the destination's first pool until [`Self::release`]. A write that goes to several pools in
+    /// turn thus stays visible to concurrent requests between its steps.
     pub(super) fn hold(&self, servers: &mut Servers, id: DestinationId, key: &[u8]) -> Option<WriteRange> {
         if !self.destination(id).may_reorder() {
             return None;
@@ -207,7 +218,7 @@ impl Routes {
         servers.begin_write_anyway(usize::from(self.destination(id).pool), &request, key).ok().flatten()
     }
 
-    /// Ends the registration that [`Self::hold`] has made for an attempt, if there is one.
+    /// Stops counting an attempt's write as in flight, if [`Self::hold`] was called for it.
     pub(super) fn release(&mut self, servers: &mut Servers, id: AttemptId) {
         let Some(attempt) = self.attempts.get_mut(id) else { return };
         if let (Some(held), destination) = (attempt.held.take(), attempt.destination) {
@@ -215,7 +226,8 @@ impl Routes {
         }
     }
 
-    /// Puts the key of a write in doubt at a server whose connection was lost before it replied.
+    /// Handles a request whose connection was lost before the reply. If it is a write, the replica may have missed it, so its key is marked
+    /// as possibly outdated there. `begins` is the request's offset in the connection's output.
     pub(crate) fn doubt_lost(&self, servers: &Servers, connection: &Backend, entry: &InFlight, begins: u64) {
         if entry.verb == Verb::FlushAll && entry.owner != Owner::Probe {
             self.flush_missed(servers, connection.server);
@@ -223,7 +235,8 @@ impl Routes {
         self.doubt_write(servers, connection, entry, begins, |_, _| true);
     }
 
-    /// Puts the key of an unanswered write in doubt at its replica, if `is_doubtful` returns `true` for its route and key.
+    /// Marks the key of the unanswered write `entry` as possibly outdated in the connection's pool, if `is_doubtful(route, key)` is `true`.
+    /// `begins` is the request's offset in the connection's output.
     fn doubt_write(
         &self,
         servers: &Servers,
@@ -236,7 +249,7 @@ impl Routes {
         let Some(WriteRange { hash: Some(hash), .. }) = entry.writes.filter(|_| !entry.begun) else { return };
         let is_tracked = |(_, route): &(u16, &LocalRoute)| route.shared.tracked.contains(&pool);
         let Some((route, _)) = (0..).zip(&self.table).find(is_tracked) else { return };
-        // An upload connection discards the bytes that it has sent, so its request head is stored separately.
+        // A connection that streams a large value discards the bytes that it has sent, so it stores the request's head separately.
         let head = match connection.role {
             Role::Upload => Some(&connection.upload_head[..]),
             _ => connection.outgoing.range(begins, entry.end),
@@ -252,8 +265,8 @@ impl Routes {
         }
     }
 
-    /// Puts the keys of all writes in flight in doubt if any thread has sent a `flush_all` since the last call. Replicas may execute the
-    /// flush and a write in different orders. Call this before reading the reply to a write.
+    /// If any thread has sent a `flush_all` since the last call, marks the key of each write in flight as possibly outdated in all replicas
+    /// but the first. Replicas may execute the flush and the write in different orders. Call this before reading the reply to a write.
     pub(crate) fn check_flushes(&mut self, servers: &Servers) {
         let mut is_flushed = false;
         for route in &mut self.table {
@@ -261,7 +274,7 @@ impl Routes {
             is_flushed |= std::mem::replace(&mut route.flushes, flushes) != flushes;
         }
         if is_flushed {
-            // The other replicas get a conditional write only after the deciding one has replied, so they may store it after the flush.
+            // The other replicas get a conditional write only after the first replica has replied, so they may store it after the flush.
             self.attempts.values_mut().for_each(|attempt| attempt.is_contested = true);
             for connection in servers.backends.values() {
                 let follows = |route: u16, key: &[u8]| {
@@ -279,7 +292,7 @@ impl Routes {
         }
     }
 
-    /// Deletes the keys that are in doubt from their replicas.
+    /// Deletes keys from the replicas that may hold an outdated value of them.
     pub(crate) fn settle_doubts(&mut self, servers: &mut Servers) {
         for route in 0..self.table.len() as u16 {
             for pool in self.table[usize::from(route)].shared.tracked.clone() {
@@ -317,7 +330,8 @@ impl Routes {
         servers.post(backend, InFlight { owner: Owner::Attempt(attempt), writes, ..template });
     }
 
-    /// Handles a replica's reply to the delete of a doubtful key. If the delete succeeded undisturbed, the doubt ends.
+    /// Handles a replica's reply to the delete of a possibly outdated key. If the delete succeeded and no other write of the key was in
+    /// flight, the replica may be read for the key again. Otherwise the delete is repeated later.
     pub(super) fn doubt_answered(&mut self, servers: &mut Servers, id: AttemptId) {
         let Some(attempt) = self.attempts.get_mut(id) else { return };
         if let Step::Settle(doubt) = &attempt.step
@@ -333,7 +347,7 @@ impl Routes {
     }
 }
 
-/// Puts a doubtful key back into the queue, so that a later tick deletes it.
+/// Queues a possibly outdated key again, so that its delete is retried at a later timer tick.
 pub(super) fn keep_doubt(servers: &Servers, Doubt { pool, hash, key, .. }: Doubt) {
     servers.pools[usize::from(pool)].shared.tracking().doubts.put_back(hash, key);
 }

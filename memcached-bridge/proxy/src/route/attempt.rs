@@ -40,34 +40,36 @@ pub(crate) struct DestinationId {
 /// A request that a route may send to several pools in turn.
 #[derive(Debug)]
 pub(crate) struct Attempt {
-    /// The receiver of the final reply: a client, or a part of a gather.
+    /// The receiver of the final reply: a client, or the entry for this key in a multi-get whose replies are being merged.
     pub(super) owner: Owner,
     pub(super) client: ClientId,
     pub(super) destination: DestinationId,
-    /// The position in the destination's chain of the pool that has the request now.
+    /// The index of the pool that the request was last sent to, counting the destination's replicas and then its failover pools.
     pub(super) at: usize,
     pub(super) lane: u8,
     pub(super) protocol: Protocol,
     /// The request in the form in which it is sent to servers.
     pub(super) bytes: Vec<u8>,
-    /// The template for the request's in-flight entry on each connection that it is sent to.
+    /// The template for the entry that matches the request with its reply. Each server connection that gets the request queues a copy.
     pub(super) template: InFlight,
-    /// Whether the current reply is buffered in `reply` instead of being delivered. The client gets it if no better one follows.
+    /// Whether the server's current reply is buffered in `reply` instead of being forwarded, because the attempt has a further step.
+    /// For example, a miss is buffered while the next pool is asked, and the client gets it only if no later pool answers.
     pub(super) is_intercepted: bool,
-    /// Whether this is a write that, if it succeeds, must also be sent to the followers, or delete its key in the older pool.
+    /// Whether this is a write that needs a second step if it succeeds: it is then sent to the other replicas, or its key is deleted from
+    /// the `warm_from` pool.
     pub(super) decides: bool,
     pub(super) reply: Vec<u8>,
     pub(super) step: Step,
-    /// Present if this is a read that was sent to a faster replica instead of the deciding one.
+    /// Present if this is a read that was sent to a faster replica instead of the first one. Its reply must be checked before it is used.
     pub(super) balanced_read: Option<BalancedRead>,
-    /// The registration that marks the key as being written until all followers have been sent the write.
+    /// Keeps the key counted as being written while this write goes to several pools in turn, so that concurrent requests can detect it.
     pub(super) held: Option<WriteRange>,
-    /// Whether another write of the key was in flight when this one was sent, or a flush has begun since.
+    /// Whether another write of the key was in flight when this one was sent, or a `flush_all` has begun since. Replicas may then differ.
     pub(super) is_contested: bool,
     pub(super) stale: Stale,
 }
 
-/// The way in which an attempt has handled a piece of a reply.
+/// Tells the caller what to do with a chunk of a server's reply after an attempt has seen it.
 pub(crate) enum PieceAction {
     /// The caller must deliver the piece to this owner.
     Forward(Owner),
@@ -76,7 +78,7 @@ pub(crate) enum PieceAction {
 }
 
 impl Attempt {
-    /// Returns an unsent attempt for a text request of the node itself, which has no client.
+    /// Returns an unsent attempt for a text request that the proxy makes itself, such as a delete that repairs a replica. It has no client.
     pub(super) fn new(destination: DestinationId, template: InFlight, step: Step) -> Self {
         Self {
             owner: Owner::Nobody,
@@ -105,7 +107,8 @@ impl Attempt {
         }
     }
 
-    /// Returns the buffered reply as the client expects it: without the node's `mn` sentinel, and with the client's own opcode.
+    /// Returns the buffered reply as the client expects it: without the `MN` for an `mn` that the proxy appended, and with the binary opcode
+    /// that the client sent.
     pub(super) fn client_reply(&self) -> Vec<u8> {
         let reply = &self.reply[..];
         let reply = match self.template.shape {
@@ -153,7 +156,8 @@ impl Router<'_> {
         self.routes.attempts.insert(Attempt { client, lane, protocol, bytes, decides, held, ..new })
     }
 
-    /// Takes an attempt's next step after its buffered reply is complete: it tries another pool, writes the followers, or ends.
+    /// Takes an attempt's next step once its buffered reply is complete, such as trying the next pool, sending a successful write to the other
+    /// replicas, or replying to the client.
     pub(crate) fn advance_attempt(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         match attempt.step {
@@ -190,7 +194,8 @@ impl Router<'_> {
         }
     }
 
-    /// Sends an attempt's request again, beginning with the first pool. An attempt of the node itself has no request, and ends here.
+    /// Sends the client's request of an attempt, starting over at the first pool. If the proxy made the attempt for itself, there is no such
+    /// request, and the attempt ends.
     pub(super) fn resend(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         (attempt.step, attempt.is_intercepted) = (Step::Repeated, false);
@@ -213,7 +218,8 @@ impl Router<'_> {
         self.send_to_first_pool(id);
     }
 
-    /// Whether an attempt is a write that expects a reply, and whose client has [given up](crate::clients::late_writes).
+    /// Whether an attempt is a write whose client has [stopped waiting](crate::clients::late_writes) for the reply. Such a write must not be
+    /// sent, because it could overwrite a newer value.
     fn is_abandoned(&self, id: AttemptId) -> bool {
         let attempt = &self.routes.attempts[id];
         attempt.is_write() && self.clients.has_abandoned(attempt.client, &attempt.template)
@@ -237,7 +243,8 @@ impl Router<'_> {
         self.routes.spares.put(bytes);
     }
 
-    /// Fails an attempt over after its server has failed. Returns `Err` with the owner if the caller must report the failure to it.
+    /// Handles the failure of an attempt's server, by retrying in the next pool if that is safe. Returns `Err(owner)` if the attempt has
+    /// ended without a reply. The caller must then report the failure to `owner`.
     pub(crate) fn attempt_failed(
         &mut self,
         id: AttemptId,
@@ -247,7 +254,7 @@ impl Router<'_> {
         self.routes.note_answer(self.servers, id, entry.sent);
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return Ok(()) };
         let (owner, client, destination) = (attempt.owner, attempt.client, attempt.destination);
-        // A balanced read starts again with the deciding replica. Any other request goes to the next pool.
+        // A read that failed at a faster replica starts over at the first replica. Any other request goes to the next pool.
         let next = if attempt.balanced_read.take().is_some() { None } else { Some(attempt.at + 1) };
         let nobody_waits = !self.clients.table.contains_key(client);
         if matches!(attempt.step, Step::Warm(_)) {
@@ -262,7 +269,8 @@ impl Router<'_> {
             self.advance_refill(id, false);
             return Ok(());
         }
-        // A conditional write that may have been executed is not retried. The next replica would forward it to this one a second time.
+        // Do not retry a conditional write that the failed server may have executed. If the next replica accepted it, the proxy would send it
+        // to all other replicas, and the failed server could apply an `incr` twice.
         let may_be_done = attempt.decides && failure != Failure::Unreachable;
         let begun = entry.begun && !attempt.is_intercepted;
         if nobody_waits || begun || may_be_done {
@@ -294,7 +302,8 @@ impl Routes {
         &mut self.table[usize::from(id.route)].counters
     }
 
-    /// Returns the chain position of the first pool whose server for `key` is up, or 0 if none is. Replicas that are in doubt come last.
+    /// Returns the index of the first pool whose server for `key` is up, counting replicas and then failover pools, or 0 if none is up.
+    /// A replica that may have an outdated value of `key` is chosen only if no other pool is up.
     pub(crate) fn first_up(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> usize {
         let chain = || self.destination(id).chain().enumerate();
         let is_up =
@@ -303,13 +312,15 @@ impl Routes {
         chain().position(is_sure).or_else(|| chain().position(is_up)).unwrap_or(0)
     }
 
-    /// Returns the final receiver of a reply: `owner` itself, or the owner of an attempt. For an ended attempt it is [`Owner::Nobody`].
+    /// Returns the final receiver of a reply. If `owner` is an attempt, that is the attempt's own owner, or [`Owner::Nobody`] if the attempt
+    /// has ended. Any other `owner` is returned unchanged.
     pub(crate) fn final_owner(&self, owner: Owner) -> Owner {
         let Owner::Attempt(id) = owner else { return owner };
         self.attempts.get(id).map_or(Owner::Nobody, |attempt| attempt.owner)
     }
 
-    /// Whether the reply that an attempt waits for is meant for its client, and not for the node.
+    /// Whether the awaited reply answers the client's own request. It is `false` for the proxy's own copies and deletes, and for a read at
+    /// a faster replica, whose reply may yet be discarded.
     pub(crate) fn answers_client(&self, id: AttemptId) -> bool {
         let is_final = |attempt: &Attempt| {
             matches!(attempt.step, Step::First | Step::Repeated) && attempt.balanced_read.is_none()
@@ -317,8 +328,8 @@ impl Routes {
         self.attempts.get(id).is_some_and(is_final)
     }
 
-    /// Sends an attempt to the first pool that can take it, starting at the chain position `from`, or else at the first pool that is up.
-    /// Returns that pool's position. After an error, the attempt is unchanged.
+    /// Sends an attempt's request to the first pool that can take it, and returns that pool's index among the replicas and failover pools.
+    /// The search starts at index `from`, or for `None` at the first pool that is up. After an error, the attempt is unchanged.
     pub(super) fn send_from(
         &mut self,
         servers: &mut Servers,
@@ -420,7 +431,8 @@ impl Routes {
         Ok(())
     }
 
-    /// Returns the request's head with its TTL clamped to `failover_ttl`, if position `at` is a failover pool and the TTL is longer.
+    /// Returns the request's head with its TTL clamped to `failover_ttl`. Returns `None` if the TTL needs no clamping, or if the destination's
+    /// pool with index `at` is not a failover pool.
     pub(crate) fn failover_head(
         &self,
         servers: &Servers,
@@ -433,7 +445,8 @@ impl Routes {
         ttl.lower(request, head, self.table[usize::from(id.route)].shared.frontend().limits.unix(servers.now))
     }
 
-    /// Handles a piece of the reply to an attempt. The piece is buffered if the attempt has a further step, and forwarded otherwise.
+    /// Handles a chunk of a server's reply to an attempt. The chunk is buffered if the attempt has a further step, such as trying the next pool
+    /// after a miss. Otherwise the caller must forward it.
     pub(crate) fn attempt_arrived(
         &mut self,
         servers: &mut Servers,
@@ -472,7 +485,8 @@ impl Routes {
         PieceAction::Forward(owner)
     }
 
-    /// Whether a reply that begins with `bytes` must be buffered, because the attempt has a further step to take.
+    /// Whether the reply that begins with `bytes` must be buffered instead of forwarded, because the attempt has a further step, such as trying
+    /// the next pool after a miss.
     fn is_intercepted(
         &self,
         servers: &Servers,
@@ -514,12 +528,12 @@ impl Routes {
     }
 }
 
-/// The pool of a destination's chain that a request is sent to, with the lane and protocol of the connection.
+/// The pool that a request is sent to. `lane` and `protocol` select one of the connections to the key's server in that pool.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ChainPool {
     pub(super) pool: u16,
     pub(super) lane: u8,
     pub(super) protocol: Protocol,
-    /// The position of the pool in its destination's chain.
+    /// The index of the pool in its destination, counting the replicas and then the failover pools.
     pub(super) at: usize,
 }

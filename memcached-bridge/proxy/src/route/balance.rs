@@ -6,22 +6,22 @@
 //!
 //! # No read returns an older value than the one before
 //!
-//! The first replica that is up decides the order of writes. Another replica's reply is used only if the deciding replica would give the
-//! same one. That needs three conditions:
+//! The first replica that is up is the *deciding* replica: its value counts as the correct one. Another replica's reply is used only if the
+//! deciding replica would give the same reply. That needs three conditions:
 //!
-//! 1. No write of the key was in flight in any replica when the read was sent, and none has begun before its reply. The epochs of
-//!    [`coherence`](memcached_bridge::coherence) show that.
-//! 2. The replicas were equal before. Concurrent or missed writes may leave them different. The key is then in doubt, and is read only at
-//!    the deciding replica until the node has deleted it in the others. See [`agree`](super::agree).
-//! 3. The other replica has the key. A miss proves nothing, because the node may have deleted the key there.
+//! 1. No write of the key was in flight in any replica when the read was sent, and none has begun before its reply. The invalidation
+//!    counters (epochs) of [`coherence`](memcached_bridge::coherence) show that.
+//! 2. The replicas were equal before. Concurrent or missed writes may leave them different. The key is then read only at the deciding
+//!    replica until the proxy has deleted it from the others. See [`agree`](super::agree).
+//! 3. The other replica has the key. A miss proves nothing, because the proxy may have deleted the key there.
 //!
 //! Otherwise the read is repeated at the deciding replica. Reads that return a CAS value always go there.
 //!
 //! # The order of a client's requests
 //!
-//! A read may be sent twice, so a later request for the same key could overtake it. Therefore a request waits while an earlier read of its
-//! key is at another replica, and a key with a pending request is read only at the deciding replica. A request that may have to wait for a
-//! [refill](super::refill) or for an [older pool](super::warm) blocks later ones in the same way.
+//! A read may be sent twice, so a later request for the same key could overtake it. Therefore a client's request waits while its earlier read
+//! of the key is at a non-deciding replica, and a key with a pending request is read only at the deciding replica. Later requests also wait
+//! for a request whose item may first have to be copied from [another replica](super::refill) or from an [older pool](super::warm).
 
 use std::time::Duration;
 
@@ -39,9 +39,9 @@ use crate::clients::client::{ClientId, Wait};
 use crate::in_flight::{InFlight, ReplySlot};
 use crate::servers::Servers;
 
-/// The time constant of the moving average. After this time, a measurement has about a third of its weight.
+/// The time constant of the moving average of response times. After this time, a measurement has about a third of its weight.
 const DECAY_TIME: Duration = Duration::from_millis(250);
-/// The lower bound for response times in a cost. Shorter times count as equal.
+/// Response times below this value are rounded up to it when replicas are compared, so that very fast replicas count as equally fast.
 const MIN_RESPONSE_TIME: Duration = Duration::from_micros(20);
 /// Maximum number of replicas that a read chooses from.
 const MAX_REPLICAS: usize = 16;
@@ -78,14 +78,14 @@ impl PeakEwma {
 pub(crate) struct Balance {
     /// `response_times[pool][server]` is the average for that server.
     response_times: Vec<Vec<PeakEwma>>,
-    /// Each client's pending requests that a later request could overtake. Answered ones are removed lazily.
+    /// Each client's requests that a later request could overtake. A client's answered requests are removed when its list is next used.
     outstanding: SecondaryMap<ClientId, Vec<Outstanding>>,
     random: Random,
     #[cfg(test)]
     pub(crate) without: Option<Rule>,
 }
 
-/// A client's pending request to a destination that may reorder requests.
+/// A client's unanswered request, recorded so that the client's later requests for the same key do not overtake it.
 #[derive(Clone, Copy, Debug)]
 struct Outstanding {
     slot: ReplySlot,
@@ -94,7 +94,8 @@ struct Outstanding {
     blocks: Blocks,
 }
 
-/// The later requests of the same client and key that must wait for a request, because it may be sent again or late.
+/// Says which later requests of the same client and key must wait until a request is answered. Without waiting, they could overtake it
+/// if it is retried or delayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Blocks {
     Nothing,
@@ -108,23 +109,23 @@ impl Outstanding {
     }
 }
 
-/// A read that was sent to another replica than the deciding one.
+/// A read that was sent to a faster replica instead of the first one. Its reply is used only if the first replica would give the same.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BalancedRead {
-    /// The position of that replica in the destination's chain.
+    /// The index of the chosen replica among the destination's replicas.
     pub(super) at: usize,
-    /// The key's version from [`Routes::agreement`] when the read was sent.
+    /// The key's version from [`Routes::agreement`] when the read was sent. If it differs when the reply arrives, a write has intervened.
     agreement: u64,
 }
 
-/// The rules that keep balanced reads and refills consistent. Tests disable each in turn, to prove that the simulation then fails.
+/// The rules that keep replicas from returning outdated values. Tests disable each in turn, to prove that the simulation then fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Another replica's reply is used only if no write of the key has begun meanwhile.
+    /// A faster replica's reply is used only if no write of the key has begun since the read was sent.
     Agreement,
-    /// A replica is not read while the key is in doubt there.
+    /// A key is not read from a replica that may have an outdated value of it.
     Doubts,
-    /// A refilled item is deleted again if a write was concurrent with the refill.
+    /// An item that was copied from another replica is deleted again if its key was written during the copy.
     Overtaking,
 }
 
@@ -149,7 +150,8 @@ impl Balance {
 }
 
 impl Router<'_> {
-    /// Chooses the replica for a read. Returns `None` if the deciding replica is to answer it.
+    /// Picks two replicas at random for a read, and returns the faster one. Returns `None` if the read is to go to the first replica that is
+    /// up, either because that one was picked or because using another is not safe.
     pub(super) fn balanced_read(
         &mut self,
         request: &ClientRequest<'_>,
@@ -172,7 +174,7 @@ impl Router<'_> {
         let number = self.routes.key_hash(self.servers, id, key);
         let waiting = self.clients[request.client].pending_replies();
         let outstanding = self.outstanding(request.client, id.route);
-        // A pending request that is not in the list may also be for this key.
+        // If the client has more unanswered requests than `outstanding` records, one of the unrecorded ones may be for this key.
         let may_overtake =
             outstanding.len() < waiting || outstanding.iter().any(|other| other.may_be_for(number));
         if replicas.len() < 2 || may_overtake {
@@ -187,7 +189,7 @@ impl Router<'_> {
         (at != decides).then_some(BalancedRead { at, agreement })
     }
 
-    /// Repeats a balanced read at the deciding replica, because the other replica's reply cannot be used.
+    /// Repeats a read at the first replica that is up, because a faster replica has returned a miss or a possibly outdated value.
     pub(super) fn send_to_decider(&mut self, id: AttemptId) {
         let Some(destination) = self.routes.attempts.get(id).map(|attempt| attempt.destination) else {
             return;
@@ -212,7 +214,8 @@ impl Router<'_> {
         self.must_wait_for(request, id.route, |other| other.may_be_for(key))
     }
 
-    /// Like [`Self::must_wait_for_key`], for a multi-get or a `flush_all`, which may concern any key.
+    /// Makes the client wait if its request is a multi-get or a `flush_all` that could overtake an earlier request for any key. Returns `true`
+    /// if it waits.
     pub(crate) fn must_wait_for_all_keys(&mut self, request: &ClientRequest<'_>) -> bool {
         let (client, parsed) = (request.client, &request.parsed);
         let route = self.clients[client].route;
@@ -242,7 +245,8 @@ impl Router<'_> {
         waits
     }
 
-    /// Records the client's request for `key` in `slot`, so that later requests for the key do not overtake it.
+    /// Records the client's unanswered request for `key`, so that its later requests for the key do not overtake it. `slot` is the request's
+    /// position in the client's reply order.
     pub(super) fn note_outstanding(
         &mut self,
         client: ClientId,
@@ -257,7 +261,8 @@ impl Router<'_> {
         }
     }
 
-    /// Like [`Self::note_outstanding`], for the client's newest request, which is a multi-get with a key of this destination.
+    /// Records the client's newest request, a multi-get, so that its later requests do not overtake it. The keys are not recorded, so the
+    /// multi-get counts as a request for every key.
     pub(super) fn note_outstanding_keys(&mut self, request: &ClientRequest<'_>, id: DestinationId) {
         let blocks = self.routes.blocks(id, request);
         if blocks == Blocks::Nothing {
@@ -285,7 +290,8 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Returns the later requests that must wait for `request` if it goes to the first pool of a destination.
+    /// Returns which of the client's later requests for the same key must wait until `request` is answered. They must wait if `request` may be
+    /// delayed by a copy or a delete in another pool.
     pub(super) fn blocks(&self, id: DestinationId, request: &ClientRequest<'_>) -> Blocks {
         let destination = self.destination(id);
         match destination.warm_from {
@@ -360,7 +366,8 @@ impl Routes {
         }
     }
 
-    /// Whether the reply to a balanced read is certainly the one that the deciding replica would give.
+    /// Whether a faster replica's reply to a read may go to the client. It must be a hit that is not marked stale, the replica must not be
+    /// suspected of an outdated value, and no write of the key may have begun since the read was sent.
     pub(super) fn is_agreed(
         &self,
         servers: &Servers,
@@ -404,7 +411,8 @@ fn is_replica_independent(request: &Request<'_>) -> bool {
     }
 }
 
-/// Whether an `mg` reply has a recache flag (`W`, `X` or `Z`). Only the deciding replica may choose the client that renews an item.
+/// Whether an `mg` reply has a recache flag (`W`, `X` or `Z`). Only the first replica may give such a reply, or each replica would tell a
+/// different client to recache the item.
 fn is_stale(reply: &[u8]) -> bool {
     let line = reply.split(|byte| *byte == b'\r').next().unwrap_or_default();
     line.split(|byte| *byte == b' ').skip(1).any(|word| matches!(word, b"W" | b"X" | b"Z"))

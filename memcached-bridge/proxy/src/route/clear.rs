@@ -1,4 +1,5 @@
-//! Writes to a pool that is [filled from an older one](super::warm). Each deletes its key in the older pool.
+//! Handles writes to a pool that is [being filled from an older pool](super::warm). Each write also deletes its key from the older pool,
+//! so that the old value cannot be copied back.
 //!
 //! | write | order |
 //! |---|---|
@@ -10,10 +11,11 @@
 //! `incr`, `decr`, `append` and `prepend` cannot remove the item, so their delete may come last. If it came first, another node that is
 //! copying the same counter would discard its copy as outdated, and the counter would be lost.
 //!
-//! An [attempt](super::attempt) holds a write meanwhile, so the client's requests for other keys go on. A streamed value and a
-//! `flush_all` stay in the client's input, and are read again when the older pool has replied.
+//! While the older pool is asked, the write is buffered in an [attempt](super::attempt), so the client's requests for other keys go on.
+//! A streamed value or a `flush_all` instead stays in the client's input buffer, and is parsed again when the older pool has replied.
 //!
-//! A write goes on without the delete if the older server is down. It fails if that server is up and does not confirm the delete.
+//! If the key's server in the older pool is down, the write is sent without the delete. If that server is up but does not confirm the delete,
+//! the write fails.
 
 use memcached_bridge::hashing::MemberIndex;
 use memcached_bridge::protocol::delimit::Shape;
@@ -36,7 +38,7 @@ impl Attempt {
         !self.template.repeatable
     }
 
-    /// Whether the attempt is a write that goes to the newer pool only after the delete in the older pool.
+    /// Whether the attempt is a write that must delete its key from the older (`warm_from`) pool before it is sent to the newer pool.
     pub(super) fn clears_first(&self) -> bool {
         self.is_write() && !self.decides
     }
@@ -49,7 +51,7 @@ impl Attempt {
 }
 
 impl Router<'_> {
-    /// Begins a write to a pool that is being filled.
+    /// Starts a write to a pool that is being filled from an older pool (`warm_from`). Most writes first delete their key from the older pool.
     pub(super) fn begin_warmed_write(&mut self, id: AttemptId) {
         let Some((destination, key)) = self.routes.destination_and_key(id) else { return };
         self.routes.invalidate_overlapping(self.servers, destination, &key);
@@ -57,12 +59,12 @@ impl Router<'_> {
         {
             return self.send_to_first_pool(id);
         }
-        // No other node may get a lease for the key before the write has left.
+        // Count the key as being written from now on, so that no other proxy node is allowed to cache it while the write waits for the older pool.
         self.routes.attempts[id].held = self.routes.hold(self.servers, destination, &key);
         if self.routes.attempts[id].is_unconditional() { self.clear(id) } else { self.begin_warming(id) }
     }
 
-    /// Deletes the key of an attempt in the older pool.
+    /// Deletes an attempt's key from the older (`warm_from`) pool. If no delete is needed or its server is down, the attempt continues at once.
     pub(super) fn clear(&mut self, id: AttemptId) {
         let Some((destination, key)) = self.routes.destination_and_key(id) else { return };
         if !self.routes.send_clear(self.servers, id, destination, &key) {
@@ -70,7 +72,7 @@ impl Router<'_> {
         }
     }
 
-    /// Handles the older pool's reply to a delete or a flush, or its loss.
+    /// Continues a client's write or `flush_all` after the older (`warm_from`) pool has answered the delete or flush, or has failed to.
     pub(super) fn cleared(&mut self, id: AttemptId, result: Result<(), Failure>) {
         let attempt = &self.routes.attempts[id];
         if attempt.owner == Owner::Nobody {
@@ -90,7 +92,8 @@ impl Router<'_> {
         }
     }
 
-    /// Deletes the key of a streamed value in the older pool, if there is one. Returns `None` while the client waits for that.
+    /// Deletes `key` from the older (`warm_from`) pool, if there is one, before a large value is streamed to the newer pool. Returns `None`
+    /// while the client must wait for the delete, `Some(Ok)` if streaming may begin, and `Some(Err)` if the write must fail.
     pub(crate) fn clear_for_upload(
         &mut self,
         request: &ClientRequest<'_>,
@@ -126,7 +129,8 @@ impl Router<'_> {
         }
     }
 
-    /// Sends a `flush_all` to the older pools of its client's route. Returns `true` while the client waits for their replies.
+    /// Sends a client's `flush_all` to the `warm_from` pools of its route, which must be flushed before the pools that are filled from them.
+    /// Returns `true` while the client must wait for their replies.
     pub(crate) fn must_wait_for_older_flush(&mut self, request: &ClientRequest<'_>) -> bool {
         if self.clients[request.client].clearing.is_none() {
             let mut clearing = Clearing::default();
@@ -162,14 +166,14 @@ impl Router<'_> {
         Ok(())
     }
 
-    /// Returns an attempt for a delete or a flush that `client` waits for.
+    /// Creates an attempt to receive the older (`warm_from`) pool's reply to a delete or a flush. `client` is not read until that reply arrives.
     fn attempt_for_waiting(&mut self, client: ClientId, destination: DestinationId) -> AttemptId {
         let template = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, self.servers.now);
         let new = Attempt::new(destination, template, Step::Clear { is_confirmed: false });
         self.routes.attempts.insert(Attempt { client, lane: self.clients[client].lane, ..new })
     }
 
-    /// Notes one of the replies that a client waits for, and wakes the client after the last.
+    /// Records the result of one delete or flush in an older (`warm_from`) pool. Resumes the waiting client once all results are in.
     fn cleared_for(&mut self, id: ClientId, result: Result<(), Failure>) {
         let Some(clearing) = self.clients.get_mut(id).and_then(|client| client.clearing.as_mut()) else {
             return;
@@ -183,13 +187,13 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Returns the older pool, unless it has `key` on the same server as the newer one.
+    /// Returns the destination's `warm_from` pool. Returns `None` if there is none, or if it maps `key` to the same server as the primary pool.
     pub(super) fn older_of(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Option<u16> {
         let destination = self.destination(id);
         destination.warm_from.filter(|older| !self.is_same_server(servers, id, key, destination.pool, *older))
     }
 
-    /// Whether a client's route uses `pool` only to fill other pools from.
+    /// Whether a client's route uses `pool` only as a `warm_from` source, and not as a primary, replica or failover pool.
     pub(crate) fn is_only_older(&self, client: &Client, pool: u16) -> bool {
         let Some(route) = client.route else { return false };
         !self.table[usize::from(route)]
@@ -199,7 +203,7 @@ impl Routes {
             .any(|destination| destination.chain().any(|own| own == pool))
     }
 
-    /// Returns each older pool of a client's route once, with a destination that is filled from it.
+    /// Returns each `warm_from` pool of a client's route once, together with one of the destinations that are filled from it.
     fn older_pools(&self, client: &Client) -> Vec<(DestinationId, u16)> {
         let Some(route) = client.route else { return Vec::new() };
         let destinations = (0..).zip(&self.table[usize::from(route)].shared.destinations);
@@ -211,7 +215,7 @@ impl Routes {
         pools
     }
 
-    /// Sends the delete of `key` to the older pool. Returns `false` if none is needed, or if its server is down.
+    /// Sends a delete of `key` to the older (`warm_from`) pool. Returns `false` if no delete is needed, or if the key's server there is down.
     fn send_clear(
         &mut self,
         servers: &mut Servers,
@@ -230,15 +234,15 @@ impl Routes {
         is_sent
     }
 
-    /// Deletes the item that a failed write was to replace. The write itself is not sent, because its client may have given up and
-    /// stored a newer value. A late delete does no harm.
+    /// Deletes `key` from the primary pool after a write has failed, so that the old value is no longer read. Sending the write late instead
+    /// could overwrite a newer value that the client has stored since, whereas a late delete only causes a miss.
     fn delete_outdated(&self, servers: &mut Servers, destination: DestinationId, lane: u8, key: &[u8]) {
         delete_in(servers, self.destination(destination).pool, lane, key, None, Owner::Nobody);
     }
 }
 
-/// Returns the delay or Unix time for the older pool's flush. It is earlier than `exptime`, because the servers' clocks tick at different
-/// moments. If the newer pool were emptied first, it would be filled with the flushed items.
+/// Returns the `flush_all` argument (a delay or a Unix time) for the older (`warm_from`) pool: `FLUSH_MARGIN` earlier than the client's `exptime`.
+/// Server clocks tick at different moments, so without the margin the newer pool could be emptied first, and be refilled with flushed items.
 fn older_flush_time(exptime: i64) -> u64 {
     let exptime = u64::try_from(exptime).unwrap_or(0);
     let first_unix_time = u64::from(MAX_TTL_SECONDS) + 1;

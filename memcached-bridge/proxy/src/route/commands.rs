@@ -11,7 +11,7 @@ use crate::in_flight::InFlight;
 pub(super) enum Effect {
     /// A write such as `set`, which does not depend on the stored item. It goes to all replicas at once.
     Unconditional,
-    /// A write such as `add` or `incr`, which depends on the stored item. One replica decides, and the others follow if it succeeds.
+    /// A write such as `add` or `incr`, which depends on the stored item. It goes to one replica first, and to the others if it succeeds there.
     Conditional,
     /// A read that also changes the TTL, such as `gat`. One replica answers it, and the others execute it too.
     Touch,
@@ -36,9 +36,9 @@ impl Effect {
     }
 }
 
-/// Whether an [unconditional](Effect::Unconditional) write leaves nothing of the old item. `block` is its data block.
+/// Whether a write such as `set` or `delete` overwrites or removes the whole item. `block` is its data block.
 ///
-/// `md` with `I` or `x` keeps the item. So does a request that the server refuses.
+/// It is `false` for `md` with `I` or `x`, which keeps the item, and for a malformed request that the server will reject.
 pub(super) fn replaces_item(request: &Request<'_>, block: &[u8]) -> bool {
     match request.dialect {
         Dialect::Binary { .. } => true,
@@ -78,8 +78,10 @@ fn mode_stores(flags: MetaFlags<'_>) -> bool {
     flags.mode().is_none_or(|mode| mode.eq_ignore_ascii_case(&b's'))
 }
 
-/// Appends a conditional write in the form for a follower: without its condition, which the deciding replica has already checked. `head`
-/// and `rest` are the loud request. An `ms` that stored a stale item (`is_stale`) gets the oldest CAS value, `C1`.
+/// Appends a conditional write that the first replica has accepted, rewritten without its condition for the other replicas. For example, `cas`
+/// becomes `set`. `head` is the request's command line or binary header, and `rest` is what follows it.
+///
+/// `is_stale` says that an `ms` stored a stale item in the first replica. It then gets the outdated CAS value `C1`, so that the others do the same.
 pub(super) fn push_followed(
     out: &mut Vec<u8>,
     request: &Request<'_>,
@@ -155,7 +157,7 @@ pub(super) fn without_flag(bytes: &[u8], flag: u8) -> Vec<u8> {
     out
 }
 
-/// Appends a text get like `request` for `key` alone.
+/// Appends a text request for the single key `key`, with the same command (`get`, `gets`, `gat` or `gats`) and TTL as `request`.
 pub(super) fn push_get(out: &mut Vec<u8>, request: &Request<'_>, key: &[u8]) {
     out.extend_from_slice(request.verb.name().as_bytes());
     if matches!(request.verb, Verb::Gat | Verb::Gats) {
@@ -166,7 +168,7 @@ pub(super) fn push_get(out: &mut Vec<u8>, request: &Request<'_>, key: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends an `md` of `key`. With `cas`, it deletes the item only if that is its CAS value.
+/// Appends a meta delete (`md`) of `key`. If `cas` is given, the server deletes the item only if it still has that CAS value.
 pub(super) fn push_delete(out: &mut Vec<u8>, key: &[u8], cas: Option<u64>) {
     push_command(out, b"md ", key);
     if let Some(cas) = cas {
@@ -245,7 +247,7 @@ pub(super) fn is_miss(front: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
     match front.shape {
         Shape::Items => piece.kind == Kind::End,
         Shape::Meta => bytes.starts_with(b"EN") || bytes.starts_with(b"NF"),
-        // A quiet miss has no reply, so the reply to the `mn` sentinel comes first.
+        // With the `q` flag, a miss gets no reply. It shows as the reply to the `mn` that the proxy appended arriving first.
         Shape::MetaThenNoop => bytes.starts_with(b"MN"),
         Shape::Line => bytes.starts_with(b"NOT_FOUND"),
         Shape::Binary => Header::parse(bytes).is_some_and(|header| header.status == KEY_NOT_FOUND),

@@ -1,8 +1,8 @@
-//! The deciding replica, and the reads that may use a nearer one.
+//! Sends conditional writes, such as `add` and `cas`, to one agreed replica first (the *deciding* replica), while reads may use a nearer one.
 //!
-//! All nodes must send conditional writes to the same replica, or a lock gets one owner in each. So a route stores each destination with
-//! its replicas in the [deciding order](Destination::deciding_order). If the node's order for reads differs, the route has a second
-//! destination with that order. It gets the reads whose reply has no CAS value.
+//! All proxy nodes must use the same deciding replica. Otherwise two clients could both take a lock with `add`, each in a different replica.
+//! So a route stores each destination with its replicas in the [order that all nodes share](Destination::deciding_order). If this node's
+//! nearest-first order differs, the route stores a second copy of the destination in that order, for the reads that return no CAS value.
 //!
 //! The other replicas, the *followers*, get a conditional write one round trip after the deciding replica. Meanwhile the client's
 //! reads of the key go to the deciding replica, and its other writes wait. Otherwise a pipelined `get` or `delete` would overtake an `add`.
@@ -18,13 +18,15 @@ use crate::in_flight::ReplySlot;
 use crate::servers::Servers;
 use crate::{MAX_HELD_VALUE, MAX_PIPELINE};
 
-/// Maximum size of a conditional write's value that the node holds for the followers. It is memcached's default item size limit.
+/// Maximum size of the value of a conditional write, such as `cas`, that is buffered so that the other replicas can get it once the first has
+/// accepted it. It equals memcached's default item size limit.
 const MAX_FOLLOWED_VALUE: usize = 1 << 20;
 /// Flags of `mg` that neither return a CAS value nor compete for the right to recache the item.
 const ANY_REPLICA_FLAGS: &[u8] = b"bfhklqstuvLOPT";
 
-/// Puts the replicas of each destination into the deciding order, and appends a destination for each different read order.
-/// Returns, for each original destination, the index of the one that serves its reads.
+/// Reorders each destination's replicas by its `deciding_order`, so that all nodes send conditional writes to the same replica first. If that
+/// changes the order, appends a copy in the original nearest-first order, for reads.
+/// Returns, for each original destination, the index of the destination that serves its reads.
 pub(super) fn separate_reads(destinations: &mut Vec<Destination>) -> Vec<u16> {
     let mut for_reads = Vec::new();
     for index in 0..destinations.len() {
@@ -44,14 +46,16 @@ pub(super) fn separate_reads(destinations: &mut Vec<Destination>) -> Vec<u16> {
 }
 
 impl Destination {
-    /// Whether the destination has replicas whose replies are used without checks. Tracked replicas are checked as `agree` describes.
+    /// Whether the destination has replicas and uses neither `Reads::Fastest` nor `failover_on_miss`. Only then does this module keep a
+    /// client's requests in order. With those options, `agree` detects replicas that differ.
     fn has_followers(&self) -> bool {
         !self.replicas.is_empty() && !self.is_tracked()
     }
 }
 
 impl Routes {
-    /// Like [`Self::target_of`], but a read that any replica may answer gets the destination that lists the nearest replica first.
+    /// Returns the pool or destination for a client's `request` for `key`. If any replica may answer the request, the destination lists the
+    /// nearest replica first. Otherwise it lists the replicas in the order for conditional writes.
     #[inline]
     pub(crate) fn target_for(
         &self,
@@ -68,7 +72,8 @@ impl Routes {
         }
     }
 
-    /// Returns the destination with the order for reads, if that differs from the deciding order and `request` may use it.
+    /// Returns the copy of destination `id` that lists the nearest replica first. Returns `None` if there is no such copy, or if `request` must
+    /// use the same replica order as writes.
     fn read_order(
         &self,
         servers: &Servers,
@@ -80,13 +85,14 @@ impl Routes {
         if index == id.index || !suits_any_replica(request) {
             return None;
         }
-        // A server of two pools is written through the first. A read through the second could overtake the write.
+        // If two replica pools map the key to one server, writes use only the first pool's connection. A read on the other could overtake them.
         let shares_server = (1..=self.destination(id).replicas.len())
             .any(|at| self.is_duplicate_server(servers, id, key, at));
         (!shares_server).then_some(DestinationId { index, ..id })
     }
 
-    /// Whether a value of `len` bytes must be held instead of streamed, because followers get it after the decision.
+    /// Whether a value of `len` bytes must be buffered instead of streamed. That is so for a conditional write, such as `cas`, up to a size limit,
+    /// because the other replicas get the value only after the first has accepted it.
     pub(crate) fn holds_for_followers(
         &self,
         servers: &Servers,
@@ -102,7 +108,8 @@ impl Routes {
 }
 
 impl Router<'_> {
-    /// Notes that the client's request in `slot` is a conditional write of `key`.
+    /// Records a client's conditional write of `key`, so that its later requests for the key do not reach the other replicas before that write.
+    /// `slot` is the write's position in the client's reply order.
     pub(super) fn note_conditional_write(
         &mut self,
         request: &ClientRequest<'_>,
@@ -122,7 +129,8 @@ impl Router<'_> {
         client.conditional_writes = writes;
     }
 
-    /// Makes the client wait if `request` could reach a follower before one of the client's earlier conditional writes.
+    /// Makes the client wait if `request` could reach a replica before one of the client's earlier conditional writes, which go to the first
+    /// replica and only then to the others. Returns `true` if it waits.
     pub(crate) fn must_wait_for_followers(&mut self, request: &ClientRequest<'_>) -> bool {
         let (client, parsed) = (&self.clients[request.client], &request.parsed);
         if client.conditional_writes.is_empty() {
@@ -130,7 +138,8 @@ impl Router<'_> {
         }
         let waits = match Effect::of(parsed) {
             _ if parsed.class() == Class::WriteAll => true,
-            // Followers get conditional writes in the order of their decisions. Large ones go one at a time, which bounds the buffers.
+            // Conditional writes reach the other replicas in the order in which the first replica answered them, so they need not wait.
+            // Only a large one waits, to limit the memory for buffered values.
             Effect::Conditional => request.block.len() > MAX_HELD_VALUE,
             Effect::Unconditional | Effect::Touch => {
                 parsed.keys().any(|key| is_undecided(self.servers, client, &key))
@@ -144,7 +153,7 @@ impl Router<'_> {
     }
 }
 
-/// Whether the client has sent a conditional write of the key that the followers may not have yet.
+/// Whether the client has an unanswered conditional write of `key`, which may not have reached all replicas yet.
 fn is_undecided(servers: &Servers, client: &Client, key: &[u8]) -> bool {
     let writes = &client.conditional_writes;
     !writes.is_empty() && writes.get(&hash(servers, client, key)).is_some_and(|slot| client.awaits(*slot))
@@ -154,14 +163,14 @@ fn hash(servers: &Servers, client: &Client, key: &[u8]) -> u64 {
     servers.pools[usize::from(client.pool)].shared.hash(key)
 }
 
-/// Whether a request is a read that does not need the deciding replica.
+/// Whether any replica may answer a request: it is a read that neither returns a CAS value nor competes for the right to recache the item.
 fn suits_any_replica(request: &Request<'_>) -> bool {
     match request.dialect {
         Dialect::Ascii => matches!(request.verb, Verb::Get | Verb::Gat),
         Dialect::Meta(flags) => {
             request.verb == Verb::MetaGet && flags.iter().all(|(flag, _)| ANY_REPLICA_FLAGS.contains(&flag))
         }
-        // Each binary reply has a CAS value.
+        // Each binary reply has a CAS value, which differs between replicas.
         Dialect::Binary { .. } => false,
     }
 }

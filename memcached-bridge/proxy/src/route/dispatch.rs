@@ -11,7 +11,8 @@ use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 
 impl Router<'_> {
-    /// Sends a request for one key to the pools of a destination: to all replicas at once, or else as an attempt.
+    /// Sends a single-key request to a destination with several pools. An unconditional write, such as `set`, goes to all replicas at once.
+    /// Any other request tries the pools in turn.
     pub(crate) fn send_to_destination(
         &mut self,
         request: &ClientRequest<'_>,
@@ -36,7 +37,8 @@ impl Router<'_> {
         self.shadow(request, key, destination);
         let blocks =
             if balanced_read.is_some() { Blocks::All } else { self.routes.blocks(destination, request) };
-        // The attempt holds a value until the older pool has replied, so it counts against the same limit as a fetched one.
+        // The write's value stays buffered until the `warm_from` pool has replied. To bound that memory, it counts as one of the client's pending
+        // keys, as the key of a get does.
         let is_held = request.writes() && self.routes.destination(destination).warm_from.is_some();
         let client = &mut self.clients[request.client];
         let slot = client.reserve_slot();
@@ -55,7 +57,7 @@ impl Router<'_> {
         Dispatch::Consumed
     }
 
-    /// Creates an unsent attempt for one key of a multi-get.
+    /// Creates an attempt that can try the destination's pools in turn for one key of a multi-get. `begin_attempt` sends it.
     pub(crate) fn attempt_key(
         &mut self,
         request: &ClientRequest<'_>,
@@ -112,7 +114,8 @@ impl Router<'_> {
         }
     }
 
-    /// Sends an attempt to the pools from chain position `next` on. If none is left, `owner` gets `failure`.
+    /// Retries an attempt in the first pool that can take it, starting at index `next` of the destination's replicas and failover pools.
+    /// If no pool is left, `owner` gets `failure`.
     pub(super) fn fail_over_from(&mut self, id: AttemptId, owner: Owner, next: usize, failure: Failure) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         attempt.owner = owner;
@@ -128,7 +131,7 @@ impl Router<'_> {
         self.fail_attempt(id, failure);
     }
 
-    /// Ends an attempt, and tells its client why.
+    /// Ends an attempt, and reports `failure` to its client.
     pub(super) fn fail_attempt(&mut self, id: AttemptId, failure: Failure) {
         let Some(attempt) = self.routes.attempts.get(id) else { return };
         let template = InFlight { owner: attempt.owner, ..attempt.template };
