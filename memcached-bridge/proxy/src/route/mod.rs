@@ -1,7 +1,8 @@
-//! Routes: one address for the keys of several pools.
+//! Routes: one listening address that spreads keys over several pools by key prefix.
 //!
-//! Each key goes to the *destination* of the longest prefix that it begins with, or to `default`. A multi-get is gathered from all pools
-//! that have its keys. `flush_all`, `verbosity` and `stats` go to every pool of the route. Keys are never rewritten.
+//! A *destination* is the pool, or group of pools, that serves one prefix. Each key goes to the destination of its longest matching prefix,
+//! or to `default`. A multi-get is split among the pools of its keys. `flush_all`, `verbosity` and `stats` go to every pool of the route.
+//! Keys are never rewritten.
 //!
 //! # More than one pool for a key
 //!
@@ -10,16 +11,16 @@
 //! most `failover_ttl`, because nobody overwrites them there once the first pool is back. A delete goes to all pools that are up. A pool
 //! that was down returns with the values it had.
 //!
-//! A destination may name replicas. The nearest replica that is up answers reads, or else the [fastest](Reads::Fastest). A write goes to
-//! all replicas that are up, and its client gets a reply when all have answered or failed: see `replicas` and `decider`. One
-//! acknowledgement is enough, unless [`require_all_copies`](Destination::require_all_copies) is set. Replicas can differ after one was
-//! down, or after concurrent writes of a key. While all are up, no read returns a value from before an acknowledged write. With
-//! `failover_on_miss`, a replica that lacks a key is refilled from the others: see `refill`.
+//! A destination may name replica pools. The nearest replica that is up answers reads, unless the [fastest](Reads::Fastest) is configured
+//! to. A write goes to all replicas that are up, and its client gets a reply when all have answered or failed: see `replicas` and
+//! `decider`. One acknowledgement is enough, unless [`require_all_copies`](Destination::require_all_copies) is set. Replicas can differ
+//! after one was down, or after concurrent writes of a key. While all are up, no read returns a value from before an acknowledged write.
+//! With `failover_on_miss`, a key that one replica lacks is copied to it from another: see `refill`.
 //!
-//! A destination may name an older pool to be [filled from](Destination::warm_from). `warm` explains how, and why no deleted value
-//! survives.
+//! A destination may name an older pool, from which [missing items are copied](Destination::warm_from). The module `warm` explains how, and
+//! why this does not bring back deleted items.
 //!
-//! Pools may share servers. A server that has a key in several pools of its destination counts as one replica: see `overlap`.
+//! Pools may share servers. If several pools of a destination map a key to the same server, they count as one replica: see `overlap`.
 //!
 //! | module | what it is |
 //! |---|---|
@@ -27,14 +28,14 @@
 //! | `dispatch` | starts a request whose destination has several pools |
 //! | `attempt` | a request that is sent to several pools in turn |
 //! | `replicas`, `commands` | writes to all replicas, and the commands that routes send |
-//! | `decider` | the deciding replica, and the reads that may use a nearer one |
+//! | `decider` | chooses the replica that checks conditional writes, and the reads that may use a nearer one |
 //! | `split` | fails over the keys of a multi-get |
 //! | `uploads` | streams large values to all replicas |
 //! | `balance` | sends reads to the fastest replica |
 //! | `agree` | finds and repairs replicas that may differ |
-//! | `refill` | a replica that lacks a key gets it from another one |
+//! | `refill` | copies an item to a replica that lacks it |
 //! | `stale` | writes that store a stale item on all replicas |
-//! | `overlap` | servers that several pools of a destination have |
+//! | `overlap` | servers that belong to several pools of a destination |
 //! | `warm` | a pool that is filled from an older one |
 //! | `clear` | writes to a pool that is being filled, which delete their key in the older pool |
 //! | `shadow` | mirrors a sample of requests to another pool |
@@ -110,8 +111,9 @@ pub struct Destination {
     pub pool: u16,
     /// The pools that store further replicas of each key, the nearest first.
     pub replicas: Vec<u16>,
-    /// `pool` and all `replicas`, in the order in which they decide conditional writes. They decide as they are listed if this is empty,
-    /// and with [`Reads::Fastest`] or `failover_on_miss`.
+    /// `pool` and all `replicas`, in order of priority for conditional writes, such as `add` or `cas`. The first one that is up checks the
+    /// condition. If this list is empty, the order is `pool`, then `replicas`. The list is ignored with [`Reads::Fastest`] or
+    /// `failover_on_miss`.
     pub deciding_order: Vec<u16>,
     /// Whether a write is refused while any replica is down, and fails unless all replicas acknowledge it.
     pub require_all_copies: bool,
@@ -125,7 +127,8 @@ pub struct Destination {
     pub failover: Vec<u16>,
     /// The maximum TTL of an item that is stored in a failover pool.
     pub failover_ttl: Option<MaxTtl>,
-    /// Whether a miss is retried in the next pool. A replica that missed then gets the item. Each replica needs a cache, to track writes.
+    /// Whether a miss is retried in the next pool. If a replica misses and another has the item, the item is copied to the one that missed.
+    /// Each replica pool then needs the proxy's cache enabled, because the cache detects concurrent writes.
     pub failover_on_miss: bool,
 }
 
@@ -135,7 +138,7 @@ pub enum Reads {
     /// The nearest replica that is up answers.
     #[default]
     Nearest,
-    /// The fastest replica answers. Each replica's pool needs a cache, which tracks the writes.
+    /// The fastest replica answers. Each replica pool needs the proxy's cache enabled, because the cache detects concurrent writes.
     Fastest,
 }
 
@@ -156,7 +159,7 @@ impl Destination {
         }
     }
 
-    /// Returns all pools that may store the destination's keys. The shadow is not among them.
+    /// Returns all pools that may store the destination's keys, except the shadow pool, which only gets mirrored requests.
     fn pools(&self) -> impl Iterator<Item = u16> + '_ {
         self.chain().chain(self.warm_from)
     }
@@ -166,17 +169,17 @@ impl Destination {
         std::iter::once(self.pool).chain(self.replicas.iter().copied())
     }
 
-    /// Whether a replica that lacks a key gets it from another one.
+    /// Whether an item that is missing in one replica is copied to it from another replica.
     fn refills(&self) -> bool {
         self.failover_on_miss && !self.replicas.is_empty()
     }
 
-    /// Whether the node tracks the keys in which the replicas may differ: see `agree`.
+    /// Whether the proxy records which keys may be outdated in which replica, so that it can avoid reading them there and delete them.
     fn is_tracked(&self) -> bool {
         self.reads == Reads::Fastest || self.refills()
     }
 
-    /// Whether a request may be sent again or late, so that a later one could overtake it: see `balance`.
+    /// Whether the proxy may resend or delay a request to this destination, so that a later request could overtake it.
     fn may_reorder(&self) -> bool {
         self.is_tracked() || self.warm_from.is_some()
     }
@@ -186,7 +189,8 @@ impl Destination {
         if self.require_all_copies { replicas } else { 1 }
     }
 
-    /// Whether a miss ends a read. Only then may a cached miss answer it, and may a multi-get ask a server for several keys in one line.
+    /// Whether a miss is returned to the client without trying another pool. If not, the proxy must not answer with a cached miss, and it
+    /// sends each key of a multi-get as a separate request.
     pub(crate) fn is_miss_final(&self) -> bool {
         self.warm_from.is_none() && !self.failover_on_miss
     }
@@ -205,25 +209,27 @@ impl Destination {
 pub struct SharedRoute {
     name: String,
     prefixes: Prefixes,
-    /// The destination of each prefix, then the default, then the variants with a different replica order for reads: see `decider`.
+    /// The destination of each prefix, then the default destination. After those come duplicates for reads that list the nearest replica
+    /// first, for the destinations whose conditional writes use another replica order.
     destinations: Vec<Destination>,
-    /// The index of the destination that serves reads, for each prefix and then for the default.
+    /// For each prefix, and last for the default, the index in `destinations` of the entry that serves reads.
     for_reads: Vec<u16>,
     /// The distinct pools of all destinations, without shadows.
     pools: Vec<u16>,
     /// The distinct pools of all destinations, including shadows.
     all: Vec<u16>,
-    /// The distinct replica pools of all [tracked](Destination::is_tracked) destinations.
+    /// The replica pools in which the proxy records the keys that may be outdated. Each pool is listed once.
     tracked: Vec<u16>,
-    /// The distinct replica pools of all destinations that [refill](Destination::refills).
+    /// The replica pools that get missing items copied from another replica. Each pool is listed once.
     refilled: Vec<u16>,
-    /// Whether one of its destinations [may reorder](Destination::may_reorder) requests.
+    /// Whether the proxy may resend or delay some requests of this route, so that a later request could overtake them.
     may_reorder: bool,
     has_shadow: bool,
-    /// The number of `flush_all` commands that all threads have sent to the tracked replicas.
+    /// The number of `flush_all` commands that all threads have sent through this route. A thread uses it to detect a flush that races with
+    /// its writes. It stays 0 if `tracked` is empty.
     flushes: AtomicU64,
     frontend: Arc<Frontend>,
-    /// The published [`RouteCounters`] of each thread.
+    /// Each thread's latest snapshot of its [`RouteCounters`], which other threads can read.
     threads: Vec<Arc<Published>>,
 }
 
@@ -261,7 +267,7 @@ impl SharedRoute {
         })
     }
 
-    /// Returns the published [`RouteCounters`] of each thread.
+    /// Returns each thread's latest snapshot of its [`RouteCounters`].
     pub fn threads(&self) -> &[Arc<Published>] {
         &self.threads
     }
@@ -290,7 +296,7 @@ impl SharedRoute {
         self.destinations[usize::from(self.for_reads[self.for_reads.len() - 1])].pool
     }
 
-    /// Whether one of its destinations is tracked.
+    /// Whether the proxy records possibly outdated keys for any replica pool of this route.
     fn is_tracked(&self) -> bool {
         !self.tracked.is_empty()
     }
@@ -305,16 +311,16 @@ fn distinct(pools: impl Iterator<Item = u16>) -> Vec<u16> {
     Vec::from_iter(BTreeSet::from_iter(pools))
 }
 
-/// A key, and the pool that is asked for it first.
+/// A key, and the first pool to which its request is sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoutedKey<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) pool_lane: PoolLane,
     /// The key's destination, if that has more than one pool.
     pub(crate) destination: Option<DestinationId>,
-    /// The position of the pool in the destination's [chain](Destination::chain).
+    /// The position of the chosen pool in the destination's failover order: first the replicas, then the failover pools.
     pub(crate) chain_index: usize,
-    /// The hash of the key, once it has missed the cache. It stays `None` if the cache cannot answer the request.
+    /// The key's hash, set after a lookup in the proxy's cache has missed. It is `None` if no lookup was made.
     pub(crate) missed_hash: Option<u64>,
 }
 
@@ -335,7 +341,7 @@ pub(crate) struct LocalRoute {
     view: Arc<Published>,
     overlap: Overlap,
     pub(crate) balance: Balance,
-    /// The value of [`SharedRoute::flushes`] when this thread last checked it.
+    /// The route's count of `flush_all` commands when this thread last read it. A higher count means that a flush has been sent since.
     flushes: u64,
 }
 
@@ -359,12 +365,12 @@ impl LocalRoute {
     }
 }
 
-/// The routes of a thread, and their attempts in progress.
+/// The routes of a thread, and its attempts: the requests in progress that may be sent to several pools in turn.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     pub(crate) table: Vec<LocalRoute>,
     pub(crate) attempts: SlotMap<AttemptId, Attempt>,
-    /// The number of attempts that are copying an item from an older pool.
+    /// The number of items that this thread is currently copying from a `warm_from` pool.
     pub(crate) warming: usize,
     pub(crate) refills: Refills,
     spares: BufferPool,
@@ -380,7 +386,8 @@ pub(crate) struct Router<'a> {
 }
 
 impl Routes {
-    /// Returns the pool that gets a client's `request` for `key` first. Of several pools, that is the first one whose server is up.
+    /// Chooses the pool to which a client's `request` for `key` is sent first. If the key has several pools, that is the first one whose
+    /// server is up. A write that goes to all replicas at once always gets the first pool.
     pub(crate) fn route_key<'a>(
         &self,
         servers: &Servers,
@@ -400,7 +407,8 @@ impl Routes {
         RoutedKey { bytes: key, pool_lane, destination, chain_index, missed_hash: None }
     }
 
-    /// Returns the pool or destination of a client's `key`. A destination lists its replicas in the deciding order.
+    /// Returns the pool or destination of a client's `key`. The destination lists its replicas in the order for conditional writes, which
+    /// may differ from the order for reads.
     #[inline]
     pub(crate) fn target_of(&self, servers: &Servers, client: &Client, key: &[u8]) -> Target {
         match client.route {

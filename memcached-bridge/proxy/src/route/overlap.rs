@@ -1,8 +1,8 @@
 //! Handles servers that belong to several pools of one destination.
 //!
-//! Pools may share servers, for example when a new pool adds a third server to the two of the pool that it is filled from. If two pools
-//! have a key on the same server, only the first pool sends the request. Otherwise an `incr` would count twice, and the delete for the old
-//! pool would remove the value that the new pool has just stored.
+//! Pools may share servers. For example, a new pool may consist of the two servers of its `warm_from` pool and a third one. If two pools
+//! map a key to the same server, the request is sent through the first pool only. Otherwise an `incr` would count twice, or a delete meant
+//! for the old pool would remove the value just stored in the new pool.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
@@ -38,7 +38,7 @@ pub fn canonical_address(address: &str) -> String {
     address.parse::<SocketAddr>().map_or(address, |ip| ip.to_string())
 }
 
-/// Records which servers of a thread's pools are the same machine, and which destinations of a route have such servers.
+/// Records which server entries of the pools have the same address, and which destinations of a route have pools that share a server.
 #[derive(Debug)]
 pub(super) struct Overlap {
     /// `servers[pool][server]` is an id. Entries with equal addresses share it.
@@ -76,7 +76,7 @@ impl Routes {
         overlap.destinations[usize::from(id.index)].then_some(overlap)
     }
 
-    /// Whether `key` is on the same server in two pools of a destination.
+    /// Whether the pools `one` and `other` map `key` to the same server.
     pub(super) fn is_same_server(
         &self,
         servers: &Servers,
@@ -93,7 +93,8 @@ impl Routes {
         server(one) == server(other)
     }
 
-    /// Whether an earlier pool of the chain has `key` on the same server as the pool at position `at`. That pool is then skipped.
+    /// Whether the pool at position `at` in the failover order maps `key` to the same server as an earlier pool. Callers then skip the pool
+    /// at `at`, so that the server does not get the request twice.
     pub(super) fn is_duplicate_server(
         &self,
         servers: &Servers,
@@ -129,7 +130,8 @@ impl Routes {
         all.retain(|server| counted.insert(servers[usize::from(server.pool)][usize::from(server.server)]));
     }
 
-    /// Invalidates `key` in the cache of each pool that is skipped for a write, because an earlier pool has the key on the same server.
+    /// Invalidates `key` in the proxy's cache for each pool that maps it to the same server as an earlier pool. A write is sent through the
+    /// earlier pool only, so the later pool's cache would otherwise keep the old value.
     pub(super) fn invalidate_overlapping(&self, servers: &Servers, id: DestinationId, key: &[u8]) {
         if self.overlap(id).is_none() {
             return;

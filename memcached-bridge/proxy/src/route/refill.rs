@@ -1,19 +1,21 @@
-//! Refills a replica that lacks a key from another one (`failover_on_miss` with `replicas`).
+//! Copies an item to a replica that lacks it from another replica. This *refill* is enabled by `failover_on_miss` with `replicas`.
 //!
-//! A request that misses at its replica, the *target*, is held. The node fetches the item from the other replicas in turn, adds it to the
-//! target with its remaining TTL, and sends the request again. So values and CAS values still come from one replica. The node also
-//! refills a key that it has deleted in a replica because the key was [in doubt](super::agree).
+//! When a request misses in a replica (the *target*), the proxy holds back the miss. It tries the other replicas in turn until one (the
+//! *source*) has the item, adds the item to the target with its remaining TTL, and resends the request. So the client's value and CAS value
+//! still come from the same replica. The proxy also refills a key that it has deleted from a replica as [possibly outdated](super::agree).
 //!
 //! # No deleted or overwritten value comes back
 //!
-//! 1. A replica that may have missed a write of the key is in doubt. It is not used as a source, and answers no request for the key.
-//! 2. The item is added only if no write of the key was in flight in any replica when the fetch left, and none has begun since.
-//!    Otherwise it is fetched again.
-//! 3. A write can still overtake the addition. So the key is in doubt in the target until the addition is answered, and the source
-//!    answers meanwhile. If a write has begun by then, the key stays in doubt until it is deleted in the target.
-//! 4. Replicas may expire an item up to one clock step apart. An item that expires within that step is not added.
+//! 1. If a replica may have missed a write, the key is marked as possibly outdated there. That replica then serves the key neither to
+//!    clients nor to refills.
+//! 2. The item is added only if no write of the key was in flight in any replica when the fetch was sent, and none has begun since.
+//!    Otherwise the item is fetched again.
+//! 3. A client's write can still overtake the add. So the key is marked as possibly outdated in the target until the add is answered, and
+//!    the source serves the key meanwhile. If a write has begun by then, the mark stays until the key is deleted in the target.
+//! 4. Replicas may expire an item up to two seconds apart, because memcached's clock is coarse. An item with no more than that time left is
+//!    not copied.
 //!
-//! Stale items are not added either: `ms` cannot create one.
+//! Items that memcached has marked stale are not copied either, because `ms` cannot add an item as stale.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,25 +35,27 @@ use crate::pool::SharedPool;
 use crate::servers::Servers;
 use crate::token;
 
-/// Maximum number of a thread's refills in flight. Each buffers up to 1 MiB. Further refills wait.
+/// Maximum number of items that a thread copies between replicas at a time. Each buffers up to 1 MiB. Further copies wait in a queue.
 const MAX_RUNNING: usize = 256;
-/// Maximum number of waiting refills at which the node still queues one of its own. Those of clients are bounded by their pipelines.
+/// Queue length at which the proxy stops queueing background copies between replicas. Copies for a client's miss are always queued, because
+/// the limit on pipelined requests bounds their number.
 const MAX_WAITING: usize = 4096;
-/// Maximum number of fetches for one refill. A fetch is repeated if the key was written meanwhile.
+/// Maximum number of reads from other replicas to copy one item. The read is repeated if the key was written meanwhile.
 const MAX_FETCHES: u8 = 8;
-/// The longest step of memcached's clock, in seconds.
+/// The most that memcached's coarse clock advances at once, in seconds. An item with no more TTL than this is not copied, because it may
+/// already have expired in the replica that lacks it.
 const CLOCK_STEP_S: u32 = 2;
 
-/// The refills of a thread.
+/// A thread's running and queued refills. A refill copies an item to a replica that lacks it from another replica.
 #[derive(Debug, Default)]
 pub(crate) struct Refills {
-    /// The number of attempts whose step is [`Step::Refill`].
+    /// The number of refills that are waiting for a server's reply.
     pub(super) running: usize,
-    /// Refills that have not begun, with their deadlines.
+    /// Refills that have not begun, oldest first, each with the time at which it is given up.
     waiting: VecDeque<(Nanos, Box<Refill>)>,
 }
 
-/// The refill of one key.
+/// The state of copying one item from a replica that has it (the source) to a replica that lacks it (the target).
 #[derive(Debug)]
 pub(super) struct Refill {
     attempt: AttemptId,
@@ -60,20 +64,22 @@ pub(super) struct Refill {
     key: Arc<[u8]>,
     /// The pool that lacks the key.
     target: u16,
-    /// The position of the source in the destination's chain.
+    /// The position, in the destination's failover order, of the pool from which the item is read.
     source: usize,
     fetches: u8,
-    /// The result of [`Routes::agreement`] when the fetch left.
+    /// The key's version across all replicas when the item was requested from the source, or `None` if a write was in flight. A different
+    /// version later means that the key was written, so the fetched item may be outdated.
     agreement: Option<u64>,
-    /// The epochs of the key in the source when the fetch left.
+    /// The key's invalidation counters (epochs) in the source pool when the item was requested from it. They reveal a later write.
     stamp: Option<Stamp>,
-    /// Present while the addition is in flight.
+    /// Keeps clients from reading the key in the target replica. It is `Some` while the request that adds the item there is in flight.
     guard: Option<DoubtGuard>,
-    /// The part of the awaited reply that has arrived.
+    /// The bytes received so far of the server's reply to the current fetch or add.
     pub(super) reply: Vec<u8>,
 }
 
-/// Keeps a key in doubt in the target. When it is dropped, the key is queued for deletion there, unless the target is known to be right.
+/// Marks a key as possibly outdated in a replica while an item is copied to it, so that clients do not read the key there. Dropping the
+/// guard removes the mark if `is_right` is set, and otherwise queues the key for deletion in that replica.
 #[derive(Debug)]
 struct DoubtGuard {
     pool: Arc<SharedPool>,
@@ -105,7 +111,7 @@ impl Drop for DoubtGuard {
 }
 
 impl Refills {
-    /// Whether a waiting refill can begin, or has waited too long.
+    /// Whether the oldest queued refill can begin now, or has passed its deadline and must be given up.
     #[inline]
     pub(crate) fn is_due(&self, now: Nanos) -> bool {
         self.waiting.front().is_some_and(|(deadline, _)| self.running < MAX_RUNNING || *deadline <= now)
@@ -113,7 +119,8 @@ impl Refills {
 }
 
 impl Router<'_> {
-    /// Handles an attempt whose replica does not have its key.
+    /// Handles a request that has missed in a replica: queues a copy of the item from another replica. A delete or an add needs no copy, so
+    /// its client gets the reply at once.
     pub(super) fn refill_missed(&mut self, id: AttemptId) {
         self.routes.release(self.servers, id);
         let Some(attempt) = self.routes.attempts.get(id) else { return };
@@ -127,7 +134,8 @@ impl Router<'_> {
         };
         let key: Arc<[u8]> = Arc::from(&key[..]);
         if matches!(request.verb, Verb::Delete | Verb::MetaDelete) {
-            // A delete with a CAS value. Its client is told that the key is gone, so no other replica may bring it back.
+            // This is a delete with a CAS value. The client is told that the key is gone, so mark it as outdated in the other replicas.
+            // Otherwise a refill could bring it back.
             self.doubt_others(destination, &key, pool, &[], &[pool], false);
             return self.reply_from_buffer(id);
         }
@@ -139,7 +147,7 @@ impl Router<'_> {
         self.routes.queue_refill(self.servers, id, pool, key);
     }
 
-    /// Begins the refill that has waited longest, or gives it up.
+    /// Begins the oldest queued refill. If too many are running, drops that refill instead, and the client gets the miss.
     pub(crate) fn begin_refill(&mut self) {
         let Some((_, refill)) = self.routes.refills.waiting.pop_front() else { return };
         if self.routes.refills.running < MAX_RUNNING {
@@ -149,7 +157,7 @@ impl Router<'_> {
         self.reply_from_buffer(refill.attempt);
     }
 
-    /// Handles the reply that a refill has waited for, or its loss.
+    /// Continues a refill after a server has replied to its fetch or add. `is_answered` is `false` if that request failed without a reply.
     pub(super) fn advance_refill(&mut self, id: AttemptId, is_answered: bool) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         let Step::Refill(mut refill) = std::mem::take(&mut attempt.step) else { return };
@@ -163,7 +171,7 @@ impl Router<'_> {
         self.routes.spares.put(reply);
     }
 
-    /// Fetches the item from the current source, or from the next replica that can be one. If there is none, the client gets the miss.
+    /// Requests the item from the first usable replica at or after position `refill.source`. If there is none, the client gets the miss.
     fn fetch_item(&mut self, mut refill: Box<Refill>) {
         while let Some(pool) = self.routes.destination(refill.destination).chain_pool(refill.source) {
             refill.agreement = self.routes.agreement(self.servers, refill.destination, &refill.key);
@@ -205,7 +213,7 @@ impl Router<'_> {
                 return self.fetch_item(refill);
             }
         };
-        // Create the guard before reading the epochs, so that each write that begins later finds the key in doubt.
+        // Mark the key as possibly outdated before checking for writes. A write that begins after the check then sees the mark.
         let guard = DoubtGuard::new(self.servers, &refill);
         let agreement = self.routes.agreement(self.servers, destination, &refill.key);
         let is_current = agreement.is_some()
@@ -231,7 +239,8 @@ impl Router<'_> {
     ) {
         let pool_lane = self.servers.pool_lane(refill.target, refill.lane);
         let request = Request::new(Verb::MetaSet, Dialect::Meta(MetaFlags::default()));
-        // The addition is registered as a write, so that the doubtful key is not deleted before the item is stored.
+        // Register the add as a write in flight. The proxy's delete of a possibly outdated key waits for such writes, so it cannot overtake
+        // the add.
         let begun = self.servers.connection_for(pool_lane, &refill.key, Protocol::Text).and_then(|backend| {
             Ok((backend, self.servers.begin_write(pool_lane.pool_index(), &request, &refill.key)?))
         });
@@ -253,7 +262,8 @@ impl Router<'_> {
     fn item_added(&mut self, refill: &Refill, mut guard: DoubtGuard, reply: Option<&[u8]>) {
         let source =
             self.routes.destination(refill.destination).chain_pool(refill.source).unwrap_or(refill.target);
-        // A concurrent write would have changed the key's epochs in the source, or put the source in doubt.
+        // A concurrent write would have changed the key's invalidation counters in the source, or marked the key as possibly outdated
+        // there.
         let is_unwritten = stamp(self.servers, source, &refill.key) == refill.stamp
             && self.routes.is_source(self.servers, refill, source)
             || self.routes.is_without(refill.destination, Rule::Overtaking);
@@ -267,7 +277,7 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Refills a key that the node has deleted in `pool` because it was in doubt.
+    /// Queues a copy of `key` from another replica to `pool`, after the proxy has deleted a possibly outdated value from `pool`.
     pub(super) fn refill_deleted(&mut self, servers: &Servers, id: DestinationId, pool: u16, key: Arc<[u8]>) {
         let destination = self.destination(id);
         if !destination.refills() || !destination.all_replicas().any(|replica| replica == pool) {
@@ -308,7 +318,8 @@ impl Routes {
         self.refills.running += 1;
     }
 
-    /// Whether `pool` is another replica than the target, is up, and has missed no write of the key.
+    /// Whether the item may be copied from `pool`. The key's server there must be up, must have missed no write of the key, and must be
+    /// neither the server that lacks the item nor that of an earlier pool.
     fn is_source(&self, servers: &Servers, refill: &Refill, pool: u16) -> bool {
         let Refill { destination, key, .. } = refill;
         !self.is_same_server(servers, *destination, key, pool, refill.target)
@@ -318,7 +329,8 @@ impl Routes {
     }
 }
 
-/// Returns the epochs of `key` in `pool`. `None` while it is being written there.
+/// Returns the invalidation counters (epochs) of `key` in `pool`, to detect a later write. Returns `None` while the key is being written
+/// there.
 fn stamp(servers: &Servers, pool: u16, key: &[u8]) -> Option<Stamp> {
     let shared = &servers.pools[usize::from(pool)].shared;
     shared.coherence().stamp(&shared.coherence().snapshot(servers.now), shared.hash(key))

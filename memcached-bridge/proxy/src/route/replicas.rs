@@ -1,8 +1,9 @@
 //! Sends writes to all replicas of a key.
 //!
-//! An unconditional write (`set`, `delete`) goes to all replicas at once. Any other write goes first to the deciding replica, which is the
-//! first that is up in the [deciding order](super::decider), because clients get their CAS values from there. If it succeeds, the other
-//! replicas get it without its condition. So the replicas agree afterwards, even if they differed before.
+//! An unconditional write (`set`, `delete`) goes to all replicas at once. A conditional write, such as `add` or `cas`, goes first to one
+//! replica only, the *deciding replica*. That is the first one that is up in the [configured order](super::decider), and clients get their
+//! CAS values from it. If the write succeeds there, the other replicas (the *followers*) get it without its condition. So the replicas
+//! agree afterwards, even if they differed before.
 
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Head, Protocol, Request, Verb};
@@ -21,7 +22,8 @@ use crate::quiet::Quiet;
 use crate::servers::backend::{BackendId, Phase};
 use crate::servers::{PoolLane, Servers};
 
-/// A write to one replica that is up: its pool, its connection, and its registration with the cache.
+/// The pool and connection through which a write goes to one replica. `writes` records the write as in flight, so that the proxy does not
+/// cache the key meanwhile.
 pub(super) struct ReplicaWrite {
     pub(super) pool: u16,
     pub(super) backend: BackendId,
@@ -71,8 +73,8 @@ impl Router<'_> {
         Dispatch::Consumed
     }
 
-    /// Deletes a key in the followers while its conditional write is streamed to the deciding replica. The node does not buffer such a
-    /// value, so the followers cannot get it later.
+    /// Deletes `key` from the other replicas while a large conditional write, such as `cas`, is streamed to the replica `decides`. The
+    /// proxy does not buffer a streamed value, so it cannot send the value to the other replicas afterwards.
     pub(crate) fn delete_from_followers(
         &mut self,
         id: DestinationId,
@@ -93,7 +95,8 @@ impl Router<'_> {
         self.doubt_others(id, key, decides.pool, &begun, &begun, false);
     }
 
-    /// Puts `key` in doubt in the replicas that a write to `replicas` leaves out, or that a concurrent write may make differ.
+    /// Marks `key` as possibly outdated in each replica that is not in `replicas`, and so misses the write. If another write of the key is
+    /// in flight, marks it in all replicas except the first that is up.
     fn doubt_without(
         &self,
         id: DestinationId,
@@ -107,13 +110,15 @@ impl Router<'_> {
         }
     }
 
-    /// Like [`Self::doubt_without`], for a write to the pools `sent`. A write that `replaces` the item ends earlier doubts about its key.
+    /// Marks `key` as possibly outdated in each replica that is not in `sent`. If another write of the key is in flight, marks it in all
+    /// replicas except the first that is up. Otherwise, a write that `replaces` the whole item clears earlier marks in the pools `sent`.
     pub(super) fn doubt_unsent(&self, id: DestinationId, key: &[u8], sent: &[u16], replaces: bool) {
         let decides = self.routes.destination(id).chain_pool(self.routes.first_up(self.servers, id, key));
         self.doubt_others(id, key, decides.unwrap_or_default(), sent, sent, replaces);
     }
 
-    /// Sends a conditional write to the followers after it has succeeded in the deciding replica. The client's reply waits for them.
+    /// Sends a conditional write, such as `cas`, to the other replicas after the first has accepted it. The client is answered once they
+    /// reply.
     pub(super) fn write_followers(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         let (destination, at, lane, protocol) =
@@ -169,8 +174,9 @@ impl Router<'_> {
         self.routes.spares.put(bytes);
     }
 
-    /// Ends an attempt, and lets its client's reply wait for the followers. Returns a function that gives the owner of each follower's
-    /// reply.
+    /// Holds back the first replica's reply to a conditional write until the other `replicas` have answered. Fails the write at once if
+    /// they are fewer than the `needed` acknowledgements. Returns a function that maps an index in `replicas` to the recipient of that
+    /// replica's reply.
     fn wait_for_followers(
         &mut self,
         id: AttemptId,
@@ -200,7 +206,8 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Returns the pools that get a write only after the deciding replica has accepted it.
+    /// Returns the pools that a conditional write, such as `cas`, changes only after the first pool has accepted it: the other replicas, or
+    /// the `warm_from` pool. The list is empty for other requests.
     pub(crate) fn followers(
         &self,
         servers: &Servers,
@@ -217,12 +224,13 @@ impl Routes {
         }
     }
 
-    /// Whether writes go to more than one pool.
+    /// Whether the destination has replicas besides its primary pool.
     pub(super) fn has_replicas(&self, id: DestinationId) -> bool {
         !self.destination(id).replicas.is_empty()
     }
 
-    /// Returns the pools that get a write of `key`, except the one that has `decided`, and how many of them have to acknowledge it.
+    /// Returns the replica pools to which a write of `key` must still be sent, and how many of them must acknowledge it. `decided` is the
+    /// pool that has already been sent the write, if any; it is left out.
     fn write_pools(
         &self,
         servers: &Servers,
@@ -237,7 +245,7 @@ impl Routes {
         (replicas.into_iter().filter(|pool| !has_decided(*pool)).collect(), needed)
     }
 
-    /// Returns the replica pools of `key`, without those that share its server with an earlier one.
+    /// Returns the replica pools of `key`. If several of them map the key to the same server, only the first is included.
     pub(super) fn replicas_of(&self, servers: &Servers, id: DestinationId, key: &[u8]) -> Vec<u16> {
         let replicas = self.destination(id).all_replicas().enumerate();
         replicas
@@ -246,8 +254,8 @@ impl Routes {
             .collect()
     }
 
-    /// Repeats an attempt's request in other pools, and discards their replies: a delete in all pools of the chain, a touch in all
-    /// replicas.
+    /// Also sends a delete or touch to the key's other pools, and discards their replies. A delete goes to all replicas and failover pools,
+    /// a touch only to the replicas.
     pub(super) fn spread(&mut self, servers: &mut Servers, id: AttemptId, effect: Effect) {
         let Some(attempt) = self.attempts.get(id) else { return };
         let (destination, at, lane, protocol, template) =
@@ -321,8 +329,8 @@ fn connect_replicas(
     replicas
 }
 
-/// Registers a write in each replica's pool before it is sent to any. A pool with too many writes in flight is removed from `replicas`.
-/// Returns `true` if none was removed.
+/// Records a write as in flight in each replica's pool. Call this before sending it to any replica, so that concurrent writes are detected.
+/// A pool with too many writes in flight is removed from `replicas`. Returns `true` if none was removed.
 pub(super) fn begin_replica_writes(
     servers: &mut Servers,
     replicas: &mut Vec<ReplicaWrite>,
@@ -342,8 +350,8 @@ fn send_to_replica(servers: &mut Servers, replica: &ReplicaWrite, bytes: &[u8], 
     servers.send(replica.backend, in_flight, |out| out.extend_from_slice(bytes));
 }
 
-/// Deletes `key` in a pool, without waiting for other nodes' caches. With `cas`, it deletes only the item with that CAS value. The reply is
-/// for `owner`. Returns `false` if the delete cannot be sent.
+/// Sends a delete of `key` to `pool`, without waiting for other proxies to drop the key from their caches. With `cas`, only the item with
+/// that CAS value is deleted. The reply goes to `owner`. Returns `false` if the delete cannot be sent.
 pub(super) fn delete_in(
     servers: &mut Servers,
     pool: u16,
@@ -357,7 +365,8 @@ pub(super) fn delete_in(
     };
     let writes = servers.begin_own_write(pool, Verb::MetaDelete, key);
     let template = InFlight::new(owner, Verb::MetaDelete, Shape::Meta, servers.now);
-    // A repeated delete could overtake the client's next write, unless that waits for the reply.
+    // Retry the delete only if a request waits for its reply. Otherwise the retry could arrive after the client's next write and remove its
+    // value.
     let repeatable = owner != Owner::Nobody;
     servers.send(replica.backend, InFlight { writes, repeatable, ..template }, |out| {
         commands::push_delete(out, key, cas)

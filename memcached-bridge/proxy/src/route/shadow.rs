@@ -3,7 +3,8 @@
 //! The sample is chosen by key, in the same way on each thread and node. The shadow gets all requests for those keys, so its hit ratio is
 //! realistic. It never slows a client down: a request that would have to wait is not mirrored.
 //!
-//! A shadow may share servers with the other pools. A write is not mirrored to a server that may also get it from another pool.
+//! The shadow pool may share servers with the other pools. A write is not mirrored to such a shared server if another pool maps the key to
+//! it too, because the server could execute the write twice.
 
 use memcached_bridge::hashing::KeyHash;
 use memcached_bridge::protocol::Class;
@@ -21,7 +22,7 @@ const MAX_ON_THE_WAY: usize = 256 << 10;
 pub struct Share(u32);
 
 impl Share {
-    /// Returns the sample that has this fraction of all keys, from 0 to 1.
+    /// Returns a sample that contains the fraction `share` of all keys. `share` is clamped to the range 0 to 1.
     pub fn of(share: f64) -> Self {
         Self((share.clamp(0.0, 1.0) * f64::from(u32::MAX)) as u32)
     }
@@ -32,7 +33,7 @@ impl Share {
     }
 }
 
-/// The configuration of a shadow.
+/// The configuration of a shadow pool, which gets a copy of the requests for a sample of the keys. Its replies are discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shadow {
     /// The index of the pool that gets the mirrored requests.
@@ -62,7 +63,7 @@ impl Router<'_> {
         }
     }
 
-    /// Like [`Self::shadow`], for each key of a multi-get.
+    /// Mirrors each sampled key of a multi-get to its shadow pool, as a separate get.
     #[inline]
     pub(crate) fn shadow_multi_get(&mut self, request: &ClientRequest<'_>) {
         let Some(route) = self.clients[request.client].route else { return };
@@ -100,7 +101,8 @@ impl Router<'_> {
 }
 
 impl Routes {
-    /// Counts a streamed value as dropped if its key is in the shadow's sample. Streamed values are never mirrored.
+    /// Increments `shadow_dropped` if the key of a large, streamed value is sampled for the shadow pool. Streamed values are never
+    /// mirrored.
     pub(crate) fn count_unshadowed_upload(&mut self, id: DestinationId, key: &[u8]) {
         if self.destination(id).shadow.is_some_and(|shadow| shadow.share.has(key)) {
             self.counters(id).shadow_dropped += 1;

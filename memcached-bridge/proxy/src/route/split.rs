@@ -1,4 +1,4 @@
-//! Fails over the keys of a multi-get's fragment whose server has failed. Each key becomes an attempt of its own.
+//! Fails over the keys of a multi-get that were sent to a server that has failed. Each key is retried as a separate request.
 
 use memcached_bridge::protocol::{Head, Protocol};
 
@@ -9,7 +9,8 @@ use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 
 impl Router<'_> {
-    /// Sends each key of a fragment to the next pool after `pool`. `line` is the fragment's command. Returns `false` if its client is gone.
+    /// Retries each key of a failed multi-get separately, in the key's next pool after `pool`. `line` is the get command that was sent to
+    /// the failed server. Returns `false` if nothing is retried, for example because the client has disconnected.
     pub(crate) fn split_fragment(
         &mut self,
         entry: &InFlight,
@@ -34,7 +35,8 @@ impl Router<'_> {
         if !self.clients.table.contains_key(client) {
             return false;
         }
-        // The first key keeps the fragment's own part, and the others get the new parts.
+        // The client's reply is merged from numbered parts. The first key reuses the part number of the failed request, if it had one, and
+        // the other keys get new numbers.
         let own = match entry.owner {
             Owner::Part(part) => Some(part.part),
             _ => None,
@@ -48,7 +50,8 @@ impl Router<'_> {
         true
     }
 
-    /// Sends one key of a multi-get to the pool after `failed` in its chain. If there is none, `owner` gets `failure`.
+    /// Retries one key of a multi-get in the replica or failover pool that comes after the pool `failed`. If there is none, reports
+    /// `failure` to `owner`.
     fn fail_over_key(
         &mut self,
         request: &ClientRequest<'_>,

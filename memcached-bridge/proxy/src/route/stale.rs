@@ -1,8 +1,8 @@
 //! Replicates an `ms` with the flags `I` and `C`, which may store a stale item.
 //!
-//! Such a write stores a fresh item if the CAS value matches, and a stale one if it is older. The reply is `HD` both times, and only the
-//! deciding replica knows the CAS value. So the node first sends the write without `I`, and with `I` only after `EX`. Then it knows
-//! whether the other replicas must store a stale item.
+//! Such a write stores a fresh item if its CAS value matches the item's, and a stale item if its CAS value is older. The reply is `HD` in
+//! both cases, but the proxy must know which happened to make the other replicas store the same. So it sends the write to the first replica
+//! without `I`. Only if the reply is `EX` (CAS mismatch) does it resend the write with `I`, and a success then means a stale item.
 
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Dialect, Request, Verb};
@@ -14,12 +14,12 @@ use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
 use crate::servers::backend::BackendId;
 
-/// Whether a write stores a stale item.
+/// Whether an `ms` stores an item that is marked stale, as it does with the flag `I` and an outdated CAS value.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) enum Stale {
     #[default]
     No,
-    /// The write was sent without `I`. These are its bytes with the flag.
+    /// Not known yet: the write was sent without the flag `I`, to test its CAS value. Holds the original request, to send after a mismatch.
     Unknown(Vec<u8>),
     Yes,
 }
@@ -32,7 +32,8 @@ impl Stale {
 }
 
 impl Router<'_> {
-    /// Takes the flag `I` out of an attempt that may store a stale item on replicas.
+    /// Removes the flag `I` from a replicated `ms` that has a CAS value, and saves the original request. The reply then shows whether the
+    /// CAS value matches. With `I`, it would be `HD` for both a fresh and a stale item.
     pub(super) fn compare_first(&mut self, id: AttemptId, request: &ClientRequest<'_>) {
         let parsed = &request.parsed;
         let Dialect::Meta(flags) = parsed.dialect else { return };
@@ -46,11 +47,12 @@ impl Router<'_> {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         let without = commands::without_flag(&attempt.bytes, b'I');
         attempt.stale = Stale::Unknown(std::mem::replace(&mut attempt.bytes, without));
-        // The client's next request must not overtake the second write.
+        // The write may be resent with `I`, and the client's next request must not overtake it.
         self.clients[request.client].needs_barrier = true;
     }
 
-    /// Sends the write with `I`, because its CAS value did not match.
+    /// Resends an `ms` with its original flag `I`, after the try without `I` got a CAS mismatch. If it succeeds now, the item is stored as
+    /// stale.
     pub(super) fn store_stale(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get_mut(id) else { return };
         if let Stale::Unknown(bytes) = std::mem::replace(&mut attempt.stale, Stale::Yes) {
@@ -61,8 +63,8 @@ impl Router<'_> {
     }
 }
 
-/// Marks a replica's item stale before the replica follows `request`. That also renews the item's CAS value, so the `C1` of the write that
-/// follows is older.
+/// Sends `md` with the flag `I` to a replica, which marks the key's item stale and gives it a new CAS value. The caller then sends an `ms`
+/// with `I` and `C1`. CAS value 1 is now older than the item's, so the replica stores the new value as stale.
 pub(super) fn mark_before(servers: &mut Servers, backend: BackendId, request: &Request<'_>) {
     let Some(key) = request.key() else { return };
     let in_flight = InFlight::new(Owner::Nobody, Verb::MetaDelete, Shape::Meta, servers.now);

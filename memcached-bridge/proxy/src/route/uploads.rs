@@ -37,7 +37,8 @@ impl Router<'_> {
         self.routes.invalidate_overlapping(self.servers, id, key);
         if self.routes.is_tracked(id) {
             let sent: Vec<u16> = replicas.iter().map(|replica| replica.pool).collect();
-            // The upload may break off, and then the old item stays. So it does not end earlier doubts about the key.
+            // The client may abort the value midway, which leaves the old item in place. So a replica's mark that the key may be outdated
+            // must stay.
             self.doubt_unsent(id, key, &sent, false);
         }
         let client = &mut self.clients[request.client];
@@ -56,7 +57,8 @@ impl Router<'_> {
         Dispatch::Consumed
     }
 
-    /// Returns an upload connection to each replica that is up, and the total number of replicas. Returns `None` if the client has to wait.
+    /// Reserves a connection for streaming a value to each replica that is up. Returns these connections and the total number of replicas.
+    /// If a replica has no free connection, makes the client wait and returns `None`.
     fn upload_connections(
         &mut self,
         request: &ClientRequest<'_>,

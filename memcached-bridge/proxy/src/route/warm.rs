@@ -1,18 +1,20 @@
 //! Fills a pool from an older one as its keys are requested (`warm_from`).
 //!
-//! A request that misses is held. The node fetches the item from the older pool, adds it to the newer pool with its remaining TTL, and
-//! sends the request again. A key that both pools have on the same server is not fetched.
+//! When a request misses in the newer pool, the proxy holds back the miss. It fetches the item from the older pool, adds it to the newer
+//! pool with its remaining TTL, and resends the request. A key that both pools map to the same server is not fetched.
 //!
 //! # No deleted value stays
 //!
-//! Any node may delete the key between the fetch and the addition, so the servers decide whether the copy is valid:
+//! A client of any proxy may delete the key between the fetch and the add. Two rules keep the copy from outliving that delete:
 //!
-//! 1. A write that can remove the item [deletes it in the older pool](super::clear) first, and goes to the newer pool after that reply.
-//! 2. After its addition, the node reads the older pool again. Unless the same item is still there, it deletes the copy. That delete
-//!    names the copy's CAS value, so a value that was stored since stays.
+//! 1. A write that can remove the item first [deletes it in the older pool](super::clear). It goes to the newer pool only after that delete
+//!    is answered.
+//! 2. After adding the copy, the proxy reads the older pool again. Unless the same item is still there, it deletes the copy. That delete
+//!    carries the copy's CAS value, so it does not remove a value that was stored since.
 //!
-//! Either the second read sees the writer's delete, or the write reaches the newer pool after the addition. An invalid copy is visible
-//! to other requests for two round trips. If one of them changes it, as `incr` does, the result stays.
+//! So either the second read sees the delete in the older pool, or the write reaches the newer pool after the copy. An outdated copy is
+//! visible to other requests for two round trips. If one of them changes the copy in that time, as `incr` does, the changed item is not
+//! deleted.
 
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::reply::{MetaGetReply, parse_meta_get_reply};
@@ -28,26 +30,27 @@ use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner};
 use crate::servers::Servers;
 
-/// Maximum number of items that a thread copies at a time. Further misses are returned to their clients.
+/// Maximum number of items that a thread copies from the older pool to the newer one at a time. Beyond that, a miss stays a miss.
 const MAX_WARMING: usize = 256;
-/// Maximum size in bytes of a reply from which an item is copied.
+/// Maximum size in bytes of the server reply that is buffered to copy an item to another pool. A larger item is not copied.
 const MAX_FETCHED: usize = (1 << 20) + 4096;
 
-/// The step that an attempt is currently waiting for.
+/// The current step of a request that may involve several pools. It says which server reply the proxy is waiting for.
 #[derive(Debug, Default)]
 pub(super) enum Step {
-    /// The client's request has been sent to a pool of the chain.
+    /// The client's own request has been sent to the primary pool, a replica or a failover pool.
     #[default]
     First,
-    /// The item is being copied from the older pool.
+    /// The item is being copied from the older (`warm_from`) pool to the newer one.
     Warm(Warming),
-    /// The key is being deleted in the older pool, or that pool is being flushed.
+    /// The key is being deleted in the older (`warm_from`) pool, or that pool is being flushed. `is_confirmed` is set if its server reports
+    /// success or that the key was not found.
     Clear { is_confirmed: bool },
-    /// The client's request has been sent again, and a further miss is final.
+    /// The client's request has been resent, for example after its item was copied from another pool. Another miss goes to the client.
     Repeated,
-    /// A key that is in doubt is being deleted.
+    /// A key is being deleted from a replica that may hold an outdated value of it.
     Settle(Doubt),
-    /// The item is being fetched from another replica, or added.
+    /// The item is being copied from another replica to the one that lacks it.
     Refill(Box<Refill>),
 }
 
@@ -55,25 +58,26 @@ pub(super) enum Step {
 #[derive(Debug)]
 pub(super) struct Warming {
     stage: Stage,
-    /// The part of the awaited reply that has arrived.
+    /// The bytes received so far of the server's reply to the request of the current `stage`.
     reply: Vec<u8>,
 }
 
-/// The request that a [`Warming`] waits for.
+/// The stages of copying an item from the older pool to the newer one. Each stage sends one request and waits for its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// Reads the item in the older pool.
     Fetch,
     /// Adds the copy to the newer pool.
     Add { original_cas: u64 },
-    /// Reads the item's CAS value in the older pool again.
+    /// Reads the item's CAS value in the older pool again, to check that the item was not changed or deleted while it was copied.
     Verify { original_cas: u64, copy_cas: Option<u64> },
-    /// Deletes the copy.
+    /// Deletes the copy from the newer pool, because the original has changed or is gone.
     Undo,
 }
 
 impl Step {
-    /// Consumes a piece of the reply to a request that the node sent itself. Returns `false` if the reply is to the client's request.
+    /// Consumes `bytes` of a server's reply if it answers one of the proxy's own fetches, adds or deletes. Returns `false` and consumes
+    /// nothing if the reply answers the client's request.
     pub(super) fn keep(&mut self, bytes: &[u8]) -> bool {
         let reply = match self {
             Step::Warm(warming) => &mut warming.reply,
@@ -94,15 +98,15 @@ impl Step {
 }
 
 impl Router<'_> {
-    /// Asks the older pool for the key of an attempt.
+    /// Begins to copy the item of request `id` from the older pool by fetching it there. If that is not possible, continues without a copy.
     pub(super) fn begin_warming(&mut self, id: AttemptId) {
         let Some((destination, key)) = self.routes.destination_and_key(id) else { return };
         let Some(older) = self.routes.older_of(self.servers, destination, &key) else {
             self.routes.counters(destination).warm_misses += 1;
             return self.reply_from_buffer(id);
         };
-        // Copy nothing around a delayed flush. A server in both pools keeps only the later flush time, so the older pool may be flushed
-        // last.
+        // Copy nothing near the time of a delayed `flush_all`. The older pool may be flushed after the newer one, because a server in both
+        // pools keeps only the later flush time. A copy made in between would survive the flush.
         let newer = &self.servers.pools[usize::from(self.routes.destination(destination).pool)];
         let may_fetch = self.routes.warming < MAX_WARMING
             && !self.servers.is_down(older, &key)
@@ -113,7 +117,7 @@ impl Router<'_> {
         }
     }
 
-    /// Handles the reply that a [`Warming`] has waited for, or its loss.
+    /// Continues copying an item from the older pool after a server has replied to the current stage's request, or has failed to.
     pub(super) fn advance_warming(&mut self, id: AttemptId, answered: Result<(), Failure>) {
         let Some((destination, key)) = self.routes.destination_and_key(id) else { return };
         let Step::Warm(Warming { stage, reply }) = std::mem::take(&mut self.routes.attempts[id].step) else {
@@ -142,14 +146,15 @@ impl Router<'_> {
         let has_missed = !attempt.clears_first();
         let MetaGetReply::Hit { value, flags, cas, ttl, stale: false, .. } = reply else {
             self.routes.counters(destination).warm_misses += u64::from(has_missed);
-            // Nothing has to be deleted. Another write may have moved the item to the newer pool meanwhile.
+            // The older pool lacks the key, so the write need not delete it there. Send the write to the newer pool, to which another write
+            // may have moved the item meanwhile.
             if is_write && reply == MetaGetReply::Miss {
                 return self.resend(id);
             }
             return self.end_without_copy(id);
         };
         self.routes.counters(destination).warm_hits += 1;
-        // The item expires within a second, and a TTL of 0 would store it for ever.
+        // Skip an item that expires within a second: storing it with its remaining TTL of 0 would mean that it never expires.
         if ttl == Some(0) {
             return self.end_without_copy(id);
         }
@@ -161,7 +166,7 @@ impl Router<'_> {
         }
     }
 
-    /// Reads the older pool again if the newer pool's `reply` says that the copy was added.
+    /// If `reply` says that the copy was added to the newer pool, reads the older pool again to check that the original is unchanged.
     fn verify(&mut self, id: AttemptId, key: &[u8], original_cas: u64, reply: &[u8]) {
         let Some(copy_cas) = commands::added(reply) else { return self.end_warming(id) };
         let stage = Stage::Verify { original_cas, copy_cas };
@@ -170,7 +175,8 @@ impl Router<'_> {
         }
     }
 
-    /// Deletes an invalid copy. The request waits for the reply, because a binary one would overtake the delete on its own connection.
+    /// Deletes a copy from the newer pool because its original has changed or is gone. The client's request waits for this delete: a binary
+    /// protocol request uses another connection, and could otherwise overtake it.
     fn undo(&mut self, id: AttemptId, destination: DestinationId, key: &[u8], copy_cas: Option<u64>) {
         self.routes.counters(destination).warm_overtaken += 1;
         let pool = self.routes.destination(destination).pool;
@@ -180,7 +186,7 @@ impl Router<'_> {
         self.routes.await_stage(id, Stage::Undo);
     }
 
-    /// Sends the request of `stage`, which `write` appends.
+    /// Sends the request of `stage` to the older or the newer pool. `write` appends the request's bytes to the connection's buffer.
     fn send_stage(
         &mut self,
         id: AttemptId,
@@ -197,19 +203,22 @@ impl Router<'_> {
         let pool_lane = self.servers.pool_lane(pool, attempt.lane);
         let backend = self.servers.connection_for(pool_lane, key, Protocol::Text)?;
         let in_flight = InFlight::new(Owner::Attempt(id), verb, Shape::Meta, self.servers.now);
-        // An addition invalidates a cached miss. It does not wait for other nodes, because their routes use no cached miss of this pool.
+        // Adding the item invalidates a miss that this proxy has cached. The add need not wait for other proxies to do the same, because a
+        // route with `warm_from` never answers with a cached miss.
         let writes = if verb.fetches() { None } else { self.servers.begin_own_write(pool, verb, key) };
         self.servers.send(backend, InFlight { writes, repeatable: verb.fetches(), ..in_flight }, write);
         self.routes.await_stage(id, stage);
         Ok(())
     }
 
-    /// Continues a request after its item may have been copied to the newer pool.
+    /// Continues the client's request after the try to copy its item has ended. Sends the request to the newer pool, but first deletes the
+    /// key in the older pool if the request is a write that needs that.
     fn end_warming(&mut self, id: AttemptId) {
         if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.resend(id) }
     }
 
-    /// Continues a request for which nothing was copied. If it has already missed, the client gets that miss.
+    /// Continues the client's request when no item was copied. A write that must delete the key in the older pool does that next. Any other
+    /// request has already missed in the newer pool, and the client gets that miss.
     fn end_without_copy(&mut self, id: AttemptId) {
         if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.reply_from_buffer(id) }
     }
@@ -243,7 +252,8 @@ impl Routes {
         self.delete_unverified(servers, attempt, warming.stage);
     }
 
-    /// Deletes the copy that a warming may have left if it ends at `stage`.
+    /// Deletes the item from the newer pool if copying it was interrupted at `stage`, after the add was sent but before the copy was
+    /// verified.
     fn delete_unverified(&self, servers: &mut Servers, attempt: &Attempt, stage: Stage) {
         let cas = match stage {
             Stage::Fetch | Stage::Undo => return,

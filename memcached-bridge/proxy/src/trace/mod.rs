@@ -1,7 +1,9 @@
-//! Records traces for a sample of requests. The shell fetches them with [`Proxy::next_trace`](super::Proxy::next_trace), and exports them.
+//! Records traces for a sample of requests. The I/O layer collects them with [`Proxy::next_trace`](super::Proxy::next_trace), and exports
+//! them.
 //!
-//! A request is sampled when its head is parsed. Each later step adds to its trace, which it finds by client and reply slot. A request that
-//! is not sampled costs only a decrement and a few checks of an empty list.
+//! A request is sampled when its command line or binary header is parsed. Later events find its trace by the client and the request's
+//! position in that client's reply order (its reply slot). A request that is not sampled costs only a decrement and a few checks of an
+//! empty list.
 //!
 //! A trace ends when the node has the whole reply. The time that the client needs to read the reply is not included.
 //!
@@ -24,7 +26,8 @@ use crate::in_flight::ReplySlot;
 use crate::servers::backend::ServerId;
 use sample::Sample;
 
-/// Maximum number of a thread's traces that are open or not fetched yet. At this limit, no further request is traced.
+/// Maximum number of traces that a thread holds: those in progress, and finished ones that have not been collected. At this limit, no
+/// further request is traced.
 pub const MAX_TRACES: usize = 64;
 /// Maximum number of server requests that a trace describes. Further ones are only counted.
 pub const MAX_SHARES: usize = 64;
@@ -34,13 +37,13 @@ pub const MAX_SHARES: usize = 64;
 pub struct Trace {
     /// The client that sent the request.
     pub client: ClientId,
-    /// The index of the client's pool.
+    /// The index of the pool to which the client is connected. For a client of a route, it is the route's default pool.
     pub pool: u16,
     /// The request's command.
     pub verb: Verb,
     /// The request's first key, decoded if it was in Base64. It is empty if the request has no key.
     pub key: Vec<u8>,
-    /// A hash of `key`. It is stable as long as the pool is not replaced.
+    /// A hash of `key`. Equal keys have equal hashes within one pool, but the hash may change when that pool is replaced.
     pub key_hash: u64,
     /// The number of keys in the request.
     pub keys: usize,
@@ -48,11 +51,11 @@ pub struct Trace {
     pub request_bytes: usize,
     /// Bytes of the reply.
     pub reply_bytes: usize,
-    /// The number of keys that the cache answered.
+    /// The number of keys that were answered from the proxy's own cache.
     pub hits: usize,
-    /// The time at which the request's head was parsed.
+    /// The time at which the request's command line or binary header was parsed.
     pub began: Nanos,
-    /// When the reply was complete.
+    /// The time at which the proxy had the whole reply, or the client disconnected.
     pub ended: Nanos,
     /// The result of the request, or `None` if the client disconnected first.
     pub outcome: Option<Outcome>,
@@ -65,13 +68,13 @@ pub struct Trace {
 /// One request to a server within a trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
-    /// The server.
+    /// The server to which the request was sent.
     pub server: ServerId,
     /// The time at which the request was sent, or last retried.
     pub sent: Nanos,
     /// The time at which the reply was complete or the server failed. It is `None` if the trace ended first.
     pub ended: Option<Nanos>,
-    /// The result that the server reported.
+    /// The result that the server reported, or `Unavailable` if it failed to answer.
     pub outcome: Outcome,
     /// The number of times that the request was retried.
     pub repeats: u8,
@@ -93,13 +96,13 @@ struct OpenTrace {
     failure: Option<Outcome>,
     /// Whether the reply is complete.
     done: bool,
-    /// The servers that failed, but whose failure a replica or a failover pool may have made up for.
+    /// The servers that failed while a replica or a failover pool could still answer. Their failures do not count in the request's outcome.
     failed_over: Vec<ServerId>,
     trace: Trace,
 }
 
 impl Tracer {
-    /// Whether no trace is open.
+    /// Whether no traced request is in progress.
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
         self.open.is_empty()
@@ -113,7 +116,7 @@ impl Tracer {
         self.open.iter_mut().find(|open| open.trace.client == client && open.slot == slot)
     }
 
-    /// Records that `slices` were appended to the reply in `slot`, which is complete if `done`.
+    /// Adds the length of `slices` to the reply size in the trace of the client's request in `slot`. `done` marks the reply as complete.
     #[inline]
     pub(crate) fn delivered(&mut self, client: ClientId, slot: ReplySlot, slices: &[&[u8]], done: bool) {
         if !self.is_idle()
@@ -124,14 +127,14 @@ impl Tracer {
         }
     }
 
-    /// Records that the last `len` bytes of the reply in `slot` were removed again.
+    /// Subtracts `len` from the reply size in the trace of the request in `slot`, because the proxy has discarded that many buffered bytes.
     pub(crate) fn took_back(&mut self, client: ClientId, slot: ReplySlot, len: usize) {
         if let Some(open) = self.open(client, slot) {
             open.trace.reply_bytes = open.trace.reply_bytes.saturating_sub(len);
         }
     }
 
-    /// Records that the cache has answered one key of the request in `slot`.
+    /// Records that the proxy's own cache has answered one key of the request in `slot`.
     #[inline]
     pub(crate) fn count_hit(&mut self, client: ClientId, slot: ReplySlot) {
         if !self.is_idle()
@@ -148,18 +151,18 @@ impl Tracer {
         }
     }
 
-    /// Drops the open traces of a client that is handed over to another proxy.
+    /// Discards the unfinished traces of a client whose connection is handed over to another `Proxy` instance.
     pub(crate) fn forget(&mut self, client: ClientId) {
         self.open.retain(|open| open.trace.client != client);
     }
 
-    /// Ends the open traces of a client that has disconnected.
+    /// Finishes the traces in progress of a client that has disconnected, so that they can be collected.
     pub(crate) fn left(&mut self, client: ClientId, now: Nanos) {
         let (open, ended) = (&mut self.open, &mut self.ended);
         ended.extend(open.extract_if(.., |open| open.trace.client == client).map(|open| open.end(now)));
     }
 
-    /// Ends the traces whose replies are complete.
+    /// Finishes the traces whose replies are complete, so that they can be collected.
     pub(crate) fn settle(&mut self, now: Nanos) {
         let (open, ended) = (&mut self.open, &mut self.ended);
         ended.extend(open.extract_if(.., |open| open.done).map(|open| open.end(now)));
@@ -172,7 +175,8 @@ impl OpenTrace {
         Trace { ended: now, outcome, ..self.trace }
     }
 
-    /// Returns the worst error of the request. Without an error, returns whether it was a hit, a success or a miss.
+    /// Returns the request's overall outcome. That is the failure that the proxy detected, or else the worst error of any server. Without
+    /// an error it is `Cached` (a hit in the proxy's cache), `Done` (success) or `Unmet` (a miss or a failed condition).
     fn outcome(&self) -> Outcome {
         const WORST_FIRST: [Outcome; 4] =
             [Outcome::Unavailable, Outcome::ServerError, Outcome::ClientError, Outcome::Done];

@@ -10,18 +10,18 @@ use crate::reply::client_slot_of;
 use crate::servers::backend::{BackendId, ServerId};
 
 impl Proxy {
-    /// Traces this `share` of the requests from now on, from 0 (none) to 1 (all). `seed` chooses them.
+    /// Sets the fraction of requests to trace from now on, from 0 (none) to 1 (all). `seed` initializes the random choice of requests.
     pub fn trace(&mut self, share: f64, seed: u64) {
         self.clients.context.tracer.sample = Sample::new(share, seed);
     }
 
-    /// Returns the next completed trace.
+    /// Removes and returns the oldest finished trace.
     pub fn next_trace(&mut self) -> Option<Trace> {
         self.clients.context.tracer.ended.pop_front()
     }
 
-    /// Begins a trace if `request` is sampled. `value_len` is the size of its data block. A request that is parsed again is not sampled
-    /// again.
+    /// Begins a trace if `request` is sampled. `value_len` is the size of its data block. A request that had to wait is parsed again, but
+    /// is considered for sampling only the first time.
     #[inline]
     pub(crate) fn sample(&mut self, request: &ClientRequest<'_>, value_len: usize) {
         if !self.clients[request.client].is_counted && self.clients.context.tracer.sample.picks() {
@@ -39,7 +39,8 @@ impl Proxy {
             local_pool.counters.traces_skipped += 1;
             return;
         }
-        // Drop a leftover trace in this slot, whose request never got a reply.
+        // An earlier request that never got a reply may have left a trace at the same position in the client's reply order. Drop that
+        // trace.
         tracer.open.retain(|open| open.trace.client != id || open.slot != slot);
         let key = request.parsed.key().map(|key| key.to_vec()).unwrap_or_default();
         let trace = Trace {
@@ -61,7 +62,7 @@ impl Proxy {
         tracer.open.push(OpenTrace { slot, failure: None, done: false, failed_over: Vec::new(), trace });
     }
 
-    /// Returns the open trace of the request whose reply goes to `owner`.
+    /// Returns the trace of the client request to which a server reply for `owner` belongs, or `None` if that request is not traced.
     #[inline]
     fn traced(&mut self, owner: Owner) -> Option<&mut OpenTrace> {
         if self.clients.context.tracer.is_idle() {
@@ -71,7 +72,7 @@ impl Proxy {
         self.clients.context.tracer.open(client, slot)
     }
 
-    /// Records that the reply of `server` to `entry` has begun, with this outcome.
+    /// Records in the request's trace, if it has one, that `server` has begun to reply to `entry` with this `outcome`.
     #[inline]
     pub(crate) fn trace_reply(&mut self, server: ServerId, entry: &InFlight, outcome: Outcome) {
         if let Some(open) = self.traced(entry.owner) {

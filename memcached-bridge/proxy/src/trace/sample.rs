@@ -2,7 +2,8 @@
 
 use memcached_bridge::random::Random;
 
-/// Picks a share of the requests at random intervals. A fixed interval would always pick the same request of a client that runs in a loop.
+/// Picks a fraction of the requests at random intervals. If a client repeats a sequence of requests, a fixed interval could pick the same
+/// one every time.
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     share: f64,
@@ -18,10 +19,10 @@ impl Sample {
         sample
     }
 
-    /// Whether the next request is picked.
+    /// Counts one request, and returns `true` if it is to be traced.
     #[inline]
     pub(super) fn picks(&mut self) -> bool {
-        // Even with a share of 0, the counter reaches 0 after some billions of requests. So the share is checked below.
+        // With a share of 0, `left` starts at `u32::MAX` and still reaches 0 eventually. So the last line checks the share too.
         self.left = self.left.wrapping_sub(1);
         if self.left > 0 {
             return false;
@@ -33,7 +34,7 @@ impl Sample {
     /// Returns the number of requests up to the next pick: at least 1, and `1 / share` on average.
     fn distance(&mut self) -> u32 {
         let skipped = 2.0 * (1.0 / self.share - 1.0) * self.random.unit();
-        // Random rounding keeps the mean. The cast saturates.
+        // Adding a random fraction before truncating rounds without bias. A value too large for `u32` becomes `u32::MAX`.
         ((skipped + self.random.unit()) as u32).saturating_add(1)
     }
 }
