@@ -48,7 +48,7 @@ const MAX_BATCH_BYTES: usize = 128 * 1024;
 pub(crate) enum InputState {
     /// The beginning of a request.
     Requests,
-    /// More keys of a [long get](crate::request::long_get).
+    /// More keys of a get whose line is too long to buffer, and which is therefore sent in [batches](crate::request::long_get).
     Keys,
     /// The remaining `left` bytes of a value that is being streamed to `backend`.
     Value { backend: BackendId, left: usize },
@@ -61,7 +61,7 @@ pub(crate) enum InputState {
 pub(crate) enum Wait {
     /// The client does not wait.
     No,
-    /// The server connection is full, or the server has no free connection for an upload.
+    /// The server connection is full, or the server has no free connection for streaming a large value.
     Capacity,
     /// The next request is a get, and the thread has no [memory](super::memory) for its reply.
     Memory,
@@ -69,13 +69,13 @@ pub(crate) enum Wait {
     Replies,
     /// The next request must wait until all earlier requests of the client have been answered.
     Barrier,
-    /// The next request is a write of a key that other nodes have in their caches.
+    /// The next request writes a key that other nodes cache. It waits until they have dropped the key.
     Leases,
-    /// The next request is a streamed value or a `flush_all`, and an older pool has to be [cleared](Clearing) first.
+    /// The next request is a streamed value or a `flush_all`. It waits until the older pools (`warm_from`) have deleted its key or been flushed.
     OlderPool,
 }
 
-/// The state of the deletes or flushes that older pools (`warm_from`) must confirm before a request is sent.
+/// Tracks the deletes or flushes that older pools (`warm_from`) must confirm before the client's next request is sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Clearing {
     /// The number of replies that have not come yet.
@@ -93,7 +93,7 @@ pub(crate) struct Reply {
     done: bool,
 }
 
-/// The backpressure after a delivery to a client. It tells whether the server's connection should be read further.
+/// The backpressure after reply bytes were delivered to a client. It tells whether to keep reading the server's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
     Continue,
@@ -101,7 +101,7 @@ pub(crate) enum Flow {
     ClientFull,
     /// The reply waits behind an earlier reply of the client, and [`MAX_UNSENT`] bytes of it are already buffered.
     ReplyBacklog,
-    /// This part of a multi-get waits behind another server's value, and [`MAX_UNSENT`] bytes of it are already buffered.
+    /// One server's values for a multi-get wait behind another server's value, and [`MAX_UNSENT`] bytes of them are already buffered.
     PartBacklog,
     /// The client has disconnected.
     ClientGone,
@@ -109,13 +109,13 @@ pub(crate) enum Flow {
 
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// The index of the client's pool. For a route it is the default pool, whose counters include the client.
+    /// The index of the client's pool. A client of a route has the route's default pool here, and is counted in that pool's metrics.
     pub(crate) pool: u16,
     /// The limits and passwords of the address that the client connected to.
     pub(crate) frontend: Arc<Frontend>,
     /// The index of the client's route, or `None` if the client connected to a pool.
     pub(crate) route: Option<u16>,
-    /// Selects which of each server's shared connections the client uses. A route takes it modulo each pool's number of lanes.
+    /// Selects which of each server's shared connections the client uses. With a route, it is taken modulo each pool's connections per server.
     pub(crate) lane: u8,
     pub(crate) protocol: Option<Protocol>,
     pub(crate) input_state: InputState,
@@ -131,30 +131,31 @@ pub(crate) struct Client {
     pub(crate) needed_len: usize,
     /// The number of bytes at the front of `input` that have been executed. It is never all of them.
     pub(crate) input_start: usize,
-    /// The keys reserved for the client's pipelined writes, if one of those has had to wait for other nodes.
+    /// Present while a write waits for other nodes to drop its key. It lets them drop the keys of the client's later writes at the same time.
     pub(crate) lookahead: Option<Box<Lookahead>>,
     pub(crate) write_timer: WriteTimer,
     queue: Queue<Reply>,
-    /// The reply slot of the client's last conditional write to replicas, by key hash. It is cleared when `queue` becomes empty.
+    /// The reply slot of the client's latest conditional write (such as `cas`) to a replicated key, by key hash. Cleared when no reply is pending.
     pub(crate) conditional_writes: BTreeMap<u64, ReplySlot>,
-    /// The permit to hold the large value of a conditional write until all replicas have it.
+    /// The permit to buffer the large value of a conditional write, such as `cas`, until all replicas have it.
     pub(crate) value_permit: Option<Arc<()>>,
-    /// The number of keys that all pending requests fetch from servers.
+    /// The total number of keys that the client's pending requests fetch from servers.
     keys: u32,
-    /// The limit for `keys`. It starts at [`FIRST_KEYS`], and grows with each reply up to [`MAX_KEYS`].
+    /// The value of `keys` at which the client's next requests wait. It starts at [`FIRST_KEYS`], and each answered get raises it, up to
+    /// [`MAX_KEYS`].
     window: u32,
     front: ReplySlot,
     /// The number of bytes of the oldest pending reply that have been delivered.
     front_bytes: usize,
     out: Buffer,
-    /// The total size of the replies that are buffered for the client: in `out`, in `queue` and in gathers.
+    /// The total size of the replies that are buffered for the client: in `out`, in `queue`, and while replies of several servers are merged.
     pub(crate) held_bytes: usize,
-    /// Whether the next request must wait for all pending replies, because it could overtake an earlier request. For example, an earlier
-    /// one may be on a [detached](crate::reply::flow_control) connection.
+    /// Whether the next request must wait for all pending replies, because it could overtake an earlier request. For example, the earlier
+    /// request may be on a server connection that [takes no new requests](crate::reply::flow_control).
     pub(crate) needs_barrier: bool,
-    /// Whether the socket refused part of the last direct write. No other is tried until the shell reports progress.
+    /// Whether the socket did not accept all of the last direct write. Output is then only buffered, until the I/O loop reports that it sent some.
     blocked: bool,
-    /// The server connections that are paused until the client reads more, each with the slot of its next reply.
+    /// The server connections that are paused until the client reads more, each with the slot of the reply that it delivers next.
     pub(crate) paused_backends: Vec<(BackendId, ReplySlot)>,
     /// Detects a client that stalls while it sends a request or reads a reply.
     pub(crate) progress: Progress,
@@ -162,7 +163,7 @@ pub(crate) struct Client {
     pub(super) unread_for: Duration,
     /// The last time at which the client accepted some output, however little.
     pub(crate) last_sent: Nanos,
-    /// Bytes that are reserved for the get that has waited for memory, until its reply comes.
+    /// The memory in bytes that is reserved for the reply to a get that had to wait for memory. It is released when the reply arrives.
     pub(super) reserved_bytes: usize,
     /// The rate limiter for the client's requests, if it has one.
     pub(crate) bucket: Option<Arc<TokenBucket>>,
@@ -170,9 +171,9 @@ pub(crate) struct Client {
     pub(crate) sasl: SaslState,
     /// Whether the request at the front of the input has already been charged to the rate limits.
     pub(crate) is_counted: bool,
-    /// Present once the next request's deletes or flushes have been sent to the older pools.
+    /// Present once the deletes or flushes that must precede the next request have been sent to the older pools (`warm_from`).
     pub(crate) clearing: Option<Clearing>,
-    /// An error that replaces the reply in this slot, once that reply is complete.
+    /// A reply slot, and the error that the client gets instead of that reply. Used when a delete is sent in place of a refused write.
     pub(crate) substitute: Option<Box<(ReplySlot, Vec<u8>)>>,
     /// The state of a get whose line is so long that its keys are sent in batches.
     pub(crate) long_get: Option<Box<LongGet>>,
@@ -187,7 +188,7 @@ pub(crate) struct ClientContext {
     pub(crate) resumable: VecDeque<ClientId>,
     /// Clients whose next request is a write that waits until other nodes have dropped its key.
     pub(crate) lease_waiters: Vec<ClientId>,
-    /// Counts the clients with a long read-ahead: see [`Lookahead::request_permit`].
+    /// Limits how many clients may buffer a large amount of input. Each clone of this `Arc` is a permit in use.
     pub(crate) read_ahead_permits: Arc<()>,
     /// Paused server connections that may be read again.
     pub(crate) released: Vec<BackendId>,
@@ -203,9 +204,9 @@ pub(crate) struct ClientContext {
     pub(crate) finished: Vec<ClientId>,
     /// Whether the node is shutting down. Clients are then closed as soon as they are idle.
     pub(crate) draining: bool,
-    /// Whether a reload has replaced this proxy. Its successor reads the clients' next requests.
+    /// Whether a configuration reload has replaced this proxy. The new proxy reads the clients' next requests.
     pub(crate) retired: bool,
-    /// Failed reads that were reported as misses, by the pool of their client.
+    /// The number of failed reads that were reported as misses, indexed by the client's pool.
     pub(crate) misses_on_error: Vec<u64>,
     /// Records traces for a sample of requests.
     pub(crate) tracer: Tracer,
@@ -264,12 +265,12 @@ impl Client {
         }
     }
 
-    /// Returns how many more bytes to read while the client waits. The node keeps reading in order to notice if the client disconnects.
+    /// Returns how many more bytes may be read from the client while its next request waits. Reading goes on so that a disconnect is noticed.
     pub(crate) fn read_ahead(&self) -> usize {
         let limit = match &self.lookahead {
             _ if self.write_timer.is_at_end => 0,
             Some(ahead) if self.wait == Wait::Leases => ahead.max_buffered(),
-            // A client that closes with unread replies resets its connection, which the next send finds.
+            // No read is needed to notice a disconnect: closing with unread replies resets the connection, so the next send fails.
             _ if self.is_full() => 0,
             _ => READ_BYTES,
         };
@@ -317,7 +318,7 @@ impl Client {
         }
     }
 
-    /// Stops reading the client until all its replies have come. Returns `false` if none is pending.
+    /// Stops reading the client until all its requests have been answered. Returns `true` if it waits, and `false` if no reply is pending.
     pub(crate) fn wait_for_replies(&mut self) -> bool {
         if !self.queue.is_empty() {
             self.wait = Wait::Barrier;
@@ -325,13 +326,14 @@ impl Client {
         !self.queue.is_empty()
     }
 
-    /// Like [`Self::wait_for_replies`], but only if the client [needs a barrier](Self::needs_barrier).
+    /// Stops reading the client if its next request could overtake an unanswered one. Returns `true` if it waits, and otherwise clears
+    /// `needs_barrier`.
     pub(crate) fn waits_at_barrier(&mut self) -> bool {
         self.needs_barrier = self.needs_barrier && self.wait_for_replies();
         self.needs_barrier
     }
 
-    /// Stops reading the client while older pools have not confirmed its deletes or flushes. Returns `true` if it waits.
+    /// Stops reading the client until the older pools (`warm_from`) confirm the deletes or flushes for its next request. Returns `true` if it waits.
     pub(crate) fn waits_for_older(&mut self) -> bool {
         let waits = self.clearing.is_some_and(|clearing| clearing.pending > 0);
         if waits {
@@ -379,12 +381,12 @@ impl Client {
         self.queue.is_empty() && self.input.is_empty() && self.input_state == InputState::Requests
     }
 
-    /// Returns whether a node that stops may disconnect the client. A new client first gets some time for its first request.
+    /// Returns whether the client may be disconnected during a shutdown. It must be idle, and a new client gets some time to send its first request.
     pub(crate) fn may_disconnect(&self, now: Nanos) -> bool {
         self.is_idle() && (self.protocol.is_some() || self.progress.age(now) >= FIRST_REQUEST)
     }
 
-    /// Whether the client is between two requests and has received all replies, so that another proxy can take it over.
+    /// Whether the client is between two requests and has received all replies, so that the new proxy can take it over after a reload.
     pub(crate) fn may_hand_over(&self) -> bool {
         self.queue.is_empty()
             && self.out.is_empty()
@@ -491,7 +493,7 @@ impl Client {
         let len = slices.iter().map(|slice| slice.len()).sum::<usize>();
         self.front_bytes += len;
         let is_long = slices.iter().any(|slice| slice.len() >= MIN_DIRECT_BYTES);
-        // In the middle of a reply, more bytes will follow, and copying these costs less than an extra system call.
+        // Copy a large slice too if the reply is incomplete and little is buffered. That costs less than an extra system call.
         if is_long && (done || self.out.len() + len >= MAX_BATCH_BYTES) {
             self.push(id, slices, context, sink);
         } else {
@@ -502,7 +504,7 @@ impl Client {
                 }
             }
         }
-        // A short beginning of a reply is not worth a packet of its own. It leaves with the rest.
+        // Do not spend a packet on the first few bytes of a reply. They are sent with the rest.
         if self.out.len() >= MIN_DIRECT_BYTES {
             self.queue_send(id, context);
         }
@@ -559,7 +561,7 @@ impl Client {
         self.wake_waiters(id, context);
     }
 
-    /// Tells the shell that there are bytes to send.
+    /// Tells the I/O loop that the client has output to send.
     pub(super) fn queue_send(&mut self, id: ClientId, context: &mut ClientContext) {
         if !self.is_send_queued && !self.out.is_empty() {
             self.is_send_queued = true;
@@ -567,10 +569,10 @@ impl Client {
         }
     }
 
-    /// Notes that the shell has sent the first `len` bytes of the output.
+    /// Notes that the I/O loop has sent the first `len` bytes of the output.
     pub(crate) fn sent(&mut self, id: ClientId, len: usize, now: Nanos, context: &mut ClientContext) {
         if self.is_full() {
-            // A full client is not read, so its next request may have been waiting in the socket until now.
+            // A client with a full output buffer is not read, so its next request may have been waiting in the socket until now.
             self.write_timer.note_input(now);
         }
         self.out.advance(len, &mut context.spares);
@@ -583,7 +585,7 @@ impl Client {
         self.wake_waiters(id, context);
     }
 
-    /// Resumes the client and its paused server connections, if the replies or the buffer space that they waited for are there.
+    /// Resumes the client and its paused server connections, if the replies that they waited for have arrived or the output buffer has drained.
     pub(crate) fn wake_waiters(&mut self, id: ClientId, context: &mut ClientContext) {
         let room = self.out.len() < MAX_UNSENT / 2;
         let ready = match self.wait {

@@ -3,8 +3,8 @@
 //! A client that times out may then store a newer value, or delete the key, through another connection. The abandoned write must not undo
 //! that. So the node refuses a write in two cases:
 //!
-//! - It has waited for other nodes beyond a [deadline](memcached_bridge::coherence::Coherence::max_hold).
-//! - It expects a reply, and its client has given up.
+//! - The write has waited beyond a [deadline](memcached_bridge::coherence::Coherence::max_hold) for other nodes to drop its key from their caches.
+//! - The write expects a reply, and its client has timed out and closed the connection.
 //!
 //! TCP does not distinguish a closed connection from a half-closed one, but the timing does. A client half-closes right after its last
 //! request, whereas a client that times out closes later. Both get a reply that says whether the write was executed.
@@ -19,19 +19,19 @@ use super::client::ClientId;
 use crate::failure::Failure;
 use crate::in_flight::InFlight;
 
-/// A client has given up if it closes its connection at least this long after its last request.
+/// A client is assumed to have timed out if it closes its connection at least this long after its last request.
 pub const MIN_CLIENT_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Tracks how long a client's requests have waited in the node, and whether the client has given up on them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WriteTimer {
-    /// The latest time at which the client may have sent its last bytes.
+    /// An upper bound on the time at which the client sent its most recent bytes.
     last_input: Nanos,
-    /// Time at which the next request has waited too long. `None` unless it has waited for other nodes.
+    /// The time after which the next write is refused. `None` unless that write has had to wait for other nodes to drop its key.
     deadline: Option<Nanos>,
     /// The number of bytes at the front of the input that had already arrived when the deadline passed. Writes in them are refused.
     overdue_bytes: usize,
-    /// Whether the shell has reached the end of the client's stream.
+    /// Whether the I/O loop has read EOF from the client.
     pub(crate) is_at_end: bool,
     pub(crate) has_given_up: bool,
 }
@@ -42,7 +42,7 @@ fn must_be_timely(verb: Verb) -> bool {
 }
 
 impl Clients {
-    /// Whether a client has given up on a write that expects a reply, and that would do harm if it were executed late.
+    /// Whether `write` should be dropped because its client has timed out. Quiet writes, and writes that are harmless when late, are never dropped.
     pub(crate) fn has_abandoned(&self, id: ClientId, write: &InFlight) -> bool {
         let has_given_up = match self.get(id) {
             Some(client) => client.write_timer.has_given_up,
@@ -69,7 +69,8 @@ impl WriteTimer {
         self.deadline.get_or_insert(deadline);
     }
 
-    /// Marks all `buffered` input bytes as overdue if the deadline has passed. Requests that arrive later get a new deadline.
+    /// If the deadline has passed, marks all `buffered` input bytes as overdue, so that the writes in them are refused. Later input gets a
+    /// new deadline.
     pub(crate) fn expire(&mut self, buffered: usize, now: Nanos) {
         if self.deadline.is_some_and(|deadline| now >= deadline) {
             self.overdue_bytes = buffered;
@@ -86,7 +87,7 @@ impl WriteTimer {
         self.overdue_bytes = self.overdue_bytes.saturating_sub(len);
     }
 
-    /// Returns the error for a write that is overdue or abandoned, or `None` if the request may be executed.
+    /// Returns the error for a write that has missed its deadline or whose client has timed out. Returns `None` if the request may be executed.
     #[inline]
     pub(crate) fn refusal(&self, request: &Request<'_>) -> Option<Failure> {
         let failure = if self.overdue_bytes > 0 {

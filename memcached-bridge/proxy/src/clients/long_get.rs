@@ -1,4 +1,4 @@
-//! The state of a [long get](crate::request::long_get), and the end of its reply.
+//! The state of a get whose line is so long that its keys are sent in [batches](crate::request::long_get), and the last line of a multi-get's reply.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ pub(crate) struct LongGet {
     pub(crate) exptime: i64,
     /// The maximum size of a batch, in bytes of the request line.
     pub(crate) batch_len: usize,
-    /// The first error, which ends the reply instead of `END`.
+    /// The first error of any batch. It replaces `END` as the last line of the reply.
     pub(crate) failure: Option<Vec<u8>>,
     /// Whether the remaining keys are skipped.
     pub(crate) is_refused: bool,
@@ -31,7 +31,8 @@ impl LongGet {
 }
 
 impl Client {
-    /// Returns the last line of a multi-get's reply. `end` is `END` or an error. The line is empty if more batches of a long get follow.
+    /// Returns the last line of a multi-get's reply, given `end`, which is `END` or an error. `miss_on_error` may turn the error into
+    /// `END`. For a get that is sent in batches, the line is empty until the last batch.
     pub(crate) fn end_of_items(
         &mut self,
         end: Cow<'static, [u8]>,

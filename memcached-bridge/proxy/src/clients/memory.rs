@@ -1,21 +1,23 @@
 //! Backpressure for many clients at once: replies wait while a thread buffers too much for its clients.
 //!
-//! The cache and shared gets produce replies at the speed of memory, and a server may have a faster link than the clients. So the total
-//! size of the buffered replies decides what has to wait:
+//! The hot-key cache and shared gets can produce replies much faster than clients read them, and so can a server with a fast link. So the
+//! total size of the buffered replies decides what has to wait:
 //!
-//! | part of [`max_held_replies`](crate::max_held_replies) | above it |
+//! | buffered share of [`max_held_replies`](crate::max_held_replies) | effect above that share |
 //! |---|---|
 //! | a half | a get waits if its value is known to be large, or if its client has a backlog; a large reply to a joined get is deferred |
 //! | three quarters | multi-gets wait too, and a server's connection is paused when it adds to a client's backlog |
 //! | all | clients are closed |
 //!
-//! A *deferred* reply has been read from its server but not delivered, so the requests behind it do not wait. All deferred replies with the
-//! same value share one copy of it. A *joined* get is one that shares the reply to another get.
+//! A client has a *backlog* if at least `LARGE_REPLY` bytes are buffered for it. A *joined* get is one that shares the reply to another
+//! get. A *deferred* reply has been read from its server but not delivered, so the requests behind it do not wait. All deferred replies
+//! with the same value share one copy of it.
 //!
-//! A client that is woken reserves the expected size of its reply. Otherwise all would be woken before the first reply has come.
+//! A client that resumes reserves the expected size of its reply. Otherwise all waiting clients would resume before the first reply used any memory.
 //!
-//! Replies that wait behind an earlier reply use memory too, but no client can read them. So paused connections and deferred replies always
-//! resume while little output is unsent. Clients that read nothing for [`MAX_UNREAD`] are closed if they keep others waiting.
+//! Replies that wait behind an earlier reply use memory too, but no client can read them yet, so waiting would not free that memory. Paused
+//! connections and deferred replies therefore always resume while little output is ready to be sent. Clients that read nothing for
+//! [`MAX_UNREAD`] are closed if they keep others waiting.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,34 +33,34 @@ use crate::limits::Progress;
 use crate::servers::backend::BackendId;
 use crate::{LARGE_REPLY, MAX_UNREAD};
 
-/// Maximum number of deferred replies that one event checks. Without a limit, each event would walk all that are not due.
+/// Maximum number of postponed replies that are checked for delivery after one I/O event. Without a limit, each event would scan the whole list.
 const MAX_CHECKS_PER_EVENT: usize = 32;
 
 /// The server connections, replies and clients that wait until the thread buffers less for its clients.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryWaiters {
     backends: Vec<BackendId>,
-    /// The deferred replies. The search moves those that are not due to the back, which is safe because [`Clients::is_due`] keeps each
-    /// client's order.
+    /// The replies whose delivery is postponed until memory is free. One that cannot be delivered yet moves to the back. That does not
+    /// reorder a client's replies, because [`Clients::is_due`] accepts only the client's next one.
     replies: VecDeque<Box<DeferredReply>>,
-    /// The total number of checks that the search for due replies has made.
+    /// The total number of times that an entry of `replies` has been checked for delivery.
     pub(crate) checked_replies: usize,
-    /// The value of `checked_replies` at which the current tick has checked each deferred reply once.
+    /// The value that `checked_replies` will have once every entry of `replies` has been checked since the last timer tick.
     end_of_pass: usize,
-    /// The distinct values of the deferred replies. They count towards the thread's buffered bytes.
+    /// The distinct values in `replies`, each stored once. They count towards the thread's buffered bytes.
     values: BTreeSet<Arc<[u8]>>,
     /// The clients whose get waits, each with the expected size of its reply in bytes.
     clients: VecDeque<(ClientId, usize)>,
 }
 
-/// The reply to a joined get, which is not delivered until there is memory for its client's copy.
+/// A reply whose delivery is postponed until there is memory for its client's copy. Only gets that share one server request have such replies.
 #[derive(Debug)]
 struct DeferredReply {
     client: ClientId,
     request: InFlight,
     /// Describes the first piece of the reply, whose bytes are `head` followed by `value`.
     piece: Piece,
-    /// The line or header, which may differ from client to client.
+    /// The reply's first line or binary header, which may differ between the clients that share the value.
     head: Vec<u8>,
     value: Arc<[u8]>,
     /// The pieces behind the value, such as `END`.
@@ -84,7 +86,7 @@ impl ClientContext {
         self.held_bytes > self.max_held_bytes / 2
     }
 
-    /// Like [`Self::is_half_full`], but reservations count too.
+    /// Whether the buffered replies and the memory reserved for expected replies together exceed half of the thread's limit.
     #[inline]
     fn is_half_taken(&self) -> bool {
         self.held_bytes + self.reserved_bytes > self.max_held_bytes / 2
@@ -112,7 +114,8 @@ impl Client {
 }
 
 impl Clients {
-    /// Whether memory is so short that a client's get may have to wait. A client with a reservation ignores all reservations.
+    /// Whether memory is so short that a client's get may have to wait. If memory is reserved for this client, only buffered replies count,
+    /// and reserved memory does not.
     #[inline]
     pub(crate) fn is_short_of_memory(&self, id: ClientId) -> bool {
         self.context.is_half_taken() && (self.table[id].reserved_bytes == 0 || self.context.is_half_full())
@@ -126,7 +129,8 @@ impl Clients {
         self.memory_waiters.clients.push_back((id, reply_len));
     }
 
-    /// Returns `true` if the caller must pause `backend`, because memory is nearly full and its client has a backlog. It is resumed later.
+    /// Returns `true` if the caller must pause `backend`, because memory is nearly full and much is buffered for client `id`. The
+    /// connection is then listed, so that it resumes when memory is free.
     pub(crate) fn pause_for_memory(&mut self, id: ClientId, backend: BackendId) -> bool {
         let must_pause = self.must_pause_servers() && self.get(id).is_some_and(Client::has_backlog);
         if must_pause {
@@ -140,7 +144,7 @@ impl Clients {
         self.context.is_nearly_full() && self.context.has_much_unsent()
     }
 
-    /// Defers a piece of the reply to a joined get if memory is short. Returns `false` if the caller must deliver the piece.
+    /// Postpones a piece of a large reply that several gets share, if memory is short. Returns `false` if the caller must deliver the piece now.
     #[inline]
     pub(super) fn defer(&mut self, request: &InFlight, piece: &Piece, bytes: &[u8]) -> bool {
         if let Some(reply) = self.memory_waiters.replies.back_mut()
@@ -171,7 +175,7 @@ impl Clients {
         true
     }
 
-    /// Returns the one copy of a value that deferred replies share.
+    /// Returns a reference-counted copy of `value`. Postponed replies with equal values share one copy.
     fn share_value(&mut self, value: &[u8]) -> Arc<[u8]> {
         if let Some(shared) = self.memory_waiters.values.get(value) {
             return Arc::clone(shared);
@@ -211,13 +215,14 @@ impl Clients {
         true
     }
 
-    /// Lets the next search for a due reply check all deferred replies, so that none waits for longer than a tick.
+    /// Makes the next search check all postponed replies instead of a few. It is called on each timer tick, so a deliverable reply waits at
+    /// most one tick.
     pub(crate) fn recheck_deferred(&mut self) {
         let waiters = &mut self.memory_waiters;
         waiters.end_of_pass = waiters.checked_replies + waiters.replies.len();
     }
 
-    /// Continues the search for a deferred reply that can be delivered now.
+    /// Removes and returns a postponed reply that can be delivered now. Each call checks a limited number, and the next call continues from there.
     fn take_due_reply(&mut self) -> Option<Box<DeferredReply>> {
         let waiters = &self.memory_waiters;
         let rest_of_pass = waiters.end_of_pass.saturating_sub(waiters.checked_replies);
@@ -232,7 +237,7 @@ impl Clients {
         None
     }
 
-    /// Whether a deferred reply is the next one for a client that can accept it, or its client has disconnected.
+    /// Whether a postponed reply can leave the list: its client needs it next and has buffer space, or has disconnected.
     fn is_due(&self, reply: &DeferredReply) -> bool {
         let Some(client) = self.get(reply.client) else { return true };
         match reply.request.owner {
@@ -273,7 +278,7 @@ impl Clients {
     /// Closes the clients that have read nothing for [`MAX_UNREAD`], if they are the main reason why others wait for memory. `elapsed` is
     /// the time since the last call, not counting stalls of the thread.
     ///
-    /// On a congested link, even a client that reads may make no progress for a while. It is spared as long as enough others do.
+    /// On a congested link, even a client that reads may make no progress for a while. So nobody is closed while enough other clients do read.
     pub(crate) fn disconnect_non_readers(&mut self, elapsed: Duration) {
         if !self.context.is_half_taken() {
             return;
@@ -281,7 +286,7 @@ impl Clients {
         let mut still = Vec::new();
         let mut still_bytes = 0;
         for (id, client) in self.table.iter_mut().filter(|(_, client)| !client.unsent().is_empty()) {
-            // The short beginning of a reply may not have been offered to the client yet.
+            // The first few bytes of a reply are held back until more arrive. Send them, so that the client has something to read.
             client.queue_send(id, &mut self.context);
             client.unread_for += elapsed;
             if client.unread_for >= MAX_UNREAD {

@@ -1,7 +1,7 @@
 //! Failed reads that are reported as misses.
 //!
-//! Many clients cannot handle an error inside a multi-get. dalli takes it for the end of a run of quiet gets, and then reads the rest of
-//! the run as the replies to its next requests. pymemcache and libmemcached drop the values that they have received.
+//! Many clients cannot handle an error inside a multi-get. dalli treats the error as the end of a batch of quiet gets, and then mistakes
+//! the batch's remaining replies for those to its next requests. pymemcache and libmemcached drop the values that they have received.
 
 use memcached_bridge::protocol::binary::Header;
 use memcached_bridge::protocol::delimit::Shape;
@@ -27,10 +27,10 @@ pub enum MissOnError {
     Always,
 }
 
-/// The statuses of the binary protocol for a server's own trouble: out of memory, internal error, busy and temporary failure.
+/// The binary protocol's statuses for a server-side failure: out of memory, internal error, busy and temporary failure.
 const SERVER_ERRORS: [u16; 4] = [0x82, 0x84, 0x85, 0x86];
 
-/// Whether `entry` is a read, and its server says in `reply` that it has failed.
+/// Whether `entry` is a read and the server's `reply` to it is a server error.
 pub(crate) fn is_failed_read(entry: &InFlight, reply: &[u8]) -> bool {
     entry.verb.fetches()
         && match entry.tag {
@@ -57,7 +57,7 @@ impl Client {
         failure: Failure,
         context: &mut ClientContext,
     ) -> Vec<u8> {
-        // A key that is in doubt is about to be deleted, so a miss is the right reply.
+        // `InDoubt` means that the replica may hold an outdated value. That value is about to be deleted, so a miss is the right reply.
         if entry.verb.fetches() && (failure == Failure::InDoubt || self.gets_miss(entry)) {
             return self.count_miss(entry, head, context);
         }
@@ -113,7 +113,7 @@ fn binary_miss(tag: BinaryTag, request: Option<&Request<'_>>) -> Vec<u8> {
     reply
 }
 
-/// Returns the opaque and the key of an `mg` that asks for them. Clients match replies to requests by these.
+/// Returns the `O` (opaque) and `k` (key) flags that the miss reply to an `mg` must echo. Clients match replies to requests by these flags.
 fn echoed_flags(request: &Request<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     let (Dialect::Meta(flags), Some(key)) = (request.dialect, request.key()) else { return out };

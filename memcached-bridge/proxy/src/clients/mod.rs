@@ -1,6 +1,7 @@
-//! The clients of a thread, and their replies in the order of their requests.
+//! Holds the clients of a thread, and delivers each client's replies in the order of its requests.
 //!
-//! [`Clients`] calls no other part of the proxy. It only lists the clients and server connections that may resume, and the closed clients.
+//! [`Clients`] calls no other part of the proxy. Instead, it keeps lists that the proxy processes: the clients and server connections that
+//! may resume, and the clients that were closed.
 
 pub(crate) mod client;
 pub(crate) mod gather;
@@ -48,12 +49,12 @@ pub(crate) struct Clients {
     next_stall_check: Nanos,
 }
 
-/// A closed client that the proxy has not counted yet.
+/// A client that has been closed. The proxy still has to update its counters and abort the client's streamed writes.
 #[derive(Debug)]
 pub(crate) struct ClosedClient {
     pub(crate) pool: u16,
     pub(crate) reason: Option<CloseReason>,
-    /// The server connections on which the client has left an upload unfinished.
+    /// The server connections to which the client was still streaming a value.
     pub(crate) uploads: Vec<BackendId>,
 }
 
@@ -95,7 +96,7 @@ impl Clients {
         self.table.get_mut(id)
     }
 
-    /// Returns the next task of the shell.
+    /// Returns the next action that the I/O loop must perform, such as sending to a client.
     pub(crate) fn next_action(&mut self) -> Option<Action> {
         let action = self.context.actions.pop_front()?;
         if let Action::SendToClient(id) = action
@@ -112,7 +113,7 @@ impl Clients {
         }
     }
 
-    /// Whether the client's next request must be left unread, because this proxy has retired and its successor will execute it.
+    /// Whether the client's next request must be left unread, because a reload has replaced this proxy and the new one will execute it.
     pub(crate) fn leaves_requests(&self, input_state: InputState) -> bool {
         self.context.retired && input_state == InputState::Requests
     }
@@ -129,7 +130,7 @@ impl Clients {
         }
     }
 
-    /// Stops reading a client until a server has room for its request.
+    /// Stops reading a client until the server connection can accept its request.
     pub(crate) fn wait_for_room(&mut self, id: ClientId) -> Dispatch {
         self.table[id].wait = Wait::Capacity;
         Dispatch::Blocked
@@ -143,7 +144,7 @@ impl Clients {
         }
     }
 
-    /// Resumes the clients whose writes wait for other nodes, so that they check again.
+    /// Resumes the clients whose writes wait for other nodes to drop a key. Each write then checks again whether it may be sent.
     pub(crate) fn wake_lease_waiters(&mut self) {
         for id in std::mem::take(&mut self.context.lease_waiters) {
             self.wake(id, Wait::Leases);
@@ -164,7 +165,8 @@ impl Clients {
         client.deliver(id, slot, slices, done, &mut self.context, sink)
     }
 
-    /// Delivers a piece of a server's reply to its client or gather. The reply to a joined get may be deferred while memory is short.
+    /// Delivers a piece of a server's reply to its client, or merges it with other servers' replies. While memory is short, a large reply
+    /// to a get that shares another get's request is delivered later.
     #[inline]
     pub(crate) fn pass_piece(
         &mut self,
@@ -209,7 +211,7 @@ impl Clients {
         self.deliver(id, slot, &[bytes], true, sink);
     }
 
-    /// Like [`Self::reply`], for a reply from the cache. It also records the hit in the request's trace.
+    /// Queues `bytes` from the hot-key cache as the complete reply to the client's current request, and records the hit in the request's trace.
     #[inline]
     pub(crate) fn reply_cached(&mut self, id: ClientId, bytes: &[u8], sink: &mut dyn Transmit) {
         let client = &mut self.table[id];
@@ -218,7 +220,8 @@ impl Clients {
         client.deliver(id, slot, &[bytes], true, &mut self.context, sink);
     }
 
-    /// Returns the last line of a multi-get's reply if no key has failed. That is `END`, except within a long get.
+    /// Returns the last line of a multi-get's reply if no key has failed. That is `END`, unless the get is sent in batches: then the line
+    /// is empty before the last batch, and may be an earlier batch's error after it.
     pub(crate) fn end_of_items(&mut self, id: ClientId) -> Cow<'static, [u8]> {
         self.table[id].end_of_items(Cow::Borrowed(long_get::END), &mut self.context)
     }
@@ -256,7 +259,8 @@ impl Clients {
         self.requests[usize::from(self.table[request.client].pool)].count(request.parsed.verb, outcome);
     }
 
-    /// Ends the reply to a failed request with an error or a miss. `head` is the request's head, which only `mg` and binary gets need.
+    /// Ends the reply to a failed request with an error or a miss. `head` is the request without its value. It is needed only for `mg` and
+    /// binary gets, whose miss may echo the key.
     pub(crate) fn report_failure(
         &mut self,
         entry: &InFlight,
@@ -268,7 +272,7 @@ impl Clients {
             Owner::Client { client, slot } => {
                 self.context.tracer.failed(client, slot, Outcome::Unavailable);
                 let Some(receiver) = self.table.get_mut(client) else { return };
-                // A multi-get keeps its complete items, and loses only the incomplete one.
+                // The client of a multi-get keeps the items that arrived completely. Only the incomplete item is removed from its reply.
                 let len = if entry.keys > 0 { entry.item_len as usize } else { usize::MAX };
                 if entry.begun && !entry.hidden && !receiver.take_back(client, slot, len, &mut self.context) {
                     return self.disconnect(client, Some(CloseReason::HalfReply));
@@ -294,7 +298,7 @@ impl Clients {
         }
     }
 
-    /// Removes the connection `lost` from a client's upload. If no other replica is left, the rest of the value is discarded.
+    /// Stops streaming a client's value to the connection `lost`. If no other replica receives the value, its remainder is discarded.
     pub(crate) fn leave_upload(&mut self, id: ClientId, lost: BackendId) {
         let Some(client) = self.table.get_mut(id) else { return };
         client.replica_uploads.retain(|copy| *copy != lost);
@@ -315,7 +319,8 @@ impl Clients {
         client.wake_waiters(id, &mut self.context);
     }
 
-    /// Closes the clients that are done, and idle ones during a shutdown. After a reload, offers idle clients to the successor.
+    /// Closes the clients whose input has ended and whose replies are sent. Idle clients are closed during a shutdown, and handed to the
+    /// new proxy after a reload.
     pub(crate) fn close_finished(&mut self) {
         while let Some(id) = self.context.finished.pop() {
             let Some(client) = self.table.get(id) else { continue };
@@ -332,7 +337,8 @@ impl Clients {
         self.close_finished();
     }
 
-    /// Closes the clients that have exceeded their stall timeout, and releases expired key reservations.
+    /// Closes the clients that have exceeded their stall timeout. Also lets other nodes cache keys again that were reserved for a stalled
+    /// client's writes.
     pub(crate) fn disconnect_stalled(&mut self) {
         if self.now < self.next_stall_check {
             return;
@@ -354,8 +360,8 @@ impl Clients {
         }
     }
 
-    /// Closes clients while the buffered replies exceed the thread's limit, beginning with the largest product of bytes and stall time.
-    /// This is the last resort, for replies that cannot [wait](memory).
+    /// Closes clients while the buffered replies exceed the thread's limit. The client with the largest product of buffered bytes and stall
+    /// time goes first. This is the last resort, if [backpressure](memory) has not been enough.
     pub(crate) fn limit_held(&mut self) {
         while self.context.held_bytes > self.context.max_held_bytes {
             let cost =

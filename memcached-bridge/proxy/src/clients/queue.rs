@@ -1,5 +1,5 @@
-//! The queue of replies that a client waits for. Most clients wait for only one, so the first entry is stored in the struct itself.
-//! On the heap, it would cost two CPU cache misses for each request.
+//! The queue of replies that a client waits for. Most clients wait for only one, so the first entry is stored inline. Storing that entry on
+//! the heap would cost two CPU cache misses for each request.
 
 use std::collections::VecDeque;
 

@@ -14,7 +14,7 @@ use super::client::{ClientId, Transmit};
 pub(crate) enum AuthCheck {
     /// The request may be executed.
     Pass,
-    /// The request was answered here, and has this many bytes. 0 means that it is incomplete.
+    /// The login check has handled the request, and consumed this many bytes. 0 means that the request is still incomplete.
     Done(usize),
 }
 

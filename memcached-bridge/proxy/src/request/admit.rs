@@ -72,8 +72,8 @@ impl Proxy {
         }
     }
 
-    /// Refuses a request that exceeds a limit, and a quiet write that has waited too long. Returns the number of bytes consumed, or
-    /// `None` if the request may go on.
+    /// Refuses a request that exceeds a limit, or a quiet write that has waited so long that it could overwrite a newer value. Returns the
+    /// number of bytes consumed, or `None` if the request is not refused here.
     #[inline]
     fn refuse_if_not_allowed(
         &mut self,
@@ -102,8 +102,9 @@ impl Proxy {
         Some(consumed)
     }
 
-    /// Executes a request once its value has arrived and no other node caches a key that it writes. Returns the number of bytes
-    /// consumed, or 0 if it has to wait. `head_len` is the length of the head as the client sent it, before any rewriting.
+    /// Executes a request once no other node caches a key that it writes. A small value must have arrived completely; a large one is
+    /// streamed. Returns the number of bytes consumed, or 0 if the request has to wait. `head_len` is the length of the command line or
+    /// binary header as the client sent it, before any rewriting.
     fn announce_and_execute(
         &mut self,
         request: &ClientRequest<'_>,
@@ -137,8 +138,8 @@ impl Proxy {
         if dispatch == Dispatch::Consumed { len } else { 0 }
     }
 
-    /// Executes `delete` in place of a refused request with a data block of `len` bytes. The client gets the refusal in place of the
-    /// delete's reply. Returns the length of the request's head, 0 if the delete has to wait.
+    /// Refuses a write whose data block has `len` bytes, and executes `delete` instead, so that nobody reads the old value. The client gets
+    /// the error, not the delete's reply. Returns the length of the request without its data block, or 0 if the delete has to wait.
     #[cold]
     fn delete_and_refuse(
         &mut self,
@@ -156,20 +157,20 @@ impl Proxy {
         if self.read_request(id, delete, sink) == 0 {
             self.clients[id].substitute = None;
             if self.clients[id].wait == Wait::Leases {
-                // The search for later writes must skip this request's value, not only the shorter delete.
+                // The scan for later pipelined writes must resume after the original request and its value, which are longer than the delete.
                 self.reserve_waiting(request, request.head.len() + len);
             }
             return 0;
         }
         self.clients.count_failed(request, slot, failure.outcome());
-        // A client can have only one substituted reply at a time, so its next request waits for this one.
+        // Only one reply of a client can be replaced by an error at a time, so the next request waits for this reply.
         self.clients[id].needs_barrier = true;
         self.clients[id].discard_input(len);
         request.head.len()
     }
 
-    /// Whether a large value is buffered, so that follower replicas can get it later. Without a free permit it is streamed, and they get a
-    /// delete.
+    /// Whether the large value of a conditional write, such as `cas`, is buffered so that the other replicas can get it once the first has
+    /// accepted it. Buffering needs a permit. Without one, the value is streamed to the first replica, and the others get a delete.
     fn holds_large_value(&mut self, request: &ClientRequest<'_>, len: usize) -> bool {
         let id = request.client;
         if !self.routes.holds_for_followers(&self.servers, &self.clients[id], &request.parsed, len) {

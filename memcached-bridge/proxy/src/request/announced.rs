@@ -17,20 +17,20 @@ struct AnnouncedWrite {
     pool: u16,
     /// The hash of the written key, or `None` for `flush_all`.
     hash: Option<u64>,
-    /// Whether this pool gets the write only after another pool has accepted it.
+    /// Whether this pool is a replica that gets the write only after the first replica has accepted it.
     follows: bool,
 }
 
 /// The reason why a write cannot be sent now.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum WriteBlock {
-    /// The write waits for other nodes. The caller must [reserve](super::lookahead) its keys.
+    /// The write waits until other nodes have dropped its keys. The caller must [reserve](super::lookahead) the keys, so that they stay uncached.
     Waits,
     /// The caller must refuse the write with this error.
     Refused(Failure),
 }
 
-/// The announced writes of the request that is being read.
+/// The keys that the current request writes. Other nodes may not begin to cache them while they are listed here.
 #[derive(Debug)]
 pub(crate) struct Announcements {
     /// Whether other nodes also serve at least one of the pools.
@@ -43,8 +43,9 @@ impl Announcements {
         Self { shares_pools: servers.pools.iter().any(LocalPool::is_shared), writes: Vec::new() }
     }
 
-    /// Announces the keys that `request` writes, until [`retract`](Self::retract) is called. If other nodes cache one of them, the client
-    /// has to wait. A write that has [waited too long](crate::clients::late_writes) is refused.
+    /// Keeps other nodes from caching the keys that `request` writes, until [`retract`](Self::retract) is called. If a node already caches
+    /// one of them, the client waits until that node has dropped it. A write that has [waited too long](crate::clients::late_writes) is
+    /// refused.
     pub(super) fn announce(
         &mut self,
         routes: &Routes,
@@ -76,7 +77,7 @@ impl Announcements {
                 follows,
             }));
         }
-        // Continue after a key that has to wait, so that the other nodes recall all keys at once.
+        // Continue after a key that has to wait, so that the other nodes are asked to drop all keys at once.
         let mut max_hold = None;
         for write in announced {
             let coherence = servers.pools[usize::from(write.pool)].shared.coherence();
@@ -99,7 +100,7 @@ impl Announcements {
         Err(WriteBlock::Waits)
     }
 
-    /// Ends the announcements of the current request. `left` tells whether the request was sent.
+    /// Removes the ban on caching that `announce` put on the current request's keys. `left` is `true` if the request was sent.
     pub(super) fn retract(&mut self, servers: &Servers, left: bool) {
         for AnnouncedWrite { pool, hash, follows } in self.writes.drain(..) {
             let coherence = servers.pools[usize::from(pool)].shared.coherence();
@@ -126,7 +127,7 @@ pub(super) fn shared_pools<'a>(
     pools.filter(|(_, shared)| shared.coherence().is_shared())
 }
 
-/// Returns the hashes of a write's keys. `None` stands for all keys.
+/// Returns the hashes of a write's keys. For `flush_all` it yields a single `None`, which stands for all keys.
 pub(super) fn written_hashes<'a>(
     request: &Request<'a>,
     pool: &'a SharedPool,

@@ -21,7 +21,7 @@ use crate::route::Routes;
 use crate::servers::Servers;
 use crate::servers::backend::{BackendId, ServerId};
 
-/// Replaces [`FLUSH_MARGIN`] for a flush at a Unix time. The clocks of node and server may differ by this much.
+/// How long before and after a `flush_all` at an absolute Unix time the cache is bypassed. The clocks of proxy and server may differ by this much.
 const CLOCK_MARGIN: Duration = Duration::from_secs(60);
 
 /// Sends a request to all servers that its client may reach.
@@ -45,7 +45,7 @@ impl Broadcast<'_> {
         let mut servers = self.servers_of(request.client);
         let clearing = self.clients[request.client].clearing;
         if clearing.is_some() {
-            // Older pools have been flushed already.
+            // The older pools (`warm_from`) were flushed in an earlier step, so skip them.
             servers.retain(|server| !self.routes.is_only_older(&self.clients[request.client], server.pool));
         }
         let (lanes, failure) = self.lanes_to(request, &servers);
@@ -97,7 +97,7 @@ impl Broadcast<'_> {
         pools.into_iter().flat_map(|pool| self.servers.members_of(pool)).collect()
     }
 
-    /// Returns the client's connection to each reachable one of `servers`, and the error if one is unreachable.
+    /// Returns the client's connection to each of `servers` that is reachable, and an error if any is unreachable.
     pub(super) fn lanes_to(
         &mut self,
         request: &ClientRequest<'_>,

@@ -1,4 +1,5 @@
-//! Decides what happens to a key. Each key of each protocol passes [`Proxy::decide`], unless its value is streamed.
+//! Decides whether a key is answered from the cache, sent to a server, or refused. In all protocols, each key passes through
+//! [`Proxy::decide`], unless its value is streamed.
 //!
 //! Nothing is sent here. [`single_key`](super::single_key) and [`multi_get`](super::multi_get) carry the decision out.
 
@@ -18,11 +19,13 @@ use crate::servers::sharing::{ReadId, Sharing, is_shareable};
 pub(super) enum Decision {
     /// The hot-key cache has the value, or knows that the key is missing.
     Hit(CachedItem),
-    /// An equal get is in flight on the key's connection. This get waits for it, and then shares one request with all that waited.
+    /// The key is hot: several equal gets (`HOT_GETS`) were in flight on its connection at once. This get waits for the one now in flight,
+    /// and then shares one request with the other waiting gets. A multi-get does not wait for a value that is known to be small, unless the
+    /// server has a backlog or other gets of the key already wait.
     SharedGet { backend: BackendId, read: ReadId },
-    /// A route sends the request, because it may need more than one pool of this destination.
+    /// The routing layer sends the request, because it may involve several pools, such as replicas or a failover pool.
     Attempt(DestinationId),
-    /// The request goes to the key's server. `read` is present if later gets of the key may have to wait for this one.
+    /// The request goes to the key's server. If `read` is present, the get is recorded, so that equal gets can share a request once the key is hot.
     Server { backend: BackendId, read: Option<ReadId> },
     /// The key's server is known to be unreachable, so the key fails at once.
     Failure(Failure),
@@ -32,7 +35,7 @@ pub(super) enum Decision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     SingleKey,
-    /// `accepts_hits` is `false` if so much is buffered for the client that the cache must not add to it.
+    /// A multi-get. `accepts_hits` is `false` if so much is buffered for the client that the key must bypass the cache.
     MultiGet {
         accepts_hits: bool,
     },
@@ -50,7 +53,7 @@ impl Proxy {
         RoutedKey { bytes: key, pool_lane, destination: None, chain_index: 0, missed_hash: None }
     }
 
-    /// Returns what happens to a key. A hit is counted, and a missing connection to the key's server is opened.
+    /// Decides where the reply for a key comes from. As side effects, it counts a cache hit, and connects to the key's server if necessary.
     #[inline(always)]
     pub(super) fn decide(
         &mut self,
@@ -76,8 +79,8 @@ impl Proxy {
         }
 
         if let Some(destination) = key.destination {
-            // If a plain read can only fail over, a multi-get puts the key into its server's fragment, and makes an attempt after a
-            // failure.
+            // A multi-get's key needs a second pool only if its server fails, unless it is a write or its misses are retried. So it is
+            // batched with that server's other keys, and the routing layer takes over only after a failure.
             let needs_one_pool = origin != Origin::SingleKey && is_miss_final && !request.writes();
             if !needs_one_pool {
                 return Decision::Attempt(destination);
@@ -100,7 +103,7 @@ impl Proxy {
         }
     }
 
-    /// Counts a key that the cache did not answer. If it is read often, it is listed in `top` and fetched for the cache.
+    /// Counts a key that the cache did not answer. A key that is read often is then listed by the `top` command and fetched into the cache.
     #[inline]
     pub(super) fn count_forwarded(&mut self, request: &ClientRequest<'_>, key: &RoutedKey<'_>) {
         let pool = &mut self.servers.pools[key.pool_lane.pool_index()];

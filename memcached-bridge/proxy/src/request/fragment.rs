@@ -20,14 +20,14 @@ pub(super) struct Fragments(Vec<Fragment>);
 #[derive(Debug)]
 struct Fragment {
     backend: BackendId,
-    /// The part of the client's reply that has this server's values.
+    /// The number under which this server's reply is merged into the client's reply.
     part: u16,
     keys: u32,
-    /// The offset of the command in the stream to the server.
+    /// The offset of the command in the byte stream that is sent to the server.
     start: u64,
     /// The offset of the command's end, once its line is complete.
     end: Option<u64>,
-    /// The number of the first key's write, if the command is a `gat` or `gats` and the pool has a cache.
+    /// The sequence number under which the first key is tracked as a write in flight. Present only for `gat` and `gats` in a pool with a cache.
     first_write: Option<u64>,
     /// Whether a route tries some of the keys in another pool if the server fails.
     may_fail_over: bool,
@@ -46,7 +46,8 @@ impl Fragments {
         self.0.iter().map(|fragment| fragment.part)
     }
 
-    /// Appends a key to the fragment of a connection, and returns the fragment's part. Fails if the key's write cannot be tracked.
+    /// Appends a key to the get command for `backend`, and returns the number under which that command's reply is merged. Fails if the key
+    /// of a `gat` or `gats` cannot be registered as a write in flight.
     #[inline]
     pub(super) fn add_key(
         &mut self,
@@ -88,7 +89,7 @@ impl Fragments {
         Ok(fragment.part)
     }
 
-    /// Begins a fragment by writing its command name. Returns the index of the fragment.
+    /// Begins a get command for `backend` by writing the command name. Returns the command's index in this list.
     fn open(
         &mut self,
         servers: &mut Servers,
@@ -105,7 +106,7 @@ impl Fragments {
         if request.writes() {
             render::signed(connection.outgoing.tail(), request.parsed.exptime);
             if servers.pools[usize::from(connection.server.pool)].cache.is_some() {
-                // The writes of a fragment have consecutive numbers, and it may get all keys of the request.
+                // Each key of a `gat` is a write, and one command's writes need consecutive numbers. Reserve enough for all keys of the request.
                 first_write = Some(servers.next_write);
                 servers.next_write += request.parsed.keys().count() as u64;
             }
@@ -114,26 +115,26 @@ impl Fragments {
         index
     }
 
-    /// Completes the lines of all fragments.
+    /// Ends the line of each server's command with `\r\n`.
     pub(super) fn end_lines(&mut self, servers: &mut Servers) {
         for fragment in self.0.iter_mut().filter(|fragment| fragment.end.is_none()) {
             fragment.end_line(servers);
         }
     }
 
-    /// Adds each fragment to the requests in flight on its connection. `owner` returns the receiver of a part's reply.
+    /// Registers each server's command as in flight on its connection. `owner` maps a command's reply number to the receiver of that reply.
     pub(super) fn post(&self, servers: &mut Servers, template: InFlight, owner: impl Fn(u16) -> Owner) {
         for &Fragment { backend, part, keys, end, first_write, may_fail_over, .. } in &self.0 {
             let writes = first_write.map(|first| WriteRange { first, count: keys, hash: None });
             servers.post(backend, InFlight { owner: owner(part), keys, writes, may_fail_over, ..template });
-            // A long `gat` has several fragments on one connection, so this one may end before the buffer does.
+            // A long `gat` is split into several commands on one connection, so this command may end before the end of the output buffer.
             if let (Some(entry), Some(end)) = (servers.backends[backend].in_flight.back_mut(), end) {
                 entry.end = end;
             }
         }
     }
 
-    /// Removes all fragments, and returns the connection and the number of keys of each.
+    /// Empties the list, and returns each command's server connection and number of keys.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = (BackendId, u32)> {
         self.0.drain(..).map(|fragment| (fragment.backend, fragment.keys))
     }

@@ -16,11 +16,13 @@ use crate::clients::client::{ClientId, InputState, Transmit};
 use crate::clients::long_get::LongGet;
 use crate::{MAX_HELD_LINE, Proxy};
 
-/// The batch size for `gat` and `gats`, in bytes. It is small because each key is a write, and the table of writes in flight is bounded.
+/// Maximum number of request-line bytes in one batch of a long `gat` or `gats`. It is small because each key counts as a write, and only a
+/// limited number of writes may be in flight.
 pub(crate) const MAX_HELD_GAT: usize = 4 << 10;
 
 impl Proxy {
-    /// Begins a long get if the line at the front of `rest` is too long to be buffered. Returns the length of the text before its keys.
+    /// Switches to sending keys in batches, if `rest` begins with a get whose line is too long to buffer. Returns the number of bytes
+    /// before the first key.
     pub(super) fn begin_long_get(&mut self, id: ClientId, rest: &[u8]) -> Option<usize> {
         let touches = rest.trim_ascii_start().starts_with(b"gat");
         let batch_len = if touches { MAX_HELD_GAT } else { MAX_HELD_LINE };
@@ -50,7 +52,7 @@ impl Proxy {
         Some(before.len())
     }
 
-    /// Sends the next batch of a long get. Returns the number of bytes consumed from `rest`.
+    /// Sends the next batch of keys of a get whose line is too long to buffer. Returns the number of bytes consumed from `rest`.
     pub(super) fn continue_long_get(&mut self, id: ClientId, rest: &[u8], sink: &mut dyn Transmit) -> usize {
         let client = &mut self.clients[id];
         if client.wait_for_replies() {
@@ -113,7 +115,7 @@ impl Proxy {
         match self.announcements.announce(&self.routes, &mut self.servers, &mut self.clients, &request) {
             Ok(()) => {}
             Err(WriteBlock::Waits) => {
-                // The end of the line is not known yet, so the search for later writes cannot start behind it.
+                // The end of this line is not known yet, so pass 0: the scan for later pipelined writes cannot skip this request.
                 self.reserve_waiting(&request, 0);
                 return false;
             }

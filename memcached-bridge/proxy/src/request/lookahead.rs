@@ -1,10 +1,11 @@
-//! Recalls all keys that a pipeline writes from other nodes' caches at the same time.
+//! Asks other nodes to drop all keys that a client's pipeline writes at once, instead of one key after another.
 //!
-//! A write of a hot key [waits](super::announced) until other nodes have dropped the key. Meanwhile the node reads on, and reserves the keys
-//! of the client's later writes. A reservation starts the key's recall, and prevents new leases until the write has left. So the pipeline
-//! waits for one recall, and not for one after another.
+//! A write of a hot key [waits](super::announced) until other nodes have dropped the key from their caches. Meanwhile this node scans the
+//! client's further input, and *reserves* the keys of later writes. A reservation asks the other nodes to drop the key (a *recall*), and
+//! keeps them from caching it again until the write is sent. So the pipeline waits only once.
 //!
-//! Requests are still announced and executed in their order, so coherence does not depend on this search. It parses each request once.
+//! The scan is only an optimization: each write is still checked and executed in order, so cache coherence does not depend on it. The scan
+//! parses each request once.
 
 use std::time::Duration;
 
@@ -16,13 +17,15 @@ use crate::clients::client::{Client, ClientId, InputState, Wait};
 use crate::clients::lookahead::{Lookahead, ReservedKey};
 use crate::{MAX_HELD_LINE, Proxy};
 
-/// Maximum number of reservations for a client's later writes. A key takes one in each shared pool of the client's route.
+/// Maximum number of keys that other nodes are asked to drop in advance for a client's pipelined writes. A key counts once for each pool
+/// that the client can write and other nodes also serve.
 pub(crate) const MAX_RESERVED: usize = 1024;
-/// Interval at which reserved keys are recalled again. A recall does not start while its queue is full, or while the node joins the pool.
+/// Interval at which other nodes are asked again to drop the keys of pipelined writes. An earlier request may not have been sent, because
+/// its queue was full or this node was still joining the pool.
 const RECALL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Proxy {
-    /// Reserves the keys of a write that has to wait. The next request begins `len` bytes later.
+    /// Keeps other nodes from caching the keys of a write while it waits. `len` is the write's length, after which the scan for later writes begins.
     pub(super) fn reserve_waiting(&mut self, request: &ClientRequest<'_>, len: usize) {
         let now = self.servers.now;
         let client = &mut self.clients[request.client];
@@ -38,7 +41,7 @@ impl Proxy {
         client.lookahead = Some(ahead);
     }
 
-    /// Recalls the keys of the client's later writes if its next write waits. `input` has the bytes that have not been executed.
+    /// If the client's next write waits for other nodes, asks them to drop the keys of its later writes too. `input` has the bytes not yet executed.
     pub(super) fn look_ahead(&mut self, id: ClientId, input: &[u8]) {
         let Some(mut ahead) = self.clients.get_mut(id).and_then(|client| client.lookahead.take()) else {
             return;
@@ -67,7 +70,8 @@ impl Proxy {
         }
     }
 
-    /// Continues the search for writes. It stops at the connection's last request, and at a `flush_all`, which recalls all keys itself.
+    /// Continues to scan `input` for writes, and reserves their keys. The scan stops at a request that closes the connection, and at a
+    /// `flush_all`, which makes other nodes drop all keys anyway.
     fn search(&self, client: &Client, ahead: &mut Lookahead, input: &[u8]) {
         let Some(protocol) = client.protocol else { return };
         let end = ahead.executed + input.len() as u64;
@@ -93,7 +97,7 @@ impl Proxy {
         }
     }
 
-    /// Reserves the keys of the write that the search has just passed.
+    /// Asks other nodes to drop the keys of a later write in the pipeline, and keeps them from caching those keys until that write is sent.
     fn reserve_later(&self, client: &Client, ahead: &mut Lookahead, request: &Request<'_>) {
         let now = self.servers.now;
         let end = ahead.searched;

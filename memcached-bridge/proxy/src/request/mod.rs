@@ -88,11 +88,11 @@ impl Proxy {
             return self.clients.context.spares.put(input);
         };
         if done > start && buffered >= READ_BYTES {
-            // The buffer may have been full, so the client may have half-closed long before the shell notices. That must not look like a
-            // timeout.
+            // The input buffer may have been full, so a half-close may have gone unread for a long time. Restart the timer, or the late EOF
+            // would look like a client that timed out.
             client.write_timer.note_input(self.servers.now);
         }
-        // Moving a long remainder after each request would take quadratic time.
+        // Remove executed bytes only once they fill half of the buffer. Moving the remainder after each request would take quadratic time.
         if done >= input.len() / 2 {
             input.drain(..done);
         } else {
@@ -102,7 +102,7 @@ impl Proxy {
         client.input = input;
     }
 
-    /// Executes the buffered requests of a client that no longer waits, and tells the shell to read from it again.
+    /// Executes the buffered requests of a client that no longer waits, and tells the I/O loop to read from it again.
     pub(crate) fn resume_client(&mut self, id: ClientId, sink: &mut dyn Transmit) {
         if let Some(client) = self.clients.get_mut(id) {
             client.progress = Progress::new(self.servers.now);
@@ -144,7 +144,7 @@ impl Proxy {
         }
     }
 
-    /// Lets the client of a get wait if the thread has no [memory](crate::clients::memory) for the reply. Returns `true` if it waits.
+    /// Makes a get wait if the thread has no [memory](crate::clients::memory) for its reply. Returns `true` if it waits.
     #[inline]
     fn must_wait_for_memory(&mut self, request: &ClientRequest<'_>) -> bool {
         if !self.clients.is_short_of_memory(request.client) || !request.parsed.returns_values() {

@@ -1,7 +1,8 @@
 //! Sends a text `get`, `gets`, `gat` or `gats` with several keys. The crate's README follows an example.
 //!
-//! The reply lists the values in the order of their keys, so each key gets a *part*: the source from which its value will come. A
-//! [fragment](super::fragment), a shared get and an attempt are one part each. [`gather`](crate::clients::gather) merges the parts.
+//! The reply lists the values in the order of their keys, so each key gets a *part*: the source from which its value will come. A part is
+//! one server's command (a [fragment](super::fragment)), a hot key that shares a request with other clients, or a key that the routing
+//! layer may send to several pools (an *attempt*). [`gather`](crate::clients::gather) merges the parts.
 
 use memcached_bridge::protocol::Keys;
 
@@ -26,17 +27,19 @@ pub(crate) struct MultiGet {
     slot: ReplySlot,
     fragments: Fragments,
     shared_gets: Vec<SharedGet>,
-    /// The keys that a route sends one by one, each with its part.
+    /// The keys that the routing layer sends one by one, each with the number under which its reply is merged.
     attempts: Vec<(AttemptId, u16)>,
     /// The error of a key whose server is unreachable.
     failure: Option<Failure>,
-    /// The part of each key, beginning with the first key that is not a hit.
+    /// The source of each key's value, beginning with the first key that is not a cache hit.
     items: OrderedItems,
-    /// Hits of keys for which an earlier get of the same client still waits to be shared.
+    /// The keys that the cache has answered while the client's earlier get of the same key is still queued. Those queued gets are sent at once.
     overtaken_keys: Vec<Vec<u8>>,
 }
 
-/// A key that is left out of its server's fragment, because an equal get is in flight.
+/// A hot key that is fetched by a request shared with other clients, and not with the multi-get's other keys. A key becomes hot once
+/// `HOT_GETS` equal gets are in flight. A value that is known to be small is shared only if its server has a backlog or other gets of it
+/// already wait.
 #[derive(Debug)]
 struct SharedGet {
     backend: BackendId,
@@ -48,7 +51,7 @@ struct SharedGet {
 }
 
 impl MultiGet {
-    /// Returns the part of each reply that the multi-get waits for.
+    /// Returns the number of the value source (part) of each server reply that the multi-get waits for.
     fn pending_parts(&self) -> impl Iterator<Item = u16> {
         let shared = self.shared_gets.iter().map(|get| get.part);
         self.fragments.parts().chain(shared).chain(self.attempts.iter().map(|(_, part)| *part))
@@ -56,7 +59,7 @@ impl MultiGet {
 }
 
 impl Proxy {
-    /// Decides what happens to each key of a multi-get, and carries that out.
+    /// Answers each key of a multi-get from the cache, or sends it to its server.
     pub(super) fn send_multi_get(
         &mut self,
         request: &ClientRequest<'_>,
@@ -68,7 +71,7 @@ impl Proxy {
         let mut get = std::mem::take(&mut self.multi_get);
         get.slot = self.clients[request.client].reserve_slot();
         let mut keys = request.parsed.keys();
-        // Leading hits go straight to the client. Only the keys behind them have to be put in order.
+        // Cache hits at the start go straight to the client. Only the keys after them have to be put in order.
         let mut ordered_keys = keys;
         while let Some(key) = keys.next() {
             self.add_key(request, &key, &mut get, sink);
@@ -84,7 +87,7 @@ impl Proxy {
             self.flush_hits(request.client, get.slot, None, sink);
             self.send_parts(request, ordered_keys, &mut get, sink);
         }
-        // Overtaken gets and shadow requests are written to server connections, so they must come after the fragments are posted.
+        // The queued gets and shadow requests below write to server connections, so this multi-get's commands must be registered there first.
         for key in get.overtaken_keys.drain(..) {
             self.servers.send_overtaken_read(request.client, &key);
         }
@@ -95,7 +98,7 @@ impl Proxy {
         Dispatch::Consumed
     }
 
-    /// Whether the connection of the first key takes another request. A multi-get cannot stop halfway, so no other is checked.
+    /// Whether the first key's server connection can accept another request. Other keys are not checked, because a multi-get cannot pause halfway.
     fn first_server_has_room(&mut self, request: &ClientRequest<'_>) -> bool {
         let Some(key) = request.parsed.keys().next() else { return true };
         let pool_lane = self.route_key(request, &key).pool_lane;
@@ -105,7 +108,7 @@ impl Proxy {
         }
     }
 
-    /// Decides what happens to one key, and adds the key to the part that will have its value.
+    /// Answers one key from the cache or prepares its request, and records where its value will come from.
     #[inline]
     fn add_key(
         &mut self,
@@ -114,7 +117,7 @@ impl Proxy {
         get: &mut MultiGet,
         sink: &mut dyn Transmit,
     ) {
-        // Hits cannot be paused, but server replies can. So a client with too much buffered gets its values from the servers.
+        // A server connection can be paused for a slow client, but the cache cannot. So a client with too much buffered bypasses the cache.
         let accepts_hits = !self.clients[request.client].is_full() && get.items.cached_len() < MAX_UNSENT;
         let mut key = self.route_key(request, key);
         let part = match self.decide(request, &mut key, Origin::MultiGet { accepts_hits }) {
@@ -152,7 +155,7 @@ impl Proxy {
         self.count_forwarded(request, &key);
     }
 
-    /// Adds a cached value to the reply. Behind a key that waits for a server, the value is copied and held until its turn.
+    /// Adds a cached value to the reply. If an earlier key still waits for a server, the value is copied and buffered to keep the key order.
     #[inline]
     fn add_hit(
         &mut self,
@@ -177,7 +180,7 @@ impl Proxy {
         }
     }
 
-    /// Delivers the batch of leading hits. `end` is the last line of the reply, if the reply is complete.
+    /// Delivers the cache hits collected at the start of a multi-get. `end` is the last line of the reply, if the reply is complete.
     fn flush_hits(&mut self, client: ClientId, slot: ReplySlot, end: Option<&[u8]>, sink: &mut dyn Transmit) {
         let mut slices = self.caches.batch();
         slices.extend(end);
@@ -186,7 +189,7 @@ impl Proxy {
         self.caches.clear_batch();
     }
 
-    /// Sends the fragments, shared gets and attempts. `keys` begins with the first key that is not a hit.
+    /// Sends the requests for all keys that the cache did not answer. `keys` begins with the first such key.
     fn send_parts(
         &mut self,
         request: &ClientRequest<'_>,
@@ -216,7 +219,7 @@ impl Proxy {
             let bytes = [template.verb.name().as_bytes(), b" ", &key, b"\r\n"].concat();
             self.servers.queue_get(backend, client, &key, read, in_flight, bytes);
         }
-        // Detaching sends a connection's waiting gets, so the shared gets must be queued first.
+        // A connection that is set aside for a long reply first sends its queued gets, so the shared gets above must already be queued.
         for (backend, keys) in get.fragments.drain() {
             self.flow_control().detach_if_long(backend, keys);
         }
@@ -231,14 +234,15 @@ impl Proxy {
         }
     }
 
-    /// Creates the gather that merges the parts. If a key has failed, the gather gets its error as the last line.
+    /// Creates the state that merges the servers' replies. If a key has failed, the reply still ends with `END` by default. The error
+    /// becomes the last line only if `miss_on_error` does not hide it.
     fn begin_gather(&mut self, client: ClientId, keys: Keys<'_>, get: &mut MultiGet) -> GatherId {
         let clients = &mut self.clients;
         let mut items = std::mem::replace(&mut get.items, clients.gathers.spare_items());
         items.order.set_keys(keys);
         let mut replies = get.pending_parts().map(|part| items.expect(part)).count();
         if replies == 0 {
-            // No server is asked, so `send_parts` ends the gather by failing this part.
+            // No server gets a request. Expect one reply anyway: `send_parts` reports it as failed, which completes the client's reply.
             items.expect(0);
             replies = 1;
         }

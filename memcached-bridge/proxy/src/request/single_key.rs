@@ -11,7 +11,7 @@ use crate::servers::backend::BackendId;
 use crate::servers::sharing::ReadId;
 
 impl Proxy {
-    /// Decides what happens to the request's key, and carries that out.
+    /// Answers a single-key request from the cache, sends it towards its server, or refuses it.
     pub(super) fn send_single_key(
         &mut self,
         request: &ClientRequest<'_>,
@@ -69,7 +69,8 @@ impl Proxy {
         }
     }
 
-    /// Appends the request to a server connection. A write is first registered with the cache, and refused if that fails.
+    /// Appends the request to a server connection. A write is first registered as in flight, so that the cache does not serve the old
+    /// value. If that fails, the write is refused.
     #[inline]
     fn send_to_server(
         &mut self,
@@ -89,7 +90,7 @@ impl Proxy {
         }
     }
 
-    /// Reserves the client's next reply slot, and returns the in-flight entry whose reply goes there.
+    /// Reserves the next position in the client's reply queue, and returns an in-flight entry that directs the server's reply there.
     #[inline]
     fn expect_reply(&mut self, request: &ClientRequest<'_>) -> InFlight {
         let client = &mut self.clients[request.client];

@@ -7,8 +7,8 @@
 //! |---|---|---|
 //! | `delete noreply` | sends no reply | `delete noreply 0` |
 //! | `bget noreply` | sends no reply | `get noreply` |
-//! | with a NUL byte | reads the words behind it | the words before it |
-//! | `set` behind a space | executes the value as commands | without the space |
+//! | a line with a NUL byte | also reads the words after the NUL | the words before the NUL |
+//! | `set` with a leading space | executes the value as commands | without the space |
 //! | `set` with a length such as `+2` | executes the value as commands | with `2` |
 
 use memcached_bridge::protocol::{DataBlock, Dialect, Request, Verb, ascii, render};
@@ -45,7 +45,7 @@ pub(crate) fn respelled(request: &Request<'_>, head: &[u8], block: Option<DataBl
     Some(line)
 }
 
-/// Returns whether all versions find the same command and the same words in the line `head`.
+/// Returns whether all memcached versions parse the line `head` into the same command and arguments.
 #[inline]
 pub(crate) fn has_plain_words(head: &[u8]) -> bool {
     !head.starts_with(b" ") && !head.starts_with(b"bget") && !head.contains(&0)

@@ -30,7 +30,7 @@ use crate::servers::backend::{BackendId, ServerId};
 enum Form {
     /// `STAT` lines with numbers.
     Numbers,
-    /// `STAT` lines that are not added up. The first server's values stand for all.
+    /// `STAT` lines that are not added up. The client gets the first server's values.
     Settings,
     /// A command such as `stats reset`, with its success reply.
     Action(&'static [u8]),
@@ -87,7 +87,8 @@ impl Form {
     }
 }
 
-/// Returns a `stats` request for `lru_crawler metadump`, `lru_crawler mgdump` and `cache_memlimit`, which the parser reports as unknown.
+/// Recognizes `lru_crawler metadump`, `lru_crawler mgdump` and `cache_memlimit`, which the parser reports as unknown. Returns them as a
+/// `stats` request, because they too go to all servers.
 pub(crate) fn dump_request(input: &[u8], invalid: &Invalid) -> Option<Request<'static>> {
     if invalid.error != ProtocolError::UnknownCommand {
         return None;
@@ -132,7 +133,7 @@ impl Broadcast<'_> {
         Dispatch::Consumed
     }
 
-    /// The servers that are not known to be down; all if none is up.
+    /// Returns the client's servers that are not known to be down. If all are down, returns all of them.
     fn servers_up(&self, client: ClientId) -> Vec<ServerId> {
         let all = self.servers_of(client);
         let is_up = |id: &&ServerId| {
@@ -142,8 +143,8 @@ impl Broadcast<'_> {
         if up.is_empty() { all } else { up }
     }
 
-    /// Returns a single-use connection to each server, and the error if one is unreachable. Returns `None` if the client has to wait for a
-    /// free connection, or for its earlier replies, which this request would overtake.
+    /// Returns a single-use connection to each reachable server, and an error if any is unreachable. Returns `None` if the client has to
+    /// wait for a free connection, or for the replies to earlier requests, which this request could otherwise overtake.
     fn connections_for(
         &mut self,
         request: &ClientRequest<'_>,

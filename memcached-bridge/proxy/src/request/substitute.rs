@@ -8,14 +8,15 @@ use crate::route::is_addition;
 /// The binary opcode of `delete`.
 const DELETE: u8 = 0x04;
 
-/// Returns the delete for a value that is too large, or `None` if memcached would keep the item. It deletes the item for `set`, for the
-/// binary set even with a CAS value, and for `ms` in every mode.
+/// Returns the delete that replaces a write whose value is too large, or `None` if memcached would keep the old item. memcached deletes the
+/// old item for a text `set`, for a binary set even with a CAS value, and for `ms` in every mode.
 pub(super) fn for_oversized(request: &Request<'_>) -> Option<Vec<u8>> {
     if matches!(request.verb, Verb::Set | Verb::MetaSet) { delete_of(request) } else { None }
 }
 
-/// Returns the delete for a write that has [waited too long](crate::clients::late_writes), if it is quiet. Its client may never see the refusal.
-/// An `add` or a write with a CAS value gets none, because the item may be another client's lock.
+/// Returns the delete that replaces a quiet write that has [waited too long](crate::clients::late_writes). The client may never see the
+/// error, so the old value must not stay. Returns `None` for an `add` or a write with a CAS value, because the item may be another client's
+/// lock.
 pub(super) fn for_overdue(request: &Request<'_>) -> Option<Vec<u8>> {
     let is_conditional = request.cas.is_some() || request.verb == Verb::Add || is_addition(request);
     let is_read = matches!(request.verb, Verb::Gat | Verb::Gats | Verb::MetaGet);

@@ -1,6 +1,7 @@
 //! Uploads: large values that are streamed to their server as they arrive, over a connection that no other client uses.
 //!
-//! An upload bypasses the client's shared connection. So it waits for the client's earlier replies, and later requests wait for its reply.
+//! An upload bypasses the server connection that the client's other requests use. To keep their order, it waits for the client's earlier
+//! replies, and later requests wait for its reply.
 
 use crate::Proxy;
 use crate::client_request::{ClientRequest, Dispatch};
@@ -70,7 +71,7 @@ impl Proxy {
         Dispatch::Consumed
     }
 
-    /// Forwards the next bytes of a value, of which `left` bytes are missing. Returns the number of bytes consumed.
+    /// Forwards the next bytes of a streamed value, of which `left` bytes remain. Returns the number of bytes consumed.
     pub(super) fn continue_upload(
         &mut self,
         id: ClientId,

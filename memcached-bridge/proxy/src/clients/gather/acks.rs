@@ -4,7 +4,7 @@ use memcached_bridge::protocol::binary::{Header, MAGIC_RESPONSE};
 
 use crate::quiet::Quiet;
 
-/// Maximum number of bytes that are buffered of one replica's reply. A normal reply to a write is a single line.
+/// Maximum number of bytes of one replica's reply that are buffered. A normal reply to a write is a single line.
 const MAX_REPLY: usize = 16 << 10;
 
 /// The replies of all replicas to a write. Each reply except an error is an acknowledgement, even `NOT_FOUND` or `NOT_STORED`.
@@ -12,16 +12,17 @@ const MAX_REPLY: usize = 16 << 10;
 pub(crate) struct Acks {
     needed: usize,
     acks: usize,
-    /// The reply of the deciding replica, if the write is conditional and that replica has executed it.
+    /// For a conditional write, such as `cas`: the reply of the first replica, which executed the write before the others got it.
     pub(super) decided: Option<Vec<u8>>,
-    /// The reply of each replica, in the deciding order.
+    /// The reply of each replica, in order of preference. The client gets the first acknowledgement among them, unless `decided` is set.
     replies: Vec<Vec<u8>>,
     done: Vec<bool>,
     pub(super) quiet: Quiet,
 }
 
 impl Acks {
-    /// Begins a write to `replicas` replicas, which succeeds if `needed` acknowledge it. The client then gets `decided`, if that is given.
+    /// Tracks a write to `replicas` replicas, which succeeds if `needed` of them acknowledge it. For a conditional write, `decided` is the
+    /// reply of the replica that has already executed it, and the client gets that reply on success.
     pub(crate) fn new(needed: usize, replicas: usize, decided: Option<Vec<u8>>, quiet: Quiet) -> Self {
         Self {
             needed,

@@ -22,24 +22,24 @@ pub(crate) use listing::Listing;
 pub(crate) use ordered::{CACHED_PART, OrderedItems};
 
 slotmap::new_key_type! {
-    /// Identifies a gather.
+    /// Identifies a gather, which merges the replies of several servers into one reply for a client.
     pub(crate) struct GatherId;
 }
 
-/// Identifies one part of a gather.
+/// Identifies one server's reply (a part) among those that are merged into one reply for a client (a gather).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartId {
     pub(crate) gather: GatherId,
     pub(crate) part: u16,
 }
 
-/// The way in which the parts of a gather are merged.
+/// The way in which the replies of several servers are merged into one.
 #[derive(Debug)]
 pub(crate) enum Merge {
     /// A multi-get: the values in the order of their keys, followed by `END`.
     Items(OrderedItems),
-    /// A dump: the lines of all parts, and one end marker. If a part fails after the first line, the client is closed, because dump tools
-    /// would wait for the marker.
+    /// A dump, such as `lru_crawler metadump`: the lines of all servers, and one end marker. If a server fails after the first line was
+    /// delivered, the client is disconnected, because dump tools would keep waiting for the marker.
     Lines { end: Vec<u8>, has_begun: bool },
     /// A command such as `flush_all`: `reply` if all servers succeed, and otherwise the first error.
     Done { reply: Vec<u8>, quiet: Quiet },
@@ -55,24 +55,25 @@ pub(crate) struct Gather {
     pub(crate) slot: ReplySlot,
     merge: Merge,
     waiting: usize,
-    /// The first error, which ends the reply, and the part that sent it.
+    /// The number of the first server reply that failed, and its error. The error normally becomes the last line of the client's reply, but
+    /// `miss_on_error` can hide it, and a write to replicas can succeed despite it.
     failure: Option<(u16, Vec<u8>)>,
 }
 
-/// The part number of an error that the node generated itself.
+/// Stands in for the number of a server reply when the proxy generated the error itself.
 const NO_PART: u16 = u16::MAX;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gathers {
     table: SlotMap<GatherId, Gather>,
-    /// Cleared multi-get states, which are kept so that their allocations can be reused.
+    /// Cleared `OrderedItems` of finished multi-gets, which are kept so that their allocations can be reused.
     spare: Vec<OrderedItems>,
 }
 
-/// Maximum number of spare multi-get states.
+/// Maximum number of cleared `OrderedItems` that are kept for reuse.
 const MAX_SPARE: usize = 64;
 
-/// Delivers a gather's bytes to the reply slot of its client.
+/// Delivers the bytes of a merged reply to its position in the client's reply queue.
 struct ReplyWriter<'a> {
     id: ClientId,
     slot: ReplySlot,
@@ -95,12 +96,12 @@ impl ReplyWriter<'_> {
         self.client.take_back(self.id, self.slot, len, self.context)
     }
 
-    /// Charges `bytes` that the gather buffers to the client's memory.
+    /// Counts `bytes` that are buffered for merging towards the client's memory use.
     fn hold(&mut self, bytes: usize) {
         self.client.hold_bytes(bytes, self.context);
     }
 
-    /// Releases `bytes` that [`Self::hold`] has charged.
+    /// Subtracts `bytes` that are no longer buffered for merging from the client's memory use.
     fn release(&mut self, bytes: usize) {
         self.client.release_bytes(bytes, self.context);
     }
@@ -112,7 +113,8 @@ impl ReplyWriter<'_> {
 }
 
 impl Gathers {
-    /// Creates a gather that waits for `parts` replies. `failure` is the error of a server that could not even be asked.
+    /// Begins to merge `parts` server replies into one reply for `client`. `failure` is the error for a server to which the request could
+    /// not be sent.
     pub(crate) fn begin(
         &mut self,
         client: ClientId,
@@ -125,7 +127,7 @@ impl Gathers {
         self.table.insert(Gather { client, slot, merge, waiting: parts, failure })
     }
 
-    /// Returns an empty multi-get state, reusing a spare one if possible.
+    /// Returns an empty `OrderedItems` for a new multi-get, reusing the allocations of a finished one if possible.
     pub(crate) fn spare_items(&mut self) -> OrderedItems {
         self.spare.pop().unwrap_or_default()
     }
@@ -134,15 +136,15 @@ impl Gathers {
         self.table.get(id)
     }
 
-    /// Notes that `backend` is paused until the buffered values of this part have been delivered.
+    /// Notes that `backend` is paused until the values that it has sent for this multi-get have been delivered to the client.
     pub(crate) fn pause_part(&mut self, PartId { gather, part }: PartId, backend: BackendId) {
         if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.get_mut(gather) {
             items.pause(part, backend);
         }
     }
 
-    /// Splits a failed fragment: its first key keeps the part, and each of its `more` other keys gets a new one. Returns the number of the
-    /// first new part, and the gather's client.
+    /// Prepares to retry the keys of a failed multi-key request to one server separately. The first key keeps the reply number `part`, and
+    /// each of the `more` other keys gets a new number. Returns the first new number, and the multi-get's client.
     pub(crate) fn split(&mut self, PartId { gather, part }: PartId, more: usize) -> Option<(u16, ClientId)> {
         let gather = self.table.get_mut(gather)?;
         let Merge::Items(items) = &mut gather.merge else { return None };
@@ -152,7 +154,7 @@ impl Gathers {
         Some((first, gather.client))
     }
 
-    /// Merges a piece of one part's reply. `client` is `None` if the client has disconnected.
+    /// Merges a piece of one server's reply into the client's reply. `client` is `None` if the client has disconnected.
     pub(crate) fn arrived(
         &mut self,
         PartId { gather: id, part }: PartId,
@@ -202,8 +204,8 @@ impl Gathers {
         if piece.last { self.part_done(id, part, writer) } else { flow }
     }
 
-    /// Ends a part whose server has failed. `item_len` is the number of bytes received of an incomplete item. Returns `Err` if some of
-    /// those have already been sent to the client.
+    /// Stops waiting for the reply of a server that has failed. `item_len` is the number of bytes received of an incomplete item, which is
+    /// dropped. Returns `Err` if some of those bytes have already been sent to the client.
     pub(crate) fn failed(
         &mut self,
         PartId { gather: id, part }: PartId,
@@ -277,7 +279,7 @@ impl Gathers {
         }
     }
 
-    /// Drops a gather whose reply is no longer needed.
+    /// Drops the state of a merged reply that its client no longer needs.
     pub(crate) fn forget(&mut self, id: GatherId, context: &mut ClientContext) {
         if let Some(Gather { merge: Merge::Items(items), .. }) = self.table.remove(id) {
             self.put(items, context);
@@ -290,13 +292,13 @@ impl Gathers {
 pub(crate) struct HalfItem;
 
 impl Gather {
-    /// Whether this is a write to replicas that is not quiet, and that no deciding replica has executed yet. Only such a write may still be
-    /// withdrawn.
+    /// Whether this is a write to replicas that may still be dropped if its client times out. That excludes a quiet write, and a
+    /// conditional write that the first replica has already executed.
     pub(crate) fn is_undecided_loud_write(&self) -> bool {
         matches!(&self.merge, Merge::Acks(acks) if acks.quiet == Quiet::No && acks.decided.is_none())
     }
 
-    /// Whether the value of `part` could be delivered now, without waiting for another part.
+    /// Whether a value from the server reply `part` could be delivered now, without waiting for another server's value.
     pub(super) fn is_ready_for(&self, part: u16) -> bool {
         match &self.merge {
             Merge::Items(items) => items.is_ready_for(part),

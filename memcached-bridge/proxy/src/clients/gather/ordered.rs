@@ -1,9 +1,11 @@
 //! Puts the values of a multi-get, which come from several servers, into the order of their keys.
 //!
 //! Each server answers its keys in order, and omits those that it does not have. So a key's value is either the next value from its server,
-//! or the key is missing. A value that arrives early is buffered until all earlier keys are resolved.
+//! or the key is missing. A value that arrives early is buffered until all earlier keys are delivered or known to be missing. Each source
+//! of values, such as one server's reply, is a numbered *part*.
 //!
-//! A server may itself be a proxy that answers in another order. Values that arrive too late are appended at the end of the reply.
+//! A server may itself be a proxy that answers in another order. A value whose key was already skipped as missing is appended at the end of
+//! the reply.
 
 use std::collections::VecDeque;
 
@@ -14,26 +16,26 @@ use crate::MAX_UNSENT;
 use crate::clients::client::{Flow, MAX_SLICES};
 use crate::servers::backend::BackendId;
 
-/// The part number of keys that no server answers: cache hits, and keys whose server is unreachable.
+/// Stands in for the number of a server reply for keys that no server answers: cache hits, and keys whose server is unreachable.
 pub(crate) const CACHED_PART: u16 = u16::MAX;
-/// Maximum capacity in bytes that a cleared part keeps for reuse.
+/// Maximum capacity in bytes of a buffer for early values that is kept for the next multi-get.
 const MAX_SPARE_BYTES: usize = 16 << 10;
-/// Maximum number of parts that a spare multi-get state keeps. Clearing it takes time for each of them.
+/// Maximum number of per-server buffers that a finished multi-get keeps for reuse. Each one adds to the cost of clearing the state.
 const MAX_SPARE_PARTS: usize = 128;
-/// Size in bytes at which a part's buffer grows straight to the size at which its connection is paused.
+/// Once a buffer for early values exceeds this many bytes, it grows to its full size in one step, which avoids repeated copying.
 const MANY_BYTES: usize = MAX_UNSENT / 4;
 
-/// The unresolved keys of a multi-get, and the part that has the value of each.
+/// The keys of a multi-get that have been neither delivered nor found missing, each with the number of the server reply that will carry its value.
 #[derive(Debug, Default)]
 pub(crate) struct KeyOrder {
-    /// The keys from the request line, separated by spaces. The first unresolved key begins at offset `at`.
+    /// The keys from the request line, separated by spaces. The next key to be delivered begins at offset `at`.
     keys: Vec<u8>,
     at: usize,
     parts: VecDeque<u16>,
 }
 
 impl KeyOrder {
-    /// Appends a key whose value comes from `part`.
+    /// Appends a key whose value will come from the server reply numbered `part`.
     #[inline]
     pub(crate) fn push(&mut self, part: u16) {
         self.parts.push_back(part);
@@ -57,7 +59,7 @@ impl KeyOrder {
         self.parts.front().copied()
     }
 
-    /// Whether `item` is the value of the first unresolved key.
+    /// Whether `item` is the value of the key that must be delivered next.
     fn is_next(&self, item: &[u8]) -> bool {
         let (Some(item), key) = (item.strip_prefix(b"VALUE "), &self.keys[self.at..]) else { return false };
         let len = item.iter().zip(key).take_while(|(one, other)| one == other && **one != b' ').count();
@@ -78,7 +80,7 @@ impl KeyOrder {
     }
 }
 
-/// The values of one part that have arrived early.
+/// The values from one source of a multi-get (a server or the cache) that are buffered because earlier keys are still pending.
 #[derive(Debug, Default)]
 struct Part {
     held: Vec<u8>,
@@ -88,7 +90,7 @@ struct Part {
     lens: VecDeque<usize>,
     /// Whether the last value in `held` is incomplete.
     within_item: bool,
-    /// The number of server replies that this part still waits for.
+    /// The number of replies that are still expected from this source.
     pending_replies: u16,
     /// The server connection that is paused until the buffered values have been delivered.
     paused: Option<BackendId>,
@@ -107,7 +109,8 @@ impl Part {
         self.within_item = within_item;
     }
 
-    /// Prepares for `len` more bytes. Reuses the memory of values that were passed on, and grows in few steps, because each step copies.
+    /// Makes space for `len` more bytes. Reuses the space of delivered values, and grows the buffer in large steps, because each
+    /// reallocation copies it.
     fn make_room(&mut self, len: usize) {
         if self.passed >= self.waiting() {
             self.held.drain(..std::mem::take(&mut self.passed));
@@ -143,16 +146,16 @@ impl Part {
 pub(crate) struct OrderedItems {
     pub(crate) order: KeyOrder,
     parts: Vec<Part>,
-    /// The cache hits that wait behind a key of a server.
+    /// The cache hits that are buffered because an earlier key still waits for its server.
     cached: Part,
-    /// The part whose value has been delivered only partly. No other value may be delivered before its end.
+    /// The number of the server reply whose value is only partly delivered. No other value may be delivered until that one is complete.
     current: Option<u16>,
-    /// The number of parts that [`Self::add_part`] has handed out.
+    /// The number of value sources that [`Self::add_part`] has numbered so far.
     part_count: u16,
 }
 
 impl OrderedItems {
-    /// Gives each of `keys` a part of its own.
+    /// Expects a separate server reply for each of `keys`.
     pub(crate) fn each(&mut self, keys: Keys<'_>) {
         for (part, _) in (0u16..).zip(keys) {
             self.order.push(part);
@@ -161,7 +164,7 @@ impl OrderedItems {
         self.order.set_keys(keys);
     }
 
-    /// Returns the number of a new part.
+    /// Allocates a number for a new source of values, such as one server's reply.
     pub(crate) fn add_part(&mut self) -> u16 {
         self.part_count += 1;
         self.part_count - 1
@@ -172,7 +175,7 @@ impl OrderedItems {
         self.order.parts.is_empty()
     }
 
-    /// Notes that `part` waits for one more server reply.
+    /// Notes that one more server reply is expected from the source numbered `part`.
     pub(crate) fn expect(&mut self, part: u16) {
         let part = usize::from(part);
         if self.parts.len() <= part {
@@ -194,19 +197,19 @@ impl OrderedItems {
         self.cached.held.len()
     }
 
-    /// Moves each key of `part` except the first to a new part. The `more` new parts are numbered from `first`.
+    /// Expects a separate reply for each key of the server reply `part`, except its first key. The `more` new replies are numbered from `first`.
     pub(super) fn split(&mut self, part: u16, first: u16, more: usize) {
         let others = self.order.parts.iter_mut().filter(|other| **other == part).skip(1).take(more);
         others.zip(first..).for_each(|(other, own)| *other = own);
         (first..).take(more).for_each(|own| self.expect(own));
     }
 
-    /// Whether no other server's value has to come before that of `part`.
+    /// Whether a value from the server reply `part` could be delivered now, without waiting for another server's value.
     pub(super) fn is_ready_for(&self, part: u16) -> bool {
         self.current.is_none() && self.order.turn().is_none_or(|turn| turn == part || turn == CACHED_PART)
     }
 
-    /// Returns the number of parts.
+    /// Returns the number of value sources, not counting the cache.
     pub(super) fn len(&self) -> usize {
         self.parts.len()
     }
@@ -215,7 +218,7 @@ impl OrderedItems {
         if part == CACHED_PART { &mut self.cached } else { &mut self.parts[usize::from(part)] }
     }
 
-    /// Delivers a piece of a part's reply if it is next in order, and buffers it otherwise. The piece is a value or a section of one.
+    /// Delivers `bytes` from the server reply `part` if they are next in key order, and buffers them otherwise. They are a value or a section of one.
     pub(super) fn arrived(
         &mut self,
         part: u16,
@@ -238,7 +241,7 @@ impl OrderedItems {
         self.flush_in_order(Some(bytes), writer).unwrap_or(Flow::Continue)
     }
 
-    /// Whether `item` is next in order. Earlier keys of the same part are skipped, because their server has omitted them.
+    /// Whether `item`, from the server reply `part`, is next in key order. Earlier keys that this server has omitted are skipped as misses.
     fn is_due(&mut self, part: u16, item: &[u8]) -> bool {
         let waits = self.current.is_some() || !self.part(part).lens.is_empty();
         while !waits && self.order.turn() == Some(part) {
@@ -250,8 +253,9 @@ impl OrderedItems {
         false
     }
 
-    /// Delivers `arrived`, which is next in order, together with the buffered values that follow it. One long write more often avoids a
-    /// copy. Returns the backpressure after the last delivery, or `None` if there was nothing to deliver.
+    /// Delivers `arrived`, which is next in key order, and the buffered values that follow it. They are delivered together, because a large
+    /// batch is more likely to be sent without a copy. Returns the backpressure after the last delivery, or `None` if there was nothing to
+    /// deliver.
     fn flush_in_order(&mut self, mut arrived: Option<&[u8]>, writer: &mut ReplyWriter<'_>) -> Option<Flow> {
         let (mut flow, mut run) = (None, Run::default());
         while self.current.is_none() {
@@ -279,7 +283,7 @@ impl OrderedItems {
         self.pass(arrived, &mut run, writer).or(flow)
     }
 
-    /// Returns a part that still has a value after all keys are resolved, because its server answered out of order.
+    /// Returns the number of a server reply that still has a buffered value after the last key. That happens if the server answered out of order.
     fn late(&self) -> Option<u16> {
         let index = self.parts.iter().position(|part| !part.lens.is_empty())?;
         Some(index as u16)
@@ -306,13 +310,13 @@ impl OrderedItems {
         Some(flow)
     }
 
-    /// Notes that one reply of `part` is complete, and delivers the values that waited for it.
+    /// Notes that a reply from the source `part` is complete, and delivers the buffered values that waited for it.
     pub(super) fn done(&mut self, part: u16, writer: &mut ReplyWriter<'_>) -> Flow {
         self.part(part).pending_replies -= 1;
         self.flush_in_order(None, writer).unwrap_or(Flow::Continue)
     }
 
-    /// Drops the `item_len` bytes of a value whose end will not come. Returns `false` if some of them have left for the client.
+    /// Drops the `item_len` bytes of an incomplete value whose server has failed. Returns `false` if some of them were already sent to the client.
     pub(super) fn failed(&mut self, part: u16, item_len: usize, writer: &mut ReplyWriter<'_>) -> bool {
         if self.current == Some(part) {
             if !writer.take_back(item_len) {
@@ -330,12 +334,12 @@ impl OrderedItems {
         true
     }
 
-    /// Notes that `backend` is paused until the buffered values of `part` have been delivered.
+    /// Notes that `backend` is paused until the values buffered from its reply `part` have been delivered.
     pub(super) fn pause(&mut self, part: u16, backend: BackendId) {
         self.part(part).paused = Some(backend);
     }
 
-    /// Frees the parts beyond [`MAX_SPARE_PARTS`]. Call it after [`Self::clear`].
+    /// Frees the per-server buffers beyond [`MAX_SPARE_PARTS`]. Call it after [`Self::clear`].
     pub(super) fn shrink(&mut self) {
         self.parts.truncate(MAX_SPARE_PARTS);
         self.parts.shrink_to(MAX_SPARE_PARTS);
@@ -351,7 +355,7 @@ impl OrderedItems {
     }
 }
 
-/// Buffered values that are delivered in one call. Each entry is a part, an offset in that part's buffer, and a length.
+/// Buffered values that are delivered in one call. Each entry has the number of a source, an offset in that source's buffer, and a length.
 #[derive(Default)]
 struct Run(arrayvec::ArrayVec<(u16, usize, usize), { MAX_SLICES - 1 }>);
 
