@@ -24,7 +24,7 @@ pub(crate) fn push_reply(out: &mut Vec<u8>, tag: BinaryTag, status: u16, key: &[
     out.extend_from_slice(value);
 }
 
-/// Appends memcached's reply to a get of a missing key. `key` is given if the opcode returns it.
+/// Appends memcached's reply to a get of a missing key. Pass `key` if the opcode echoes the key, as `getk` does.
 pub(crate) fn push_miss(out: &mut Vec<u8>, tag: BinaryTag, key: Option<&[u8]>) {
     match key {
         Some(key) => push_reply(out, tag, KEY_NOT_FOUND, key, b""),

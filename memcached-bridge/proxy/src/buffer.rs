@@ -37,8 +37,8 @@ impl BufferPool {
     }
 }
 
-/// Appends a piece to a server's reply. A reply longer than `max_len` is replaced by bytes that parse as an error. If it were only
-/// cleared, the rest of its value could be mistaken for a reply.
+/// Appends `piece` to a buffered server reply. If the reply would exceed `max_len`, it is replaced by a byte that makes parsing fail. If it
+/// were only cleared, later pieces of the value could be mistaken for a reply.
 pub(crate) fn append_or_spoil(reply: &mut Vec<u8>, piece: &[u8], max_len: usize) {
     if reply.len() + piece.len() <= max_len {
         reply.extend_from_slice(piece);

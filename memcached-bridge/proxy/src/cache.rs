@@ -3,6 +3,8 @@
 //! [`coherence`](memcached_bridge::coherence) keeps hits current: a write invalidates its key from before it is forwarded until its reply
 //! arrives. Each lookup checks that, so a get that follows its client's own write never returns the older value.
 //!
+//! There are two levels: each thread has its own table, and copies values into it from *the node's cache*, which all threads share.
+//!
 //! The absence of a key is cached like a value. Each command that can create an item is a write, and so invalidates it.
 
 mod render;
@@ -28,11 +30,11 @@ use crate::servers::server::LocalPool;
 use crate::servers::{PoolLane, Servers};
 use crate::{LARGE_REPLY, token};
 
-/// Maximum size in bytes of the reply to a fill. The hot table stores no larger value.
+/// Maximum size in bytes of the reply to a get that fills the cache. Larger values are not cached.
 const MAX_FILL: usize = 1 << 20;
-/// Maximum number of fills that one request may trigger.
+/// Maximum number of keys that one client request may cause to be fetched for the cache.
 const MAX_WANTED: usize = 64;
-/// Number of writes in flight that each tick checks for expiry.
+/// The number of entries in the table of unanswered writes that each tick checks for expiry.
 const SWEPT_WRITES: usize = 4096;
 
 /// The hot-key caches of a thread, one for each pool.
@@ -42,7 +44,7 @@ pub(crate) struct Caches {
     /// The hot keys of the current request, which [`Self::fill_wanted`] will fetch.
     wanted: Vec<HotKey>,
     batch: HitBatch,
-    /// The buffer for replies that are not stored in their final form.
+    /// A reused buffer in which a cached value is rendered, if the request needs another format than the stored one.
     scratch: Vec<u8>,
     spares: BufferPool,
     /// The number of keys that the caches have answered with a value. Cached misses are not counted.
@@ -64,7 +66,7 @@ pub(crate) struct Lookup<'a> {
 struct Cache {
     table: HotTable,
     recent: Recent,
-    /// The identity of each server in the node's cache, by server index.
+    /// An id derived from each server's address, by server index. The cache that all threads share records by it where a value came from.
     sources: Vec<Source>,
     limits: CacheLimits,
 }
@@ -77,7 +79,7 @@ struct HotKey {
     hash: u64,
 }
 
-/// The position of a value or a cached miss in a hot table. It is valid until the next lookup or fill.
+/// The position of a value or a cached miss in this thread's cache table. It is valid until the next lookup or insertion.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CachedItem {
     pool: u16,
@@ -86,18 +88,18 @@ pub(crate) struct CachedItem {
     len: u32,
 }
 
-/// The leading hits of a multi-get. They are delivered together, straight from the hot tables.
+/// The cache hits at the start of a multi-get. They are sent to the client in one vectored write, straight from the cache tables.
 #[derive(Debug, Default)]
 struct HitBatch {
-    /// Values that were copied out before a table changed. They precede `items`.
+    /// Earlier hits, which were copied here because an insertion could overwrite them in their table. They are sent before `items`.
     copied: Vec<u8>,
     items: ArrayVec<CachedItem, MAX_BATCH_ITEMS>,
     bytes: usize,
 }
 
-/// Maximum number of items in a [`HitBatch`]. Two more slices are needed for its copied values and the end of the reply.
+/// Maximum number of items in a [`HitBatch`]. The vectored write needs two more slices: for `copied`, and for the end of the reply.
 const MAX_BATCH_ITEMS: usize = MAX_SLICES - 2;
-/// Size in bytes at which a [`HitBatch`] is delivered.
+/// The size in bytes at which a multi-get's batch of cache hits is sent to the client.
 const MAX_BATCH_BYTES: usize = 1 << 20;
 
 impl CachedItem {
@@ -129,13 +131,13 @@ impl Cache {
         })
     }
 
-    /// Returns the server of a key, and the key's identity in the node's cache.
+    /// Returns the server of a key, and the lookup key for the cache that all threads share.
     fn locate(&self, local_pool: &LocalPool, key: KeyBytes, hash: u64) -> (MemberIndex, Wanted) {
         let server = local_pool.ring.locate(&key);
         (server, Wanted { key, hash, source: self.sources[usize::from(server.0)] })
     }
 
-    /// Copies a value from the node's cache into this thread's table, if it expires later than `beyond`. Returns whether it did.
+    /// Copies a value from the cache that all threads share into this thread's table, if it expires after `beyond`. Returns whether it did.
     fn adopt(&mut self, local_pool: &LocalPool, wanted: &Wanted, beyond: Nanos, now: Nanos) -> bool {
         let is_adopted = local_pool.shared.tracking().adopt(wanted, beyond, &mut self.table, now);
         if is_adopted {
@@ -151,7 +153,8 @@ impl Caches {
         Self { by_pool, ..Self::default() }
     }
 
-    /// Publishes a pool's top keys and cache statistics, and expires old writes in flight and old entries of the key filter.
+    /// Publishes a pool's most-read keys and cache statistics. Also expires old records of unanswered writes, and old entries of the filter
+    /// of recently cached keys.
     pub(crate) fn tick(&mut self, pool: usize, local_pool: &mut LocalPool, now: Nanos) {
         local_pool.top.tick(&local_pool.view.status, now);
         if local_pool.cache.is_some() {
@@ -172,7 +175,7 @@ impl Caches {
         self.by_pool[pool].is_some() && render::is_cacheable(request)
     }
 
-    /// Returns the current value of a key, from this thread's table or else from the node's cache. Counts a hit if there is one.
+    /// Returns the current value of a key, from this thread's table or else from the cache that all threads share. Counts a hit if there is one.
     #[inline]
     pub(crate) fn lookup(&mut self, servers: &mut Servers, lookup: &Lookup<'_>) -> Option<CachedItem> {
         if let Some(item) = self.hit(servers, lookup) {
@@ -192,14 +195,14 @@ impl Caches {
         hit.map_or(&[], |hit| render::reply(&hit, request, &mut self.scratch))
     }
 
-    /// Returns the entry for one key of a multi-get. It is empty for a cached miss.
+    /// Returns the `VALUE` line and data of a cached item, for the reply to a multi-get. Returns no bytes for a cached miss.
     #[inline]
     pub(crate) fn entry(&mut self, item: CachedItem, with_cas: bool) -> &[u8] {
         let hit = item.hit(&self.by_pool);
         hit.map_or(&[], |hit| render::entry(&hit, with_cas, &mut self.scratch))
     }
 
-    /// Adds an item to the batch of a multi-get. Returns `true` if the batch is full, and must be delivered and cleared.
+    /// Adds a cache hit to those that a multi-get sends together. Returns `true` if this batch is full, and must be sent and cleared.
     #[inline]
     pub(crate) fn add_to_batch(&mut self, item: CachedItem) -> bool {
         self.batch.bytes += item.len as usize;
@@ -207,7 +210,7 @@ impl Caches {
         self.batch.items.is_full() || self.batch.bytes >= MAX_BATCH_BYTES
     }
 
-    /// Returns the entries of the batch, in their order.
+    /// Returns the bytes of the cache hits that the current multi-get has collected, in order.
     pub(crate) fn batch(&self) -> ArrayVec<&[u8], MAX_SLICES> {
         let mut slices = ArrayVec::new();
         slices.push(&self.batch.copied[..]);
@@ -223,9 +226,9 @@ impl Caches {
         self.batch.bytes = 0;
     }
 
-    /// Copies the value of a key from the node's cache into this thread's table. Returns `false` if there is no current one.
+    /// Copies the value of a key from the cache that all threads share into this thread's table. Returns `false` if there is no current value.
     fn adopt(&mut self, servers: &Servers, lookup: &Lookup<'_>) -> bool {
-        // The new value may overwrite those that the batch points to.
+        // The multi-get's batch of hits points into the table, where the new value may overwrite them. So copy them out first.
         for item in self.batch.items.drain(..) {
             self.spares.append(&mut self.batch.copied, item.entry(&self.by_pool));
         }
@@ -236,7 +239,7 @@ impl Caches {
         cache.adopt(local_pool, &wanted, servers.now, servers.now)
     }
 
-    /// Looks for a current value in this thread's table, and counts the hit. A value that expires soon is scheduled for a fill.
+    /// Looks for a current value in this thread's table, and counts the hit. A value that expires soon is scheduled to be fetched again.
     #[inline]
     fn hit(&mut self, servers: &mut Servers, lookup: &Lookup<'_>) -> Option<CachedItem> {
         let &Lookup { pool_lane, verb, key, hash, is_miss_final } = lookup;
@@ -267,7 +270,7 @@ impl Caches {
         Some(CachedItem { pool: pool_lane.pool, place, len: len as u32 })
     }
 
-    /// Counts a get that missed the cache. If its key has become hot, it is scheduled for a fill.
+    /// Counts a get that missed the cache. Once its key has been read `hot_threshold` times, the key is scheduled to be fetched for the cache.
     pub(crate) fn count_miss(&mut self, servers: &Servers, pool_lane: PoolLane, key: &[u8], hash: u64) {
         let Some(cache) = &mut self.by_pool[pool_lane.pool_index()] else { return };
         let counts = servers.pools[pool_lane.pool_index()].shared.tracking().cache.counts();
@@ -276,7 +279,7 @@ impl Caches {
         }
     }
 
-    /// Sends the fills that the current request has scheduled. Call this after each request that has used the cache.
+    /// Sends the gets (fills) that fetch the hot keys of the current request for the cache. Call this after each request that used the cache.
     #[inline]
     pub(crate) fn fill_wanted(&mut self, servers: &mut Servers) {
         for HotKey { pool_lane, key, hash } in std::mem::take(&mut self.wanted) {
@@ -299,7 +302,8 @@ impl Caches {
         }
     }
 
-    /// Sends the fills that other nodes wait for. The home node of a key chooses which node fetches it.
+    /// Fetches the hot keys that this node has been told to fetch for other nodes' caches. Each key has one coordinating node, its *home*,
+    /// which chooses the node that fetches it.
     pub(crate) fn fill_ordered(&mut self, servers: &mut Servers) {
         for pool in 0..self.by_pool.len() {
             while let (Some(cache), local_pool) = (&self.by_pool[pool], &servers.pools[pool])
@@ -324,7 +328,7 @@ impl Caches {
         servers.pools[pool_lane.pool_index()].counters.fills_sent += 1;
     }
 
-    /// Buffers a piece of the reply to a fill. After the last piece, stores the value in the cache.
+    /// Buffers a piece of the reply to the cache's own get (a fill). After the last piece, stores the value in the cache.
     pub(crate) fn fill_arrived(&mut self, servers: &mut Servers, id: BackendId, piece: &Piece, bytes: &[u8]) {
         let Some(connection) = servers.backends.get_mut(id) else { return };
         let Some(PendingFill { reply, .. }) = connection.fills.front_mut() else { return };

@@ -58,7 +58,8 @@ impl<'a> ClientRequest<'a> {
         InFlight { quiet, tag: self.tag(), repeatable, ..InFlight::new(owner, request.verb, shape, now) }
     }
 
-    /// Like [`Self::in_flight`], but no reply is hidden, and the request is not retried. Use it with [`push_head`].
+    /// Returns an in-flight entry whose reply is never hidden, even if the request is quiet, and that is not retried on a new connection.
+    /// Send the request with [`push_head`], which removes its quiet flag.
     pub(crate) fn loud_in_flight(&self, owner: Owner, writes: Option<WriteRange>, now: Nanos) -> InFlight {
         InFlight {
             tag: self.tag(),
@@ -106,7 +107,7 @@ pub(crate) fn shape(request: &Request<'_>) -> Shape {
     }
 }
 
-/// Appends the head of a request in its *loud* form: without `noreply`, the flag `q` or a quiet opcode.
+/// Appends a request without its value, in its non-quiet (*loud*) form: without `noreply`, the flag `q` or a quiet opcode.
 pub(crate) fn push_head(out: &mut Vec<u8>, request: &ClientRequest<'_>) {
     match request.parsed.dialect {
         _ if !request.parsed.quiet => out.extend_from_slice(request.head),

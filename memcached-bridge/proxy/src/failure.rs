@@ -4,7 +4,7 @@ use crate::binary;
 use crate::counters::Outcome;
 use crate::in_flight::BinaryTag;
 
-/// The reason why a request got no reply from a server. It is displayed as the text behind `SERVER_ERROR`.
+/// The reason why a request got no reply from a server. Its text follows `SERVER_ERROR` in the reply to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub(crate) enum Failure {
     #[error("the server of this key cannot be reached")]

@@ -7,12 +7,12 @@ use node_part::limits::TokenBucket;
 
 use crate::limits::ClientLimits;
 
-/// The frontend of a pool or of a route.
+/// Identifies the listening address that a client connected to: that of a pool or of a route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum FrontendId {
-    /// The address of the pool with this index, which serves all keys.
+    /// The address of the pool with this index. All keys go to that pool.
     Pool(u16),
-    /// The route at this index sends each key to the pool of its prefix.
+    /// The address of the route with this index. The route chooses a pool by the prefix of each key.
     Route(u16),
 }
 
@@ -28,7 +28,7 @@ pub(crate) struct Frontend {
     pub(crate) limits: ClientLimits,
     /// The passwords, if clients must log in.
     pub(crate) credentials: Option<Arc<Credentials>>,
-    /// Limits the requests of all clients together.
+    /// The rate limiter for the requests of all clients together.
     pub(crate) bucket: Option<TokenBucket>,
 }
 

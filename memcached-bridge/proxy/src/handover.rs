@@ -1,7 +1,7 @@
 //! Moves connected clients from one proxy to its successor, so that a reload disconnects nobody.
 //!
-//! A [retired](Proxy::retire) proxy reads no further requests. It offers each client with [`Action::HandOver`](crate::Action::HandOver)
-//! once all its pending requests are answered. The client's unread input moves with it, so no request is lost or executed twice.
+//! A [retired](Proxy::retire) proxy reads no further requests. Once a client has no pending request, the proxy issues
+//! [`Action::HandOver`](crate::Action::HandOver) for it. The client's buffered input moves with it, so no request is lost or executed twice.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl Proxy {
         self.count_closed();
     }
 
-    /// Removes a client, and returns its state for the successor. Returns `None` if the client is gone or has pending replies.
+    /// Removes a client, and returns its state for the proxy that replaces this one. Returns `None` if the client is gone or has pending replies.
     pub fn hand_over(&mut self, id: ClientId, now: Nanos) -> Option<Handover> {
         self.set_time(now);
         let client = self.clients.get_mut(id).filter(|client| client.may_hand_over())?;
@@ -81,7 +81,7 @@ impl Proxy {
         if !client.input.is_empty() {
             self.read_buffered(id, sink);
         }
-        // This proxy may already be draining or retired too, and must then close the client or pass it on.
+        // This proxy may itself be shutting down or replaced by another reload. It must then close the client or hand it over again.
         self.clients.context.finished.push(id);
         self.settle(sink);
         id

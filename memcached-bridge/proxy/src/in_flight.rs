@@ -16,19 +16,19 @@ pub(crate) const MAX_REPEATS: u8 = 2;
 /// The receiver of a server's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
-    /// A client, whose reply in this slot is the server's reply.
+    /// A client. The server's reply goes to position `slot` in the client's queue of replies.
     Client { client: ClientId, slot: ReplySlot },
-    /// One part of a gather, which merges the replies of several servers.
+    /// A client request that was split over several servers, such as a multi-get. This reply is one part of the merged reply.
     Part(PartId),
-    /// A route's attempt, which may try another pool before it passes the reply on.
+    /// A route, which may retry the request in another pool before it passes a reply to the client.
     Attempt(AttemptId),
-    /// The hot-key cache. The fill's key is at the front of the connection's `fills`.
+    /// The hot-key cache, which sent this get to fetch a value. The key is at the front of the connection's `fills`.
     Fill,
     /// The node's health check of the server.
     Probe,
-    /// The node, which stores the [marker](memcached_bridge::coherence::marker) or looks for it.
+    /// The node, which stores or looks for the [marker](memcached_bridge::coherence::marker): an item that tells other nodes not to cache.
     Marker,
-    /// The node itself sent this request, to return a recache [token](crate::token) to memcached.
+    /// The node, which marks an item stale again because its own read won the item's recache [token](crate::token) (`W`).
     Token,
     /// Nobody: the reply is read and discarded.
     Nobody,
@@ -61,7 +61,7 @@ pub(crate) struct BinaryTag {
     pub(crate) opaque: u32,
 }
 
-/// The writes that a request has registered with the cache: `count` consecutive write numbers, beginning at `first`.
+/// The ids under which the hot-key cache tracks a request's writes until the reply: `count` consecutive numbers, beginning at `first`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WriteRange {
     pub(crate) first: u64,
@@ -81,7 +81,7 @@ pub(crate) struct InFlight {
     pub(crate) writes: Option<WriteRange>,
     /// Whether the request is idempotent, so that it may be retried if the connection breaks before its reply begins.
     pub(crate) repeatable: bool,
-    /// The number of keys, if the request is a fragment or a shared key of a multi-get. Otherwise 0.
+    /// The number of keys in this request, if it carries some or all keys of a client's multi-get. Otherwise 0.
     pub(crate) keys: u32,
     /// Whether a route may retry some of this multi-get's keys in another pool.
     pub(crate) may_fail_over: bool,
@@ -92,9 +92,9 @@ pub(crate) struct InFlight {
     pub(crate) sent: Nanos,
     /// The offset of the request's end in the stream to the server.
     pub(crate) end: u64,
-    /// Whether the first piece of the reply has arrived.
+    /// Whether the server's reply has begun to arrive.
     pub(crate) begun: bool,
-    /// The number of bytes that have been delivered of an item that is still incomplete.
+    /// The number of bytes of the reply's current item that have been passed on. It is 0 between items.
     pub(crate) item_len: u32,
     /// Whether the reply is withheld from the client, because the request was quiet.
     pub(crate) hidden: bool,
@@ -128,7 +128,8 @@ impl InFlight {
     }
 }
 
-/// For the reply to a quiet binary request, returns the header with the client's own opcode, and the bytes behind the header.
+/// Quiet binary requests are sent with a non-quiet opcode. For the reply to one, returns its header with the client's original opcode, and
+/// the bytes after the header. Returns `None` for any other reply.
 pub(crate) fn restore_opcode<'b>(front: &InFlight, bytes: &'b [u8]) -> Option<([u8; HEADER_LEN], &'b [u8])> {
     let tag = front.tag.filter(|tag| loud_opcode(tag.opcode) != tag.opcode)?;
     let (header, rest) = bytes.split_first_chunk::<HEADER_LEN>()?;

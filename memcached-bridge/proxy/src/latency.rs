@@ -1,7 +1,7 @@
 //! How long servers take to answer: a histogram for each server and thread.
 //!
-//! Buckets are narrow, because a quantile can be anywhere in its bucket: each ends at most a quarter above the one before. One bucket ends at
-//! the pool's reply timeout, so that no time within the timeout is shown as a longer one.
+//! A quantile is only as exact as its bucket, so buckets are narrow: each upper bound is at most 25 % above the previous one. The pool's
+//! reply timeout is also a bound, so that a reply within the timeout never appears to have exceeded it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,9 +11,9 @@ use memcached_bridge::hashing::MemberIndex;
 
 /// The upper bound of the first bucket, in microseconds.
 const FIRST_US: u64 = 50;
-/// The minimum range of the histogram, in microseconds. A longer reply timeout extends it.
+/// The histogram covers latencies up to at least this many microseconds, or up to the reply timeout if that is longer.
 const LEAST_RANGE_US: u64 = 1_638_400;
-/// The bucket bounds within each doubling of the time, in eighths: 1, 1.25, 1.5 and 1.75.
+/// The bucket bounds between a time and its double, in eighths of that time: 1, 1.25, 1.5 and 1.75 times.
 const STEPS: [u64; 4] = [8, 10, 12, 14];
 
 /// One thread's latency histograms for the servers of a pool.
@@ -29,10 +29,10 @@ struct Counts {
     sum_us: AtomicU64,
 }
 
-/// A histogram of times.
+/// A histogram of reply latencies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Latency {
-    /// Upper ends of the buckets, in microseconds. The last bucket has none.
+    /// The upper bound of each bucket, in microseconds. `requests` has one more bucket, which is unbounded.
     pub ends_us: Vec<u64>,
     /// Requests in each bucket.
     pub requests: Vec<u64>,
@@ -40,7 +40,7 @@ pub struct Latency {
     pub sum_us: u64,
 }
 
-/// The upper ends of the buckets for a pool, in microseconds.
+/// Returns the upper bounds of the histogram's buckets, in microseconds. One of them is `reply_timeout`.
 pub(crate) fn ends(reply_timeout: Duration) -> Arc<[u64]> {
     let timeout = reply_timeout.as_micros() as u64;
     let doubled = std::iter::successors(Some(FIRST_US), |start| Some(2 * start));

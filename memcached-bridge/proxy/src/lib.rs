@@ -15,13 +15,15 @@
 //! The module `request` moves requests toward servers, and `reply` moves replies back. A request takes two steps: `Proxy::decide` says what
 //! happens to each key, and then the decision is carried out. The README follows a multi-get through the code.
 //!
+//! *The node* is the process that runs the proxy. Several nodes may serve one pool, each with its own cache of hot keys.
+//!
 //! ```text
 //!  Proxy::client_received       lib.rs
 //!    Proxy::read_request        request/admit.rs       parses a request, and checks the login and the limits
-//!      Proxy::decide            request/decide.rs      a hit, a shared get, an attempt, a server, or a failure
+//!      Proxy::decide            request/decide.rs      picks a cache hit, a shared get, a route's attempt, a server, or an error
 //!      Proxy::send_single_key   request/single_key.rs  carries the decision out; `multi_get.rs` does so for several keys
 //!  Proxy::backend_received      reply/mod.rs           a reply belongs to the oldest request of its connection
-//!    Clients::pass_piece        clients/mod.rs         to the client, or to the gather of a multi-get
+//!    Clients::pass_piece        clients/mod.rs         to the client, or to the merged reply of a multi-get
 //!      Client::deliver          clients/client.rs      in the order of the client's requests
 //! ```
 //!
@@ -47,8 +49,8 @@
 //! A client gets its replies in the order of its requests. Each request has a slot in the client's queue. The oldest reply is sent as it
 //! arrives, and later ones are buffered. A thread has a few shared connections to each server, its *lanes*. A client always uses the same
 //! lane, so a server also executes its requests in order. Quiet requests are sent in their *loud* form, which always gets a reply, and the
-//! node hides that reply from the client. So the node learns when each write is done. Gets of a hot key may wait and share one request:
-//! `servers::sharing` explains how they stay in order.
+//! node hides that reply from the client. So the node learns when each write is done. Concurrent gets of one key may wait and share one
+//! request: `servers::sharing` explains how they stay in order.
 //!
 //! # Bounds
 //!
@@ -65,7 +67,7 @@
 //! | unanswered request bytes on a server connection | [`MAX_ON_THE_WAY`] | clients that need the connection are not read |
 //! | a value that is held until it has arrived | [`MAX_HELD_VALUE`]; 1 MiB for a conditional write to replicas | a larger one is streamed over a connection of its own |
 //! | a get's line that is held until it has arrived | [`MAX_HELD_LINE`] | the keys of a longer one are sent in batches |
-//! | requests behind a write that waits for other nodes | 1,024 reserved keys; 1 MiB for 64 clients, 16 KiB for others | later keys are recalled when the next write waits |
+//! | requests behind a write that waits for other nodes | 1,024 keys; 1 MiB for 64 clients, 16 KiB for others | later writes wait separately |
 //! | uploads of large values, by server | [`MAX_UPLOADS`] | clients with a further upload are not read |
 //! | keys fetched from an older pool to fill a newer one | 256, of up to 1 MiB | further keys are misses |
 //! | keys fetched from one replica to refill another | 256, of up to 1 MiB | further keys wait until the reply timeout, and are then misses |
@@ -93,8 +95,8 @@
 //!
 //! A write that has waited in the node is refused if its client may have timed out: see `clients::late_writes`.
 //!
-//! A timed-out connection with writes on it *lingers*: it stays open, unused, until the server answers them or closes it. The key of a
-//! write is not cached as long as the server may still execute that write.
+//! A timed-out connection with writes on it *lingers*: it stays open, unused, until the server answers them or closes it. The key of a write
+//! is not cached as long as the server may still execute that write.
 
 mod binary;
 mod buffer;
@@ -156,9 +158,9 @@ pub use servers::health::Health;
 pub const TICK: Duration = Duration::from_millis(20);
 /// Maximum number of a client's requests that wait for their replies.
 pub const MAX_PIPELINE: usize = 1024;
-/// Maximum number of keys whose values a client waits for. At this limit, its next requests are not read.
+/// Maximum number of keys that a client may have in unanswered gets. At this limit, its next requests are not read.
 pub const MAX_KEYS: u32 = 64;
-/// The initial limit of pending keys, for a client that is new or slow. Each reply raises it by one, up to [`MAX_KEYS`].
+/// The number of keys that a new or slow client may have in unanswered gets. Each reply raises this limit by one, up to [`MAX_KEYS`].
 pub const FIRST_KEYS: u32 = 8;
 /// Maximum size of a client's unsent output, in bytes. It is smaller in tests, so that the simulation reaches it.
 pub const MAX_UNSENT: usize = if cfg!(test) { 64 << 10 } else { 1 << 20 };
@@ -168,23 +170,23 @@ pub const MAX_ON_THE_WAY: usize = 4 << 20;
 pub const MAX_HELD_VALUE: usize = 64 << 10;
 /// Maximum size in bytes of a get's line that is buffered until it is complete. The keys of a longer line are sent in batches.
 pub const MAX_HELD_LINE: usize = 64 << 10;
-/// Maximum number of a thread's concurrent uploads to one server. Each has a connection to itself.
+/// Maximum number of large values that a thread streams to one server at a time. Each of these uploads has a connection to itself.
 pub const MAX_UPLOADS: usize = 16;
 /// Maximum total size of the replies that a thread buffers for its clients, in bytes.
 pub const MAX_HELD_REPLIES: usize = if cfg!(test) { 32 << 20 } else { 256 << 20 };
-/// Maximum bytes of pipelines and large values that a thread buffers for its clients, beyond the usual input of each.
+/// Maximum total bytes that a thread reads ahead from clients whose requests have to wait. Each client's normal input buffer is extra.
 pub const MAX_HELD_REQUESTS: usize =
     clients::lookahead::MAX_LONG_READERS * clients::lookahead::MAX_READ_AHEAD;
 /// The default for how long a client may leave a reply unread or a request unfinished.
 pub const MAX_STALL: Duration = Duration::from_secs(60);
 
-/// Returns [`MAX_HELD_REPLIES`], or less under a memory limit.
+/// Returns the maximum bytes of replies that a thread buffers: [`MAX_HELD_REPLIES`], or less if the process has a memory limit.
 pub fn max_held_replies() -> usize {
     node_budget::limit::capped(MAX_HELD_REPLIES as u64, 16) as usize
 }
-/// Minimum size in bytes of a reply that waits while the thread is short of memory.
+/// The size in bytes from which a value counts as large. Gets of large values are delayed while the thread is short of memory.
 const LARGE_REPLY: usize = 16 << 10;
-/// How long a client may read nothing while others need its memory or its server connection.
+/// How long a client may leave its replies unread before it is disconnected, if other clients need its memory or its server connection.
 const MAX_UNREAD: Duration = Duration::from_secs(1);
 /// Maximum number of shared connections from a thread to one server of a pool.
 pub const MAX_LANES: u8 = 64;
@@ -193,7 +195,7 @@ const READ_BYTES: usize = 16 << 10;
 /// Maximum number of bytes in one read from a client that is sending a large value.
 const READ_VALUE_BYTES: usize = 128 << 10;
 
-/// A task that the shell has to carry out for the proxy.
+/// An I/O task that the proxy asks of its caller (the *shell*), which owns the sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Send [`client_output`](Proxy::client_output), and call [`client_sent`](Proxy::client_sent). If the socket blocks, send the rest when
@@ -207,7 +209,7 @@ pub enum Action {
     ReadBackend(BackendId),
     /// Close the client's connection; the proxy has forgotten it.
     CloseClient(ClientId),
-    /// Move an idle client to the successor of this [retired](Proxy::retire) proxy, by calling [`hand_over`](Proxy::hand_over).
+    /// Move an idle client to the proxy that replaces this one in a reload, by calling [`hand_over`](Proxy::hand_over).
     HandOver(ClientId),
     /// Close a server connection, or cancel the attempt to open it. The proxy has forgotten it.
     CloseBackend(BackendId),
@@ -224,7 +226,7 @@ pub enum Action {
     },
 }
 
-/// One thread's proxy for some pools.
+/// One thread's proxy. It serves the clients of a set of pools and routes, and does no I/O itself.
 #[derive(Debug)]
 pub struct Proxy {
     clients: Clients,
@@ -239,8 +241,8 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Creates the proxy for the thread with index `thread`. `seed` determines its jitter and its write ids, so it must differ between all
-    /// proxies of a pool.
+    /// Creates the proxy for the thread with index `thread`. `seed` determines the jitter of probes and the ids under which writes are
+    /// tracked, so it must differ between all proxies of a pool.
     ///
     /// # Panics
     /// If a pool was made for fewer threads.
@@ -270,7 +272,8 @@ impl Proxy {
         let frontend = Arc::clone(frontend);
         let local_pool = &mut self.servers.pools[usize::from(pool)];
         local_pool.counters.clients_opened += 1;
-        // The pools of a route may have different numbers of lanes, so each pool reduces this number itself.
+        // A lane selects one of the shared connections to each server. A route's pools may have different numbers of lanes, so each pool
+        // takes the client's lane modulo its own number.
         let lanes = if route.is_some() { MAX_LANES } else { local_pool.shared.pool().lanes };
         let lane = (local_pool.clients % u32::from(lanes)) as u8;
         local_pool.clients = local_pool.clients.wrapping_add(1);
@@ -314,15 +317,16 @@ impl Proxy {
         self.settle(sink);
     }
 
-    /// Call this when a read from the client fails or finds the end of the stream. Returns `true` if earlier requests still wait.
-    /// The shell must then ignore the result, and read again after [`Action::ReadClient`].
+    /// Call this when a read from the client fails or finds the end of the stream. Returns `true` if requests that were read earlier still
+    /// wait to be executed. The caller must then ignore the error or the end, and read again after [`Action::ReadClient`].
     pub fn postpone_end(&mut self, id: ClientId, now: Nanos) -> bool {
         let Some(client) = self.clients.get_mut(id) else { return false };
         client.write_timer.note_end(now);
         client.wait != Wait::No
     }
 
-    /// Notes that a new client gave up before it was accepted: it closed at least [`MIN_CLIENT_TIMEOUT`] after its last request.
+    /// Notes that a client timed out while its connection was still in the accept queue: it closed at least [`MIN_CLIENT_TIMEOUT`] after its
+    /// last request. Its writes may then be refused, because they could overwrite newer values.
     pub fn client_gave_up(&mut self, id: ClientId) {
         if let Some(client) = self.clients.get_mut(id) {
             client.write_timer.has_given_up = true;
@@ -376,12 +380,13 @@ impl Proxy {
         self.settle(sink);
     }
 
-    /// Returns the shell's next task, or `None` if there is nothing to do.
+    /// Returns the next I/O task for the caller, or `None` if there is nothing to do.
     pub fn next_action(&mut self) -> Option<Action> {
         self.servers.next_action().or_else(|| self.clients.next_action())
     }
 
-    /// Retries the writes that wait for other nodes to drop their keys. Also fetches the hot keys that other nodes wait for.
+    /// Call this when other nodes have dropped keys from their caches. Retries the writes that waited for that. Also fetches the hot keys
+    /// that this node has been asked to fetch for other nodes' caches.
     pub fn leases_returned(&mut self, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
         self.clients.wake_lease_waiters();
@@ -416,7 +421,7 @@ impl Proxy {
             self.servers.in_flight,
             self.servers.backends.values().map(|connection| connection.in_flight.len()).sum::<usize>()
         );
-        // A stall of the thread does not count against its clients, so at most one tick has elapsed.
+        // Count at most one tick against clients that do not read. If this tick is late, the thread was stalled, which is not their fault.
         self.clients.disconnect_non_readers(TICK.saturating_sub(self.next_tick.since(now)));
         self.clients.recheck_deferred();
         if self.clients.has_ample_memory() {
@@ -446,7 +451,8 @@ impl Proxy {
         self.settle(sink);
     }
 
-    /// Resumes all clients, server connections and refills that no longer have to wait. Most events end with this call.
+    /// Resumes all work that no longer has to wait: clients, server connections, and copies of missing keys between replicas (refills). Most
+    /// event handlers end with this call.
     fn settle(&mut self, sink: &mut dyn Transmit) {
         self.clients.limit_held();
         loop {
@@ -470,7 +476,7 @@ impl Proxy {
         self.count_closed();
     }
 
-    /// The shell begins a step of a connection, such as the TLS handshake. The server has the whole connect timeout for each step.
+    /// Notes that the next step of connecting to a server begins, such as the TLS handshake. The connect timeout restarts for each step.
     pub fn backend_connecting(&mut self, id: BackendId, now: Nanos) {
         if let Some(backend) = self.servers.backends.get_mut(id) {
             backend.phase = Phase::Connecting(now);
@@ -483,9 +489,9 @@ impl Proxy {
         self.servers.connected(id);
     }
 
-    /// Drops all server connections. Call this when the shell has closed them, and will not use this proxy again.
+    /// Drops the state of all server connections. Call this after closing their sockets, when this proxy will not be used again.
     pub fn forget_servers(&mut self) {
-        // Other proxies count these connections, and flush a returning server only when they are gone.
+        // Other proxies delay the `flush_all` of a recovered server until no connection to it is left, so these must stop counting.
         self.servers.backends.clear();
         self.servers.in_flight = 0;
     }
@@ -498,7 +504,7 @@ impl Proxy {
     /// Adds `routes`, whose destinations are pools of this proxy.
     ///
     /// # Panics
-    /// If a route leads to a pool that is not there, or was made for fewer threads.
+    /// If a route names a pool that this proxy does not have, or if the route was made for fewer threads.
     #[must_use]
     pub fn with_routes(mut self, routes: Vec<Arc<SharedRoute>>) -> Self {
         let pools = self.servers.pools.len();
@@ -517,7 +523,7 @@ impl Proxy {
         }
     }
 
-    /// Counts the closed clients, and closes the server connections of their unfinished uploads.
+    /// Updates the counters for clients that have been closed, and closes the server connections over which they were streaming a value.
     #[inline]
     fn count_closed(&mut self) {
         while let Some(ClosedClient { pool, reason, uploads }) = self.clients.closed.pop() {

@@ -14,8 +14,8 @@ impl Proxy {
         self.caches.hits
     }
 
-    /// Whether the kernel may answer the client's next get. The client must be logged in, use text, and have no rate limit and no pending
-    /// request.
+    /// Whether the eBPF cache in the kernel may answer the client's next get. The client must be logged in, use the text protocol, and have
+    /// no rate limit and no pending request.
     pub fn may_be_bypassed(&self, id: ClientId) -> bool {
         self.clients.get(id).is_some_and(|client| {
             let is_limited = client.bucket.is_some() || client.frontend.bucket.is_some();
@@ -28,7 +28,7 @@ impl Proxy {
         })
     }
 
-    /// Whether each key of a client's request belongs to a single pool. The kernel answers for no other key.
+    /// Whether the eBPF cache may hold the keys of a client's get. Each key must map to exactly one pool, not to several pools of a route.
     pub fn may_offer(&self, id: ClientId, get: &Get<'_>) -> bool {
         let Some(client) = self.clients.get(id) else { return false };
         get.keys().all(|key| matches!(self.routes.target_of(&self.servers, client, &key), Target::Pool(_)))
@@ -58,7 +58,7 @@ impl Proxy {
         // The eBPF program cannot answer with a miss, so cached misses are not copied.
         let item = hit.stored()?;
         let (marks, open_until) = pool.shared.coherence().guard(shelf.offers, hash, hit.stamp(), now)?;
-        // The kernel's entry expires early, so that some gets reach the node in time to trigger a refresh.
+        // Let the eBPF entry expire before the proxy's own, so that some gets reach the proxy in time to trigger a refresh.
         let until = open_until.min(hit.expires() - refresh_window(pool.cache?.lease));
         let terms =
             Terms { marks, life: until.since(now), account: Account::of_pool(pool_lane.pool_index())? };

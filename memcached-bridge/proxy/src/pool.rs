@@ -24,7 +24,7 @@ use crate::token::Tokens;
 /// One memcached server of a pool.
 #[derive(Clone, Debug)]
 pub struct Server {
-    /// The name the key distribution hashes (`host:port` or an alias, as twemproxy has it).
+    /// The name that is hashed to place the server on the ring: `host:port` or an alias, as in twemproxy.
     pub name: String,
     /// The server's address. Entries of two pools with the same address are one server. A URL, such as `dns://memcached.example:11211`, is
     /// a placeholder for a list of servers that has not been resolved yet.
@@ -60,8 +60,8 @@ pub struct Pool {
     pub placement: Placement,
     /// The hot-key cache; `None` switches it off, and with it all tracking of writes.
     pub cache: Option<CacheLimits>,
-    /// Whether other nodes may serve the pool, too. The module `neighbours` of `memcached-part` then keeps an
-    /// [`Agreement`](memcached_bridge::coherence::Agreement) with them.
+    /// Whether other nodes may serve the pool too. The nodes then tell each other to drop written keys from their caches, through an
+    /// [`Agreement`](memcached_bridge::coherence::Agreement) that the module `neighbours` of `memcached-part` maintains.
     pub shared: bool,
     /// The connect and reply timeouts.
     pub deadlines: Deadlines,
@@ -103,8 +103,8 @@ pub struct ThreadView {
 }
 
 impl SharedPool {
-    /// Creates the shared state of `pool` for `threads` threads. `seed` must be random: it keys the hash of keys, so that clients cannot
-    /// choose colliding ones.
+    /// Creates the shared state of `pool` for `threads` threads. `seed` must be random: it seeds the hash of the cache's tables, so that
+    /// clients cannot choose keys that collide.
     ///
     /// # Errors
     /// If no ring can be built over the pool's servers.
@@ -125,8 +125,8 @@ impl SharedPool {
         Tracking::new(&pool.name, limits, None)
     }
 
-    /// Creates the shared state of `pool`, which replaces this pool in a reload. Both serve clients until the time `apart`. Writes through
-    /// either invalidate the cache of both. If they cannot share that state, the new pool caches nothing until `apart`.
+    /// Creates the shared state of `pool`, which replaces this pool in a reload. Both pools serve clients until the time `apart`, so a write
+    /// through either must invalidate the caches of both. If their cache settings rule that out, the new pool caches nothing until `apart`.
     ///
     /// # Errors
     /// If no ring can be built over the pool's servers.
@@ -165,8 +165,8 @@ impl SharedPool {
         Ok(successor)
     }
 
-    /// Like [`Self::new`], but shares `tracking` with other users of the pool, so that writes through any of them invalidate the caches of
-    /// all. They must all use the same clock.
+    /// Like [`Self::new`], but uses the existing cache and write tracking in `tracking`. Other parts of the node that serve this pool share
+    /// it, so that a write through any of them invalidates the caches of all. They must all use the same clock.
     ///
     /// # Errors
     /// If no ring can be built over the pool's servers.
@@ -213,17 +213,17 @@ impl SharedPool {
         &self.tracking
     }
 
-    /// Returns the state that keeps cached values current: the keys' epochs, and the writes in flight.
+    /// Returns the state that keeps cached values current: the keys' invalidation counters (epochs), and the writes in flight.
     pub fn coherence(&self) -> &Arc<Coherence> {
         &self.tracking.coherence
     }
 
-    /// Which servers are up. A server that is down is in the ring until it is ejected.
+    /// Returns which servers are up. A server that is down stays in the hash ring until it is ejected.
     pub fn health(&self) -> &Health {
         &self.health
     }
 
-    /// Which servers are ejected, and the ring of the others.
+    /// Returns which servers are ejected, and the hash ring of the remaining servers.
     pub fn members(&self) -> &Arc<Members> {
         &self.members
     }
@@ -233,8 +233,8 @@ impl SharedPool {
         if self.probes_binary.load(Ordering::Relaxed) { Protocol::Binary } else { Protocol::Text }
     }
 
-    /// Notes that a server does not answer a login by `protocol`. The next probes use the other one: a memcached with passwords takes
-    /// only one of them.
+    /// Notes that a server does not support a login in `protocol`, so that the next probes use the other protocol. A memcached that requires
+    /// a login accepts either text or binary, not both.
     pub(crate) fn probe_without(&self, protocol: Protocol) {
         self.probes_binary.store(protocol == Protocol::Text, Ordering::Relaxed);
     }
@@ -249,7 +249,8 @@ impl SharedPool {
         &self.frontend
     }
 
-    /// Marks this replica's value of `key` as possibly outdated. If too many keys are marked, the whole server is flushed instead.
+    /// Marks this pool's value of `key` as possibly outdated, because the pool is a replica that may have missed a write. If too many keys
+    /// are marked, the key's `server` is flushed instead.
     pub(crate) fn doubt_or_flush(&self, server: usize, key: &[u8]) {
         if self.tracking.doubts.is_full() {
             self.health.demand_flush(server);

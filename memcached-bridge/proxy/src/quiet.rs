@@ -50,14 +50,15 @@ impl Quiet {
     }
 }
 
-/// Whether a quiet meta request is forwarded unchanged, with `mn` behind it to mark the end of its reply. That is needed for unknown flags,
-/// and for `ma` with `N`: it replies despite `q` if it creates the item, which its loud reply would not reveal.
+/// Whether a quiet meta request must be forwarded with its `q`, followed by `mn` to mark the end of its reply. Normally the proxy removes `q`
+/// and hides the reply itself. It cannot tell which reply to hide if a flag is unknown, or for `ma` with `N`, which replies despite `q` if it
+/// creates the item.
 pub(crate) fn needs_noop(request: &Request<'_>) -> bool {
     let Dialect::Meta(flags) = request.dialect else { return false };
     request.quiet && (request.unknown.is_some() || request.verb == Verb::MetaArithmetic && flags.has(b'N'))
 }
 
-/// Appends the head of a quiet text request without its `noreply` or `q`.
+/// Appends the command line of a quiet text request without its `noreply` or `q`.
 pub(crate) fn push_loud(out: &mut Vec<u8>, request: &Request<'_>, head: &[u8]) {
     let line = line(head);
     match request.dialect {

@@ -1,4 +1,4 @@
-//! Returns the recache tokens that the node's own reads have won by accident.
+//! Gives back the recache tokens that the node's own reads have won by accident. A token is the right to renew a stale item.
 //!
 //! memcached tells the first `mg` of a stale item to renew it (`W`), and the others to wait (`Z`). The node's reads cannot opt out, and
 //! the node renews nothing. So it passes the token on, without changing the item's CAS value:
@@ -22,12 +22,14 @@ use crate::in_flight::{InFlight, Owner};
 use crate::servers::backend::BackendId;
 use crate::servers::{PoolLane, Servers};
 
-/// How long the node keeps a token for its own clients.
+/// How long the node keeps a recache token (`W`) that its own read has won, to pass it to the next client that reads the key.
 pub(crate) const MAX_HELD: Duration = Duration::from_secs(10);
-/// Maximum number of tokens that the node keeps for a pool. Further ones go back to their servers at once, without the flag `E`.
+/// Maximum number of recache tokens (`W`) that the node keeps for a pool. Further ones are given back at once, by marking the item stale
+/// again, which changes its CAS value.
 const MAX_TOKENS: usize = 4096;
 
-/// The tokens that the node keeps for the clients of a pool. All threads share them.
+/// The recache tokens (`W`) that the node's own reads have won and could not give back. Each goes to the next client that reads its key. All
+/// threads of a pool share them.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
     by_key: Mutex<BTreeMap<Vec<u8>, Token>>,
@@ -54,18 +56,18 @@ impl Tokens {
     }
 }
 
-/// Gives the token back if the node's own read of `key` has won it.
+/// If the node's own read of `key` has won the recache token (`W`), marks the item stale again, so that a client can win the token.
 pub(crate) fn give_back(servers: &mut Servers, pool: usize, key: &[u8], reply: MetaGetReply<'_>) {
     let MetaGetReply::Hit { stale: true, won, cas, .. } = reply else { return };
     if won {
         servers.pools[pool].counters.tokens_given_back += 1;
         return mark_stale(servers, pool, key, cas, true);
     }
-    // `ms` with `I` changes the CAS value of an item whose token the node may have.
+    // The node may already hold this item's token. Update the CAS value stored with it, which an `ms` with `I` may have changed.
     servers.pools[pool].shared.tokens().change(|by_key| by_key.get_mut(key).map(|token| token.cas = cas));
 }
 
-/// Gives back the tokens of a pool that no client has asked for in time.
+/// Gives back the recache tokens that the node has held for `MAX_HELD` without a client reading their keys, by marking the items stale again.
 pub(crate) fn give_back_unclaimed(servers: &mut Servers, pool: usize) {
     let (now, tokens) = (servers.now, servers.pools[pool].shared.tokens());
     if !tokens.has_any() {
@@ -77,7 +79,8 @@ pub(crate) fn give_back_unclaimed(servers: &mut Servers, pool: usize) {
     }
 }
 
-/// Keeps a token if the `reply` to `front` says that its server did not take it back.
+/// Handles the `reply` to `front`, the `md` that gives a recache token back. If the server refused it, keeps the token for the next client
+/// that reads the key.
 pub(crate) fn keep_if_refused(servers: &mut Servers, id: BackendId, front: &InFlight, reply: &[u8]) {
     if !reply.starts_with(b"CLIENT_ERROR") {
         return;
@@ -96,7 +99,8 @@ pub(crate) fn keep_if_refused(servers: &mut Servers, id: BackendId, front: &InFl
     }
 }
 
-/// Returns the first piece of the reply to a client's `mg` with `W` in place of `Z`, if the node has the token of its key.
+/// Passes a recache token that the node holds to a client: returns the start of the reply to the client's `mg`, with `W` in place of `Z`.
+/// Returns `None` if the reply stays unchanged.
 pub(crate) fn hand_over(servers: &Servers, id: BackendId, front: &InFlight, reply: &[u8]) -> Option<Vec<u8>> {
     let tokens = servers.pools[usize::from(servers.backends.get(id)?.server.pool)].shared.tokens();
     if !tokens.has_any() {
@@ -108,13 +112,13 @@ pub(crate) fn hand_over(servers: &Servers, id: BackendId, front: &InFlight, repl
         return None;
     }
     let (_, key, _) = request_of(servers, id, front)?;
-    // The node's token ends here in any case. If the reply has `W` and no `Z`, the server has issued a new token itself.
+    // Drop the node's token in any case. If the reply has `W` and no `Z`, the server has issued a new token, and the reply stays unchanged.
     tokens.change(|by_key| by_key.remove(&key)).filter(|_| words().any(|word| word == b"Z"))?;
     let words: Vec<&[u8]> = words().filter(|word| *word != b"Z").chain([&b"W"[..]]).collect();
     Some([&words.join(&b' '), &reply[line.len()..]].concat())
 }
 
-/// Returns the pool, the key and the CAS value of the oldest request of a connection.
+/// Returns the pool, the key and the CAS argument of `front`, the oldest request of a connection.
 fn request_of(servers: &Servers, id: BackendId, front: &InFlight) -> Option<(usize, Vec<u8>, Option<u64>)> {
     let backend = servers.backends.get(id)?;
     let Head::Complete { request, .. } = Protocol::Text.parse_head(backend.outgoing.range(0, front.end)?)
@@ -124,7 +128,8 @@ fn request_of(servers: &Servers, id: BackendId, front: &InFlight) -> Option<(usi
     Some((usize::from(backend.server.pool), request.key()?.to_vec(), request.cas))
 }
 
-/// Marks the item with this CAS value stale again. That need not invalidate any cache, because stale items are never cached.
+/// Marks the item with this CAS value stale again, so that its next reader wins the recache token. No cache has to be invalidated, because
+/// stale items are never cached.
 fn mark_stale(servers: &mut Servers, pool: usize, key: &[u8], cas: u64, keeps_cas: bool) {
     let Ok(backend) = servers.connection_for(PoolLane { pool: pool as u16, lane: 0 }, key, Protocol::Text)
     else {

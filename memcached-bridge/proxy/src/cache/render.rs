@@ -1,4 +1,4 @@
-//! Renders cached values and cached misses as replies of the three protocols.
+//! Renders cached values and cached misses as replies of the text, meta and binary protocols.
 
 use memcached_bridge::hot::Hit;
 use memcached_bridge::protocol::binary::{Reply, command};
@@ -10,7 +10,7 @@ use crate::in_flight::BinaryTag;
 /// The flags of `mg` that the cache can answer.
 const CACHED_FLAGS: &[u8] = b"vfcskOq";
 
-/// Whether a request is a get that needs nothing but what the cache stores.
+/// Whether the cache can answer a request: it is a get that changes nothing, and asks for no metadata that the cache lacks, such as the TTL.
 #[inline]
 pub(super) fn is_cacheable(request: &Request<'_>) -> bool {
     match request.dialect {
@@ -25,7 +25,7 @@ pub(super) fn is_cacheable(request: &Request<'_>) -> bool {
     }
 }
 
-/// Returns the entry for one key of a text multi-get. It is empty for a cached miss.
+/// Returns the `VALUE` line and data of a cached item, for the reply to a text multi-get. Returns no bytes for a cached miss.
 #[inline]
 pub(super) fn entry<'a>(hit: &Hit<'a>, with_cas: bool, scratch: &'a mut Vec<u8>) -> &'a [u8] {
     if !with_cas || hit.is_absent() {

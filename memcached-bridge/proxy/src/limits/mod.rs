@@ -31,15 +31,15 @@ pub use ttl::MaxTtl;
 pub struct ClientLimits {
     /// The maximum request rate of all clients together.
     pub rate: Option<Rate>,
-    /// The largest value in bytes.
+    /// The maximum size of a value, in bytes.
     pub max_value: Option<usize>,
     /// The maximum TTL. A request with a longer TTL, or with none, gets this one.
     pub max_ttl: Option<MaxTtl>,
     /// How long a client may leave a request unfinished or a reply unread.
     pub stall: Duration,
-    /// The reads that get a miss instead of an error when they fail.
+    /// Which kinds of reads get a miss instead of an error when they fail.
     pub miss_on_error: MissOnError,
-    /// The Unix time in seconds at which [`Nanos`] was 0. It is needed for expiry times that are Unix times.
+    /// The Unix time in seconds at which the proxy's clock ([`Nanos`]) was 0. It is needed to compare absolute expiry times with `max_ttl`.
     pub unix_at_zero: u64,
 }
 
@@ -57,8 +57,8 @@ impl ClientLimits {
 }
 
 impl Client {
-    /// Returns the error for the client's current request if it exceeds a size or rate limit. A request that waits and is parsed again is
-    /// charged only once.
+    /// Returns the error for the client's current request if it exceeds a size or rate limit. A request that had to wait and is parsed again
+    /// counts against the rate limits only once.
     pub(crate) fn check_limits(
         &mut self,
         servers: &mut Servers,
@@ -89,15 +89,15 @@ impl Client {
         None
     }
 
-    /// Returns the request's head with its TTL clamped to `max_ttl`, or `None` if the TTL is within that limit.
+    /// Returns `head`, the request's command line or binary header, with its TTL clamped to `max_ttl`. Returns `None` if no change is needed.
     pub(crate) fn lower_ttl(&self, now: Nanos, request: &Request<'_>, head: &[u8]) -> Option<Vec<u8>> {
         let limits = &self.frontend.limits;
         limits.max_ttl?.lower(request, head, limits.unix(now))
     }
 }
 
-/// Returns the rate limit tokens that a request costs: one for each key. Requests such as `version` are free, because clients use them to
-/// resynchronize.
+/// Returns the rate limit tokens that a request costs: one for each key. Requests such as `version` are free and so never refused, because
+/// clients use them to find the end of a pipeline's replies.
 fn tokens(request: &Request<'_>) -> u32 {
     match request.verb {
         Verb::Version | Verb::Noop | Verb::Quit | Verb::Sasl => 0,

@@ -6,10 +6,10 @@ use fabric_dataplane::time::Nanos;
 
 /// The number of bytes that a client must send or read to count as making progress.
 pub const ENOUGH_BYTES: usize = 64 * 1024;
-/// The time that a new client gets for its first request if the node is shutting down.
+/// How long a new client may take to send its first request before it is closed, if the node is shutting down.
 pub const FIRST_REQUEST: Duration = Duration::from_millis(100);
 
-/// The last time at which a client made progress: it completed a request, or moved [`ENOUGH_BYTES`].
+/// The last time at which a client made progress: it completed a request, or sent or read [`ENOUGH_BYTES`].
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     since: Nanos,
@@ -22,7 +22,7 @@ impl Progress {
         Self { since: now, moved: 0 }
     }
 
-    /// Counts `bytes` that the client has sent or read, and restarts the timer if they add up to enough.
+    /// Counts `bytes` that the client has sent or read, and restarts the timer once they add up to `ENOUGH_BYTES`.
     pub fn moved(&mut self, bytes: usize, now: Nanos) {
         self.moved += bytes;
         if self.moved >= ENOUGH_BYTES {

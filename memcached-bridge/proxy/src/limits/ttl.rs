@@ -17,7 +17,8 @@ pub struct MaxTtl {
 }
 
 impl MaxTtl {
-    /// Returns `head` with each TTL clamped, or `None` if none is too long. `unix` is the current Unix time in seconds.
+    /// Returns `head`, the request without its value, with each TTL clamped. Returns `None` if no TTL is too long. `unix` is the current Unix
+    /// time in seconds.
     ///
     /// An `ms` without the flag `T` gets one. If it already had the maximum number of flags, the result is not a valid request.
     pub fn lower(self, request: &Request<'_>, head: &[u8], unix: u64) -> Option<Vec<u8>> {

@@ -1,7 +1,8 @@
 //! Detaches and pauses server connections, so that a client that reads slowly does not delay others.
 //!
 //! Clients share a server connection, and its replies arrive in order. So a shared connection is never paused for one client; that client's
-//! replies are buffered instead. Once it has [`MAX_UNSENT`] bytes buffered and more to come, the connection is *detached* from its lane:
+//! replies are buffered instead. Once it has [`MAX_UNSENT`] bytes buffered and more to come, the connection is *detached*, that is, no longer
+//! shared:
 //!
 //! 1. New requests go over another connection.
 //! 2. Pending reads of other clients are retried on that other connection.
@@ -9,11 +10,11 @@
 //! 4. From then on, it is read only as fast as its client reads. If the client disconnects, the connection is closed.
 //!
 //! A get of more than [`MAX_KEYS`] keys detaches its connection at once if its reply is likely to be long, judging by the server's last
-//! multi-get. A short reply is not worth that, because a new connection costs more than a hundred short values. A get of fewer keys does
-//! the same if its reply is likely to have [`MAX_UNSENT`] bytes. Otherwise step 2 would fetch other clients' values twice.
+//! multi-get. A short reply is not worth that, because a new connection costs more than a hundred short values. A smaller multi-get also
+//! detaches at once if its reply is likely to reach [`MAX_UNSENT`] bytes. Detaching later would fetch other clients' values twice (step 2).
 //!
-//! A detached connection is reused once all its requests are answered. At [`MAX_DETACHED`] connections, no further one is detached. The
-//! shared connection is then read on, and only the thread's [memory](crate::clients::memory) limit bounds the buffered replies.
+//! A detached connection is reused once all its requests are answered. At [`MAX_DETACHED`] connections, no further one is detached. The proxy
+//! then keeps reading the shared connection, and only the thread's [memory](crate::clients::memory) limit bounds the buffered replies.
 
 use crate::clients::client::{ClientId, Flow};
 use crate::clients::{Clients, CloseReason};
@@ -24,12 +25,12 @@ use crate::servers::backend::{Backend, BackendId, Role, ServerId};
 use crate::servers::server::FEW_KEYS;
 use crate::{MAX_KEYS, MAX_UNREAD, MAX_UNSENT};
 
-/// Maximum number of a thread's detached connections to one server.
+/// Maximum number of a thread's connections to one server that are set aside (detached) for slow clients or long replies.
 const MAX_DETACHED: usize = 128;
 /// Expected size in bytes at which the reply to a large multi-get gets a connection to itself.
 const LONG_REPLY: usize = 128 << 10;
 
-/// Detaches and pauses server connections. It neither reads requests nor delivers replies.
+/// Keeps a slow client from delaying others: stops sharing its server connection (*detaches* it), and pauses reading from it.
 pub(crate) struct FlowControl<'a> {
     pub(crate) routes: &'a mut Routes,
     pub(crate) servers: &'a mut Servers,
@@ -41,7 +42,8 @@ impl FlowControl<'_> {
         super::client_slot_of(self.routes, self.clients, owner)
     }
 
-    /// Reacts to backpressure from a client: detaches the connection, and pauses it if no other client waits on it.
+    /// Reacts to backpressure from the client of `front`. Stops sharing the server connection, and pauses reading from it if no other client
+    /// waits for a reply on it.
     pub(super) fn apply(&mut self, id: BackendId, front: &InFlight, len: usize, flow: Flow) {
         match flow {
             Flow::Continue => return,
@@ -49,9 +51,9 @@ impl FlowControl<'_> {
             Flow::ClientFull | Flow::ReplyBacklog | Flow::PartBacklog => {}
         }
         let Some((client, slot)) = self.client_slot_of(front.owner) else { return };
-        // The checks below must see all that the client awaits from this connection.
+        // First send the client's gets that wait to share a request, because the checks below see only requests in flight.
         self.servers.send_waiting_reads_of(client, id);
-        // The part that the multi-get waits for may be on this same connection. Pausing it would then deadlock.
+        // This reply is buffered until another part of the same multi-get arrives. If that part is on this connection, a pause would deadlock.
         if flow == Flow::PartBacklog && !self.move_other_parts(id, front.owner, client, slot) {
             return;
         }
@@ -92,13 +94,13 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Moves the other parts of the same multi-get, such as its shared gets, to the lane's next connection. Returns `false` if one has to
-    /// stay, so that this connection must not be paused.
+    /// Moves the other requests that belong to the same multi-get as `owner` to another connection. Returns `false` if one has to stay. This
+    /// connection must then not be paused, because the multi-get may be waiting for that request.
     fn move_other_parts(&mut self, id: BackendId, owner: Owner, client: ClientId, slot: ReplySlot) -> bool {
         if !self.has_another_part(id, owner) {
             return true;
         }
-        // If the client has sent a later request, that one would overtake the moved parts.
+        // If the client has sent a request after the multi-get, the moved requests could be executed after that one, out of order.
         if self.clients.get(client).is_none_or(|client| client.next_slot() != slot.next()) {
             return false;
         }
@@ -113,13 +115,14 @@ impl FlowControl<'_> {
         !self.has_another_part(id, owner)
     }
 
-    /// Whether a connection also carries another part of the gather that `owner` belongs to.
+    /// Whether a connection also carries another request for the same multi-get as `owner`.
     fn has_another_part(&self, id: BackendId, owner: Owner) -> bool {
         let Some(backend) = self.servers.backends.get(id) else { return false };
         backend.in_flight.iter().any(|entry| is_another_part(self.routes.final_owner(entry.owner), owner))
     }
 
-    /// Counts `len` reply bytes for a client that has disconnected. If there are many, other clients move to another connection.
+    /// Counts `len` reply bytes that were read for a disconnected client. At `MAX_UNSENT` such bytes in one tick, the other clients move to
+    /// another connection, so that this one can be closed.
     fn count_wasted(&mut self, id: BackendId, len: usize) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         if backend.is_single_use {
@@ -133,7 +136,7 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Closes a detached connection if none of its remaining replies is needed.
+    /// Closes a connection that is no longer shared (detached), if none of its remaining replies is needed.
     pub(super) fn close_if_unused(&mut self, id: BackendId) {
         let nobody = (ClientId::default(), ReplySlot::default());
         let is_unused = self.servers.backends.get(id).is_some_and(|backend| {
@@ -150,7 +153,7 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Detaches a shared connection for the slow `client`, and moves the reads of other clients to another connection.
+    /// Leaves a shared connection to the slow `client`: new requests, and the pending reads of other clients, go over another connection.
     fn detach_for(&mut self, id: BackendId, client: ClientId) {
         if self.leave_lane(id) {
             self.move_reads(id, client);
@@ -158,8 +161,8 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Detaches a shared connection if its newest request, which has `keys` keys, is likely to get a long reply. Earlier requests stay on
-    /// it, because their replies come first.
+    /// Stops sharing a connection if its newest request, which has `keys` keys, is likely to get a long reply. Later requests then use
+    /// another connection. Earlier requests stay, because their replies come first.
     pub(crate) fn detach_if_long(&mut self, id: BackendId, keys: u32) {
         let Some(server) = self.servers.backends.get(id).map(|backend| backend.server) else { return };
         let expected = self.servers.server_mut(server).item_len.map(|len| len.saturating_mul(keys as usize));
@@ -173,8 +176,8 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Removes a shared connection from its lane, so that the next request opens a new one. Returns `false` if it is in no lane, or if too
-    /// many connections are already detached.
+    /// Marks a shared connection as detached: it gets no new requests, and the next request opens a replacement. Returns `false` if the
+    /// connection is not shared, or if too many are already detached.
     fn leave_lane(&mut self, id: BackendId) -> bool {
         let Some(backend) = self.servers.backends.get(id) else { return false };
         let server = backend.server;
@@ -182,7 +185,7 @@ impl FlowControl<'_> {
             return false;
         }
         if self.servers.server_mut(server).detached.len() >= MAX_DETACHED {
-            // The slowest client's connection becomes free only after this event, too late for this one.
+            // Disconnecting the slowest client frees its connection only later, so this connection stays shared for now.
             self.disconnect_slowest(server);
             return false;
         }
@@ -198,8 +201,8 @@ impl FlowControl<'_> {
         true
     }
 
-    /// Retries a connection's reads on the lane's next connection, except those of the client `slow`. A client with any request that cannot
-    /// move keeps all its reads here, so that its requests stay in order.
+    /// Resends a connection's pending reads on its replacement, except those of the client `slow`. A client with any request that cannot be
+    /// resent keeps all its reads here, so that its requests stay in order.
     fn move_reads(&mut self, id: BackendId, slow: ClientId) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let client_of = |entry: &InFlight| self.client_slot_of(entry.owner).map(|(client, _)| client);
@@ -214,7 +217,8 @@ impl FlowControl<'_> {
         self.move_entries(id, |_| moves.next() == Some(true));
     }
 
-    /// Retries the requests for which `moves` returns `true` on the lane's next connection. `moves` sees the oldest request first.
+    /// Resends the requests for which `moves` returns `true` on the connection that replaces this one. Their replies on this connection are
+    /// discarded. `moves` is called for each request, oldest first.
     fn move_entries(&mut self, id: BackendId, mut moves: impl FnMut(&InFlight) -> bool) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         let mut from = Backend::new(backend.server, backend.protocol, backend.role, self.servers.now);
@@ -232,7 +236,8 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Makes each client with requests on a detached connection wait for their replies before its next request.
+    /// Makes each client with requests on connection `id` wait for their replies before its next request. That request will use another
+    /// connection, and could otherwise overtake them.
     fn set_barriers(&mut self, id: BackendId) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let clients = backend.in_flight.iter().filter_map(|entry| self.client_slot_of(entry.owner));
@@ -244,13 +249,14 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Frees one of a server's detached connections. Disconnects the client that has read nothing for longest, if that is [`MAX_UNREAD`].
+    /// Disconnects the slowest of the clients for which a connection to `server` is paused, to free that connection. Does nothing unless that
+    /// client has read nothing for at least [`MAX_UNREAD`].
     fn disconnect_slowest(&mut self, server: ServerId) {
         let now = self.servers.now;
         let detached = self.servers.server_mut(server).detached.clone();
         let paused = detached.iter().filter_map(|id| self.servers.backends.get(*id)?.paused_for);
         let idle_times = paused.filter_map(|id| {
-            // A client may have nothing to read because its reply waits for memory.
+            // Skip a client with no output to read. It is not slow: its reply may be waiting for memory.
             let client = self.clients.get(id).filter(|client| !client.unsent().is_empty())?;
             Some((client.progress.age(now).min(now.since(client.last_sent)), id))
         });
@@ -261,8 +267,8 @@ impl FlowControl<'_> {
         }
     }
 
-    /// Whether a reply must be read although `client` is blocked at `slot`. That is so if it is for another client, for an earlier slot of
-    /// `client`, or for a write whose end the cache must learn.
+    /// Whether the reply to `entry` is needed even while `client` cannot take its reply at position `slot`. It is needed if it is for another
+    /// client, if it is an earlier reply of `client`, or if it tells the hot-key cache that a write is done.
     fn is_awaited(&self, entry: &InFlight, client: ClientId, slot: ReplySlot) -> bool {
         match self.client_slot_of(entry.owner) {
             Some((other, before)) if other == client => before.is_before(slot),
@@ -280,7 +286,7 @@ fn may_move(entry: &InFlight) -> bool {
     entry.repeatable && entry.verb.fetches() && !entry.begun && entry.repeats < MAX_REPEATS
 }
 
-/// Whether two owners are different parts of the same reply.
+/// Whether two owners stand for different server requests whose replies are merged into one reply for a client.
 fn is_another_part(one: Owner, other: Owner) -> bool {
     matches!((one, other), (Owner::Part(one), Owner::Part(other)) if one.gather == other.gather && one.part != other.part)
 }

@@ -45,8 +45,8 @@ impl Proxy {
         self.servers.server_mut(server).lost |= failure == Failure::Closed;
         self.fail_connection(id, failure, sink);
         if self.servers.awaits_servers(server) {
-            // The server is only a placeholder, so it needs no pause between attempts. The next request then gets the same, more exact
-            // error.
+            // The pool's servers have not been resolved yet, so do not pause connection attempts. During a pause, requests would get "cannot
+            // be reached" instead of the more exact error about the missing server list.
             self.servers.server_mut(server).retry_at = Nanos(0);
         }
         self.settle(sink);
@@ -95,7 +95,7 @@ impl Proxy {
         }
     }
 
-    /// Fails over the keys of a multi-get's fragment, one by one. Returns `false` if their client has disconnected.
+    /// Fails over each key of `entry`, a lost part of a multi-get, to the next pool of its route. Returns `false` if the client has disconnected.
     fn split(
         &mut self,
         from: &Backend,
@@ -113,7 +113,7 @@ impl Proxy {
         self.router(sink).split_fragment(entry, line, from.server.pool, failure)
     }
 
-    /// Fails a request that its server will not answer. An attempt may still fail over to another pool.
+    /// Fails a request that its server will not answer. A request of a route may still fail over to another pool.
     fn fail(
         &mut self,
         backend: &mut Backend,
@@ -132,7 +132,7 @@ impl Proxy {
         match entry.owner {
             Owner::Client { .. } | Owner::Part(_) => self.clients.report_failure(entry, head, told, sink),
             Owner::Attempt(attempt) => {
-                // Like a request whose reply has begun, an abandoned write does not fail over.
+                // Treat a write whose client has given up as if its reply had begun, because that prevents a failover.
                 let failed = InFlight { begun: entry.begun || self.is_abandoned(entry), ..*entry };
                 if let Err(owner) = self.router(sink).attempt_failed(attempt, &failed, failure) {
                     self.clients.report_failure(&InFlight { owner, ..*entry }, head, told, sink);
@@ -146,7 +146,7 @@ impl Proxy {
         }
     }
 
-    /// Whether a request is a write that expects a reply, and whose client has [given up](crate::clients::late_writes).
+    /// Whether a request is a write that expects a reply, and whose client has [timed out and closed](crate::clients::late_writes).
     fn is_abandoned(&self, entry: &InFlight) -> bool {
         let client = match self.routes.final_owner(entry.owner) {
             Owner::Client { client, .. } if !entry.repeatable => client,
@@ -159,7 +159,8 @@ impl Proxy {
         self.clients.has_abandoned(client, entry)
     }
 
-    /// Fails the abandoned writes on a connection that is still being established, before they can be sent.
+    /// Fails the writes whose clients have timed out while the server connection is still being established. Sent later, they could overwrite
+    /// newer values.
     fn withdraw_abandoned(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         if backend.phase == Phase::Up || backend.uploader.is_some() {
@@ -180,7 +181,8 @@ impl Proxy {
         }
     }
 
-    /// Checks each server connection for timeouts, abandoned writes and a pending flush of its server.
+    /// Checks each server connection: handles its timeouts, fails unsent writes whose clients have given up, and closes it if its server must
+    /// be flushed.
     pub(crate) fn check_backends(&mut self, sink: &mut dyn Transmit) {
         let now = self.servers.now;
         let stall = Stall { from: std::mem::replace(&mut self.next_tick, now + TICK), until: now };
@@ -212,7 +214,8 @@ impl Proxy {
         }
     }
 
-    /// Closes a connection to a server that must be flushed before it returns. One with requests that can still be answered stays open.
+    /// Closes a connection if its server is down and waits for a `flush_all`, which is sent only once all connections are gone. A connection
+    /// whose requests can still be answered stays open for now.
     fn close_for_flush(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let health = self.servers.pools[usize::from(backend.server.pool)].shared.health();
@@ -225,7 +228,7 @@ impl Proxy {
             // Closing is safe during an upload, because the server does not store an incomplete value.
             self.fail_connection(id, Failure::Closed, sink);
         } else if backend.paused_for.is_some() {
-            // A connection that is paused for a slow client must not delay the server's return.
+            // Reading is paused for a slow client. Do not wait for that client, because that would delay the flush and keep the server down.
             self.give_up(id, Failure::Closed, sink);
             self.resume_backend(id, sink);
         }

@@ -1,4 +1,5 @@
-//! Reads the servers' replies, and passes each to its owner. A reply is handled in *pieces*: lines, items, or sections of a large item.
+//! Reads the servers' replies, and passes each to whoever sent the request: a client, a route, the cache or a probe. A reply is handled in
+//! *pieces*: lines, items, or sections of a large item.
 
 pub(crate) mod flow_control;
 mod lost;
@@ -26,7 +27,7 @@ const TOO_MANY_CONNECTIONS: &[u8] = b"ERROR Too many open connections\r\n";
 /// If a server dies in the middle of such an item, the client has received none of it, and can still get the other values.
 pub(crate) const MAX_WHOLE_ITEM: usize = 1 << 20;
 
-/// The result of reading one piece of a reply.
+/// The result of reading one piece of a reply: a line, an item, or a section of a large item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PieceResult {
     /// A piece of this many bytes was read.
@@ -38,7 +39,7 @@ enum PieceResult {
 }
 
 impl Proxy {
-    /// Whether the shell should read from a server connection. If not, it waits for [`Action::ReadBackend`].
+    /// Whether the caller should read from a server connection. If not, it must wait for [`Action::ReadBackend`].
     pub fn backend_wants(&self, id: BackendId) -> bool {
         self.servers.backends.get(id).is_some_and(|backend| backend.paused_for.is_none())
     }
@@ -58,7 +59,8 @@ impl Proxy {
         let pool = usize::from(backend.server.pool);
         self.servers.pools[pool].counters.bytes_from_servers += bytes.len() as u64;
         if !self.servers.pools[pool].shared.coherence().may_acknowledge(now) && backend.may_write_later() {
-            // This node is cut off, so other nodes may cache these keys, and the writes must fail. The server is not to blame.
+            // This node has lost contact with the other nodes, which may now cache the old values of the keys that it is writing. So it must
+            // not acknowledge those writes. The server is not at fault.
             backend.is_blameless = true;
             self.fail_connection(id, Failure::CutOff, sink);
         }
@@ -118,7 +120,7 @@ impl Proxy {
         }
     }
 
-    /// Reads pieces of replies from the front of `input`. Returns the number of bytes consumed.
+    /// Parses and passes on as many lines and items of replies as `input` holds. Returns the number of bytes consumed.
     fn read_pieces(&mut self, id: BackendId, input: &[u8], sink: &mut dyn Transmit) -> usize {
         let mut at = 0;
         loop {
@@ -140,7 +142,7 @@ impl Proxy {
         }
     }
 
-    /// Reads the next piece of the reply to `front`, the oldest request of a connection, from `input`.
+    /// Reads the next piece (a line, an item, or a section of one) from `input`. It belongs to the reply to `front`, the oldest request.
     #[inline]
     fn read_piece(
         &mut self,
@@ -205,7 +207,7 @@ impl Proxy {
         self.fail_connection(id, Failure::Garbled, sink);
     }
 
-    /// Handles a piece of the reply to `front`, the oldest request of a connection, and passes it to the request's owner.
+    /// Handles a line or item of the reply to `front`, the oldest request of a connection, and passes it to whoever sent that request.
     fn arrived(
         &mut self,
         id: BackendId,
@@ -253,13 +255,13 @@ impl Proxy {
         if flow != Flow::Continue {
             self.flow_control().apply(id, &front, piece.len, flow);
         }
-        // Never pause within the reply to a joined get: [`Clients::defer`] needs its pieces back to back.
+        // Never pause in the middle of a reply that is copied from an equal get: [`Clients::defer`] needs its pieces without interruption.
         if self.clients.must_pause_servers() && (piece.last || !front.is_joined) {
             self.flow_control().pause_for_memory(id, &front);
         }
     }
 
-    /// Returns a copy of the oldest request if it is a read and `piece` is a server error. The copy is needed to render a miss.
+    /// Returns a copy of the oldest request if it is a read and `piece` is a server error. The copy is needed to turn the error into a miss.
     #[inline]
     fn request_if_failed(
         &self,
@@ -273,7 +275,8 @@ impl Proxy {
         (is_whole && is_failed_read(front, bytes)).then(|| request().unwrap_or_default().to_vec())
     }
 
-    /// Handles recache [tokens](crate::token). Returns the rewritten first piece of an `mg` reply if its client gets the node's token.
+    /// Handles memcached's recache [tokens](crate::token) (`W`) that the node's own reads have won. Keeps one that the server refuses to take
+    /// back. If the node has the token for a client's `mg`, returns the start of the reply with `W` in place of `Z`.
     #[inline]
     fn pass_token(&mut self, id: BackendId, front: &InFlight, bytes: &[u8]) -> Option<Vec<u8>> {
         if front.owner == Owner::Token {
@@ -288,7 +291,8 @@ impl Proxy {
         if is_of_client { token::hand_over(&self.servers, id, front, bytes) } else { None }
     }
 
-    /// Handles the first piece of a reply, which proves that the server has executed the request: ends its writes, and counts it.
+    /// Handles the start of a reply, which proves that the server has executed the request. Tells the hot-key cache that the request's writes
+    /// are done, and counts the outcome.
     fn reply_begins(&mut self, id: BackendId, front: &mut InFlight, piece: &Piece, bytes: &[u8]) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         front.begun = true;
@@ -327,7 +331,8 @@ impl Proxy {
     }
 }
 
-/// Returns the client and the reply slot that a reply is finally for, or `None` if it is for the node itself.
+/// Returns the client that will receive a reply, and the reply's position in that client's queue. Returns `None` for the proxy's own
+/// requests, such as probes.
 pub(crate) fn client_slot_of(
     routes: &Routes,
     clients: &Clients,
@@ -348,7 +353,7 @@ fn needs_whole_items(routes: &Routes, front: &InFlight, reply: &[u8]) -> bool {
     front.verb.fetches() && is_of_several || is_failed_read(front, reply)
 }
 
-/// Extends an item's piece by the `END` that follows it, so that a whole reply is delivered in one step.
+/// Extends the `piece` of a complete item to include the `END` line after it, so that the client gets the reply in one step.
 #[inline]
 fn with_end(piece: Piece, front: &InFlight, input: &[u8]) -> Piece {
     const END: &[u8] = b"END\r\n";
@@ -360,7 +365,8 @@ fn with_end(piece: Piece, front: &InFlight, input: &[u8]) -> Piece {
     piece
 }
 
-/// Whether `reply` matches the oldest request by its key or opaque. The opcode is not compared, because replicas may get another one.
+/// Whether `reply` matches the oldest request by its key or opaque. The opcode is not compared, because a replica may have been sent a
+/// different command than the client's.
 #[inline]
 fn matches_request(backend: &Backend, front: &InFlight, reply: &[u8]) -> bool {
     match front.tag {
@@ -383,7 +389,7 @@ fn may_execute_value(front: &InFlight, piece: &Piece, reply: &[u8]) -> bool {
         && REFUSALS.iter().any(|refusal| reply.starts_with(refusal))
 }
 
-/// Classifies a reply by its first piece, for the request counters.
+/// Classifies a reply by its first line or header, for the request counters.
 fn outcome(front: &InFlight, piece: &Piece, bytes: &[u8]) -> Outcome {
     if front.tag.is_some() {
         let status = Header::parse(bytes).map_or(u16::MAX, |header| header.status);

@@ -1,4 +1,5 @@
-//! Replies to the gets that have [joined](crate::servers::sharing) another one. Each is read as if the server had sent it.
+//! Answers the *joined* gets: those that were not sent, because they [share](crate::servers::sharing) the request of an equal get. Each gets
+//! a copy of that request's reply, which is handled as if the server had sent it.
 
 use std::borrow::Cow;
 
@@ -12,7 +13,8 @@ use crate::in_flight::InFlight;
 use crate::servers::backend::BackendId;
 
 impl Proxy {
-    /// Reads the next piece of the reply to `front`, a joined get at the front of its connection.
+    /// Passes on the next piece of the reply to `front`, a get that was not sent because it shares the previous request. The piece comes from
+    /// the saved copy of that request's reply.
     pub(super) fn repeat_reply(&mut self, id: BackendId, front: InFlight, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get_mut(id) else { return };
         let shared = std::mem::take(&mut backend.shared_reply);
@@ -22,7 +24,7 @@ impl Proxy {
             // The shared reply is incomplete, so the server must have answered before it had the whole request.
             return self.garbled(id, sink);
         }
-        // Replies that wait behind earlier ones pause no connection, so enforce the memory limit after each copy.
+        // A copy may be buffered behind earlier replies of its client without causing backpressure, so enforce the memory limit each time.
         self.clients.limit_held();
         if let Some(backend) = self.servers.backends.get_mut(id)
             && backend.in_flight.front().is_some_and(|next| next.is_joined)
@@ -32,7 +34,7 @@ impl Proxy {
     }
 }
 
-/// Returns the reply that the server would have given to `request` right after it gave the `shared` one to an equal request.
+/// Adapts `shared`, the server's reply to an equal get, to `request`. The result has the opaque of `request`.
 fn own_reply<'a>(shared: &'a [u8], front: &InFlight, request: &[u8]) -> Cow<'a, [u8]> {
     if let Some(tag) = front.tag
         && let Some(header) = Header::parse(shared)
@@ -51,7 +53,8 @@ fn own_reply<'a>(shared: &'a [u8], front: &InFlight, request: &[u8]) -> Cow<'a, 
     shared.into()
 }
 
-/// Returns the reply to an `mg` with another opaque. Only the first reader of a stale item wins its recache token (`W`).
+/// Returns a copy of the `mg` reply `shared` with `opaque` in its `O` flag. `W` becomes `Z`, because only the first reader of a stale item
+/// wins the right to recache it.
 fn own_meta_reply(shared: &[u8], opaque: &[u8]) -> Vec<u8> {
     let line = ascii::line_of(shared);
     let mut reply = Vec::with_capacity(shared.len() + opaque.len());

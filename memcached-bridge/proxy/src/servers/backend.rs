@@ -31,9 +31,9 @@ pub struct ServerId {
 /// The purpose of a server connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The connection is shared by all clients of one lane.
+    /// Many clients share the connection. `lane` is its index among the thread's shared connections to the server.
     Shared { lane: u8 },
-    /// The connection serves one request at a time: a large value, or a command whose reply has no reliable end.
+    /// The connection serves one request at a time: a streamed large value, or a `stats` command whose reply has no reliable end marker.
     Upload,
     /// The connection carries the node's health probes.
     Probe,
@@ -54,45 +54,45 @@ pub(crate) struct Backend {
     pub(crate) protocol: Protocol,
     pub(crate) role: Role,
     pub(crate) phase: Phase,
-    /// Counts this connection in the server's shared health. A server is flushed only when no such connection is left.
+    /// A guard that counts this connection across threads. A recovered server gets its `flush_all` only once that count is 0.
     pub(crate) in_use: Option<InUse>,
     pub(crate) outgoing: Outgoing,
     pub(crate) in_flight: VecDeque<InFlight>,
-    /// The cache fills in flight, in the order of their requests.
+    /// The hot-key cache's own unanswered gets (fills), in the order of their requests.
     pub(crate) fills: VecDeque<PendingFill>,
     pub(crate) hot_reads: HotReads,
-    /// The index of the fragment that the current multi-get is writing to `outgoing`.
+    /// While a multi-get is split by server: the index of the fragment (this server's keys) that is being appended to `outgoing`.
     pub(crate) open_fragment: Option<u16>,
-    /// The reply that the joined gets at the front of `in_flight` share, as far as it has come.
+    /// A copy of the current reply, as far as it has arrived. It is kept for the equal gets next in `in_flight`, which were not sent.
     pub(crate) shared_reply: Vec<u8>,
     pub(crate) delimiter: Delimiter,
     /// The number of bytes received of the reply to the oldest request.
     pub(crate) reply_len: usize,
     /// Bytes that have been received but not parsed.
     pub(crate) input: Vec<u8>,
-    /// The number of bytes that `input` still needs, if it has the beginning of an item that must be delivered whole.
+    /// The number of bytes that are missing from the item in `input`, if that item must be complete before it is passed to the client.
     pub(crate) missing: Option<usize>,
     /// The client whose backpressure has paused reading from this connection.
     pub(crate) paused_for: Option<ClientId>,
-    /// Whether the connection has been [detached](crate::reply::flow_control) from its lane, and gets no new requests.
+    /// Whether the connection was [detached](crate::reply::flow_control): a slow client or a long reply occupies it, so it gets no new requests.
     pub(crate) is_detached: bool,
-    /// Whether the connection is closed after its next reply, because the end of that reply is not reliable.
+    /// Whether the connection is closed after its next reply. That reply has no reliable end marker, so later replies could be misread.
     pub(crate) is_single_use: bool,
-    /// The number of reply bytes since the last tick whose clients had already disconnected.
+    /// The number of reply bytes received since the last tick for clients that had already disconnected.
     pub(crate) wasted: usize,
     /// Whether the connection is already in the queue of those with bytes to send.
     pub(crate) is_send_queued: bool,
-    /// The clients that wait until this connection has room for their requests.
+    /// The clients that are blocked until this connection's output buffer has drained.
     pub(crate) waiting: Vec<ClientId>,
     /// The client that is streaming a value over this connection.
     pub(crate) uploader: Option<ClientId>,
-    /// The head of the last request with a large value.
+    /// The command line or binary header of the last request whose value was streamed over this connection.
     pub(crate) upload_head: Vec<u8>,
-    /// The start of the reply timeout: the last time at which the connection received bytes, sent part of its oldest request, or resumed.
+    /// The time at which the reply timeout last restarted: bytes arrived, part of the oldest request was sent, or reading resumed.
     pub(crate) progress: Nanos,
-    /// The thread's longest stall during the current wait for the server.
+    /// The longest time for which the thread itself did not run during the current wait for the server. It extends the timeout.
     pub(crate) stall: Stall,
-    /// Whether the end of this connection is not counted as a failure of the server.
+    /// Set if closing this connection must not count as a failure of the server, for example after a refused login.
     pub(crate) is_blameless: bool,
 }
 
@@ -155,8 +155,8 @@ impl Backend {
         Some((last, self.outgoing.range(start, last.end)?))
     }
 
-    /// Moves each request whose flag in `is_withdrawn` is set to a new `Backend`, and returns that. Requests without a flag stay. Call this
-    /// only before anything has been sent, and while no shared get is queued.
+    /// Moves request `i` to a new `Backend` if `is_withdrawn[i]` is `true`, and returns that `Backend`. All other requests stay. Call this
+    /// only before anything has been sent, and while no get waits to share a request.
     pub(crate) fn withdraw(&mut self, is_withdrawn: &[bool], now: Nanos) -> Backend {
         let mut withdrawn = Backend::new(self.server, self.protocol, self.role, now);
         let outgoing = std::mem::take(&mut self.outgoing);
@@ -189,11 +189,11 @@ pub(crate) struct Outgoing {
     start: u64,
     sent: u64,
     answered: u64,
-    /// The unsent ranges of the stream that will be skipped, in order. They hold the joined gets.
+    /// The ranges of the stream that must not be sent, in order. They hold gets that share the reply of the request before them.
     skipped: VecDeque<Range<u64>>,
 }
 
-/// Minimum number of answered bytes that are worth removing from the front of a buffer that is not empty.
+/// Minimum number of answered bytes at the front of the buffer for which it is worth moving the remaining bytes forward.
 const MIN_COMPACTED_BYTES: usize = 64 * 1024;
 
 impl Outgoing {
@@ -202,7 +202,7 @@ impl Outgoing {
         &mut self.bytes
     }
 
-    /// Appends a request that is never sent. It counts as sent as soon as the bytes before it are.
+    /// Appends a get that is not sent, because it shares the previous request's reply. It counts as sent once the bytes before it are sent.
     pub(crate) fn push_skipped(&mut self, request: &[u8]) {
         let start = self.end();
         self.bytes.extend_from_slice(request);
@@ -277,7 +277,7 @@ impl Outgoing {
     }
 }
 
-/// A cache fill in flight, and the part of its reply that has arrived.
+/// An unanswered get with which the hot-key cache fetches a value (a *fill*), and the part of its reply that has arrived.
 #[derive(Debug)]
 pub(crate) struct PendingFill {
     pub(crate) fill: Fill,

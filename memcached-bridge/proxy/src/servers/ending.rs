@@ -43,7 +43,8 @@ impl Servers {
         }
     }
 
-    /// Closes a connection, and counts that against its server. Returns the connection with its requests.
+    /// Closes a failed connection. That counts as a failure of the server, unless the connection was idle or the server is not at fault.
+    /// Returns the connection with its unanswered requests.
     pub(crate) fn close_failed(&mut self, id: BackendId, failure: Failure) -> Option<Backend> {
         let mut backend = self.close(id)?;
         self.woken.extend(std::mem::take(&mut backend.waiting));
@@ -58,7 +59,8 @@ impl Servers {
         Some(backend)
     }
 
-    /// Like [`close_failed`](Self::close_failed), but a connection with writes on it stays open until they are answered.
+    /// Gives up on a connection, and returns its requests for the caller to retry or fail. If the server may still execute a write on it, the
+    /// socket stays open, unused, until the write is answered. Otherwise this is [`close_failed`](Self::close_failed).
     pub(crate) fn linger(&mut self, id: BackendId, failure: Failure) -> Option<Backend> {
         self.send_waiting_reads(id);
         let backend = self.backends.get_mut(id)?;
@@ -95,7 +97,8 @@ impl Servers {
         Some(given_up)
     }
 
-    /// Removes the flagged requests from a connection that is not established yet. Returns them in a separate `Backend`.
+    /// Removes request `i` from a connection that is not established yet, if `is_withdrawn[i]` is `true`. Returns the removed requests in a
+    /// separate `Backend`, for the caller to fail.
     pub(crate) fn withdraw(&mut self, id: BackendId, is_withdrawn: &[bool]) -> Option<Backend> {
         self.send_waiting_reads(id);
         let backend = self.backends.get_mut(id)?;
@@ -111,7 +114,7 @@ impl Servers {
         Some(withdrawn)
     }
 
-    /// Removes a connection, and tells the shell to close it. Returns the connection with its unanswered requests.
+    /// Removes a connection, and queues the action that closes its socket. Returns the connection with its unanswered requests.
     pub(crate) fn close(&mut self, id: BackendId) -> Option<Backend> {
         self.send_waiting_reads(id);
         let backend = self.backends.remove(id)?;
@@ -144,7 +147,8 @@ impl Servers {
         }
     }
 
-    /// Sends a request of the connection `from` again on the current connection of its lane. Returns `false` if that is not possible.
+    /// Sends the request `entry` again, on the shared connection that replaces `from`. `begins` is the request's offset in the output of
+    /// `from`. Returns `false` if it cannot be sent again.
     pub(crate) fn retry(&mut self, from: &Backend, entry: &InFlight, begins: u64) -> bool {
         let Role::Shared { lane } = from.role else { return false };
         let pool_lane = PoolLane { pool: from.server.pool, lane };

@@ -66,7 +66,7 @@ impl Servers {
         }
     }
 
-    /// Counts a consecutive failure. Returns `true` if the server has reached the limit, and is now marked as down.
+    /// Counts a consecutive failure of a server. At the pool's configured number of failures, marks the server as down and returns `true`.
     fn count_failure(&mut self, server: ServerId, failure: Failure) -> bool {
         let local_pool = &mut self.pools[usize::from(server.pool)];
         let index = usize::from(server.server);
@@ -131,8 +131,8 @@ impl Servers {
         }
     }
 
-    /// Sends `version` to a server, over the connection `kept` or else a new one. A server that is down must accept a new connection,
-    /// because it may have reached its connection limit.
+    /// Sends `version` to a server, or `flush_all` if one is due. Uses the connection `kept`, or a new one if that is `None`. A server that
+    /// is down is probed over a new connection, because an old one would still work if the server is at its connection limit.
     fn probe(&mut self, server: ServerId, kept: Option<BackendId>) {
         let probe = kept.unwrap_or_else(|| {
             if let Some(old) = self.server_mut(server).probe {
@@ -171,15 +171,15 @@ impl Servers {
         if shared.health().set_up(index) {
             self.actions.push_back(Action::Health(server, None));
         }
-        // During a reload, the pool's predecessor may have been the first to find the server up.
+        // Check the ring even if the server was already up. During a reload, the old pool may have marked it as up, but only in its own ring.
         if !shared.members().is_alive(index) {
             shared.members().mark(index, true);
             self.apply_marks(server.pool);
         }
     }
 
-    /// Whether a server that answers probes again may get requests. One that hung must first execute its old writes, so that they cannot
-    /// overwrite newer ones. The node waits for those at most one reply timeout.
+    /// Whether a server that answers probes again may get requests. A server that hung must first answer the writes on its timed-out
+    /// connections, so that they cannot overwrite newer values. The node waits at most one reply timeout for that.
     fn may_return(&mut self, server: ServerId) -> bool {
         let (now, index) = (self.now, usize::from(server.server));
         let local_pool = &mut self.pools[usize::from(server.pool)];
@@ -199,7 +199,8 @@ impl Servers {
         !waits
     }
 
-    /// Marks a server as down if the refused connection was a probe. Refusing a client's connection may only mean that the server is full.
+    /// Marks a server as down if the refused connection `id` was for a health probe. Other refused connections do not mark it, because the
+    /// server may only be at its connection limit.
     pub(crate) fn probe_refused(&mut self, id: BackendId, why: &str) {
         if let Some(probe) = self.backends.get(id).filter(|backend| backend.role == Role::Probe) {
             self.server_down(probe.server, why);
@@ -224,7 +225,8 @@ impl Servers {
         self.count_failure(probe.server, failure);
     }
 
-    /// Returns the timeout that has expired on a connection. `stall` is the delay of the current tick, which does not count.
+    /// Returns the timeout that has expired on a connection. `stall` is the time for which the thread itself has just not run. The longest
+    /// such stall extends the timeout.
     pub(crate) fn due(&mut self, id: BackendId, stall: Stall) -> Timeout {
         let Some(backend) = self.backends.get_mut(id) else { return Timeout::None };
         let deadlines = self.pools[usize::from(backend.server.pool)].shared.pool().deadlines;

@@ -10,7 +10,7 @@ use super::backend::BackendId;
 /// Maximum number of remembered keys. When it is reached, all are forgotten.
 const MAX_LARGE_KEYS: usize = 4096;
 
-/// The size of each value in bytes, by a hash of its key that is the same in all pools.
+/// The sizes in bytes of recently seen large values, indexed by a hash of the key that is the same in all pools.
 #[derive(Debug, Default)]
 pub(crate) struct LargeKeys(BTreeMap<u64, usize>);
 
@@ -32,7 +32,8 @@ impl Servers {
         self.large_keys.0.insert(self.thread_hash(key), len);
     }
 
-    /// Remembers that an item has `len` bytes. Its key comes from the first bytes, `item`, or else from the connection's oldest request.
+    /// Remembers that a key has a large value of `len` bytes. `item` is the start of the reply. The key is taken from its `VALUE` line, or
+    /// else from the connection's oldest request.
     pub(crate) fn note_large_item(&mut self, id: BackendId, item: &[u8], len: usize) {
         if let Some(line) = item.strip_prefix(b"VALUE ") {
             return self.note_large_key(line.split(|byte| *byte == b' ').next().unwrap_or_default(), len);
@@ -47,7 +48,7 @@ impl Servers {
         }
     }
 
-    /// Returns the total size of the large values that a request is known to ask for.
+    /// Returns the total size in bytes of the values of those keys in `request` that recently had a large value.
     pub(crate) fn large_bytes(&self, request: &Request<'_>) -> usize {
         request.keys().filter_map(|key| self.large_keys.value_len(self.thread_hash(&key))).sum()
     }

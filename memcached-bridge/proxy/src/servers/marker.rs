@@ -1,4 +1,5 @@
-//! Stores and checks the [`marker`], an item that tells other nodes not to cache while this node writes without announcing it.
+//! Stores and checks the [`marker`], a special item on each server. A node stores it when it writes keys but other nodes may not hear of
+//! those writes. A node that finds the marker caches no values.
 
 use memcached_bridge::coherence::marker;
 use memcached_bridge::hashing::MemberIndex;
@@ -10,12 +11,13 @@ use super::{PoolLane, Servers};
 use crate::in_flight::{InFlight, Owner};
 
 impl Servers {
-    /// Stores the marker on all servers that can get writes, if that is due.
+    /// Stores the marker, an item that stops other nodes from caching, on each server that this node may write to. Does nothing unless the
+    /// marker is due for renewal.
     pub(crate) fn renew_marker(&mut self, pool: usize) {
         if !self.pools[pool].shared.coherence().take_marker_renewal(self.now) {
             return;
         }
-        // No node caches the values of servers that take only the binary protocol.
+        // A server that accepts only the binary protocol needs no marker, because no node caches its values.
         let takes_text = self.pools[pool].shared.probe_protocol() == Protocol::Text;
         let pool_lane = PoolLane { pool: pool as u16, lane: 0 };
         let request = self.pools[pool].shared.coherence().marker_request().to_vec();
@@ -30,7 +32,8 @@ impl Servers {
         }
     }
 
-    /// Sends a check for the marker ahead of a fill on the same connection, so that its reply arrives first.
+    /// Asks the server whether it has the marker, an item by which another node forbids caching. Call this before sending a get for the cache
+    /// on the same connection, so that the answer arrives before the value.
     pub(crate) fn check_marker(&mut self, pool_lane: PoolLane, backend: BackendId) {
         if self.pools[pool_lane.pool_index()].shared.coherence().checks_marker() {
             self.send_about_marker(backend, Verb::MetaDebug, marker::CHECK);

@@ -42,9 +42,9 @@ pub(crate) struct Servers {
     pub(crate) backends: SlotMap<BackendId, Backend>,
     /// The number of unanswered requests on all connections.
     pub(crate) in_flight: usize,
-    /// The sequence number of the thread's next write. It identifies the write in the table of writes in flight.
+    /// The sequence number of the thread's next write. The hot-key cache tracks each unanswered write under this number.
     pub(crate) next_write: u64,
-    /// Clients that waited for room on a connection, and may resume.
+    /// Clients that were blocked because a server connection was full or none was free, and that may now resume.
     pub(crate) woken: VecDeque<ClientId>,
     pub(crate) waiters: Waiters,
     pub(crate) large_keys: LargeKeys,
@@ -54,7 +54,7 @@ pub(crate) struct Servers {
     jitter: Random,
 }
 
-/// A pool, and the *lane* that a client uses in it: the index of its shared connection to each server.
+/// A pool and a *lane*. A thread has several shared connections to each server, and the lane is the index of the one that a client uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PoolLane {
     pub(crate) pool: u16,
@@ -86,7 +86,7 @@ impl Servers {
         }
     }
 
-    /// Returns the shell's next task. Sends come first, so that the servers can work while the shell does the rest.
+    /// Returns the next I/O task. Sends come first, so that the servers can work while the other tasks are carried out.
     pub(crate) fn next_action(&mut self) -> Option<Action> {
         let Some(id) = self.to_backends.pop_front() else { return self.actions.pop_front() };
         self.complete_batch(id);
@@ -96,7 +96,7 @@ impl Servers {
         Some(Action::SendToBackend(id))
     }
 
-    /// Returns the lane in `pool` for a client of a route. `lane` is reduced to the pool's number of lanes.
+    /// Returns which of the shared connections (lanes) in `pool` a route's client uses: its `lane` modulo the pool's number of lanes.
     pub(crate) fn pool_lane(&self, pool: u16, lane: u8) -> PoolLane {
         PoolLane { pool, lane: lane % self.pools[usize::from(pool)].shared.pool().lanes }
     }
@@ -133,7 +133,7 @@ impl Servers {
         self.connection(pool_lane, self.pools[pool_lane.pool_index()].ring.locate(key), protocol)
     }
 
-    /// Returns a lane's connection to a server, and opens one if there is none. Fails if the server is known to be unreachable.
+    /// Returns the shared connection to `server` with the index `lane`, and opens it if necessary. Fails if the server is known to be unreachable.
     pub(crate) fn connection(
         &mut self,
         PoolLane { pool, lane }: PoolLane,
@@ -161,7 +161,7 @@ impl Servers {
         Ok(backend)
     }
 
-    /// Asks the shell for a connection to a server.
+    /// Creates the state of a new connection to a server, and queues the `Connect` action that opens its socket.
     fn connect(&mut self, server: ServerId, protocol: Protocol, role: Role) -> BackendId {
         let mut backend = Backend::new(server, protocol, role, self.now);
         if role != Role::Probe {
@@ -183,7 +183,7 @@ impl Servers {
         let is_probe = backend.role == Role::Probe;
         self.server_mut(server).tries_other_protocol &= !is_probe;
         if std::mem::take(&mut self.server_mut(server).lost) {
-            // The server may have restarted empty. Invalidate the cache, so that a key that a client saw missing does not reappear.
+            // The server may have restarted empty. Invalidate the hot-key cache, so that it does not serve a key that the server has lost.
             self.pools[usize::from(server.pool)].shared.coherence().bump_pool();
         }
         let Some(backend) = self.backends.get_mut(id) else { return };
@@ -192,7 +192,7 @@ impl Servers {
         }
     }
 
-    /// Whether a connection has room for another request. If not, `client` is woken when it has.
+    /// Whether a connection's output buffer can take another request. If not, `client` is woken once the buffer has drained.
     pub(crate) fn has_room(&mut self, backend: BackendId, client: ClientId) -> bool {
         let Some(connection) = self.backends.get_mut(backend) else { return true };
         if connection.outgoing.len() < MAX_ON_THE_WAY {
@@ -203,7 +203,7 @@ impl Servers {
         false
     }
 
-    /// Wakes the clients that wait for room on a connection, once its buffer is less than half full.
+    /// Wakes the clients that were blocked by a connection's full output buffer, once that buffer is less than half full.
     fn wake_room_waiters(&mut self, backend: BackendId) {
         let Some(connection) = self.backends.get_mut(backend) else { return };
         if connection.waiting.is_empty() || connection.outgoing.len() >= MAX_ON_THE_WAY / 2 {
@@ -236,10 +236,11 @@ impl Servers {
         connection.queue_send(backend, &mut self.to_backends);
     }
 
-    /// Notes that `len` bytes have left for a server.
+    /// Notes that `len` bytes of a connection's output have been written to its socket.
     pub(crate) fn sent(&mut self, id: BackendId, len: usize) {
         let Some(backend) = self.backends.get_mut(id) else { return };
-        // Only sending part of the oldest request restarts the reply timeout, because the server cannot answer before it has all of it.
+        // Restart the reply timeout while the oldest request is still being sent, because the server cannot answer before it has all of it.
+        // Sending later requests does not restart the timeout.
         if len > 0 && backend.in_flight.front().is_some_and(|front| !backend.outgoing.is_sent(front.end)) {
             backend.progress = self.now;
         }
@@ -251,7 +252,7 @@ impl Servers {
         self.wake_room_waiters(id);
     }
 
-    /// Removes the oldest request of a connection after the last piece of its reply, and sends the shared gets that waited for it.
+    /// Removes a connection's oldest request, `front`, whose reply is complete. Sends the gets of the same key that were queued behind it.
     pub(crate) fn reply_ends(&mut self, id: BackendId, front: &InFlight) {
         let Some(backend) = self.backends.get_mut(id) else { return };
         self.in_flight -= usize::from(backend.in_flight.pop_front().is_some());
@@ -287,14 +288,15 @@ impl Servers {
         &mut self.pools[usize::from(server.pool)].servers[usize::from(server.server)]
     }
 
-    /// Whether `server` is only a placeholder for a list of servers that has not been resolved yet.
+    /// Whether `server` is only a placeholder, because the pool's list of servers (for example from DNS) has not been resolved yet.
     pub(crate) fn awaits_servers(&self, server: ServerId) -> bool {
         let servers = &self.pools[usize::from(server.pool)].shared.pool().servers;
         servers[usize::from(server.server)].is_awaited()
     }
 }
 
-/// Returns the first write number for `seed`. Fibonacci hashing keeps different seeds far apart, and the shift leaves room to count up.
+/// Returns the sequence number of a thread's first write. Fibonacci hashing of `seed` keeps the numbers of different proxies far apart, and
+/// the shift keeps the counter from overflowing.
 fn first_write_number(seed: u64) -> u64 {
     seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1
 }

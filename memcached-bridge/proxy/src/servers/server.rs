@@ -16,13 +16,13 @@ use crate::pool::{SharedPool, ThreadView};
 pub(crate) struct Server {
     text: Vec<Option<BackendId>>,
     binary: Vec<Option<BackendId>>,
-    /// The upload connections that are idle, and can be reused.
+    /// The idle connections for streaming large values (uploads). They can be reused.
     pub(crate) idle_uploads: Vec<BackendId>,
-    /// The number of upload connections, both busy and idle.
+    /// The number of connections for streaming large values (uploads), both busy and idle.
     pub(crate) uploads: usize,
-    /// The clients that wait for a free upload connection.
+    /// The clients that wait for a free connection over which to stream a large value.
     pub(crate) upload_waiters: Vec<ClientId>,
-    /// The connections that have been detached from their lanes.
+    /// The formerly shared connections that get no new requests, because a slow client or a long reply occupies them.
     pub(crate) detached: Vec<BackendId>,
     /// The average reply size for one key, in bytes, in the last multi-get of more than [`FEW_KEYS`] keys.
     pub(crate) item_len: Option<usize>,
@@ -32,15 +32,16 @@ pub(crate) struct Server {
     pub(crate) probe: Option<BackendId>,
     /// The time of the next probe.
     pub(crate) probe_at: Nanos,
-    /// Whether the server has refused a probe's login protocol, and gets one probe in the other protocol before it counts as down.
+    /// Whether the server has refused a probe's login because of its protocol (text or binary). The next probe tries the other protocol
+    /// before the server counts as down.
     pub(crate) tries_other_protocol: bool,
     /// Whether the server has closed a connection, and no new one has been established. It may have restarted and lost its items.
     pub(crate) lost: bool,
-    /// The time since which the server answers probes again, while it still counts as down.
+    /// The time at which the server began to answer probes again. It is set only until the server is marked as up.
     pub(crate) answers_since: Option<Nanos>,
     /// The number of failures since the server's last reply.
     pub(crate) failures: u32,
-    /// The server's shared count of returns at the time of this thread's last failure. If it has changed, `failures` is outdated.
+    /// How often the server had come back up, as of this thread's last failure. If it has come back again since, `failures` restarts at 0.
     pub(crate) returns: u32,
     /// The time at which this thread paused its connection attempts. The pause ends at `retry_at`, or with a successful probe.
     pub(crate) paused_at: Nanos,
@@ -52,7 +53,7 @@ impl Server {
         Self { text: vec![None; lanes], binary: vec![None; lanes], ..Self::default() }
     }
 
-    /// Returns a mutable reference to a lane's shared connection, which is `None` if the lane has none.
+    /// Returns the slot for the shared connection with index `lane`. It holds `None` if that connection is not open.
     pub(crate) fn lane_mut(&mut self, protocol: Protocol, lane: u8) -> &mut Option<BackendId> {
         match protocol {
             Protocol::Text => &mut self.text[usize::from(lane)],
@@ -60,7 +61,7 @@ impl Server {
         }
     }
 
-    /// Returns the shared connection of a lane, if it has one.
+    /// Returns the shared connection with index `lane`, if it is open.
     pub(crate) fn lane(&self, protocol: Protocol, lane: u8) -> Option<BackendId> {
         match protocol {
             Protocol::Text => self.text[usize::from(lane)],
@@ -68,7 +69,7 @@ impl Server {
         }
     }
 
-    /// Removes a connection from the server's lanes and from all its lists.
+    /// Removes all references to a connection, so that no new request is sent on it.
     pub(crate) fn forget(&mut self, backend: BackendId) {
         for lane in self.text.iter_mut().chain(&mut self.binary) {
             if *lane == Some(backend) {
@@ -116,7 +117,7 @@ impl LocalPool {
         }
     }
 
-    /// Whether no connection to a server is to be tried yet, because the last one failed or the server hangs.
+    /// Whether new connections to a server are suspended, because it has just failed or its probes time out.
     pub(crate) fn is_paused(&self, server: usize, now: Nanos) -> bool {
         let state = &self.servers[server];
         let health = self.shared.health();

@@ -1,8 +1,10 @@
-//! Shared gets: a connection carries one get of a hot key at a time, and the gets that arrive meanwhile share the next request.
+//! Shared gets (request coalescing): while a get of a *hot read* is in flight, equal gets wait, and then share one request.
 //!
-//! If the first get has not been sent yet, later gets do not wait for its reply: they share a second request in the same write. So a key
-//! that is not cached costs its server one or two replies for each connection and round trip, however many clients read it. This needs no
-//! lease and no message, because the server reads the item after all of these gets have arrived.
+//! A hot read is a get that was in flight several times at once on one connection. The term has nothing to do with the hot-key cache.
+//!
+//! If the first get has not been sent yet, later gets do not wait for its reply: they share a second request in the same socket write. So a
+//! key costs its server one or two replies for each connection and round trip, however many clients read it. No client gets an outdated
+//! value, because the server reads the item after all of these gets have arrived at the proxy.
 //!
 //! ```text
 //!  Servers::queue_get       a get waits in its key's queue while an earlier one is in flight
@@ -13,13 +15,13 @@
 //! A *joined* get has its own in-flight entry and its own bytes in the output buffer, like any other request, but those bytes are not sent.
 //! So backpressure, retries and failover need no special rules for it.
 //!
-//! A multi-get fetches small hot values with its other keys, unless their server has a backlog: see [`Servers::sharing`].
+//! A multi-get does not share the gets of small values, unless their server has a backlog: see [`Servers::sharing`].
 //!
 //! # Order
 //!
 //! - A get never joins a request that has been sent. A write over another connection may have been acknowledged since.
 //! - A waiting get is sent before a later request of its client that must not overtake it: see [`Servers::keep_order`].
-//! - All waiting gets are put on their connection before it ends or leaves its lane. So they follow their clients' earlier writes.
+//! - All waiting gets are put on their connection before it is closed or replaced. So they follow their clients' earlier writes.
 
 mod queues;
 mod read;
@@ -40,13 +42,13 @@ use queues::WaitingGet;
 pub(crate) use queues::HotReads;
 pub(crate) use read::{ReadId, is_shareable};
 
-/// A reply is not shared if it is longer than [`max_held_replies`] divided by this. A joined get needs memory for all of it at once.
+/// A reply is shared between gets only up to the size [`max_held_replies`] divided by this, because each get needs a whole copy at once.
 const HELD_REPLIES_DIVISOR: usize = 8;
-/// A server has a backlog once the oldest request on a connection has waited this long. This is far shorter than the default cache
-/// lease, so a value that is fetched for the cache still arrives in time.
+/// A server has a backlog once the oldest request on a connection has waited this long. Multi-gets then share even small values, to relieve
+/// the server. The limit is far below the default lifetime (lease) of a cached value, so that the cache's own gets return in time.
 const MAX_BACKLOG: Duration = Duration::from_millis(50);
 
-/// An index of the thread's waiting gets, by client and key.
+/// An index, by client and key, of the thread's gets that wait to share a request with equal gets.
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     queues: BTreeMap<Ticket, QueueId>,
@@ -56,7 +58,7 @@ pub(crate) struct Waiters {
     pub(crate) joins_sent_requests: bool,
 }
 
-/// Identifies a waiting get.
+/// Identifies a get that waits to share a request with equal gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Ticket {
     client: ClientId,
@@ -92,22 +94,22 @@ impl Waiters {
     }
 }
 
-/// How a get relates to equal gets on its connection.
+/// Whether a get is sent now, or waits to share one request with equal gets on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sharing {
-    /// An equal get of a hot key is in flight. Pass this one to [`Servers::queue_get`].
+    /// The key is read by many gets at once, and one of them is in flight. Queue this get with [`Servers::queue_get`].
     Wait,
-    /// Send the get, after [`Servers::track_get`].
+    /// Send the get now. First record it with [`Servers::track_get`], so that later equal gets can wait for its reply.
     Track,
-    /// Send the get untracked, so that no other waits for it.
+    /// Send the get now without recording it, so that no other get waits for its reply.
     Skip,
 }
 
 impl Servers {
-    /// Returns whether a get waits for a shared request.
+    /// Decides whether a get is sent now, or waits to share one request with equal gets.
     ///
-    /// A shared key of a multi-get is a request of its own, which costs the node several times as much as one more key in the
-    /// fragment. So a multi-get shares a small value only while its server has a backlog.
+    /// To share a key of a multi-get, the proxy must send it as a separate request. That costs several times as much CPU time as leaving it
+    /// in the multi-get. So a multi-get shares a small value only while its server has a backlog.
     #[inline]
     pub(crate) fn sharing(&self, backend: BackendId, read: ReadId, is_multi_get: bool) -> Sharing {
         let connection = &self.backends[backend];
@@ -123,7 +125,8 @@ impl Servers {
         }
     }
 
-    /// Counts a get that is about to be written to a connection, so that equal gets can wait for it. Does nothing without `read`.
+    /// Records a get that is about to be sent. Once `HOT_GETS` equal gets are in flight, later ones wait and share a request. Does nothing if
+    /// `read` is `None`.
     #[inline]
     pub(crate) fn track_get(&mut self, backend: BackendId, read: Option<ReadId>) {
         if let Some(read) = read {
@@ -132,7 +135,7 @@ impl Servers {
         }
     }
 
-    /// Queues a get until the request in flight for its key is answered. `request` has the bytes that it would send to the server.
+    /// Queues a get until the equal get in flight is answered. `request` is the queued get, encoded as it would be sent to the server.
     pub(crate) fn queue_get(
         &mut self,
         backend: BackendId,
@@ -153,8 +156,8 @@ impl Servers {
         }
     }
 
-    /// Sends the next request for each hot key whose get has just been answered. `keys` is the number of keys in the answered request,
-    /// and `reply_len` the size of its reply in bytes.
+    /// Sends the gets that waited for the request that has just been answered, as one shared request for each key. `keys` is the number of
+    /// keys in the answered request, and `reply_len` the size of its reply in bytes.
     #[inline]
     pub(super) fn send_due_reads(&mut self, backend: BackendId, keys: u32, reply_len: usize) {
         while let Some(connection) = self.backends.get_mut(backend)
@@ -164,8 +167,8 @@ impl Servers {
         }
     }
 
-    /// Lets gets share one more request if the request that they wait for has not left either. Both then leave in the same write.
-    /// A further round trip would cost more CPU time and latency than sharing saves.
+    /// Runs just before a connection's output is sent. Gets that wait for a request in that output stop waiting, and share a second request
+    /// in the same socket write. Waiting for a round trip would cost more CPU time and latency than the second request does.
     #[inline]
     pub(super) fn complete_batch(&mut self, backend: BackendId) {
         let Some(connection) = self.backends.get(backend) else { return };
@@ -176,7 +179,7 @@ impl Servers {
         connection.hot_reads.note_announced(&connection.outgoing);
     }
 
-    /// Sends all gets that are queued for this server connection.
+    /// Sends all gets that wait to share a request on this server connection, without further waiting.
     pub(crate) fn send_waiting_reads(&mut self, backend: BackendId) {
         let Some(connection) = self.backends.get(backend) else { return };
         for read in connection.hot_reads.awaited() {
@@ -184,14 +187,14 @@ impl Servers {
         }
     }
 
-    /// Sends each queue of this server connection in which the client has a get.
+    /// Sends the client's gets that wait to share a request on this server connection, along with the equal gets of other clients.
     pub(crate) fn send_waiting_reads_of(&mut self, client: ClientId, backend: BackendId) {
         for queue in self.queues_of(client).into_iter().filter(|queue| queue.backend == backend) {
             self.send_queue(queue);
         }
     }
 
-    /// Sends the waiting gets of a client that its next `request` must not overtake.
+    /// Sends those gets of a client that wait to share a request, if its next `request` could otherwise overtake them.
     ///
     /// A write must not overtake any get for the same server. A read must not overtake a get of its key, or the client could see a new
     /// value and then an old one.
@@ -238,7 +241,8 @@ impl Servers {
         }
     }
 
-    /// Sends a client's waiting get of a key, if it has one. Call this when the cache has answered a later get of that key.
+    /// Sends the client's get of `key` that waits to share a request, if there is one. Call this when the hot-key cache has answered a later
+    /// get of that key.
     #[inline]
     pub(crate) fn send_overtaken_read(&mut self, client: ClientId, key: &[u8]) {
         if let Some(queue) = self.queue_of_key(client, key) {
@@ -246,7 +250,7 @@ impl Servers {
         }
     }
 
-    /// Returns whether a get of this client and key waits.
+    /// Returns whether the client has a get of `key` that waits to share a request with equal gets.
     #[inline]
     pub(crate) fn has_waiting_read(&self, client: ClientId, key: &[u8]) -> bool {
         self.queue_of_key(client, key).is_some()
@@ -261,7 +265,7 @@ impl Servers {
         self.waiters.of(client, key..=key).next()
     }
 
-    /// Returns the queues in which a client has gets, each once.
+    /// Returns the queues in which a client has waiting gets, without duplicates.
     fn queues_of(&self, client: ClientId) -> Vec<QueueId> {
         let mut queues = Vec::from_iter(self.waiters.of(client, 0..=u64::MAX));
         queues.sort_unstable();
@@ -279,7 +283,7 @@ impl Servers {
         while self.send_next_request(queue) {}
     }
 
-    /// Sends one request for the first gets of a queue. Returns `false` if the queue is empty.
+    /// Sends one request that the gets at the front of a queue share. Returns `false` if the queue is empty.
     fn send_next_request(&mut self, QueueId { backend, read }: QueueId) -> bool {
         let Some(connection) = self.backends.get_mut(backend) else { return false };
         let max_reply_len = max_held_replies() / HELD_REPLIES_DIVISOR;
@@ -300,8 +304,8 @@ impl Servers {
         true
     }
 
-    /// Queues a request on a connection. One [marked as joined](InFlight::is_joined) is not sent if the previous request is equal and still
-    /// unsent. Returns `true` if it was joined.
+    /// Queues a request on a connection. If it has [`is_joined`](InFlight::is_joined) set, and the previous request is equal and still
+    /// unsent, it is not sent but gets a copy of that request's reply. Returns `true` in that case.
     pub(super) fn send_or_join(&mut self, backend: BackendId, in_flight: InFlight, request: &[u8]) -> bool {
         let Some(connection) = self.backends.get_mut(backend) else { return false };
         let may_be_joined = |(last, bytes): (&InFlight, &[u8])| {

@@ -1,14 +1,14 @@
 //! Stalls of the thread itself, in which it did not serve its connections. They do not count towards a server's timeout.
 //!
-//! After a thread was paused or starved, timeouts seem to have expired, although replies wait in its sockets or its requests were never
-//! sent. A late tick reveals such a stall. Each timeout is extended by only its longest stall, so a thread whose ticks are all late still
-//! detects a hung server, one tick later.
+//! After a thread was paused or starved, timeouts seem to have expired, although replies wait in its sockets or its requests were never sent.
+//! A late tick reveals such a stall. A timeout is extended by the longest stall during the wait, not by their sum. So a thread whose ticks
+//! are all late still detects a hung server, one tick later.
 
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 
-/// The interval from when a tick was due until it came. It is empty for a tick that came in time.
+/// A time in which the thread itself did not run: from when a timer tick was due until it came. It is empty if the tick was on time.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stall {
     pub(crate) from: Nanos,

@@ -1,4 +1,5 @@
-//! Manages upload connections, which serve one client at a time, and keeps a few idle ones for reuse.
+//! Manages upload connections. Each streams one client's large value to a server, so that a slow sender blocks no shared connection. A few
+//! idle ones are kept for reuse.
 
 use memcached_bridge::protocol::Protocol;
 
@@ -14,7 +15,7 @@ use crate::in_flight::InFlight;
 const MAX_IDLE_UPLOADS: usize = 4;
 
 impl Servers {
-    /// Returns an idle or new upload connection to a server. Returns `None` if the client has to wait for one.
+    /// Returns an idle or new connection over which `client` can stream a large value. Returns `None` if the client has to wait for one.
     pub(crate) fn upload_connection(
         &mut self,
         server: ServerId,
@@ -37,7 +38,7 @@ impl Servers {
         Ok(Some(self.connect(server, protocol, Role::Upload)))
     }
 
-    /// Whether a server has fewer than [`MAX_UPLOADS`] busy upload connections. If not, `client` is woken when one is free.
+    /// Whether fewer than [`MAX_UPLOADS`] connections are streaming values to a server. If not, `client` is woken when one is free.
     pub(crate) fn has_upload_room(&mut self, server: ServerId, client: ClientId) -> bool {
         let state = self.server_mut(server);
         if state.uploads - state.idle_uploads.len() < MAX_UPLOADS {
@@ -57,7 +58,7 @@ impl Servers {
         Some(state.idle_uploads.swap_remove(index))
     }
 
-    /// Writes the head of a request whose value is to follow.
+    /// Queues the command line or binary header of a request whose large value will be streamed afterwards.
     pub(crate) fn post_upload(
         &mut self,
         backend: BackendId,
@@ -91,7 +92,7 @@ impl Servers {
         }
     }
 
-    /// Keeps an upload connection for reuse after its request has ended, or closes it if enough are idle.
+    /// Keeps a connection for reuse after the large value that it streamed has been answered. Closes it if enough are idle.
     pub(crate) fn release_upload(&mut self, id: BackendId) {
         let Some(backend) = self.backends.get(id) else { return };
         let is_single_use = backend.is_single_use;
@@ -105,7 +106,7 @@ impl Servers {
         self.woken.extend(waiting);
     }
 
-    /// Turns a detached connection into an idle one, after all its requests have been answered.
+    /// Adds a connection to the server's idle ones. It had been set aside for a slow client or a long reply, and has no requests left.
     pub(super) fn reuse_detached(&mut self, id: BackendId) {
         let Some(backend) = self.backends.get_mut(id) else { return };
         (backend.is_detached, backend.role) = (false, Role::Upload);
@@ -116,7 +117,7 @@ impl Servers {
         self.release_upload(id);
     }
 
-    /// Makes an idle connection the shared connection of a lane.
+    /// Makes an idle connection the server's shared connection with index `lane`.
     pub(super) fn enter_lane(&mut self, id: BackendId, lane: u8) {
         let Some(backend) = self.backends.get_mut(id) else { return };
         backend.role = Role::Shared { lane };

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::in_flight::WriteRange;
 
 impl Servers {
-    /// Prefetches the table entries that a write of `key` will change. The tables are too large to stay in the CPU's nearest caches.
+    /// Prefetches into the CPU cache the entries of the write-tracking tables for `key`. The tables are too large to stay in that cache.
     #[inline]
     pub(crate) fn prefetch_write(&self, pool: u16, key: &[u8]) {
         let local_pool = &self.pools[usize::from(pool)];
@@ -20,7 +20,8 @@ impl Servers {
         }
     }
 
-    /// Registers a write of `key` before it is sent. Returns `None` for a read, or if the pool has no cache.
+    /// Registers a write of `key` before it is sent, so that the key is not served from the hot-key cache meanwhile. Returns `None` for a
+    /// read, or if the pool has no cache. Fails if another node may have the key in its cache.
     pub(crate) fn begin_write(
         &mut self,
         pool: usize,
@@ -29,7 +30,8 @@ impl Servers {
     ) -> Result<Option<WriteRange>, Failure> {
         let writes = self.begin_write_anyway(pool, request, key)?;
         let shared = &self.pools[pool].shared;
-        // The write was announced only on arrival. If it is sent later, as after a failover, another node may have cached the key since.
+        // Other nodes were told to drop the key when the client's request arrived. If the write is sent later, as after a failover, one of
+        // them may have cached the key again.
         if let Some(WriteRange { first, hash: Some(hash), .. }) = writes
             && shared.coherence().is_leased_out(hash, self.now)
         {
@@ -39,7 +41,8 @@ impl Servers {
         Ok(writes)
     }
 
-    /// Like [`begin_write`](Self::begin_write), but also if other nodes may have the key in their caches. For deletes that must be sent.
+    /// Registers a write of `key` with the hot-key cache, even if another node may have the key cached. Use this for deletes that must be
+    /// sent in any case. Returns `None` for a read, or if the pool has no cache.
     pub(crate) fn begin_write_anyway(
         &mut self,
         pool: usize,
@@ -56,11 +59,11 @@ impl Servers {
         Ok(Some(WriteRange { first: self.next_write - 1, count: 1, hash: Some(hash) }))
     }
 
-    /// Registers a write of `key` that the node itself must send. Other nodes are told to drop the key, but the write does not wait for
-    /// them.
+    /// Registers a write of `key` that the node sends on its own behalf, not for a client. Other nodes are told to drop the key from their
+    /// caches, but the write does not wait for them.
     pub(crate) fn begin_own_write(&mut self, pool: u16, verb: Verb, key: &[u8]) -> Option<WriteRange> {
         let request = Request::new(verb, Dialect::Meta(MetaFlags::default()));
-        // If the write cannot be registered, the key stays out of the cache for one lease instead.
+        // If the write cannot be registered, keep the key out of the cache for the lifetime of a cached value (one lease) instead.
         let writes = self.begin_write_anyway(usize::from(pool), &request, key).unwrap_or_else(|_| {
             self.invalidate(pool, key);
             None
@@ -70,7 +73,8 @@ impl Servers {
         writes
     }
 
-    /// Registers the write with the sequence number `number` for the key with this `hash`. Fails if too many writes are in flight.
+    /// Registers a write with the hot-key cache, under the sequence number `number`. `hash` is the hash of its key. Fails if too many writes
+    /// are in flight.
     pub(crate) fn begin_numbered_write(
         &mut self,
         pool: usize,
@@ -86,7 +90,8 @@ impl Servers {
         })
     }
 
-    /// Registers a `flush_all` for one server as a write of all keys. Does nothing unless `flushes` is set and the pool has a cache.
+    /// Registers a `flush_all` on connection `id` with the hot-key cache, as a write of all keys. Returns `None` if `flushes` is `false` or
+    /// the pool has no cache.
     pub(crate) fn begin_flush(
         &mut self,
         id: BackendId,
@@ -117,7 +122,8 @@ impl Servers {
         shared.coherence().hurry_after_write(self.now);
     }
 
-    /// Keeps the keys of a connection's slow writes out of the cache. Their registrations could otherwise expire before their replies.
+    /// Keeps the keys of a connection's long-unanswered writes out of the hot-key cache. The cache forgets a write in flight after a while,
+    /// and could otherwise store the old value before the server executes the write.
     pub(crate) fn hold_long_writes(&mut self, id: BackendId) {
         let Some(backend) = self.backends.get(id) else { return };
         let local_pool = &self.pools[usize::from(backend.server.pool)];
@@ -143,7 +149,8 @@ impl Servers {
         }
     }
 
-    /// Keeps `key` out of a pool's cache for one lease. Use this for a write that the pool cannot track, such as one through another pool.
+    /// Keeps `key` out of a pool's hot-key cache for the lifetime of a cached value (one lease), and tells other nodes to drop it. Use this
+    /// for a write whose reply this pool will not see, such as one through another pool.
     pub(crate) fn invalidate(&self, pool: u16, key: &[u8]) {
         let local_pool = &self.pools[usize::from(pool)];
         if local_pool.cache.is_none() {

@@ -1,5 +1,7 @@
-//! Flushes a server before it is used again, because it has missed writes. That applies to each server that was down if the pool has
-//! `flush_on_return`, and to a source of refills that has missed a `flush_all` or too many writes. It counts as down until then.
+//! Sends `flush_all` to a server that has missed writes, before it is used again. The server counts as down until then.
+//!
+//! With `flush_on_return`, this applies to each server that was down. It also applies to a replica from which missing keys are copied to
+//! other replicas, if it has missed a `flush_all` or too many writes.
 //!
 //! 1. A server that is down gets no requests of clients.
 //! 2. All threads close their connections to it. One with unanswered writes stays open until the server answers or closes it. After that,
@@ -24,7 +26,8 @@ use crate::servers::backend::{BackendId, ServerId};
 const REFUSES: &str = "does not execute `flush_all`, which `flush_on_return` needs";
 
 impl Servers {
-    /// Sends `flush_all` instead of a probe, if the server needs it and has no other connection left. Returns `true` if it was sent.
+    /// Sends `flush_all` on the probe connection if the server must be flushed before it is used again. The server must have answered a
+    /// probe, and all other connections to it must be closed. Returns `true` if the flush was sent.
     pub(super) fn send_flush(&mut self, server: ServerId, probe: BackendId) -> bool {
         let (local_pool, index) = (&self.pools[usize::from(server.pool)], usize::from(server.server));
         let health = local_pool.shared.health();
@@ -67,7 +70,7 @@ impl Servers {
             return true;
         }
         if !local_pool.shared.pool().probing.flush_on_return {
-            // The server would have refused the client's `flush_all` too, so it has missed nothing.
+            // This flush only made up for a client's `flush_all` that the server missed. The server would have refused that one too.
             return true;
         }
         let before = local_pool.shared.health().set_down(usize::from(server.server), REFUSES.into());
@@ -77,8 +80,8 @@ impl Servers {
         false
     }
 
-    /// Whether all lingering connections must stay open, as `flush_on_return` requires. The server is then marked as down, so that no more
-    /// pile up.
+    /// Called when a server has too many timed-out connections that stay open for unanswered writes. Returns `true` if none may be closed,
+    /// because `flush_on_return` must wait for those writes. The server is then marked as down, so that no more pile up.
     pub(crate) fn keeps_unanswered(&mut self, server: ServerId, failure: Failure) -> bool {
         let empties = self.pools[usize::from(server.pool)].shared.pool().probing.flush_on_return;
         if empties {

@@ -12,7 +12,7 @@ use crate::pool::{Pool, Server};
 #[derive(Debug)]
 pub struct Health {
     servers: Box<[Arc<ServerHealth>]>,
-    /// Whether a server that was down is emptied before it is used again.
+    /// Whether a server that was down gets a `flush_all` before it is used again.
     flush_on_return: bool,
 }
 
@@ -34,7 +34,7 @@ struct ServerHealth {
     connections: [AtomicUsize; 2],
 }
 
-/// The state in which a connection is counted for its server.
+/// The kinds of connections that are counted for each server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ConnectionState {
     /// The connection is in use.
@@ -43,7 +43,7 @@ pub(crate) enum ConnectionState {
     GivenUp,
 }
 
-/// A guard that counts one connection to a server until it is dropped.
+/// A guard that keeps one connection in its server's count of connections until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct InUse(Arc<ServerHealth>, ConnectionState);
 
@@ -60,8 +60,8 @@ impl Health {
         Self { servers, flush_on_return: pool.probing.flush_on_return }
     }
 
-    /// Returns the health for `pool`, which replaces `old` in a reload. A server in both pools shares its state, because it may still have
-    /// requests of the old pool.
+    /// Returns the health for `pool`, which replaces `old` in a reload. A server that is in both pools keeps one health state for both,
+    /// because it may still be executing requests of the old pool.
     pub(crate) fn of_successor(&self, old: &Pool, pool: &Pool) -> Self {
         let health = |server: &Server| {
             let is_same = |old: &Server| (&old.name, &old.address) == (&server.name, &server.address);
@@ -114,12 +114,12 @@ impl Health {
         Nanos(self.servers[index].answered_at.load(Ordering::Relaxed))
     }
 
-    /// How often server `index` has come back.
+    /// Returns the number of times that server `index` has come back after being down.
     pub(super) fn returns(&self, index: usize) -> u32 {
         self.servers[index].returns.load(Ordering::Relaxed)
     }
 
-    /// Counts a connection to server `index` until the returned guard is dropped.
+    /// Adds one to the count of connections in `state` to server `index`, until the returned guard is dropped.
     pub(crate) fn count_connection(&self, index: usize, state: ConnectionState) -> InUse {
         let server = &self.servers[index];
         server.connections[state as usize].fetch_add(1, Ordering::AcqRel);

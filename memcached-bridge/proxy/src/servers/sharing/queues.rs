@@ -1,7 +1,7 @@
-//! The keys that are hot on one connection, and the gets that wait for them.
+//! Detects the *hot reads* of one connection, and queues their gets so that they can share a request.
 //!
-//! A key is hot here once [`HOT_GETS`] equal gets of it are under way at the same time. That does not depend on the cache, so it also
-//! holds for keys that are written more often than they are read, and for pools without a cache.
+//! A get becomes a hot read once [`HOT_GETS`] equal gets are in flight on the connection at the same time. This is unrelated to the hot-key
+//! cache. It also applies to keys that are written more often than they are read, and to pools without a cache.
 //!
 //! A *position* identifies a request on its connection. It is a stream offset that lies within the request's bytes.
 
@@ -16,56 +16,57 @@ use crate::in_flight::InFlight;
 use crate::servers::backend::Outgoing;
 use crate::servers::large_keys::LargeKeys;
 
-/// The number of equal gets in flight that make a key hot. Two often coincide by chance, and making one wait would gain nothing.
+/// Once this many equal gets are in flight on a connection, later ones wait and share a request. Two often coincide by chance.
 const HOT_GETS: u32 = 3;
-/// The size of the direct-mapped table that counts the gets under way.
+/// The number of slots in the direct-mapped table that counts equal gets in flight.
 const COUNTERS: usize = 32;
-/// Maximum number of hot reads of a connection. Gets of further keys are not shared.
+/// Maximum number of queues of equal gets on one connection. Gets of further keys are sent one by one.
 const MAX_HOT_READS: usize = 1024;
-/// The size in bytes below which a multi-get fetches a hot value itself, because that costs less than sharing a request.
+/// The reply size in bytes below which a key stays in its multi-get, because sharing a request with other clients would cost more.
 const SHORT_REPLY: usize = 4096;
 
-/// The keys that are hot on one connection, with their waiting gets.
+/// The *hot reads* of one connection: gets that were in flight several times at once, so that equal gets now queue and share a request. They
+/// are unrelated to the hot-key cache.
 #[derive(Debug, Default)]
 pub(crate) struct HotReads {
     counters: [GetCounter; COUNTERS],
     /// The number of requests that have been queued on the connection so far.
     requests: u64,
     queues: BTreeMap<ReadId, GetQueue>,
-    /// The requests of hot reads that are under way, in the order of their positions.
+    /// The unanswered requests for the keys in `queues`, each with its offset in the connection's output stream, oldest first.
     under_way: VecDeque<(u64, ReadId)>,
-    /// The stream offset up to which the shell has been told to send.
+    /// The end offset of the output stream when the last `SendToBackend` action was issued. Bytes after it cannot have been sent.
     announced: u64,
 }
 
-/// Counts the gets of a key that is not hot yet.
+/// Counts the equal gets in flight for a key whose gets are not shared yet.
 #[derive(Clone, Copy, Debug, Default)]
 struct GetCounter {
-    /// The upper bits of the read's hash, which tell reads with the same counter apart.
+    /// The upper bits of the get's hash. They tell apart different gets that map to the same counter.
     tag: u32,
-    /// The number of equal gets since the one at position `first`.
+    /// The number of equal gets that were counted, beginning with the one at `first`.
     gets: u32,
-    /// The position of the first get. The count ends with its reply.
+    /// The stream offset of the first counted get. The count expires when that get is answered.
     first: u64,
     /// The sequence number of the request that was counted last. A multi-get that repeats a key counts only once.
     last_request: u64,
 }
 
-/// The gets that wait for one hot read.
+/// A queue of equal gets that wait to share one request.
 #[derive(Debug, Default)]
 pub(super) struct GetQueue {
-    /// The position of the last request, until it is answered. Gets wait only while there is one.
+    /// The stream offset of the latest request for this key, or `None` once it is answered. Gets wait only while this is `Some`.
     under_way: Option<u64>,
-    /// The length of the longest reply so far. The last one may be a miss, which says nothing about the next value.
+    /// The length in bytes of the longest reply so far, as an estimate of the next. The latest reply would not do, because it may be a miss.
     reply_len: Option<usize>,
-    /// The length of the longest reply to a request for this key alone.
+    /// The length in bytes of the longest reply to a request that had only this key, unlike a multi-get.
     own_reply_len: Option<usize>,
     gets: VecDeque<WaitingGet>,
-    /// The time at which the key became hot, or a get last had to wait.
+    /// The time at which a get last had to wait, or else at which the queue was created. Idle queues expire.
     last_wait: Nanos,
 }
 
-/// A get that waits for the next request of its key.
+/// A get that waits for an equal get to be answered, and then shares the next request for its key.
 #[derive(Debug)]
 pub(super) struct WaitingGet {
     pub(super) ticket: Ticket,
@@ -78,9 +79,9 @@ impl GetQueue {
         self.under_way.is_some()
     }
 
-    /// Whether the value is known to be small, and no earlier get of it is waiting.
+    /// Whether a multi-get may bypass this queue and fetch the key itself: the value is known to be small, and no get is waiting.
     ///
-    /// A queue that all gets skip [expires](HotReads::expire). The size of the value is then measured again.
+    /// A queue that all gets bypass [expires](HotReads::expire). The size of the value is then measured again.
     pub(super) fn may_be_skipped(&self) -> bool {
         self.gets.is_empty() && self.own_reply_len.is_some_and(|len| len < SHORT_REPLY)
     }
@@ -92,7 +93,7 @@ impl HotReads {
         self.queues.get(&read)
     }
 
-    /// Counts a get that is written to `outgoing` next. If its key is hot, later gets wait for its reply.
+    /// Records a get that is about to be appended to `outgoing`. Once `HOT_GETS` equal gets are in flight, later ones wait for its reply.
     #[inline]
     pub(super) fn track(&mut self, read: ReadId, outgoing: &Outgoing, now: Nanos) {
         if !self.queues.contains_key(&read) {
@@ -104,13 +105,13 @@ impl HotReads {
         self.begin_request(read, outgoing);
     }
 
-    /// Notes that a complete request has been written to the connection.
+    /// Advances the request sequence number, after a complete request has been appended to the connection's output.
     #[inline]
     pub(crate) fn end_request(&mut self) {
         self.requests += 1;
     }
 
-    /// Counts one more get, and returns how many equal ones are known to be under way.
+    /// Counts one more get, and returns how many equal gets are known to be in flight, including this one.
     #[inline]
     fn count(&mut self, read: ReadId, outgoing: &Outgoing) -> u32 {
         let hash = read.key ^ read.form;
@@ -122,7 +123,7 @@ impl HotReads {
             counter.last_request = self.requests;
             return counter.gets;
         }
-        // A key that was counted twice keeps its counter, so that many cold keys cannot evict it.
+        // Take over the counter unless another key has several gets in flight on it. Rarely read keys must not evict such a key.
         if !is_counting || counter.gets == 1 {
             *counter =
                 GetCounter { tag, gets: 1, first: next_position(outgoing), last_request: self.requests };
@@ -130,7 +131,7 @@ impl HotReads {
         1
     }
 
-    /// Notes that the next bytes of `outgoing` are a request for a hot read.
+    /// Records that a request for `read` is about to be appended to `outgoing`. Equal gets then wait for its reply.
     fn begin_request(&mut self, read: ReadId, outgoing: &Outgoing) {
         let Some(queue) = self.queues.get_mut(&read) else { return };
         let position = next_position(outgoing);
@@ -145,8 +146,8 @@ impl HotReads {
         queue.last_wait = now;
     }
 
-    /// Returns a hot read whose last request has just been answered. `keys` is the number of keys in that request, and `reply_len` the
-    /// size of its reply in bytes.
+    /// Returns the id of a queue whose gets can now be sent, because the request that they waited for has been answered. `keys` is the number
+    /// of keys in that request, and `reply_len` the size of its reply in bytes.
     #[inline]
     pub(super) fn next_due(&mut self, outgoing: &Outgoing, keys: u32, reply_len: usize) -> Option<ReadId> {
         loop {
@@ -164,8 +165,8 @@ impl HotReads {
         }
     }
 
-    /// Takes the gets that share the next request, which the caller writes to `outgoing`. While the length of a reply is
-    /// unknown, or above `max_reply_len`, a request has only one get.
+    /// Removes and returns the queued gets that will share the next request. The caller must append that request to `outgoing`. Returns at
+    /// most one get if the length of the reply is unknown or above `max_reply_len`.
     pub(super) fn take(
         &mut self,
         read: ReadId,
@@ -174,10 +175,10 @@ impl HotReads {
         outgoing: &Outgoing,
     ) -> Vec<WaitingGet> {
         let Some(queue) = self.queues.get_mut(&read) else { return Vec::new() };
-        // The length of a large value is known as soon as its reply begins.
+        // `large_keys` learns the length of a large value from the start of its reply, so it may know more than the queue does.
         let large_len = queue.gets.front().and_then(|get| large_keys.value_len(get.ticket.key));
         let max_gets = match queue.reply_len.max(large_len) {
-            // Limit the total size of the copies, because the thread does nothing else while it makes them.
+            // Each get receives a copy of the reply. Limit the total size of the copies, because making them blocks the thread.
             Some(len) if len <= max_reply_len => MAX_HELD_REPLIES / len.max(1),
             _ => 1,
         };
@@ -188,7 +189,8 @@ impl HotReads {
         gets
     }
 
-    /// Returns the hot reads whose latest request is still unsent, and whose waiting gets can share one more request in the same write.
+    /// Returns the ids of the queues whose gets wait for a request that is still unsent, and whose reply length is known. Those gets can
+    /// share a second request in the same socket write.
     #[inline]
     pub(super) fn unannounced(&self) -> Vec<ReadId> {
         let new = self.under_way.iter().rev().take_while(|(position, _)| *position > self.announced);
@@ -200,24 +202,24 @@ impl HotReads {
         new.filter(can_share).map(|(_, read)| *read).collect()
     }
 
-    /// Notes that the shell is told to send all of `outgoing`.
+    /// Notes that a `SendToBackend` action is being issued, so that everything now in `outgoing` may be sent from here on.
     #[inline]
     pub(super) fn note_announced(&mut self, outgoing: &Outgoing) {
         self.announced = outgoing.end();
     }
 
-    /// Returns the hot reads that have waiting gets.
+    /// Returns the ids of the queues that have waiting gets.
     pub(super) fn awaited(&self) -> Vec<ReadId> {
         self.queues.iter().filter(|(_, queue)| !queue.gets.is_empty()).map(|(read, _)| *read).collect()
     }
 
-    /// Forgets the keys for which no get has waited for a [`HOT_WINDOW`].
+    /// Removes the queues that have no request in flight, and in which no get has waited for a [`HOT_WINDOW`].
     pub(crate) fn expire(&mut self, now: Nanos) {
         self.queues.retain(|_, queue| queue.under_way.is_some() || now.since(queue.last_wait) < HOT_WINDOW);
     }
 }
 
-/// Returns the position of the request that is written next, or whose line is being written.
+/// Returns a stream offset that lies within the request that is being appended to `outgoing`, or is appended next.
 #[inline]
 fn next_position(outgoing: &Outgoing) -> u64 {
     outgoing.end() + 1

@@ -7,7 +7,8 @@ use crate::quiet::loud_opcode;
 /// The 64-bit FNV prime. It hashes the parts of a get other than its key.
 const FORM_MULTIPLIER: u64 = 0x0100_0000_01b3;
 
-/// The hashes of a read of one key. They select its queue, but only [`are_equal`] decides whether two reads share a reply.
+/// Identifies a single-key get by two hashes. Gets with the same id wait in one queue. Hashes can collide, so [`are_equal`] compares the
+/// requests themselves before they share a reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReadId {
     /// The hash of the key in its pool.
@@ -30,13 +31,14 @@ impl ReadId {
     }
 }
 
-/// Whether a request only fetches. `gat`, and `mg` with `N`, `R` or `T`, change the item or compete for its recache token.
+/// Whether a request is a pure read, so that equal ones can share a reply. `gat`, and `mg` with `N`, `R` or `T`, are not: they change the
+/// item or compete for its recache token.
 #[inline]
 pub(crate) fn is_shareable(request: &Request<'_>) -> bool {
     request.verb.fetches() && request.class() == Class::Read
 }
 
-/// Whether a server would give two requests the same reply, apart from their opaques. Both are in their loud form.
+/// Whether a server would give two requests the same reply, apart from their opaques. Both must be in their non-quiet form.
 pub(super) fn are_equal(protocol: Protocol, one: &[u8], other: &[u8]) -> bool {
     let (Some(one), Some(other)) = (parse_read(protocol, one), parse_read(protocol, other)) else {
         return false;
@@ -57,7 +59,7 @@ fn parse_read(protocol: Protocol, bytes: &[u8]) -> Option<Request<'_>> {
     }
 }
 
-/// Returns the flags of an `mg` that shape its reply: all but `q`, and the opaque without its argument.
+/// Returns the flags of an `mg` that two requests must have in common to share a reply. `q` is left out, and `O` loses its argument.
 fn deciding_flags(flags: MetaFlags<'_>) -> impl Iterator<Item = &[u8]> {
     flags.tokens().filter_map(|token| match token {
         [b'q', ..] => None,
