@@ -47,7 +47,7 @@ fabric_dataplane::counters! {
         fills_unfit,
         /// Fills that no server answered.
         fills_lost,
-        /// Recache tokens of stale items that a fill won, and the node gave back to the server or to a client.
+        /// Recache tokens that the node won with its own read of a stale item, for its cache or a replica. It tries to give each one back.
         tokens_given_back,
         /// Writes refused because the table of writes in flight was full.
         refused_writes_in_flight_full,
