@@ -92,7 +92,7 @@ fn values_in_another_order_are_passed_on_too() {
 
 /// Values that wait for their turn stop their connection. Reads of others must not be on it, or they are asked again.
 #[test]
-fn long_replies_of_two_servers_are_fetched_once() {
+fn large_replies_of_two_servers_are_fetched_once() {
     let mut rig = Rig::new(2);
     let clients = [rig.open(), rig.open(), rig.open()];
     let keys = [rig.key_of(0), rig.key_of(1)];
