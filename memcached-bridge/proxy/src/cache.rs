@@ -240,7 +240,7 @@ impl Caches {
     }
 
     /// Looks for a current value in this thread's table, and counts the hit. A value that expires soon is scheduled to be fetched again.
-    #[inline]
+    #[inline(always)]
     fn hit(&mut self, servers: &mut Servers, lookup: &Lookup<'_>) -> Option<CachedItem> {
         let &Lookup { pool_lane, verb, key, hash, is_miss_final } = lookup;
         let now = servers.now;

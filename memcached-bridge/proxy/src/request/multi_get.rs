@@ -73,8 +73,9 @@ impl Proxy {
         let mut keys = request.parsed.keys();
         // Cache hits at the start go straight to the client. Only the keys after them have to be put in order.
         let mut ordered_keys = keys;
-        while let Some(key) = keys.next() {
-            self.add_key(request, &key, &mut get, sink);
+        // A `Key` has room for a decoded key. Borrowing it saves a copy of that room for each key.
+        while let Some(key) = &keys.next() {
+            self.add_key(request, key, &mut get, sink);
             if get.items.is_empty() {
                 ordered_keys = keys;
             }
