@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from .results import Table, has_table
+from .results import Table
 
 PAPER_GAIN = 8
 FORMS = ["at an interface", "beside a bridge", "on one port", "as the switch"]
@@ -24,19 +24,14 @@ class Group:
 
 
 def groups() -> list[Group]:
-    # The results of 0.7.0 have neither gets over TCP nor a node at an interface.
-    if has_table("memswitch-box-cpu", "cold key over TCP"):
-        cold_keys = [memcached_over_udp(FORMS), memcached_over_tcp()]
-    else:
-        cold_keys = [memcached_over_udp(["on one port", "as the switch", "beside a bridge"])]
-    return [*cold_keys, hot_keys(), hadoop(), kafka(), files()]
+    return [memcached_over_udp(), memcached_over_tcp(), hot_keys(), hadoop(), kafka(), files()]
 
 
-def memcached_over_udp(forms: list[str]) -> Group:
-    cold = Table("memswitch-box-cpu", "cold key")
+def memcached_over_udp() -> Group:
+    cold = Table("memswitch-box-cpu", "cold key over UDP")
     bars = [
         Bar("the paper's switch, as throughput", PAPER_GAIN, is_paper=True),
-        *gains(cold, forms),
+        *gains(cold),
         Bar("beside a bridge, if twemproxy's clients pipeline", cold.figure("gain with pipelining", "the node beside a bridge")),
     ]
     return Group("Cold memcached keys over UDP: gets for the same CPU time, against twemproxy", bars)
@@ -44,11 +39,11 @@ def memcached_over_udp(forms: list[str]) -> Group:
 
 def memcached_over_tcp() -> Group:
     cold = Table("memswitch-box-cpu", "cold key over TCP")
-    return Group("Cold memcached keys over TCP: gets for the same CPU time, against twemproxy", gains(cold, FORMS))
+    return Group("Cold memcached keys over TCP: gets for the same CPU time, against twemproxy", gains(cold))
 
 
-def gains(table: Table, forms: list[str]) -> list[Bar]:
-    return [Bar(f"a node {form}", table.figure("gain without pipelining", f"the node {form}")) for form in forms]
+def gains(table: Table) -> list[Bar]:
+    return [Bar(f"a node {form}", table.figure("gain without pipelining", f"the node {form}")) for form in FORMS]
 
 
 def hot_keys() -> Group:

@@ -34,11 +34,6 @@ class Table:
         return self.heads.index(head) + distance
 
 
-def has_table(name: str, heading: str) -> bool:
-    """Returns whether a result file has a table whose heading contains `heading`."""
-    return any(heading in title for title, _ in _tables((FOLDER / f"{name}.md").read_text()))
-
-
 def _tables(text: str) -> Iterator[tuple[str, list[str]]]:
     """Yields the heading and the lines of each table."""
     heading = ""
