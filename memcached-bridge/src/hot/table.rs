@@ -45,7 +45,7 @@ pub struct TableStatistics {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Guess(u32);
 
-/// Where the [item](HotTable::item) of a key is; good until the table changes.
+/// The position of an item, which [`HotTable::at`] reads. It is valid until the table changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ItemPlace(u32);
 
@@ -167,11 +167,6 @@ impl HotTable {
     pub fn at(&self, ItemPlace(position): ItemPlace) -> Option<Hit<'_>> {
         let (header, body) = self.arena[position as usize * UNIT..].split_first_chunk()?;
         Some(Hit::new(header, &body[..Header::read(header).reply_len as usize]))
-    }
-
-    /// One value of a reply to several keys, as [`Hit::get_entry`].
-    pub fn item(&self, place: ItemPlace) -> &[u8] {
-        self.at(place).map_or(&[], |hit| hit.get_entry())
     }
 
     #[inline(always)]
