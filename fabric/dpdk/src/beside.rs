@@ -47,7 +47,7 @@ impl Generation {
     pub fn remove_filters(self, interface: &str) {
         if !fabric_tc::has_links() {
             for role in [Role::Host, Role::Port] {
-                self.filter(role).remove(interface, TcAttachType::Ingress);
+                self.filter(role).detach(interface, TcAttachType::Ingress);
             }
         }
     }

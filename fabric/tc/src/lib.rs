@@ -64,7 +64,7 @@ impl Filter {
     }
 
     /// Like [`remove`](Self::remove), but keeps the qdisc.
-    fn detach(self, interface: &str, hook: TcAttachType) -> bool {
+    pub fn detach(self, interface: &str, hook: TcAttachType) -> bool {
         SchedClassifierLink::attached(interface, hook, self.priority, self.handle(), None)
             .is_ok_and(|filter| filter.detach().is_ok())
     }
@@ -85,7 +85,7 @@ pub struct Attachment {
     method: Method,
     link: SchedClassifierLink,
     /// The qdisc of a filter. Dropped after `link`, because only an empty qdisc is removed.
-    _qdisc: Option<Clsact>,
+    qdisc: Option<Clsact>,
 }
 
 impl Attachment {
@@ -104,7 +104,12 @@ impl Attachment {
             filter.detach(interface, hook);
             qdisc = Clsact::of(interface);
         }
-        Ok(Self { hook, method, link: attach(program, interface, hook, method)?, _qdisc: qdisc })
+        Ok(Self { hook, method, link: attach(program, interface, hook, method)?, qdisc })
+    }
+
+    /// Lets the qdisc of a filter outlast this attachment. While Linux adds or removes a qdisc, it drops all that the interface sends.
+    pub fn keep_qdisc(&mut self) {
+        mem::forget(self.qdisc.take());
     }
 
     /// Attaches `program` again if it is gone, and returns whether it was. `interface` is the current name of the same interface.

@@ -288,6 +288,8 @@ impl Diversion {
 
 impl Drop for Diversion {
     fn drop(&mut self) {
+        // A restart must not cost other traffic any packet.
+        self.attachments.values_mut().for_each(Attachment::keep_qdisc);
         // A VIP that cannot be removed ends with its lifetime.
         if !handover::is_shared()
             && let Ok(interface) = find(&self.beside)
