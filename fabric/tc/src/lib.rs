@@ -107,7 +107,7 @@ impl Attachment {
         Ok(Self { hook, method, link: attach(program, interface, hook, method)?, qdisc })
     }
 
-    /// Lets the qdisc of a filter outlast this attachment. While Linux adds or removes a qdisc, it drops all that the interface sends.
+    /// Lets the qdisc of a filter outlast this attachment. While Linux adds or removes a qdisc, the interface can lose packets.
     pub fn keep_qdisc(&mut self) {
         mem::forget(self.qdisc.take());
     }
