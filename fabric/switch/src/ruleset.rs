@@ -65,7 +65,7 @@ pub(crate) struct Rule {
 pub(crate) enum Condition {
     /// A field, such as `meta iifname`, has one of the values. `values` is `None` unless the rule lists them all as words.
     Field { field: String, values: Option<Vec<String>>, is_negated: bool },
-    /// A match of iptables, by its name. `nft` does not show its options in JSON.
+    /// The name of an iptables match extension, such as `conntrack`. The JSON output of `nft` omits the extension's options.
     Extension(String),
     /// Any other condition, such as a rate limit.
     Other,

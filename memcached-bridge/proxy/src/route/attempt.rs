@@ -73,7 +73,7 @@ pub(crate) struct Attempt {
 pub(crate) enum PieceAction {
     /// The caller must deliver the piece to this owner.
     Forward(Owner),
-    /// The attempt has buffered the piece. After the last piece, the caller must call [`Router::advance_attempt`].
+    /// This part of the server's reply was buffered. Once the reply is complete, the caller must call [`Router::advance_attempt`].
     Buffered,
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 
-/// A time in which the thread itself did not run: from when a timer tick was due until it came. It is empty if the tick was on time.
+/// A period in which the proxy's thread was not running. It lasts from the due time of a timer tick to its arrival, so it is empty for a punctual tick.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stall {
     pub(crate) from: Nanos,

@@ -1,7 +1,7 @@
 //! Sends `flush_all` to a server that has missed writes, before it is used again. The server counts as down until then.
 //!
-//! With `flush_on_return`, this applies to each server that was down. It also applies to a replica from which missing keys are copied to
-//! other replicas, if it has missed a `flush_all` or too many writes.
+//! With `flush_on_return`, each server that was down is flushed. A replica that supplies missing keys to other replicas is also flushed
+//! if it has missed a `flush_all` or too many writes.
 //!
 //! 1. A server that is down gets no requests of clients.
 //! 2. All threads close their connections to it. One with unanswered writes stays open until the server answers or closes it. After that,

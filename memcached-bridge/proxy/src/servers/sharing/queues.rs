@@ -35,7 +35,7 @@ pub(crate) struct HotReads {
     queues: BTreeMap<ReadId, GetQueue>,
     /// The unanswered requests for the keys in `queues`, each with its offset in the connection's output stream, oldest first.
     under_way: VecDeque<(u64, ReadId)>,
-    /// The end offset of the output stream when the last `SendToBackend` action was issued. Bytes after it cannot have been sent.
+    /// The number of bytes that were queued for the server at the last `SendToBackend` action. Later bytes have certainly not been sent yet.
     announced: u64,
 }
 
