@@ -125,6 +125,7 @@ mod simulation;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -366,10 +367,10 @@ impl Proxy {
     }
 
     /// Returns the next bytes to send to a server. More may follow once these are sent.
-    pub fn backend_output(&self, id: BackendId) -> &[u8] {
+    pub fn backend_output(&self, id: BackendId) -> Cow<'_, [u8]> {
         match self.servers.backends.get(id) {
             Some(backend) if !matches!(backend.phase, Phase::Connecting(_)) => backend.outgoing.unsent(),
-            _ => &[],
+            _ => Cow::Borrowed(&[]),
         }
     }
 

@@ -468,7 +468,7 @@ impl Shell {
                 return;
             }
             let Some(socket) = sockets.backend(id) else { return };
-            match socket.send(bytes) {
+            match socket.send(&bytes) {
                 Sent::Some(0) => return,
                 Sent::Some(len) => proxy.backend_sent(id, len, self.now(), &mut *sockets),
                 // Replies may be there to be read still: the reader finds the end.

@@ -1,5 +1,6 @@
 //! A *backend*: one connection from a thread to a server, with its output buffer and its requests in flight.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 
@@ -195,6 +196,8 @@ pub(crate) struct Outgoing {
 
 /// Minimum number of answered bytes at the front of the buffer for which it is worth moving the remaining bytes forward.
 const MIN_COMPACTED_BYTES: usize = 64 * 1024;
+/// Maximum number of bytes that are copied so that the requests before and after a skipped get leave in one socket write.
+const MAX_GATHERED_BYTES: u64 = 16 * 1024;
 
 impl Outgoing {
     /// Returns the buffer to which requests are appended.
@@ -224,16 +227,34 @@ impl Outgoing {
         (self.end() - self.sent.min(self.answered)) as usize
     }
 
-    /// Returns the next bytes to send. More may follow once these are sent.
-    pub(crate) fn unsent(&self) -> &[u8] {
-        let end = self.skipped.front().map_or(self.end(), |skipped| skipped.start);
-        &self.bytes[(self.sent - self.start) as usize..(end - self.start) as usize]
+    /// Returns the next bytes to send, without the skipped gets. More may follow once these are sent.
+    #[inline]
+    pub(crate) fn unsent(&self) -> Cow<'_, [u8]> {
+        let Some(first) = self.skipped.front() else {
+            return Cow::Borrowed(self.slice(self.sent..self.end()));
+        };
+        let mut unsent = Cow::Borrowed(self.slice(self.sent..first.start));
+        let next_starts = self.skipped.iter().skip(1).map(|next| next.start).chain([self.end()]);
+        for (skipped, next_start) in self.skipped.iter().zip(next_starts) {
+            let between = skipped.end..next_start;
+            if between.is_empty() || unsent.len() as u64 + (between.end - between.start) > MAX_GATHERED_BYTES
+            {
+                break;
+            }
+            unsent.to_mut().extend_from_slice(self.slice(between));
+        }
+        unsent
     }
 
+    fn slice(&self, offsets: Range<u64>) -> &[u8] {
+        &self.bytes[(offsets.start - self.start) as usize..(offsets.end - self.start) as usize]
+    }
+
+    /// Notes that the first `len` bytes of [`Self::unsent`] have been sent.
     pub(crate) fn advance(&mut self, len: usize) {
         self.sent += len as u64;
-        if let Some(skipped) = self.skipped.pop_front_if(|skipped| skipped.start == self.sent) {
-            self.sent = skipped.end;
+        while let Some(skipped) = self.skipped.pop_front_if(|skipped| skipped.start <= self.sent) {
+            self.sent += skipped.end - skipped.start;
         }
         debug_assert!(self.sent <= self.end(), "more was sent than there was");
         self.compact();
@@ -295,13 +316,13 @@ mod tests {
         assert_eq!((outgoing.end(), outgoing.unsent().len()), (14, 14));
         outgoing.advance(10);
         assert!(outgoing.is_sent(7) && !outgoing.is_sent(14));
-        assert_eq!(outgoing.unsent(), b" b\r\n");
+        assert_eq!(*outgoing.unsent(), *b" b\r\n");
         assert_eq!(outgoing.range(0, 7), Some(&b"get a\r\n"[..]));
         outgoing.advance(4);
         outgoing.answered(7);
         assert_eq!((outgoing.range(7, 14), outgoing.len()), (Some(&b"get b\r\n"[..]), 7));
         outgoing.answered(14);
-        assert_eq!((outgoing.end(), outgoing.len(), outgoing.unsent()), (14, 0, &b""[..]));
+        assert_eq!((outgoing.end(), outgoing.len(), &*outgoing.unsent()), (14, 0, &b""[..]));
         outgoing.tail().extend_from_slice(b"get c\r\n");
         assert_eq!(outgoing.range(14, 21), Some(&b"get c\r\n"[..]));
     }
@@ -314,12 +335,37 @@ mod tests {
         outgoing.push_skipped(b"three");
         outgoing.tail().extend_from_slice(b"last");
         outgoing.advance(4);
-        assert_eq!(outgoing.unsent(), b"t");
+        assert_eq!(*outgoing.unsent(), *b"tlast");
         assert!(!outgoing.is_sent(8));
         outgoing.advance(1);
-        assert_eq!(outgoing.unsent(), b"last");
+        assert_eq!(*outgoing.unsent(), *b"last");
         assert!(outgoing.is_sent(13));
         assert_eq!(outgoing.range(5, 8), Some(&b"two"[..]));
+    }
+
+    #[test]
+    fn the_requests_between_skipped_gets_leave_in_one_write_of_any_length() {
+        for written in 0..=6 {
+            let mut outgoing = Outgoing::default();
+            for request in [b"ab", b"cd", b"ef"] {
+                outgoing.tail().extend_from_slice(request);
+                outgoing.push_skipped(b"skipped");
+            }
+            outgoing.advance(written);
+            assert_eq!(*outgoing.unsent(), b"abcdef"[written..]);
+            assert_eq!(outgoing.is_sent(outgoing.end()), written == 6);
+        }
+    }
+
+    #[test]
+    fn a_long_request_after_a_skipped_get_is_not_copied() {
+        let mut outgoing = Outgoing::default();
+        outgoing.tail().extend_from_slice(b"first");
+        outgoing.push_skipped(b"skipped");
+        outgoing.tail().extend_from_slice(&[b'x'; MAX_GATHERED_BYTES as usize]);
+        assert!(matches!(outgoing.unsent(), Cow::Borrowed(b"first")));
+        outgoing.advance(5);
+        assert!(matches!(outgoing.unsent(), Cow::Borrowed(rest) if rest.len() as u64 == MAX_GATHERED_BYTES));
     }
 
     #[test]

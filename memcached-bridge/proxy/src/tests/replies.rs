@@ -206,8 +206,12 @@ fn servers_get_lines_that_all_versions_read_alike() {
     ] {
         let (mut rig, client) = Rig::new(1).with_client();
         rig.send(client, asked.as_bytes());
-        let output =
-            rig.proxy.servers.backends.values().map(|to| String::from_utf8_lossy(to.outgoing.unsent()));
+        let output = rig
+            .proxy
+            .servers
+            .backends
+            .values()
+            .map(|to| String::from_utf8_lossy(&to.outgoing.unsent()).into_owned());
         assert_eq!(output.collect::<String>(), sent, "{asked:?}");
     }
 }

@@ -191,7 +191,7 @@ fn a_multi_get_does_not_overtake_a_waiting_get_of_a_short_value() {
     crowd(&mut rig, 1, |_| "get k\r\n");
     crowd(&mut rig, 1, |_| "get k\r\nget other k\r\n");
     let unsent = rig.proxy.servers.backends.values().map(|to| to.outgoing.unsent()).next().unwrap();
-    assert_eq!(String::from_utf8_lossy(unsent), "get k\r\nget other\r\n");
+    assert_eq!(String::from_utf8_lossy(&unsent), "get k\r\nget other\r\n");
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn a_waiting_get_is_sent_before_another_read_of_its_key() {
     crowd(&mut rig, FIRST, |_| "get k\r\n");
     crowd(&mut rig, 1, |_| "get k\r\ngets k\r\n");
     let unsent = rig.proxy.servers.backends.values().map(|to| to.outgoing.unsent()).next().unwrap();
-    assert_eq!(String::from_utf8_lossy(unsent), "get k\r\n".repeat(FIRST + 1) + "gets k\r\n");
+    assert_eq!(String::from_utf8_lossy(&unsent), "get k\r\n".repeat(FIRST + 1) + "gets k\r\n");
 }
 
 #[test]
