@@ -83,7 +83,7 @@ fn upgrade_under_load(form: Form) {
     assert!(!addresses.output().contains("Deleted"), "{}", addresses.output());
     rack.client(0).run(|| set(&mut pool_client(rack), "after", b"value"));
     assert!(flow.is_filtered());
-    assert_eq!(counter(rack, "filter_matched"), 1.0);
+    wait::until_true("the count of the line", IN_TIME, || counter(rack, "filter_matched") == 1.0).unwrap();
 
     kill(Pid::from_raw(last), Signal::SIGTERM).unwrap();
     wait::until_true("the end of the VIP and the veth", IN_TIME, || !has_vip(rack) && veths(rack) == 0)
