@@ -34,6 +34,7 @@ use streams::Streams;
 pub use unsent::OnDemand;
 use unsent::{Limited, Remaining};
 pub use upgrade::upgrade_frame;
+pub use version_1::AcceptedConnect;
 
 use crate::limits::{Admission, Connections};
 use crate::metrics::Metrics;

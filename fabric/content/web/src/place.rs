@@ -83,9 +83,14 @@ impl Place {
         format!("{}://{}", self.scheme, self.authority)
     }
 
+    /// Whether `host` is the host of this place. Case and default ports make no difference.
+    pub fn has_host(&self, host: &str) -> bool {
+        bare(host) == bare(self.host())
+    }
+
     /// Returns the rest of a path at `host`, if the path lies below this place.
     pub fn below<'p>(&self, host: &str, path: &'p str) -> Option<&'p str> {
-        let rest = path.strip_prefix(&self.path).filter(|_| bare(host) == bare(self.host()))?;
+        let rest = path.strip_prefix(&self.path).filter(|_| self.has_host(host))?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
     }
 

@@ -1,12 +1,14 @@
 mod closing;
+mod connect;
 mod pipelining;
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use axum::Router;
 use axum::body::{Body, Bytes};
-use axum::routing::get;
+use axum::http::StatusCode;
+use axum::routing::{connect, get};
+use axum::{Extension, Router};
 use futures_util::{StreamExt as _, stream};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -83,7 +85,8 @@ fn start_with(limits: Limits, tls: Option<Arc<Acceptor>>) -> Running {
         .route("/slow", get(slow))
         .route("/large", get(large))
         .route("/cut", get(cut))
-        .route("/endless", get(endless));
+        .route("/endless", get(endless))
+        .fallback(connect(|| async { Extension(AcceptedConnect) }).fallback(StatusCode::NOT_FOUND));
     let (drain, draining) = watch::channel(false);
     let serving = {
         let server = Arc::clone(&server);

@@ -2,11 +2,12 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::io::Cursor;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use axum::body::HttpBody as _;
+use axum::body::{Bytes, HttpBody as _};
 use axum::http::{Version, header};
 use axum::response::Response;
 use futures_util::TryFutureExt as _;
@@ -17,7 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, join, split};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, join, split};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -29,12 +30,24 @@ use super::{FIRST_REQUEST, after_draining};
 use crate::Draining;
 use crate::listen::Linger;
 
+/// An extension of a successful response to `CONNECT`: the connection goes on with HTTP/1 and the same service, and is no tunnel.
+#[derive(Clone, Copy, Debug)]
+pub struct AcceptedConnect;
+
 /// The state that a connection shares with its requests.
 #[derive(Default)]
 struct Shared {
-    has_request: Notify,
+    /// Whether the latest response has [`AcceptedConnect`].
+    has_accepted_connect: AtomicBool,
     /// Whether only the end of the connection marks the end of the latest response.
     is_close_delimited: AtomicBool,
+}
+
+impl Shared {
+    fn note_response(&self, request_version: Version, response: &Response) {
+        self.has_accepted_connect.store(response.extensions().get::<AcceptedConnect>().is_some(), Relaxed);
+        self.is_close_delimited.store(is_close_delimited(request_version, response), Relaxed);
+    }
 }
 
 /// Serves until the connection ends. Once the server drains, it only finishes the request that is under way.
@@ -54,43 +67,52 @@ where
     let remaining = io.remaining();
     let result = {
         let service = Arc::new(Mutex::new(service));
-        let (reader, writer) = split(&mut io);
+        let (reader, mut writer) = split(&mut io);
         let pipeline = Mutex::new(Pipeline::new(reader, pipelining, &streams));
-        let in_order = service_fn(|request: Request<Incoming>| {
-            shared.has_request.notify_one();
-            let shared = Arc::clone(&shared);
-            let remaining = remaining.clone();
-            let version = request.version();
-            let early = pipeline.lock().advance(&request);
-            let response = match early {
-                None => Either::Left(service.lock().call(request)),
-                Some(early) => {
-                    Either::Right(Box::pin(finish_or_repeat(early, Arc::clone(&service), request)))
+        let mut unread = Bytes::new();
+        // hyper ends after it has accepted a `CONNECT`, so each pass has a new instance of it.
+        loop {
+            let has_request = Notify::new();
+            let in_order = service_fn(|request: Request<Incoming>| {
+                has_request.notify_one();
+                let shared = Arc::clone(&shared);
+                let remaining = remaining.clone();
+                let version = request.version();
+                let early = pipeline.lock().advance(&request);
+                let response = match early {
+                    None => Either::Left(service.lock().call(request)),
+                    Some(early) => {
+                        Either::Right(Box::pin(finish_or_repeat(early, Arc::clone(&service), request)))
+                    }
+                };
+                response.inspect_ok(move |response: &Response| {
+                    remaining.begin(response);
+                    shared.note_response(version, response);
+                })
+            });
+            let closing = after_draining(&mut draining, || timeout(FIRST_REQUEST, has_request.notified()));
+            let stream = TokioIo::new(join(Cursor::new(unread).chain(Reader(&pipeline)), &mut writer));
+            let mut connection = http.clone().timer(HeaderTimer::new()).serve_connection(stream, in_order);
+            let serving = poll_fn(|context| {
+                let poll = Pin::new(&mut connection).poll(context);
+                if poll.is_pending() {
+                    pipeline.lock().look_ahead(context, &http, &*service);
+                }
+                poll
+            });
+            let result = tokio::select! {
+                biased;
+                result = serving => result,
+                () = closing => {
+                    pipeline.lock().stop();
+                    Pin::new(&mut connection).graceful_shutdown();
+                    (&mut connection).await
                 }
             };
-            response.inspect_ok(move |response: &Response| {
-                remaining.begin(response);
-                shared.is_close_delimited.store(is_close_delimited(version, response), Relaxed);
-            })
-        });
-        let closing = after_draining(&mut draining, || timeout(FIRST_REQUEST, shared.has_request.notified()));
-        let stream = TokioIo::new(join(Reader(&pipeline), writer));
-        let mut connection = pin!(http.clone().timer(HeaderTimer::new()).serve_connection(stream, in_order));
-        let serving = poll_fn(|context| {
-            let poll = connection.as_mut().poll(context);
-            if poll.is_pending() {
-                pipeline.lock().look_ahead(context, &http, &*service);
+            if result.is_err() || !shared.has_accepted_connect.swap(false, Relaxed) {
+                break result;
             }
-            poll
-        });
-        tokio::select! {
-            biased;
-            result = serving => result,
-            () = closing => {
-                pipeline.lock().stop();
-                connection.as_mut().graceful_shutdown();
-                connection.await
-            }
+            unread = connection.into_parts().read_buf;
         }
     };
     let tcp = io.tcp();

@@ -101,6 +101,12 @@ impl Site {
         ));
     }
 
+    /// Whether the client of a proxy means this origin's server by `host`.
+    fn has_host(&self, host: &str) -> bool {
+        let Some(Server { place, .. }) = &self.server else { return false };
+        place.has_host(host) || self.rules.host_of_client && place.bucket(host).is_some()
+    }
+
     /// Returns the name under which the body with a digest is noted once it is checked.
     pub(super) fn digest_name(&self, digest: Option<Sha256>) -> Option<Name> {
         name::of_digest(&self.group, digest?).ok()
@@ -398,11 +404,19 @@ impl Sites {
     pub(crate) fn by_host(&self, host: &str, uri: &Uri) -> Option<Target> {
         let target = |site: &Arc<Site>| {
             let place = &site.server.as_ref()?.place;
-            let host =
-                if site.rules.host_of_client && place.bucket(host).is_some() { place.host() } else { host };
-            Some(Target::new(Arc::clone(site), place.path().to_owned(), place.below(host, uri.path())?, uri))
+            let path = place.below(place.host(), uri.path())?;
+            Some(Target::new(Arc::clone(site), place.path().to_owned(), path, uri))
         };
-        self.own().values().filter_map(target).min_by_key(|target| target.path.len())
+        let own = self.own();
+        own.values()
+            .filter(|site| site.has_host(host))
+            .filter_map(target)
+            .min_by_key(|target| target.path.len())
+    }
+
+    /// Whether [`Self::by_host`] finds any path at `host`. With a `name`, only that origin counts.
+    pub(crate) fn has_host(&self, name: Option<&str>, host: &str) -> bool {
+        self.own().values().any(|site| name.is_none_or(|name| name == site.name) && site.has_host(host))
     }
 }
 

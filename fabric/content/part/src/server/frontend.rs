@@ -74,6 +74,21 @@ impl Frontend {
         record.follow(reply)
     }
 
+    /// Counts and logs a request that its connection has answered, without an origin.
+    pub(super) fn record(
+        &self,
+        origin: Option<&str>,
+        peer: Peer,
+        request: &Request,
+        reply: Response,
+    ) -> Response {
+        let context = trace::request(self.sampling, peer, request);
+        let is_logged = self.logs_requests.load(Ordering::Relaxed);
+        let mut record = Record::begin(origin, peer, request, is_logged, &context);
+        record.set_responses(self.web.sites.responses.entry(""));
+        record.follow(reply)
+    }
+
     async fn route(
         &self,
         origin: Option<&str>,

@@ -19,6 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::connect::Connected;
 use super::frontend::Frontend;
 use super::frontend::zero_copy::ZeroCopy;
 use super::pipelining::max_wait;
@@ -188,6 +189,7 @@ struct Connection {
     frontend: Arc<Frontend>,
     settings: watch::Receiver<Settings>,
     peer: Peer,
+    connected: Connected,
 }
 
 impl Connection {
@@ -195,7 +197,12 @@ impl Connection {
         self.frontend.web.purges.opened().await;
         // A reload may give the address to another origin while the connection is open.
         let origin = self.settings.borrow().origin.clone();
-        Ok(self.frontend.answer(origin.as_deref(), self.peer, request.map(Body::new)).await)
+        let origin = origin.as_deref();
+        let mut request = request.map(Body::new);
+        if let Some(response) = self.connected.handle(&self.frontend.web.sites, origin, &mut request) {
+            return Ok(self.frontend.record(origin, self.peer, &request, response));
+        }
+        Ok(self.frontend.answer(origin, self.peer, request).await)
     }
 }
 
@@ -210,7 +217,8 @@ async fn serve(
     let current = settings.clone();
     let service = move |peer| {
         // Each request clones this `Arc`. All threads would contend for the reference count of the frontend.
-        let connection = Arc::new(Connection { frontend, settings: current, peer });
+        let connection =
+            Arc::new(Connection { frontend, settings: current, peer, connected: Connected::default() });
         service_fn(move |request| Arc::clone(&connection).answer(request))
     };
     let protocols = Protocols { versions, pipelining: Pipelining::Concurrent { max_wait } };
