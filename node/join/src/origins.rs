@@ -29,6 +29,7 @@ pub const SHARED_KEYS: &[&str] = &[
     "honor_max_age",
     "immutable_s",
     "immutable_paths",
+    "permission_folders",
     "ignore_no_store",
     "grace_s",
     "harmless_headers",

@@ -15,6 +15,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -62,6 +63,14 @@ pub struct Peer {
     pub is_encrypted: bool,
     /// The ends of the connection: the client's and the server's. `None` for a request that another node passes on.
     pub ends: Option<(SocketAddr, SocketAddr)>,
+    /// The [number](next_connection) of the connection. Unlike its `ends`, no later connection has the same one.
+    pub connection: Option<u64>,
+}
+
+/// Returns a number that no other connection of this process has.
+pub fn next_connection() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 /// The limits of a server.
@@ -177,7 +186,9 @@ impl Server {
                     () = after_draining(&mut draining, || sleep(FIRST_REQUEST)) => return Ok(()),
                 };
                 let is_encrypted = matches!(stream, Stream::Tls(_));
-                let service = service(Peer { address: client.ip().to_canonical(), is_encrypted, ends });
+                let address = client.ip().to_canonical();
+                let service =
+                    service(Peer { address, is_encrypted, ends, connection: Some(next_connection()) });
                 if let Some(start) = http2_start {
                     return Ok(Box::pin(streams.serve(start, stream, service, draining)).await?);
                 }

@@ -27,8 +27,8 @@ use crate::body::{self, Body, Part, Validator};
 use crate::fields::{self, directive, has_directive};
 use crate::freshness::MUST_REVALIDATE;
 use crate::range::{self, Wanted};
-use crate::{Freshness, Reason, Record, Request, head, hub, immutable, name, seek, vendor};
-pub use evidence::{is_public, is_refusal, may_end_public, offered_version, revokes};
+use crate::{Freshness, Reason, Record, Request, folder, head, hub, immutable, name, seek, vendor};
+pub use evidence::{is_denial, is_public, is_refusal, may_end_public, offered_version, revokes};
 
 /// Maximum length of a cacheable body that each waiter may fetch for itself, after the first reader got another one.
 pub const MAX_UNSHARED_BYTES: u64 = 8 * CHUNK_LEN;
@@ -68,7 +68,7 @@ pub struct Cached {
     pub confirmed: Option<Duration>,
     /// The freshness that the record has left.
     pub freshness: Option<Freshness>,
-    /// Whether the origin has allowed this client the same version within `remember_s`, or a registry the same token in the same repository.
+    /// Whether the origin has allowed this client the same version within `remember_s`, or another file of the same [scope](crate::permit::scope).
     pub is_permitted: bool,
 }
 
@@ -186,7 +186,7 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
 
 /// Returns the first probe of a revalidation.
 pub fn probe(request: &Request, Selection { record, is_range, .. }: &Selection) -> Probe {
-    let lacks_checksums = !is_range && !record.has_checksums && vendor::wants_checksums(&request.headers);
+    let lacks_checksums = !is_range && record.lacks_checksums(&request.headers);
     let has_no_body = request.method == Method::HEAD || record.body.length == 0;
     if has_no_body || lacks_checksums || vendor::has_shared_key(&request.headers) {
         Probe::Original
@@ -201,13 +201,15 @@ pub fn probe(request: &Request, Selection { record, is_range, .. }: &Selection) 
     }
 }
 
-/// Whether a peer gets a body *by name*: without a revalidation at this node, because the peer revalidates for its client.
+/// Whether a peer gets a body *by name*: without a revalidation at this node, because the peer authorizes its client.
 ///
 /// `was_granted` tells whether the same credentials have begun to download this version here.
-pub fn may_serve_by_name(request: &Request, record: &Record, was_granted: bool) -> bool {
-    request.method == Method::GET
+pub fn may_serve_by_name(request: &Request, record: &Record, was_granted: bool, now: SystemTime) -> bool {
+    let may_have_body = request.method == Method::GET
         && record.body.validator != Validator::Weak
-        && (record.is_public || request.rules.trust_peers || was_granted)
+        && (record.is_public || request.rules.trust_peers || was_granted);
+    // Only the client's own node knows its permission for a folder.
+    may_have_body || folder::is_confirmed(request, record, now)
 }
 
 /// Whether the requests that have waited for this response, and cannot use it, go to the origin at once. Otherwise they coalesce again.

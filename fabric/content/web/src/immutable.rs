@@ -44,14 +44,14 @@ pub fn is_declared(request: &Request) -> bool {
 }
 
 /// Whether the path in a cache key names a file, and no origin would read it as another path. A very long path is only a digest there.
-fn is_plain_file(path: &str) -> bool {
+pub(crate) fn is_plain_file(path: &str) -> bool {
     let Some(path) = path.strip_prefix('/') else { return false };
     // Java's servers drop the parameters that follow a semicolon.
     let is_name = |segment: &str| !matches!(segment.split(';').next(), Some("" | "." | ".."));
     !path.contains("%2F") && !path.contains('\\') && path.split('/').all(is_name)
 }
 
-/// Returns a pattern of `immutable_paths` in the spelling of cache keys.
+/// Returns a pattern of `immutable_paths` or `permission_folders` in the spelling of cache keys.
 pub fn plain_pattern(pattern: &str) -> String {
     let (sign, pattern) = pattern.strip_prefix('!').map_or(("", pattern), |rest| ("!", rest));
     // A pattern may begin with `*`, but only whole paths have a plain spelling.

@@ -14,7 +14,7 @@
 //! | [`body`] | which bytes of which body a response has |
 //! | [`sharing`] | which clients may share a body |
 //! | [`freshness`], [`immutable`] | how long public content needs no revalidation |
-//! | [`permit`] | which requests share a remembered permission |
+//! | [`permit`], [`folder`] | which requests share a remembered permission, and the folders that one permission covers |
 //! | [`credentials`], [`cookies`] | which logins and cookies of a client an origin gets |
 //! | [`record`] | a cached response without its body, and its stored format |
 //! | [`mod@write`] | the URLs that a write invalidates |
@@ -38,6 +38,7 @@ pub mod cookies;
 pub mod credentials;
 pub mod decision;
 pub mod fields;
+pub mod folder;
 pub mod freshness;
 pub mod head;
 pub mod hub;

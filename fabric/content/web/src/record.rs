@@ -18,6 +18,7 @@ use naming::{Component, Digest, Name, NameError};
 
 use crate::body::{Body, Part, Validator, settled_time};
 use crate::fields::{self, accepts, bare_tag, only, words};
+use crate::folder::Confirmations;
 use crate::links::Base;
 use crate::sharing::{self, Audience, Form};
 use crate::{Freshness, Reason, Request, Sha256, vendor};
@@ -65,6 +66,8 @@ pub struct Record {
     pub is_public: bool,
     /// The time for which a public body needs no revalidation.
     pub freshness: Option<Freshness>,
+    /// When the origin last confirmed this version, for a file in one of the `permission_folders`.
+    pub confirmations: Confirmations,
     pub(crate) audience: Audience,
     /// Whether the headers have all the checksums that S3 sends on request.
     pub(crate) has_checksums: bool,
@@ -84,6 +87,8 @@ pub struct Record {
 pub enum Access {
     /// That is not known.
     Private,
+    /// That is not known, and the file may have changed. So its confirmations end too.
+    Withdrawn,
     /// The origin has given the body to an anonymous request.
     Public(Option<Freshness>),
 }
@@ -134,6 +139,7 @@ impl Record {
             status,
             is_public,
             freshness: None,
+            confirmations: Confirmations::default(),
             audience,
             has_checksums: is_whole && vendor::wants_checksums(&request.headers),
             headers,
@@ -235,7 +241,8 @@ impl Record {
         let headers = self.headers.capacity() * SLOT_BYTES + texts.sum::<usize>();
         let accepted = self.accepted.as_ref().map_or(0, HeaderValue::len);
         let base = self.base.as_ref().map_or(0, |base| base.node.len() + base.front.len());
-        size_of::<Self>() + base + self.object.name.as_bytes().len() + self.variant.len() + accepted + headers
+        let names = self.object.name.as_bytes().len() + self.variant.len();
+        size_of::<Self>() + base + names + accepted + headers + self.confirmations.memory_bytes()
     }
 
     /// Returns the freshness lifetime that was left when the response was cached.
@@ -247,6 +254,7 @@ impl Record {
     pub fn has_access(&self, access: Access) -> bool {
         match (access, self.freshness) {
             (Access::Private, _) => !self.is_public,
+            (Access::Withdrawn, _) => !self.is_public && self.confirmations.is_empty(),
             (Access::Public(Some(newer)), Some(own)) => self.is_public && own.can_stand_for(newer),
             (Access::Public(newer), own) => self.is_public && newer == own,
         }
@@ -257,9 +265,12 @@ impl Record {
         if !self.has_access(access) {
             let record = Arc::make_mut(&mut self);
             (record.is_public, record.freshness) = match access {
-                Access::Private => (false, None),
+                Access::Private | Access::Withdrawn => (false, None),
                 Access::Public(freshness) => (true, freshness),
             };
+            if access == Access::Withdrawn {
+                record.confirmations = Confirmations::default();
+            }
         }
         self
     }
@@ -296,6 +307,11 @@ impl Record {
         }
         let body = stored::body_of(&record.headers, self.body.validator == Validator::Weak)?;
         (body == self.body && !are_too_long(&record.headers)).then_some(record)
+    }
+
+    /// Whether a request for the whole body wants checksums of S3 that the headers may lack.
+    pub(crate) fn lacks_checksums(&self, request: &HeaderMap) -> bool {
+        !self.has_checksums && vendor::wants_checksums(request)
     }
 
     /// Whether the origin can confirm this version without sending it again.
@@ -374,6 +390,7 @@ impl Record {
             return Arc::clone(known);
         }
         (self.object, self.is_public) = (known.object.clone(), self.is_public || known.is_public);
+        self.confirmations = known.confirmations.clone();
         Arc::new(self)
     }
 

@@ -60,6 +60,8 @@ pub struct Rules {
     pub immutable_lifetime: Duration,
     /// Patterns of the paths whose files never change, spelled [as in cache keys](crate::name::plain). `!` excludes paths.
     pub immutable_paths: Vec<String>,
+    /// Patterns of the [folders](crate::folder) whose files all have the same readers, spelled as in cache keys.
+    pub permission_folders: Vec<String>,
     /// Whether anonymous requests for immutable URLs are cached despite `no-store`.
     pub ignore_no_store: bool,
     /// How long after the origin's last permission the same credentials may read during an outage.

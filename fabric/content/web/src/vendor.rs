@@ -9,6 +9,7 @@ use crate::Reason;
 
 const CHECKSUM_MODE: HeaderName = HeaderName::from_static("x-amz-checksum-mode");
 const ENCRYPTION: HeaderName = HeaderName::from_static("x-amz-server-side-encryption");
+const KMS_KEY: HeaderName = HeaderName::from_static("x-amz-server-side-encryption-aws-kms-key-id");
 const PREFIXES: [&str; 3] = ["x-amz-", "x-goog-", "x-ms-"];
 /// Request headers that give no rights, and leave the bytes and the meaning of the status as they are.
 const HARMLESS: [&str; 16] = [
@@ -116,6 +117,11 @@ pub fn has_shared_key(request: &HeaderMap) -> bool {
 /// Whether an object is encrypted with a key of AWS KMS. A client that may not use the key may still get a 304.
 pub fn needs_kms(response: &HeaderMap) -> bool {
     response.get(ENCRYPTION).is_some_and(|kind| kind.as_bytes().starts_with(b"aws:kms"))
+}
+
+/// Returns the id of the KMS key with which an object is encrypted.
+pub fn kms_key(response: &HeaderMap) -> Option<&[u8]> {
+    Some(response.get(KMS_KEY)?.as_bytes())
 }
 
 /// Whether a request asks S3 for the checksums of the object.

@@ -10,7 +10,7 @@ use axum::http::uri::Authority;
 use fabric_switch::intercept;
 use fabric_web::credentials::Credentials;
 use fabric_web::rules::{DIGEST, KINDS};
-use fabric_web::{Place, Rules, immutable};
+use fabric_web::{Place, Rules, folder, immutable};
 use ipnet::IpNet;
 use naming::{Digest, Rack};
 use node_part::config::values::{integer, tls};
@@ -28,8 +28,10 @@ const IMMUTABLE_S: u64 = 7 * 24 * 3600;
 const MAX_IMMUTABLE_S: u64 = 365 * 24 * 3600;
 /// The default of `parallel_ranges`: enough for four split downloads at once.
 const PARALLEL_RANGES: u64 = 32;
+/// The expected value of `permission_folders`.
+const FOLDERS: &str = "folders that begin and end with a slash, such as \"/bucket/sets/*/\"";
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 29] = [
+const KEYS: [&str; 30] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -56,6 +58,7 @@ const KEYS: [&str; 29] = [
     "honor_max_age",
     "immutable_s",
     "immutable_paths",
+    "permission_folders",
     "ignore_no_store",
     "grace_s",
     "proxy",
@@ -170,6 +173,7 @@ impl WebOrigin {
         let (url, place) = url?;
         rules.credentials = credentials.unwrap_or_else(|| Credentials::of_host(place.host()));
         rules.has_password = place.authorization().is_some();
+        check_folders(table, &rules, remember);
         Some(Self {
             url,
             place,
@@ -267,6 +271,8 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
         let problem = format!("`{folder}` in `immutable_paths` matches no file");
         table.error(&table.span, problem, format!("give `{folder}*` for all files below it"));
     }
+    let folders = list(table, "permission_folders", FOLDERS, |pattern: &String| folder::is_pattern(pattern));
+    rules.permission_folders = folders.iter().map(|pattern| immutable::plain_pattern(pattern)).collect();
     let is_no_login = |name: &HeaderName| !matches!(name.as_str(), "authorization" | "cookie");
     rules.harmless_headers = list(
         table,
@@ -306,6 +312,38 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
         |_| true,
     ));
     rules
+}
+
+/// Refuses `permission_folders` that can have no effect.
+fn check_folders(table: &mut Reader<'_, '_>, rules: &Rules, remember: Duration) {
+    if rules.permission_folders.is_empty() {
+        return;
+    }
+    if rules.is_registry || rules.is_hub {
+        let problem = "`permission_folders` is not for a registry or a model hub";
+        return table.error(&table.span, problem, "remove `permission_folders`");
+    }
+    if remember.is_zero() {
+        table.error(&table.span, "`permission_folders` needs `remember_s`", "set `remember_s = 60`");
+    }
+    if rules.immutable_lifetime.is_zero() {
+        table.error(
+            &table.span,
+            "`permission_folders` has no effect with `immutable_s = 0`",
+            "remove `immutable_s`",
+        );
+    }
+    if rules.credentials == Credentials::None {
+        let problem = "`permission_folders` has no effect, because this origin gets no credentials";
+        table.error(&table.span, problem, "set `credentials = \"all\"`, or remove `permission_folders`");
+    }
+    for pattern in rules.permission_folders.iter().filter(|pattern| folder::is_pattern(pattern)) {
+        if !folder::may_have_immutable_files(pattern, &rules.immutable_paths) {
+            let problem = format!("`immutable_paths` covers no file in `{pattern}` of `permission_folders`");
+            let remedy = format!("add `{pattern}*` to `immutable_paths`, if those files never change");
+            table.error(&table.span, problem, remedy);
+        }
+    }
 }
 
 fn list<T: FromStr<Err: Display>>(

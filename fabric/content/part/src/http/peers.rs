@@ -127,7 +127,12 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
         owner: NodeId::new(header.owner),
     });
     let target = Target { site, front: header.front, path: header.path, query: header.query };
-    let peer = Peer { address: header.client.parse().ok()?, is_encrypted: header.is_encrypted, ends: None };
+    let peer = Peer {
+        address: header.client.parse().ok()?,
+        is_encrypted: header.is_encrypted,
+        ends: None,
+        connection: None,
+    };
     let method = header.method.parse().ok()?;
     let mut request = ClientRequest::new(method, target, fields::decode(header.fields)?, peer, caller)?;
     request.wants_original = header.wants_original;

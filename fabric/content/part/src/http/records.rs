@@ -16,13 +16,13 @@ mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum::http::HeaderMap;
 use fabric_content::tracked::Tracked;
 use fabric_content::{Store, chunk};
 use fabric_store::{Chunk, Keep};
-use fabric_web::{Access, Record, Request, Sha256, record};
+use fabric_web::{Access, Record, Request, Sha256, folder, record};
 use naming::Name;
 use naming::component::ComponentType;
 use node_budget::{limit, unix_time};
@@ -220,7 +220,7 @@ impl Records {
         let is_chosen = |known: &Record| known.body == record.body && known.is_variant_for(request);
         for key in keys(request, record) {
             match access {
-                Access::Private => self.close(&key, is_chosen).await,
+                Access::Private | Access::Withdrawn => self.close(&key, access, is_chosen).await,
                 Access::Public(_) => self.mark(&key, access, is_chosen, Some(began)).await,
             }
             self.invalidate_if_written(&key, began).await;
@@ -258,10 +258,26 @@ impl Records {
         self.all(&key).await.next().is_some_and(|by_digest| !by_digest.is_public)
     }
 
-    /// Notes a write to a URL. Its records are not public until the origin confirms them again.
+    /// Notes a write to a URL. Its records are neither public nor confirmed until the origin confirms them again.
     pub(super) async fn invalidate(&self, key: &Name) {
         self.written.insert(key.clone(), Instant::now());
-        self.close(key, |_| true).await;
+        self.close(key, Access::Withdrawn, |_| true).await;
+    }
+
+    /// Gives the stored version of a record a [confirmation](folder::confirm). `sent` and `began` are the arrival of the request.
+    pub(super) async fn confirm(&self, request: &Request, record: &Record, sent: SystemTime, began: Instant) {
+        if let Some(old) = self.lookup(request).await.filter(|old| old.object == record.object)
+            && let Some(new) = folder::confirm(request, &old, sent).map(Arc::new)
+        {
+            let is_replaced = |known: &Record| known.object == old.object && known.is_same_variant(&old);
+            self.replace_in(None, &request.key, Some(&new), is_replaced, Some(began)).await;
+            self.invalidate_if_written(&request.key, began).await;
+        }
+    }
+
+    /// Ends the confirmations of all variants of a URL, because its file may have changed.
+    pub(super) async fn end_confirmations(&self, key: &Name) {
+        self.mark(key, Access::Withdrawn, |known| !known.confirmations.is_empty(), None).await;
     }
 
     /// Ends the lifetime of a record, so that the next request revalidates it.
@@ -287,14 +303,14 @@ impl Records {
     /// Invalidates a URL again if a write has overtaken the request that `began` then. Its response may be the old version.
     async fn invalidate_if_written(&self, key: &Name, began: Instant) {
         if self.written.peek(key).is_some_and(|written| written >= began) {
-            Box::pin(self.mark(key, Access::Private, |_| true, None)).await;
+            Box::pin(self.mark(key, Access::Withdrawn, |_| true, None)).await;
         }
     }
 
-    /// Makes the chosen records of a key private. If a drive is out of use, all that it has for the key count as chosen.
-    async fn close(&self, key: &Name, is_chosen: impl Fn(&Record) -> bool) {
+    /// Gives the chosen records of a key an access that is not public. If a drive is out of use, all that it has for the key count as chosen.
+    async fn close(&self, key: &Name, access: Access, is_chosen: impl Fn(&Record) -> bool) {
         let drives = self.store.drive_state();
-        self.mark(key, Access::Private, is_chosen, None).await;
+        self.mark(key, access, is_chosen, None).await;
         if self.may_have_missed_drive(drives) {
             self.note_missed(key, None);
         }
@@ -463,7 +479,7 @@ impl Records {
 fn invalidated((name, record): &(Name, Arc<Record>), missed: Option<Invalidation>) -> Arc<Record> {
     let record = Arc::clone(record);
     if missed.is_some_and(|missed| missed.covers(name, &record)) {
-        record.with_access(Access::Private)
+        record.with_access(Access::Withdrawn)
     } else {
         record
     }

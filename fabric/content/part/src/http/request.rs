@@ -17,7 +17,9 @@ use fabric_content::{FetchedFrom, Stripe};
 use fabric_store::Keep;
 use fabric_web::body::Validator;
 use fabric_web::decision::Selection;
-use fabric_web::{Access, Freshness, Part, Record, cookies, fields, hub, name, outcome, range};
+use fabric_web::{
+    Access, Freshness, Part, Record, cookies, fields, folder, hub, name, outcome, permit, range,
+};
 use http_body_util::BodyExt as _;
 use naming::Name;
 use node_part::http::Peer;
@@ -29,6 +31,7 @@ use super::message::response::respond;
 use super::message::spelling::Spelling;
 use super::origin::exchange::Sender;
 use super::retry_policy::{self, RetryPolicy};
+use super::sites::permits::{Scope, Stamp};
 use super::sites::{Site, Target};
 use crate::reply::{SOURCES, frame};
 
@@ -40,6 +43,8 @@ pub(crate) struct ClientRequest {
     pub(crate) spelling: Spelling,
     pub(super) site: Arc<Site>,
     pub(super) client: IpAddr,
+    /// The number of the client's connection. `None` unless a client of this node waits for the response.
+    pub(super) connection: Option<u64>,
     /// The time at which the request arrived.
     pub(super) began: Instant,
     /// The cache key that records of format 0 had, if that was another one.
@@ -91,6 +96,7 @@ impl ClientRequest {
             spelling: Spelling::default(),
             site,
             client: peer.address,
+            connection: peer.connection,
             began: Instant::now(),
             former_key,
             caller,
@@ -144,7 +150,7 @@ impl ClientRequest {
 
     /// Makes this a request that no client waits for.
     pub(super) fn into_background(self) -> Self {
-        Self { caller: self.caller.for_background(), ..self }
+        Self { caller: self.caller.for_background(), connection: None, ..self }
     }
 
     /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
@@ -164,6 +170,31 @@ impl ClientRequest {
     /// Returns the prefix of the names of this URL's records.
     pub(crate) fn record_prefix(&self) -> Option<Name> {
         fabric_web::record::prefix(&self.http.key).ok()
+    }
+
+    /// Returns the client's repository or folder, if one permission covers all its files.
+    pub(super) fn scope(&self) -> Option<Scope> {
+        self.site.permits.scope(&self.http, self.client, self.connection)
+    }
+
+    /// Notes that the origin has just confirmed a record to this client, with this response. `stamp` is from before the request.
+    pub(super) fn note_permission(
+        &self,
+        record: &Record,
+        status: StatusCode,
+        response: &HeaderMap,
+        stamp: Stamp,
+    ) {
+        self.site.permits.confirm(&self.http, record, stamp);
+        if let Some(scope) = self.scope() {
+            let classes = permit::proven_classes(&self.http, record, status, response);
+            self.site.permits.allow(&self.http, scope, &classes, stamp);
+        }
+    }
+
+    /// Ends the permissions of this client for its URL and its scope.
+    pub(super) fn revoke_permissions(&self) {
+        self.site.permits.revoke(&self.http, self.client, self.scope());
     }
 
     pub(super) fn sender(&self) -> Sender<'_> {
@@ -197,10 +228,14 @@ impl ClientRequest {
         })
     }
 
-    /// Gives the record of a response its lifetime, if this request is anonymous.
+    /// Gives the record of a response its lifetime if this request is anonymous, or else the confirmation that a folder's file needs.
     pub(super) fn with_lifetime(&self, record: Arc<Record>, fetched: &Fetched) -> Arc<Record> {
         if !self.http.is_anonymous() {
-            return record;
+            // A peer may have answered without the origin.
+            if outcome::is_unconfirmed(fetched.response.headers()) {
+                return record;
+            }
+            return folder::confirm(&self.http, &record, self.arrival()).map_or(record, Arc::new);
         }
         let access = self.public_access(&record, fetched);
         record.with_access(access)

@@ -5,6 +5,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `downloads` | tests: large downloads finish through trees, spans and owners |
+//! | `folders` | tests: a permission for a folder stays with its reader, its connection and its folder |
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
 //! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |
 //! | `refusals` | tests: a refusal of one user or URL changes nothing for the others |
@@ -13,12 +14,15 @@
 //! | `client` | sends requests, and compares the responses with those of direct access |
 //! | `peers` | the network between the nodes |
 //! | `web_server`, `file` | the origin with its faults, and its responses |
+//! | `object_store` | an origin like S3, with users and rights |
 
 pub(crate) mod client;
 mod downloads;
 pub(crate) mod file;
 pub(crate) mod fleet;
+mod folders;
 mod further_requests;
+mod object_store;
 mod origins;
 mod peers;
 mod refusals;

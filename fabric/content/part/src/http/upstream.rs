@@ -113,6 +113,20 @@ impl Forwarder {
         Box::pin(Sources::ask_holders(self.content.routes()?, holders, send)).await
     }
 
+    /// Asks for the record of a `HEAD` by name: the owner of the file's start if the origin is pooled, or else the `holders`.
+    pub(super) async fn ask_for_record(
+        &self,
+        request: &ClientRequest,
+        holders: &[NodeId],
+    ) -> Option<Fetched> {
+        let routes = self.content.routes()?;
+        let owner = routes.placement(&request.http.key).and_then(|placement| placement.owner(0));
+        let nodes = owner.as_ref().map_or(holders, std::slice::from_ref);
+        let tunneled = Tunneled { by_name: ByName::Any, ..Tunneled::unchanged(request, Role::Holder) };
+        let send = |node| self.ask_peer(node, tunneled);
+        Box::pin(Sources::ask_holders(routes, nodes, send)).await
+    }
+
     /// Sends the client's request to the origin as it came. No cache answers it.
     pub(super) async fn relay(&self, request: &ClientRequest, body: Body) -> Result<Fetched, UpstreamError> {
         if !request.http.method.is_safe() {
@@ -140,19 +154,27 @@ impl Forwarder {
             }));
         }
         let relayed = self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
-        request.site.permits.invalidate();
-        let fetched = relayed?;
-        let status = fetched.response.status();
-        if status.is_success() || status.is_redirection() {
-            let changed = write::changed(&request.http, &bulk_delete.lock(), fetched.response.headers());
-            for (path, query) in changed {
-                let Some((key, former)) = request.keys_of(&path, &query) else { continue };
-                for key in former.into_iter().chain([key]) {
+        let response = relayed.as_ref().ok().map(|fetched| &fetched.response);
+        let status = response.map(Response::status);
+        let is_done = status.is_some_and(|status| status.is_success() || status.is_redirection());
+        let no_headers = HeaderMap::new();
+        let headers = response.map_or(&no_headers, Response::headers);
+        let changed = write::changed(&request.http, &bulk_delete.lock(), headers);
+        for (path, query) in changed {
+            let Some((key, former)) = request.keys_of(&path, &query) else { continue };
+            for key in former.into_iter().chain([key]) {
+                request.site.permits.note_write(&key);
+                if is_done {
                     self.records.invalidate(&key).await;
+                } else if !request.http.rules.permission_folders.is_empty()
+                    && !status.is_some_and(decision::is_denial)
+                {
+                    // The origin may have executed a write whose response is lost, or is an error.
+                    self.records.end_confirmations(&key).await;
                 }
             }
         }
-        Ok(fetched)
+        relayed
     }
 
     /// Sends another request for the client's URL to the origin. No cache answers it.

@@ -37,8 +37,12 @@ use record::Record;
 use upload::Upload;
 
 /// The client of the requests that a node makes for a command.
-pub(crate) const THIS_NODE: Peer =
-    Peer { address: std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), is_encrypted: false, ends: None };
+pub(crate) const THIS_NODE: Peer = Peer {
+    address: std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
+    is_encrypted: false,
+    ends: None,
+    connection: None,
+};
 /// Attempts to open a file that changes all the time.
 const ATTEMPTS: usize = 3;
 /// The interval at which a request checks whether a starting node has learned of its peers.

@@ -15,6 +15,11 @@ pub fn is_refusal(status: StatusCode) -> bool {
     matches!(status.as_u16(), 401..=404 | 410 | 451)
 }
 
+/// Whether a status is about the client's credentials, and says nothing about the file. S3 answers an expired token with 400.
+pub fn is_denial(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400..=403)
+}
+
 /// Returns whether an anonymous client can get a record's body, if a response tells. `verdict` is that of [`judge`](super::judge).
 pub fn is_public(
     request: &Request,

@@ -215,7 +215,8 @@ impl Node {
     /// Takes the peer's body by name, if this node has none. Returns the bytes that have left the peer.
     fn adopt(&mut self, peer: &Self, request: &Request) -> Option<Vec<Byte>> {
         let sent = &peer.records[peer.variant(request)?];
-        if self.variant(request).is_some() || !may_serve_by_name(request, sent, false) {
+        if self.variant(request).is_some() || !may_serve_by_name(request, sent, false, SystemTime::UNIX_EPOCH)
+        {
             return None;
         }
         let (record, bytes) =

@@ -17,6 +17,7 @@ use super::Record;
 use crate::Freshness;
 use crate::body::{Body, Part, Validator};
 use crate::fields::{self, Field};
+use crate::folder::Confirmations;
 use crate::links::Base;
 use crate::sharing::{self, Audience};
 
@@ -52,6 +53,9 @@ struct Stored {
     /// Version 0.3.0 ignores this field, and revalidates.
     #[prost(message, optional, tag = "11")]
     freshness: Option<Freshness>,
+    /// Versions up to 0.7.0 ignore this field, and revalidate.
+    #[prost(message, optional, tag = "12")]
+    confirmations: Option<Confirmations>,
 }
 
 /// A stored record that cannot be used.
@@ -79,6 +83,7 @@ impl Record {
             variant: self.variant.clone(),
             base: self.base.clone(),
             freshness: self.freshness,
+            confirmations: (!self.confirmations.is_empty()).then(|| self.confirmations.clone()),
             format: FORMAT,
             is_for_everyone: self.audience == Audience::Everyone,
             has_checksums: self.has_checksums,
@@ -123,6 +128,7 @@ impl Record {
             variant: stored.variant,
             base: stored.base,
             freshness: stored.freshness,
+            confirmations: stored.confirmations.unwrap_or_default(),
         })
     }
 }

@@ -168,10 +168,11 @@ impl RangeFetcher {
             return refusal(head.status, Remedy::FailOver(Fault::Lacking));
         }
         // The next request for the URL must reach the origin.
-        let ClientRequest { http, site, client, .. } = &*self.request;
+        let key = &self.request.http.key;
         let record = &self.selection.record;
-        self.cache.records.expire(&http.key, record).await;
-        site.permits.revoke(http, *client, record.body.digest());
+        self.cache.records.expire(key, record).await;
+        self.cache.records.end_confirmations(key).await;
+        self.request.revoke_permissions();
         match Part::of(head.status, &head.headers) {
             Ok(part) if part.body.may_be_replica_of(&record.body) => {
                 AttemptError { error: OriginError::Changed.into(), remedy: Remedy::OTHER_REPLICA }

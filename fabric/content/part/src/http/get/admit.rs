@@ -77,7 +77,8 @@ impl Get<'_> {
             Ok(Admission::Headers(record)) => {
                 let record = request.with_lifetime(record, &fetched);
                 cache.records.insert(http, &record, request.began).await;
-                self.confirm(&record, from).await;
+                let headers = fetched.response.headers().clone();
+                self.confirm(&record, from, fetched.response.status(), &headers).await;
                 if is_head { Reason::Method } else { Reason::Status }
             }
             Err(reason) => reason,
@@ -90,6 +91,7 @@ impl Get<'_> {
         let Self { cache, request, .. } = self;
         let record = Arc::clone(&selection.record);
         let from = fetched.from;
+        let status = fetched.response.status();
         cache.sites.note(&request.site);
         if cache.records.is_new(&request.http.key) {
             cache.content.objects().note_empty(&record.object);
@@ -99,7 +101,7 @@ impl Get<'_> {
             // Another reader or another URL has brought these bytes.
             let headers = discard(fetched.response).await;
             cache.records.insert(&request.http, &record, request.began).await;
-            self.confirm(&record, from).await;
+            self.confirm(&record, from, status, &headers).await;
             return self.serve(&selection, &located, headers, Outcome::Revalidated).await;
         }
         let Some(memory) = reserve_transfer(cache.content.budget(), &selection.range) else {
@@ -113,7 +115,6 @@ impl Get<'_> {
             let request = Arc::clone(request);
             tokio::spawn(async move { cache.upstream.claim_both(&request, digest).await });
         }
-        let status = fetched.response.status();
         let headers = fetched.response.headers().clone();
         self.remember(&selection, &headers);
         let is_incomplete = request.is_incomplete(&fetched);
@@ -123,7 +124,7 @@ impl Get<'_> {
             .records
             .insert_in(Some(request.keep(&record, from)), &request.http, &record, request.began)
             .await;
-        self.confirm(&record, from).await;
+        self.confirm(&record, from, status, &headers).await;
         if let Err(error) = reader.secure(is_incomplete).await {
             drop(reader);
             return self.serve_unreadable(error).await;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use fabric_content::FetchedFrom;
 use fabric_content::read::reserve_transfer;
-use fabric_web::decision::{self, Coverage};
+use fabric_web::decision::{self, Coverage, Plan};
 use fabric_web::outcome::{self, CACHE_STATUS};
 use fabric_web::{Outcome, Part, Reason, Record, fields};
 
@@ -45,6 +45,27 @@ impl Get<'_> {
             && cache.records.purges.outdates_peer(&request.http.key, facts.freshness, request.began)
     }
 
+    /// Returns a peer's record by this node's rules and clock.
+    fn received_record(self, facts: &PeerFacts) -> Option<Record> {
+        let request = self.request;
+        let mut record = Record::clone(facts.record.as_ref()?).adopted_by(&request.http)?;
+        record.freshness = facts.freshness.map(|left| left.received(request.arrival()));
+        record.confirmations.receive(request.arrival());
+        Some(record)
+    }
+
+    /// Returns a peer's record if it makes a `HEAD` a hit. It is not stored, because peers would take this node for a holder.
+    pub(super) async fn borrow_record(self, fetched: Fetched) -> Option<Found> {
+        let http = &self.request.http;
+        // This node's own record may be the newer one.
+        if self.cache.records.lookup(http).await.is_some() || self.predates_purge(&fetched) {
+            return None;
+        }
+        let selection = decision::select(http, &Arc::new(self.received_record(&fetched.facts)?))?;
+        let found = self.found(selection, Coverage::Complete.into());
+        (decision::plan(http, &found.cached) == Plan::Hit).then_some(found)
+    }
+
     /// Caches the record of a response that comes by name, and begins to receive its body. Returns `None` if this node cannot use them.
     pub(super) async fn adopt(self, fetched: Fetched, asked: ByName) -> Option<(Found, Withheld)> {
         let Self { cache, request, .. } = self;
@@ -55,8 +76,7 @@ impl Get<'_> {
             return None;
         }
         let Fetched { ref response, ref facts, from, .. } = fetched;
-        let mut record = Record::clone(facts.record.as_ref()?).adopted_by(http)?;
-        record.freshness = facts.freshness.map(|left| left.received(request.arrival()));
+        let record = self.received_record(facts)?;
         // A peer may continue the download of a former version. Only its grant then has the record.
         let is_current =
             known.is_none() && !predates_purge || asked == ByName::Any || asked != request.caller.by_name();

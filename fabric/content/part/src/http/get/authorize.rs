@@ -49,7 +49,7 @@ impl Get<'_> {
         {
             // The download began before the file was replaced.
             known =
-                cache.grants.find(&request.http, version).map(|former| former.with_access(Access::Private));
+                cache.grants.find(&request.http, version).map(|former| former.with_access(Access::Withdrawn));
         }
         let is_borrowed = known.is_none();
         let record = match known {
@@ -86,11 +86,13 @@ impl Get<'_> {
         } else {
             None
         };
+        // A registry may have deleted a blob, and still allow the rest of its repository.
+        let may_be_deleted = || http.rules.is_registry && cache.records.was_written(&http.key);
+        let is_covered = |scope| site.permits.covers(http, scope, &selection, stamp) && !may_be_deleted();
         let cached = Cached {
             confirmed: site.permits.confirmed(http, record, stamp),
             freshness: record.freshness.and_then(|freshness| freshness.at(site.clock.now())),
-            is_permitted: permit.is_some()
-                || site.permits.covers(http, *client, record, stamp) && !cache.records.was_written(&http.key),
+            is_permitted: permit.is_some() || request.scope().is_some_and(is_covered),
             selection,
             coverage: located.coverage,
         };
@@ -106,7 +108,11 @@ impl Get<'_> {
             Plan::Miss => return Authorization::Missing,
             _ if self.serves_by_name(found).await => {
                 let mut allowed = self.allow_alone(found, Outcome::Hit);
-                allowed.facts.record = Some(Arc::clone(record));
+                let mut sent = Arc::clone(record);
+                if !sent.confirmations.is_empty() {
+                    Arc::make_mut(&mut sent).confirmations.prepare_for_peer(request.site.clock.now());
+                }
+                allowed.facts.record = Some(sent);
                 // With a lifetime, the peer would promise its client the missing bytes without asking the origin.
                 if cached.coverage != Coverage::Complete {
                     allowed.facts.freshness = None;
@@ -221,7 +227,7 @@ impl Get<'_> {
             return false;
         }
         let was_granted = cache.grants.find(&request.http, record.body.version()).is_some();
-        decision::may_serve_by_name(&request.http, record, was_granted)
+        decision::may_serve_by_name(&request.http, record, was_granted, request.site.clock.now())
             && (request.caller.by_name() != ByName::Any
                 || !cache.records.is_superseded(&request.http, record).await)
     }
@@ -273,13 +279,18 @@ pub(super) fn observe<'a>(
     let http = &request.http;
     let status = fetched.response.status();
     let headers = fetched.response.headers();
-    if decision::revokes(record, verdict, status, headers) {
-        request.site.permits.revoke(http, request.client, record.body.digest());
+    let revokes = decision::revokes(record, verdict, status, headers);
+    if revokes {
+        request.revoke_permissions();
     }
+    let may_have_changed = revokes && !decision::is_denial(status) && !record.confirmations.is_empty();
     let access = decision::is_public(http, record, verdict, status, headers)
         .map(|is_public| if is_public { request.public_access(record, fetched) } else { Access::Private });
     // The future cannot borrow the response, whose body is not `Sync`.
     async move {
+        if may_have_changed {
+            Box::pin(cache.records.end_confirmations(&http.key)).await;
+        }
         let Some(access) = access else { return };
         let is_known = record.has_access(access);
         // Beside a private record, a drive that is out of use may have a public one.

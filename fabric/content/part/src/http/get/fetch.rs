@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use fabric_web::decision::{self, Verdict};
-use fabric_web::{Outcome, Reason, registry};
+use fabric_web::{Outcome, Reason, folder, registry};
 
 use super::authorize::observe;
 use super::serve::{Answer, Get, Served};
@@ -48,15 +48,20 @@ impl Get<'_> {
         if let Some(record) = cache.records.lookup(http).await {
             return observe(cache, request, &record, &Verdict::Forward, fetched).await;
         }
+        let status = fetched.response.status();
+        if decision::is_denial(status) {
+            request.revoke_permissions();
+        }
         if !cache.records.may_have_missed_drive(drives) {
             return;
         }
-        let status = fetched.response.status();
         let headers = fetched.response.headers();
         if !(status.is_success() || status == StatusCode::NOT_MODIFIED || decision::is_unavailable(status)) {
-            request.site.permits.revoke(http, request.client, http.digest());
+            request.revoke_permissions();
         }
-        if decision::may_end_public(http, status, headers) {
+        if decision::may_end_public(http, status, headers)
+            || folder::may_end_confirmations(http, status, headers)
+        {
             let spared = decision::offered_version(status, headers);
             for key in request.former_key.iter().chain([&http.key]) {
                 cache.records.note_missed(key, spared);
@@ -77,6 +82,14 @@ impl Get<'_> {
         // Other requests find the holders through their distribution tree.
         let has_no_tree = is_head || request.http.is_index() && !cache.records.may_collapse(&request.http);
         let holders = if has_no_tree { cache.upstream.holders(request).await } else { Vec::new() };
+        if is_head
+            && by_name == ByName::Any
+            && folder::has_file(&request.http)
+            && request.scope().is_some_and(|scope| request.site.permits.has_any(scope))
+            && let Some(described) = Box::pin(cache.upstream.ask_for_record(request, &holders)).await
+        {
+            return Ok(described);
+        }
         if !is_login && holders.is_empty() {
             return fetch().await;
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::{Body, BodyDataStream};
+use axum::http::HeaderMap;
 use axum::response::Response;
 use fabric_content::FetchedFrom;
 use fabric_content::chunk::{self, CHUNK_LEN};
@@ -92,7 +93,7 @@ impl Index {
         }
         cache.records.insert(&request.http, &record, request.began).await;
         if from == FetchedFrom::Origin {
-            request.site.permits.confirm(&request.http, request.client, &record, stamp);
+            request.note_permission(&record, record.status, &record.response(None, &HeaderMap::new()), stamp);
         }
         // An origin without validators sends a long index anew for each request. Its old versions would push out other objects.
         // A version that has a reader stays, because nothing could resume its download.

@@ -191,6 +191,12 @@ impl Get<'_> {
                 }
                 State::Alone(reason)
             }
+            Ok(fetched) if fetched.facts.record.is_some() && self.request.http.method == Method::HEAD => {
+                match self.borrow_record(fetched).await {
+                    Some(found) => State::Cached(found),
+                    None => State::Fetching { reason, by_name: ByName::Never, gate },
+                }
+            }
             Ok(fetched) if fetched.facts.record.is_some() => match self.adopt(fetched, by_name).await {
                 Some((found, body)) => State::Adopted { reason, found, body: Box::new(body) },
                 None => State::Fetching { reason, by_name: ByName::Never, gate },

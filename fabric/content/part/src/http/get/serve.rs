@@ -11,7 +11,7 @@ use fabric_content::read::ReadError;
 use fabric_content::sources::{AttemptError, Remedy};
 use fabric_web::body::Validator;
 use fabric_web::decision::{Cached, Coverage, Selection};
-use fabric_web::{Freshness, Outcome, Reason, Record, fields, outcome};
+use fabric_web::{Freshness, Outcome, Reason, Record, fields, folder, outcome};
 
 use super::{public, running_time};
 use crate::http::body::reader::BodyReader;
@@ -113,7 +113,18 @@ impl Get<'_> {
             ))
             .await;
         }
-        self.confirm(&selection.record, FetchedFrom::Origin).await;
+        if folder::confirm(&request.http, &selection.record, request.arrival()).is_some()
+            && !outcome::is_unconfirmed(&fresh)
+        {
+            Box::pin(cache.records.confirm(
+                &request.http,
+                &selection.record,
+                request.arrival(),
+                request.began,
+            ))
+            .await;
+        }
+        self.confirm(&selection.record, FetchedFrom::Origin, status, &fresh).await;
         self.remember(&selection, &fresh);
         let outcome =
             if found.cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
@@ -121,11 +132,17 @@ impl Get<'_> {
     }
 
     /// Notes the origin's permission for later requests and for an outage.
-    pub(crate) async fn confirm(self, record: &Arc<Record>, from: FetchedFrom) {
+    pub(crate) async fn confirm(
+        self,
+        record: &Arc<Record>,
+        from: FetchedFrom,
+        status: StatusCode,
+        response: &HeaderMap,
+    ) {
         let Self { cache, request, stamp } = self;
         // A peer may have answered without the origin.
         if from == FetchedFrom::Origin {
-            request.site.permits.confirm(&request.http, request.client, record, stamp);
+            request.note_permission(record, status, response, stamp);
         }
         // A peer's hit does not show that the registry still has a blob, and so must not renew its lifetime.
         if request.http.rules.is_registry && (from == FetchedFrom::Origin || !record.is_public) {

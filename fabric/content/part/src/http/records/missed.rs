@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use fabric_web::Record;
+use fabric_web::{Access, Record};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NameRef};
 use node_budget::limit;
@@ -21,7 +21,7 @@ const ENTRY_BYTES: u64 = 128;
 /// The number of bits that a key sets in the filter.
 const BITS_PER_KEY: usize = 4;
 
-/// Says which records of a key are not public any more.
+/// Says which records of a key are neither public nor confirmed any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Invalidation {
     /// The highest version in the name of such a record. Later records come from later responses.
@@ -31,9 +31,9 @@ pub(super) struct Invalidation {
 }
 
 impl Invalidation {
-    /// Whether a public record with this name is invalidated.
+    /// Whether a public or confirmed record with this name is invalidated.
     pub(super) fn covers(self, name: &Name, record: &Record) -> bool {
-        record.is_public
+        !record.has_access(Access::Withdrawn)
             && version_of(name.as_name()).is_none_or(|version| version <= self.until)
             && self.spared.is_none_or(|spared| spared != record.body.version())
     }

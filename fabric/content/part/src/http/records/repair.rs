@@ -159,7 +159,7 @@ impl Records {
         for variant in variants.split_off(first.unwrap_or(variants.len())) {
             self.store.remove(variant.0.as_name());
             let record =
-                if is_covered(&variant) { variant.1.with_access(Access::Private) } else { variant.1 };
+                if is_covered(&variant) { variant.1.with_access(Access::Withdrawn) } else { variant.1 };
             if may_rewrite {
                 variants.extend(self.put(key, &record, keep, &mut version));
             }

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::response::Response;
 use fabric_web::Outcome;
 use futures_util::TryStreamExt as _;
-use node_part::http::Peer;
+use node_part::http::{Peer, next_connection};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::file::{File, Reply};
@@ -62,7 +62,12 @@ impl Fleet {
         timeout(DOWNLOAD_TIMEOUT, web.purges.opened()).await.expect("the purge barrier never opens");
         let target = web.sites.alone(ORIGIN, &path.parse().unwrap()).unwrap();
         let address = SocketAddr::from(([192, 0, 2, 1], 80));
-        let peer = Peer { address: address.ip(), is_encrypted: false, ends: Some((address, address)) };
+        let peer = Peer {
+            address: address.ip(),
+            is_encrypted: false,
+            ends: Some((address, address)),
+            connection: Some(next_connection()),
+        };
         let request = ClientRequest::new(method, target, headers, peer, Caller::Client).unwrap();
         let response = timeout(DOWNLOAD_TIMEOUT, Box::pin(web.answer(request, Body::empty()))).await;
         Download { response: response.expect("the response never begins"), file, direct }

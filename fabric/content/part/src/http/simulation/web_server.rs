@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::file::{File, Reply};
+use super::object_store::ObjectStore;
 use super::peers::socket;
 use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
@@ -79,6 +80,8 @@ pub(crate) struct WebServer(Mutex<State>);
 #[derive(Default)]
 struct State {
     files: HashMap<String, File>,
+    /// If present, it answers in place of the files and the script.
+    store: Option<Arc<ObjectStore>>,
     script: Option<Script>,
     uplink: Option<Arc<Link>>,
     /// The only token that is valid.
@@ -92,6 +95,10 @@ struct State {
 impl WebServer {
     pub(crate) fn put(&self, path: &str, file: File) {
         self.0.lock().files.insert(path.to_owned(), file);
+    }
+
+    pub(super) fn become_store(&self, store: Arc<ObjectStore>) {
+        self.0.lock().store = Some(store);
     }
 
     pub(super) fn file(&self, path: &str) -> File {
@@ -162,6 +169,13 @@ pub(super) struct ServerPath {
 impl ServerPath {
     async fn respond(&self, request: &Outgoing) -> Result<Response, UpstreamError> {
         sleep(LATENCY).await;
+        let store = self.server.0.lock().store.clone();
+        if let Some(store) = store {
+            return Ok(match store.answer(request) {
+                Ok((file, reply)) => self.send_reply(file, reply, Behavior::Send),
+                Err(status) => status.into_response(),
+            });
+        }
         let mut file = self.server.file(request.uri.path());
         let behavior = self.server.receive(request);
         let Outgoing { method, uri, headers, .. } = request;
@@ -193,11 +207,14 @@ impl ServerPath {
             Behavior::OtherValidator => file.version += 1000,
             _ => {}
         }
-        let Reply { status, headers, body } = file.reply(method, headers);
+        Ok(self.send_reply(file, file.reply(method, headers), behavior))
+    }
+
+    fn send_reply(&self, file: File, Reply { status, headers, body }: Reply, behavior: Behavior) -> Response {
         if body.is_empty() {
-            return Ok(respond(status, headers, Body::empty()));
+            return respond(status, headers, Body::empty());
         }
-        Ok(respond(status, headers, socket(|pieces| self.clone().send_body(file, body, behavior, pieces))))
+        respond(status, headers, socket(|pieces| self.clone().send_body(file, body, behavior, pieces)))
     }
 
     async fn send_body(

@@ -1,16 +1,19 @@
 //! The recent permissions of one origin. They spare a revalidation (`remember_s`), or bridge an outage (`grace_s`).
 
+use std::convert::Infallible;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use axum::http::{HeaderMap, Method, header};
+use axum::http::{HeaderMap, Method};
 use fabric_web::decision::Selection;
-use fabric_web::fields::{self, has_directive};
-use fabric_web::{Record, Request, Rules, Sha256, permit, registry};
+use fabric_web::permit::{self, Class, is_reusable};
+use fabric_web::{Record, Request, Rules, fields, name, registry};
 use naming::{Digest, Name};
 use node_budget::limit;
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
 
@@ -19,35 +22,42 @@ use crate::http::clock::WallClock;
 /// Entries of each table. The least used ones are evicted.
 const MAX_PERMITS: usize = 16_384;
 const MAX_CONFIRMATIONS: usize = 100_000;
+/// Maximum number of classes for which one scope has permissions. A further one replaces the oldest.
+const MAX_CLASSES: usize = 8;
+/// The number of slots that note writes. A write also ends the permits of the other paths in its slot.
+const WRITE_SLOTS: usize = 16_384;
 
 pub(crate) struct Permits {
     remember: Duration,
     clock: WallClock,
     /// By the client's address and the [key](permit::key) of its request. `None` without `remember_s`.
     permits: Option<Cache<(IpAddr, Digest), Arc<Permit>>>,
-    /// The permissions of a registry, each with its TTL. `None` without `remember_s`.
-    repositories: Option<Cache<Scope, (Stamp, Duration)>>,
+    /// The permissions for repositories and folders. `None` without `remember_s`, or if the origin has neither.
+    scopes: Option<Cache<Scope, Arc<Mutex<Vec<Permission>>>>>,
     /// By the [fingerprint](Request::fingerprint) of a request. `None` without `grace_s`.
     confirmations: Option<Cache<Digest, Confirmed>>,
-    /// Rises with each write through this node, which ends all earlier permissions.
+    /// Rises with each write through this node, and with each purge. Either ends all grace periods.
     generation: AtomicU64,
+    /// The generation that began with the last purge.
+    purged: AtomicU64,
+    /// The generation that began with the last write, by a hash of the path. Unlike a table of paths, it forgets no write.
+    /// It is empty without `remember_s`.
+    written: Box<[AtomicU64]>,
 }
 
-/// The content of a registry that a permission covers.
+/// One reader in one repository or folder.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Scope {
+pub(crate) struct Scope {
     client: IpAddr,
-    /// The [fingerprint](Request::repository_fingerprint) of the repository and the token.
-    repository: Digest,
-    /// `None` stands for all blobs. Each manifest counts alone, because a registry may block single images.
-    manifest: Option<Sha256>,
+    /// The result of [`permit::scope`].
+    fingerprint: Digest,
 }
 
-impl Scope {
-    fn of(request: &Request, client: IpAddr, digest: Option<Sha256>) -> Option<Self> {
-        let manifest = request.manifest_of().is_some().then_some(digest?);
-        Some(Self { client, repository: request.repository_fingerprint()?, manifest })
-    }
+/// The origin's permission to read one class of the files in a [`Scope`].
+struct Permission {
+    class: Class,
+    stamp: Stamp,
+    ttl: Duration,
 }
 
 /// The moment before a request went to the origin. A permission counts from then, not from the response.
@@ -74,14 +84,18 @@ struct Confirmed {
 
 impl Permits {
     pub(crate) fn new(remember: Duration, rules: &Rules, clock: WallClock) -> Self {
+        let remembers = !remember.is_zero();
+        let has_scopes = rules.is_registry || !rules.permission_folders.is_empty();
+        let slots = if remembers { WRITE_SLOTS } else { 0 };
         Self {
             remember,
             clock,
-            permits: (!remember.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
-            repositories: (rules.is_registry && !remember.is_zero())
-                .then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
+            permits: remembers.then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
+            scopes: (remembers && has_scopes).then(|| Cache::new(limit::scaled_len(MAX_PERMITS))),
             confirmations: (!rules.grace.is_zero()).then(|| Cache::new(limit::scaled_len(MAX_CONFIRMATIONS))),
             generation: AtomicU64::new(0),
+            purged: AtomicU64::new(0),
+            written: (0..slots).map(|_| AtomicU64::new(0)).collect(),
         }
     }
 
@@ -91,7 +105,32 @@ impl Permits {
 
     /// Ends all permissions.
     pub(crate) fn invalidate(&self) {
-        self.generation.fetch_add(1, Ordering::SeqCst);
+        self.purged.fetch_max(self.next_generation(), Ordering::SeqCst);
+    }
+
+    /// Ends all grace periods, and the permissions for the path of a cache key, with any query.
+    pub(crate) fn note_write(&self, key: &Name) {
+        let generation = self.next_generation();
+        if let Some(slot) = self.write_slot(key) {
+            slot.fetch_max(generation, Ordering::SeqCst);
+        }
+    }
+
+    fn next_generation(&self) -> u64 {
+        self.generation.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    fn write_slot(&self, key: &Name) -> Option<&AtomicU64> {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(name::path_of(key.as_name()));
+        self.written.get(hash as usize % WRITE_SLOTS)
+    }
+
+    /// Whether a permission that began at `stamp` holds for a request. Its `ttl`, a purge and a write to the request's path end it.
+    fn holds(&self, request: &Request, stamp: Stamp, ttl: Duration, now: Stamp) -> bool {
+        let is_earlier = |change: &AtomicU64| change.load(Ordering::SeqCst) <= stamp.generation;
+        now.time.saturating_duration_since(stamp.time) < ttl
+            && is_earlier(&self.purged)
+            && self.write_slot(&request.key).is_some_and(is_earlier)
     }
 
     /// Returns the permit for a request, if `remember_s` has not passed.
@@ -103,7 +142,8 @@ impl Permits {
         now: Stamp,
     ) -> Option<Arc<Permit>> {
         let permit = self.permits.as_ref()?.get(&(client, permit::key(request)))?;
-        let is_valid = permit.object == record.object.name && now.since(permit.stamp)? < permit.ttl;
+        let is_valid =
+            permit.object == record.object.name && self.holds(request, permit.stamp, permit.ttl, now);
         (is_valid && permit::may_use(request)).then_some(permit)
     }
 
@@ -116,14 +156,40 @@ impl Permits {
             && is_reusable(&selection.headers(&HeaderMap::new()))
     }
 
-    /// Whether the registry has let this token read in the repository within `remember_s`. It must have served `record` there.
-    pub(crate) fn covers(&self, request: &Request, client: IpAddr, record: &Record, now: Stamp) -> bool {
-        let Some(repositories) = &self.repositories else { return false };
-        let last =
-            Scope::of(request, client, record.body.digest()).and_then(|scope| repositories.get(&scope));
-        request.digest().is_some()
-            && permit::may_use(request)
-            && last.is_some_and(|(stamp, ttl)| now.since(stamp).is_some_and(|age| age < ttl))
+    /// Returns the scope of a request. `connection` is as for [`permit::scope`].
+    pub(crate) fn scope(&self, request: &Request, client: IpAddr, connection: Option<u64>) -> Option<Scope> {
+        self.scopes.as_ref()?;
+        Some(Scope { client, fingerprint: permit::scope(request, connection)? })
+    }
+
+    /// Whether a scope has had a permission that no refusal has ended. It may have expired.
+    pub(crate) fn has_any(&self, scope: Scope) -> bool {
+        self.scopes.as_ref().is_some_and(|scopes| scopes.contains_key(&scope))
+    }
+
+    /// Whether the origin has let the reader of a scope read files like the selected one within `remember_s`.
+    pub(crate) fn covers(&self, request: &Request, scope: Scope, selection: &Selection, now: Stamp) -> bool {
+        let Some(permissions) = self.scopes.as_ref().and_then(|scopes| scopes.get(&scope)) else {
+            return false;
+        };
+        let Some(needed) = permit::needed_class(request, selection, self.clock.now()) else { return false };
+        let permissions = permissions.lock();
+        permissions
+            .iter()
+            .any(|known| known.class == needed && self.holds(request, known.stamp, known.ttl, now))
+    }
+
+    /// Notes that the origin has let the reader of a scope read files of these classes.
+    pub(crate) fn allow(&self, request: &Request, scope: Scope, classes: &[Class], stamp: Stamp) {
+        let Some(scopes) = self.scopes.as_ref().filter(|_| !classes.is_empty()) else { return };
+        let Ok(permissions) = scopes.get_or_insert_with(&scope, || Ok::<_, Infallible>(Arc::default()));
+        let ttl = self.ttl(request);
+        let mut permissions = permissions.lock();
+        for &class in classes {
+            permissions.retain(|known| known.class != class);
+            permissions.truncate(MAX_CLASSES - 1);
+            permissions.insert(0, Permission { class, stamp, ttl });
+        }
     }
 
     /// Returns the time since the origin last confirmed a record for the same credentials.
@@ -132,35 +198,24 @@ impl Permits {
         now.since(last.stamp).filter(|_| last.object == record.object.name)
     }
 
-    /// Notes that the origin has confirmed a record for a request.
-    pub(crate) fn confirm(&self, request: &Request, client: IpAddr, record: &Record, stamp: Stamp) {
+    /// Notes that the origin has confirmed a record for a request. That begins a grace period.
+    pub(crate) fn confirm(&self, request: &Request, record: &Record, stamp: Stamp) {
         if let Some(confirmations) = &self.confirmations {
             confirmations
                 .insert(request.fingerprint(), Confirmed { object: record.object.name.clone(), stamp });
         }
-        if let Some(repositories) = &self.repositories
-            && let Some(scope) = Scope::of(request, client, record.body.digest())
-        {
-            let permission = (stamp, self.ttl(request));
-            repositories.insert(scope, permission);
-            repositories.insert(Scope { manifest: None, ..scope }, permission);
-        }
     }
 
-    /// Ends the request's permit. For its credentials, also ends the grace period of the URL and the permission for its repository.
-    /// `digest` is that of the cached body.
-    pub(crate) fn revoke(&self, request: &Request, client: IpAddr, digest: Option<Sha256>) {
+    /// Ends the request's permit. For its credentials, also ends the grace period of the URL and all permissions of its scope.
+    pub(crate) fn revoke(&self, request: &Request, client: IpAddr, scope: Option<Scope>) {
         if let Some(permits) = &self.permits {
             permits.remove(&(client, permit::key(request)));
         }
         if let Some(confirmations) = &self.confirmations {
             confirmations.remove(&request.fingerprint());
         }
-        if let Some(repositories) = &self.repositories
-            && let Some(scope) = Scope::of(request, client, digest)
-        {
-            repositories.remove(&scope);
-            repositories.remove(&Scope { manifest: None, ..scope });
+        if let Some((scopes, scope)) = self.scopes.as_ref().zip(scope) {
+            scopes.remove(&scope);
         }
     }
 
@@ -196,12 +251,8 @@ impl Permits {
     }
 }
 
-fn is_reusable(response: &HeaderMap) -> bool {
-    !response.contains_key(header::SET_COOKIE) && !has_directive(response, &["no-cache", "no-store"])
-}
-
 impl Stamp {
-    /// Returns the time since an earlier stamp. `None` if a write lies between them.
+    /// Returns the time since an earlier stamp. `None` if a write or a purge lies between them.
     fn since(self, earlier: Self) -> Option<Duration> {
         (self.generation == earlier.generation).then(|| self.time.saturating_duration_since(earlier.time))
     }
