@@ -23,6 +23,7 @@ pub const SHARED_KEYS: &[&str] = &[
     "disk_share_percent",
     "group",
     "host",
+    "node_names",
     "shared",
     "trust_peers",
     "remember_s",

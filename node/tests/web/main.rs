@@ -31,6 +31,7 @@ mod leaks;
 mod lifetimes;
 mod loading;
 mod memory;
+mod node_names;
 mod outages;
 mod pages;
 mod parallel;

@@ -1,6 +1,7 @@
 //! `[content]` and `[[origin]]`.
 
 mod disk_policy;
+mod node_names;
 mod registries;
 mod web;
 

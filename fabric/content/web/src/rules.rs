@@ -28,6 +28,8 @@ const LINKED_SIZE: &str = "x-linked-size";
 pub struct Rules {
     /// Whether the origin gets the `Host` of the client. Clients that sign their requests sign it, too.
     pub host_of_client: bool,
+    /// Host names by which clients call the node, in lower case. Such a `Host` chooses no bucket.
+    pub node_names: Vec<String>,
     /// Hosts to which the node follows redirects. `*.example` stands for all below `example`.
     pub follow: Vec<String>,
     /// Patterns of the paths whose replies are pages with links. A pattern that begins with `!` excludes paths.
@@ -124,6 +126,13 @@ fn texts(texts: &[&str]) -> Vec<String> {
 }
 
 impl Rules {
+    /// Whether a `Host` is one of `node_names`, with any port.
+    pub fn is_node_name(&self, host: &str) -> bool {
+        let name = host.split(':').next().unwrap_or_default();
+        let name = name.strip_suffix('.').unwrap_or(name);
+        self.node_names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
+    }
+
     /// Whether the reply for a path is a page whose links are rewritten.
     pub fn rewrites(&self, path: &str) -> bool {
         is_listed(&self.rewrite, path)

@@ -18,6 +18,8 @@ use node_part::config::{Document, Reader};
 use node_part::secret_url::SecretUrl;
 use node_part::tls::Tls;
 
+use super::node_names;
+
 /// The longest time for which a revoked token may still read.
 const MAX_REMEMBER_S: u64 = 60;
 /// The longest grace period: one week.
@@ -31,7 +33,7 @@ const PARALLEL_RANGES: u64 = 32;
 /// The expected value of `permission_folders`.
 const FOLDERS: &str = "folders that begin and end with a slash, such as \"/bucket/sets/*/\"";
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 30] = [
+const KEYS: [&str; 31] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -42,6 +44,7 @@ const KEYS: [&str; 30] = [
     "remember_s",
     "kind",
     "host",
+    "node_names",
     "follow",
     "rewrite",
     "links",
@@ -150,6 +153,8 @@ impl WebOrigin {
         let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
         let kind = table.word("kind", &KINDS.map(|kind| (kind.0, kind))).map(|kind| kind.value);
         let mut rules = rules(table, kind.map(|(_, rules)| rules()).unwrap_or_default());
+        rules.node_names =
+            node_names::read(table, url.as_ref().map(|(_, place)| place), rules.host_of_client);
         let credentials =
             [("all", Credentials::All), ("tokens", Credentials::Tokens), ("none", Credentials::None)];
         let credentials = table.word("credentials", &credentials).map(|word| word.value);

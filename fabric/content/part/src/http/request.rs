@@ -384,13 +384,13 @@ impl ClientRequest {
 
 /// Returns the cache key of a URL, and its former key if that differs.
 ///
-/// `BUCKET.HOST/PATH` and `HOST/BUCKET/PATH` have one key, and so have requests with and without `x-id`.
+/// `BUCKET.HOST/PATH` and `HOST/BUCKET/PATH` have one key, and so have requests with and without `x-id`. A name in `node_names`
+/// counts as `HOST`.
 fn keys(site: &Site, host: &str, path: &str, query: &str) -> Option<(Name, Option<Name>)> {
-    let place = site
-        .server
-        .as_ref()
-        .map(|server| &server.place)
-        .filter(|place| site.rules.host_of_client && place.host() != host);
+    let place =
+        site.server.as_ref().map(|server| &server.place).filter(|place| {
+            site.rules.host_of_client && !place.has_host(host) && !site.rules.is_node_name(host)
+        });
     let virtual_host = place.map(|_| host);
     let bucket = place.and_then(|place| place.bucket(host));
     let plain_query =

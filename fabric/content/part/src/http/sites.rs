@@ -414,6 +414,11 @@ impl Sites {
             .min_by_key(|target| target.path.len())
     }
 
+    /// Whether the origin `name` has `host` in its `node_names`.
+    pub(crate) fn has_node_name(&self, name: &str, host: &str) -> bool {
+        self.own().get(name).is_some_and(|site| site.rules.is_node_name(host))
+    }
+
     /// Whether [`Self::by_host`] finds any path at `host`. With a `name`, only that origin counts.
     pub(crate) fn has_host(&self, name: Option<&str>, host: &str) -> bool {
         self.own().values().any(|site| name.is_none_or(|name| name == site.name) && site.has_host(host))

@@ -70,9 +70,12 @@ impl Locator {
     /// as a node if the URL has the port of the shared address.
     fn path_at_node(&self, url: &Uri) -> Option<String> {
         let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 });
-        let is_node = self.is_address_of_node(url.host()?);
+        let host = url.host()?;
+        let is_node = self.is_address_of_node(host);
         let listeners = self.listeners.lock();
-        if is_node && let Some(origin) = listeners.origin_at(port) {
+        if let Some(origin) = listeners.origin_at(port)
+            && (is_node || self.census.frontend.web.sites.has_node_name(&origin, host))
+        {
             return Some(format!("{origin}{}", url.path()));
         }
         let has_shared_port = listeners.shared().is_some_and(|shared| shared.port() == port);

@@ -37,8 +37,9 @@ VALUE_LISTS = {
     "admin.hosts", "dataplane.cores", "dataplane.port.bond", "directory.founders", "hdfs.exclude", "hdfs.include",
     "hdfs.namenodes", "hdfs.web_namenodes", "kafka.brokers", "kafka.peers", "origin.digest_headers", "origin.digest_paths",
     "origin.drop_headers", "origin.drop_keys", "origin.follow", "origin.harmless_headers", "origin.immutable_paths", "origin.indexes",
-    "origin.links", "origin.permission_folders", "origin.registries", "origin.rewrite", "pool.hash_skip", "route.deciding_order",
-    "route.failover", "route.prefix.deciding_order", "route.prefix.failover", "route.prefix.replicas", "route.replicas",
+    "origin.links", "origin.node_names", "origin.permission_folders", "origin.registries", "origin.rewrite", "pool.hash_skip",
+    "route.deciding_order", "route.failover", "route.prefix.deciding_order", "route.prefix.failover", "route.prefix.replicas",
+    "route.replicas",
 }  # fmt: skip
 # One host may have several drives where the others have one, so a list and a single folder replace each other.
 DRIVES = "content.disk"
