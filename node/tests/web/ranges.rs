@@ -83,6 +83,17 @@ fn only_the_gaps_of_a_range_are_fetched() {
 }
 
 #[test]
+fn a_signed_range_with_a_cached_start_costs_one_request() {
+    for node in 0..2 {
+        let store = Store::start(4 * MIB);
+        store.read(0, 0..MIB, true);
+        let before = store.origin.requests().len();
+        store.read(node, 0..3 * MIB, true);
+        assert_eq!(store.origin.requests().len() - before, 1, "at node {node}");
+    }
+}
+
+#[test]
 fn random_ranges_are_right_and_never_cost_more_than_directly() {
     let store = Store::start(5 * MIB + 3);
     std::thread::scope(|scope| {

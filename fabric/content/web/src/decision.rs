@@ -164,7 +164,8 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
         _ if record.body.validator == Validator::Weak => false,
         // A vendor header that only the operator has allowed may get a gap in frames.
         _ if vendor::unknown(&request.headers, request.query(), &[]).is_some() => false,
-        Coverage::Start => true,
+        // A gap would cost the whole signed range after the revalidation. A client that seeks will probably leave before the gap.
+        Coverage::Start => !request.fixes_range() || cached.selection.may_be_seek(),
         // A signed range cannot skip cached bytes that follow a gap.
         Coverage::Later => !request.fixes_range(),
     };
