@@ -5,10 +5,10 @@ use std::net::TcpStream;
 
 use cluster_tests::loopback::free_address;
 
-use crate::client::{Headers, Received, begin, get};
-use crate::nodes::Nodes;
+use crate::client::{Headers, Received, Shell, begin, get};
+use crate::nodes::{LISTEN, Nodes};
 use crate::origin::{Flag, Origin, Reply};
-use crate::support::wait;
+use crate::support::{Node, wait};
 use crate::{MIB, assert_comes_once, random};
 
 const TOKEN: Headers = &[("authorization", "Bearer good")];
@@ -86,6 +86,19 @@ fn where_counts_the_chunks_of_each_node() {
     wait_for("on disk    node 2 (r2): 100 %");
     let shown = nodes.shell.run(&nodes.command(0, "where web/a"));
     assert!(shown.starts_with(&format!("{}  4.00 MiB", nodes.url(0, "web/a"))), "{shown}");
+}
+
+#[test]
+fn where_shows_the_disk_of_a_node_without_a_fleet() {
+    let file = random(1, 4 * MIB);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let shell = Shell::new();
+    let content = format!("[content]\n{LISTEN}\ndisk = '{}/disk'\ncapacity = '1GiB'", shell.home.display());
+    shell.write("node.toml", format!("[admin]\n{LISTEN}\n{content}\n{}", origin.section("web", "")));
+    let node = Node::start_file(&shell.home.join("node.toml"));
+    node.run("get web/a --nodes all", 0);
+    let shown = node.run("where web/a", 0);
+    assert!(shown.contains("on disk") && shown.trim_end().ends_with(": 100 %"), "{shown}");
 }
 
 #[test]

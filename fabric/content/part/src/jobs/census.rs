@@ -134,12 +134,17 @@ impl Census {
         None
     }
 
-    /// Counts the chunks of an object at this node. Those on disk count once they are published, because peers find them only then.
+    /// Counts the chunks of an object at this node. In a fleet, those on disk count once they are published, because peers find them only
+    /// then. A node without a directory publishes nothing.
     async fn holding(&self, object: NameRef<'_>) -> Holding {
         let is_in_memory = !self.has_disks;
-        let names = match is_in_memory {
-            true => self.store.names_below(object).await,
-            false => self.store.published_below(object).await,
+        let names = if is_in_memory {
+            self.store.names_below(object).await
+        } else if self.neighbours.directory().is_some() {
+            self.store.published_below(object).await
+        } else {
+            let stored = self.store.try_list(object, usize::MAX).await;
+            stored.map(|stored| stored.into_iter().map(|chunk| chunk.name).collect())
         };
         let chunks = names.iter().flatten().filter(|name| is_chunk(name, object)).count() as u64;
         Holding { chunks, is_in_memory }
