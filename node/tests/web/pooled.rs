@@ -56,6 +56,26 @@ fn the_origin_authorizes_each_reader_and_decides_the_version() {
     (0..2).for_each(|node| get(&nodes.url(node, "web/a"), &[good]).assert(200, new));
 }
 
+/// The manual advises these sizes, because a signed range cannot be split between owners.
+#[test]
+fn signed_parts_of_8_or_16_mib_find_a_prefetched_file() {
+    let file = random(1, LENGTH);
+    let origin = Origin::start(move |request| request.file(MD5, file));
+    let nodes = start(&origin, "");
+    nodes.shell.run(&nodes.command(0, "get web/a --nodes all"));
+    let before = origin.sent();
+    let signature =
+        ("authorization", "AWS4-HMAC-SHA256 Credential=a/b, SignedHeaders=host;range, Signature=1");
+    for (node, part_bytes) in [(0, 8 * MIB), (1, 16 * MIB)] {
+        for start in (0..LENGTH).step_by(part_bytes) {
+            let end = LENGTH.min(start + part_bytes);
+            let range = format!("bytes={start}-{}", end - 1);
+            get(&nodes.url(node, "web/a"), &[signature, ("range", &range)]).assert(206, &file[start..end]);
+        }
+    }
+    assert!(origin.sent() - before < MIB, "{} bytes", origin.sent() - before);
+}
+
 #[test]
 fn bodies_that_cannot_be_split_or_cached_arrive_whole() {
     let body = random(1, 33 * MIB);
