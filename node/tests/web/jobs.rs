@@ -8,7 +8,7 @@ use crate::client::get;
 use crate::nodes::Nodes;
 use crate::origin::{Origin, Reply};
 use crate::support::wait;
-use crate::{MIB, random};
+use crate::{MD5, MIB, random};
 
 fn is_cached(nodes: &Nodes, node: usize, path: &str) -> bool {
     ["memory", "disk"].contains(&get(&nodes.url(node, path), &[]).header("x-cache"))
@@ -67,6 +67,51 @@ fn a_list_of_paths_is_prefetched_despite_passing_errors_and_its_missing_files_ar
     let with_tab = format!("printf 'before\\nb\\t7\\n' | {bring}");
     nodes.shell.assert_fails(&with_tab, "line 2: it has the control character '\\t'");
     assert!(is_cached(&nodes, 1, "web/sets/before"));
+}
+
+#[test]
+fn a_prefetch_with_keys_stores_public_objects_as_public() {
+    const KEYS: [&str; 3] = ["1-public", "2-private", "3-public"];
+    let origin = Origin::start(|request| {
+        let is_signed = !request.header("authorization").is_empty();
+        match request.target.split_once("prefix=") {
+            Some((_, prefix)) if is_signed => {
+                let prefix = prefix.replace("%2F", "/");
+                let entry = |key| format!("<Contents><Key>{prefix}{key}</Key><Size>4</Size></Contents>");
+                let entries = KEYS.map(entry).concat();
+                Reply::new(
+                    200,
+                    format!("<ListBucketResult>{entries}<IsTruncated>false</IsTruncated></ListBucketResult>"),
+                )
+            }
+            None if is_signed || request.target.ends_with("public") && !request.target.contains("closed") => {
+                request.file(MD5, b"file")
+            }
+            _ => Reply::new(403, ""),
+        }
+    });
+    let keys = "kind = 's3'\nhonor_max_age = true\nimmutable_paths = ['/lake/*']";
+    let nodes = Nodes::start(&origin.section("s3", keys));
+    let prefetch = |arguments: &str| {
+        let command = nodes.command(0, &format!("get {arguments} --nodes all"));
+        let said =
+            nodes.shell.run(&format!("AWS_ACCESS_KEY_ID=alice AWS_SECRET_ACCESS_KEY=secret {command}"));
+        assert_eq!(said.matches("in 3 files").count(), 2, "{said}");
+    };
+    nodes.shell.write("list", KEYS.join("\n"));
+    for (folder, options) in [("set", ""), ("listed", "--files-from list")] {
+        prefetch(&format!("s3/lake/{folder}/ {options}"));
+        let before = origin.requests().len();
+        for (node, key) in [(0, KEYS[0]), (0, KEYS[2]), (1, KEYS[0]), (1, KEYS[2])] {
+            get(&nodes.url(node, &format!("s3/lake/{folder}/{key}")), &[]).assert(200, b"file");
+        }
+        assert_eq!(origin.requests().len(), before, "{folder}");
+        get(&nodes.url(0, &format!("s3/lake/{folder}/{}", KEYS[1])), &[]).assert(403, b"");
+    }
+    let before = origin.requests().len();
+    prefetch("s3/lake/closed/");
+    let requests = origin.requests().split_off(before);
+    assert_eq!(requests.iter().filter(|request| request.header("authorization").is_empty()).count(), 1);
 }
 
 #[test]

@@ -25,6 +25,7 @@ const ELSEWHERE: &str =
 pub(super) type Headers = Vec<(String, String)>;
 
 /// A node's HTTP server.
+#[derive(Clone)]
 pub(super) struct Client {
     /// `http://NODE:PORT`
     pub(super) node: String,

@@ -91,6 +91,11 @@ pub(super) trait Credentials: Sync {
     /// Returns the headers for `target`, a path at the node with its query.
     fn headers(&self, method: &str, target: &str) -> Result<Headers, BoxError>;
 
+    /// Returns the headers for a `GET` without credentials, if `target` is probably public.
+    fn public_headers(&self, _target: &str) -> Option<Headers> {
+        None
+    }
+
     /// Whether the headers hold only for some minutes.
     fn expire(&self) -> bool {
         false
@@ -104,6 +109,7 @@ impl Credentials for Headers {
 }
 
 /// An origin as the command reaches it.
+#[derive(Clone)]
 struct OriginClient {
     client: Client,
     /// `/NAME`

@@ -10,6 +10,7 @@ use node_part::BoxError;
 use node_part::admin::Admin;
 use parking_lot::Mutex;
 
+use super::client::Headers;
 use super::collections::{self, Collection, Credentials, ExpandOptions, File, Page};
 use super::jobs::resolve_nodes;
 use super::progress::Progress;
@@ -119,9 +120,29 @@ impl Job {
         Ok(())
     }
 
-    /// Brings one file to all nodes, and returns its length. Nodes get the order again if their error may pass.
+    /// Brings one file to all nodes, and returns its length. If the file is probably public, only nodes that fail get credentials.
     fn fetch(&self, file: &File) -> Result<u64, BoxError> {
-        let mut nodes = self.nodes.clone();
+        let Some(headers) = self.credentials.public_headers(&file.path) else {
+            return self.fetch_with_credentials(file, self.nodes.clone());
+        };
+        let mut failed = BTreeSet::new();
+        let mut length = 0;
+        self.send(file, &self.nodes, &headers, |report| {
+            length = length.max(report.length);
+            if report.error.is_some() {
+                failed.insert(report.node);
+            } else {
+                self.note(file, report);
+            }
+        })?;
+        if failed.is_empty() {
+            return Ok(length);
+        }
+        Ok(length.max(self.fetch_with_credentials(file, Vec::from_iter(failed).join(","))?))
+    }
+
+    /// Brings one file to `nodes`, and returns its length. Nodes get the order again if their error may pass.
+    fn fetch_with_credentials(&self, file: &File, mut nodes: String) -> Result<u64, BoxError> {
         let mut pauses = retries::pauses();
         let mut is_first = true;
         let mut length = 0;
@@ -129,7 +150,8 @@ impl Job {
             let mut pause = pauses.next();
             let mut again = BTreeSet::new();
             let began = Instant::now();
-            self.send(file, &nodes, |report| {
+            let headers = self.credentials.headers("GET", &file.path)?;
+            self.send(file, &nodes, &headers, |report| {
                 length = length.max(report.length);
                 // A second order has new credentials.
                 let has_expired = is_first && self.credentials.expire() && began.elapsed() >= EXPIRY;
@@ -165,7 +187,8 @@ impl Job {
 
     /// Brings a list to all nodes. It adds nothing to the progress, and may be uncacheable.
     fn fetch_list(&self, list: &File) -> Result<(), BoxError> {
-        self.send(list, &self.nodes, |report| {
+        let headers = self.credentials.headers("GET", &list.path)?;
+        self.send(list, &self.nodes, &headers, |report| {
             if report.error.as_ref().is_some_and(|error| !error.starts_with(UNCACHEABLE)) {
                 self.progress.lock().finish(list, report);
             }
@@ -173,8 +196,13 @@ impl Job {
     }
 
     /// Sends an order, and passes each report to `handle`.
-    fn send(&self, file: &File, nodes: &str, mut handle: impl FnMut(Report)) -> Result<(), BoxError> {
-        let headers = self.credentials.headers("GET", &file.path)?;
+    fn send(
+        &self,
+        file: &File,
+        nodes: &str,
+        headers: &Headers,
+        mut handle: impl FnMut(Report),
+    ) -> Result<(), BoxError> {
         let headers = headers.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
         let mut query = vec![("path", file.path.clone()), ("nodes", nodes.to_owned())];
         query.extend(self.pin_s.map(|seconds| ("pin_s", seconds.to_string())));

@@ -1,5 +1,6 @@
 //! An object of S3, or all objects below a prefix: `BUCKET/KEY`, `BUCKET/PREFIX/`.
 
+use std::sync::OnceLock;
 use std::time::SystemTime;
 
 use axum::http::{Method, StatusCode};
@@ -31,6 +32,10 @@ impl Account {
     pub(super) fn new(place: &Place, front: &str, given: &Headers) -> Self {
         let signer = signer().filter(|_| authorization(given).is_none());
         Self { signer, place: place.clone(), front: front.to_owned(), given: given.clone() }
+    }
+
+    fn anonymous(&self) -> Self {
+        Self { signer: None, ..self.clone() }
     }
 }
 
@@ -65,6 +70,46 @@ impl Credentials for Account {
     }
 }
 
+/// The credentials for many objects. A signed request leaves a private record, so objects are tried without the key if the first one
+/// is public.
+pub(super) struct ManyObjects {
+    account: Account,
+    /// `None` if this machine cannot read through the node.
+    origin: Option<OriginClient>,
+    is_first_public: OnceLock<bool>,
+}
+
+impl ManyObjects {
+    pub(super) fn new(account: Account, origin: Option<OriginClient>) -> Self {
+        Self { account, origin, is_first_public: OnceLock::new() }
+    }
+}
+
+impl Credentials for ManyObjects {
+    fn headers(&self, method: &str, target: &str) -> Result<Headers, BoxError> {
+        self.account.headers(method, target)
+    }
+
+    fn public_headers(&self, target: &str) -> Option<Headers> {
+        self.account.signer.as_ref()?;
+        let origin = self.origin.as_ref()?;
+        let anonymous = self.account.anonymous();
+        let is_public = || {
+            origin
+                .send(Method::HEAD, target, &anonymous)
+                .is_ok_and(|response| response.status == StatusCode::OK)
+        };
+        if !*self.is_first_public.get_or_init(is_public) {
+            return None;
+        }
+        anonymous.headers("GET", target).ok()
+    }
+
+    fn expire(&self) -> bool {
+        self.account.expire()
+    }
+}
+
 fn signer() -> Option<Signer> {
     let region = variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION"));
     Some(Signer {
@@ -91,7 +136,7 @@ pub(super) fn expand(origin: OriginClient, place: &Place, path: &str) -> Result<
     let (bucket, key) =
         if is_one_bucket { ("", &*path) } else { path.split_once('/').unwrap_or((&path, "")) };
     let account = Account::new(place, &origin.front, &origin.headers);
-    let anonymous = Account { signer: None, ..account.clone() };
+    let anonymous = account.anonymous();
     let root = match bucket {
         "" if is_one_bucket => format!("{}/", origin.front),
         "" => return Err("give a bucket after the origin".into()),
@@ -111,17 +156,17 @@ pub(super) fn expand(origin: OriginClient, place: &Place, path: &str) -> Result<
         }
         prefix.push('/');
     }
-    let lister = account.clone();
+    let credentials = ManyObjects::new(account.clone(), Some(origin.clone()));
     let pages = paginate(move |token| {
         let token =
             token.map(|token| format!("continuation-token={}&", encode_part(token))).unwrap_or_default();
         let target = format!("{root}?{token}encoding-type=url&list-type=2&prefix={}", encode_part(&prefix));
-        let (objects, next) = collection::objects(&origin.get(&target, &lister, HINT)?.body)?;
+        let (objects, next) = collection::objects(&origin.get(&target, &account, HINT)?.body)?;
         // Some programs mark a folder by an empty object.
         let objects = objects.into_iter().filter(|object| object.length > 0 || !object.name.ends_with('/'));
         let files: Vec<File> =
             objects.map(|Member { name, length }| file(&root, &name, Some(length))).collect();
         Ok((Page::from(files), next))
     });
-    Ok(Collection::paged(pages, account))
+    Ok(Collection::paged(pages, credentials))
 }

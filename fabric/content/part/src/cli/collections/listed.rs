@@ -8,8 +8,8 @@ use fabric_web::collection::listed_path;
 use node_part::BoxError;
 use percent_encoding::percent_decode_str;
 
-use super::bucket::Account;
-use super::{Collection, ExpandOptions, File, Page, encode, encode_name, model};
+use super::bucket::{Account, ManyObjects};
+use super::{Collection, ExpandOptions, File, OriginClient, Page, encode, encode_name, model};
 use crate::jobs::describe::Description;
 
 /// Maximum length of a line. No URL with a longer path reaches an origin.
@@ -40,7 +40,8 @@ pub(super) fn expand(
     let given = options.headers.clone();
     Ok(match description {
         Some(Description::Http(server)) if server.kind == "s3" => {
-            Collection::paged(pages, Account::new(&server.url.parse()?, &front, &given))
+            let account = Account::new(&server.url.parse()?, &front, &given);
+            Collection::paged(pages, ManyObjects::new(account, OriginClient::new(options, name).ok()))
         }
         Some(Description::Http(server)) if server.kind == "huggingface" => {
             Collection::paged(pages, model::with_token(given))
