@@ -8,18 +8,20 @@ from dataclasses import asdict, replace
 from pathlib import Path
 
 from ..rig.expectations import Failure, expect
+from ..rig.link import Link
 from ..rig.sandbox import Sandbox, Shell
 from ..rig.web.nodes import SHARED_PORT
 from .clock import Clock, expect_ahead
 from .cpu import cpu_seconds
 from .job import Client, Job
-from .link import ROUND_TRIP_S, Link
 from .origin import Origin, address_of
 from .peers import Peers
 from .proxy import Proxy, mirror_name
 from .table import PageHit, Result, UplinkLoad
 from .workloads.packument import Packument
 
+# The round trip of the link to the origin.
+ROUND_TRIP_S = 0.1
 # The cap for each connection of the origin.
 CAP_MB_S = 10
 # Time without a packet on the link that ends a measurement. A handshake or a download is silent for at most one round trip.
@@ -35,7 +37,7 @@ def measure_all(folder: Path, binary: Path, jobs: list[Job], runs: int) -> Itera
     addresses = {host.name: address_of(host) for host in hosts} | {mirror_name(host): "127.0.0.1" for host in hosts}
     sandbox = Sandbox(folder, list(addresses))
     sandbox.relocate(addresses)
-    origin = Origin(sandbox, Link(sandbox), jobs)
+    origin = Origin(sandbox, Link(sandbox, ROUND_TRIP_S), jobs)
     large_jobs = [job for job in jobs if job.is_large]
     for _ in range(runs):
         if large_jobs:

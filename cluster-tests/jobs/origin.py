@@ -3,9 +3,9 @@
 import contextlib
 
 from ..rig import nginx
+from ..rig.link import FAR_HTTP1, FAR_HTTP2, Link
 from ..rig.sandbox import Sandbox
 from .job import Host, Job, Site
-from .link import FAR_HTTP1, FAR_HTTP2, Link
 
 
 def address_of(host: Host) -> str:

@@ -12,9 +12,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..rig.sandbox import Sandbox, Shell, wait
+from .sandbox import Sandbox, Shell, wait
 
-ROUND_TRIP_S = 0.1
 # The address of clients and caches.
 NEAR = "10.0.0.1"
 # The origin's address with HTTP/2. Before version 1.25, nginx enables HTTP/2 for a whole address.
@@ -51,11 +50,12 @@ def delay(near: int, far: int, delay_s: float) -> None:
 
 
 class Link(Shell):
-    def __init__(self, sandbox: Sandbox) -> None:
+    def __init__(self, sandbox: Sandbox, round_trip_s: float) -> None:
         super().__init__(sandbox.new_home(), sandbox.ca)
+        self.round_trip_s = round_trip_s
         # The prefix of a command that runs in the origin's namespace.
         self.far = f"nsenter --net='{self.home}/network'"
-        arguments = (open_tap("near"), open_tap("far"), ROUND_TRIP_S / 2)
+        arguments = (open_tap("near"), open_tap("far"), round_trip_s / 2)
         multiprocessing.get_context("fork").Process(target=delay, args=arguments, daemon=True).start()
         self.run(
             "touch network; unshare --net=network true",
@@ -78,7 +78,7 @@ class Link(Shell):
             while self._counters() == before:
                 if time.monotonic() >= deadline:
                     return True
-                time.sleep(ROUND_TRIP_S / 4)
+                time.sleep(self.round_trip_s / 4)
             return False
 
         wait("an idle link", stays_idle)
@@ -105,7 +105,7 @@ class Link(Shell):
         """Limits the congestion window of each new connection, or lifts the limit. The origin must be running."""
         # A connection that is still closing would leave TCP metrics with the old limit.
         wait("the end of all connections", lambda: not self.run(f"{self.far} ss -Htn state connected exclude time-wait").strip())
-        window = f"cwnd lock {round(mb_s * 1e6 * ROUND_TRIP_S / SEGMENT_BYTES)}" if mb_s else ""
+        window = f"cwnd lock {round(mb_s * 1e6 * self.round_trip_s / SEGMENT_BYTES)}" if mb_s else ""
         self.run(f"{self.far} ip route replace {NEAR} dev far congctl reno {window}", f"{self.far} ip tcp_metrics flush all")
         # Linux takes the limit from its TCP metrics, which exist only after a connection between the two addresses has ended.
         for address in [FAR_HTTP2, FAR_HTTP1]:
