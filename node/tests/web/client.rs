@@ -8,7 +8,7 @@ use std::{env, fs};
 use cluster_tests::cache;
 use ureq::http::{HeaderMap, Request, Response};
 
-use crate::support::{DEADLINE, fresh_directory};
+use crate::support::{DEADLINE, SMARTSWITCH, fresh_directory};
 
 pub(crate) type Headers<'a> = &'a [(&'a str, &'a str)];
 
@@ -125,6 +125,16 @@ impl Drop for Shell {
     fn drop(&mut self) {
         _ = fs::remove_dir_all(&self.home);
     }
+}
+
+/// Runs a test program of `cluster-tests` with the node's binary as its first argument. It must succeed.
+#[track_caller]
+pub(crate) fn run_python(module: &str, options: &[&str]) {
+    let arguments: Vec<String> =
+        ["-B", "-m", module, SMARTSWITCH].iter().chain(options).map(ToString::to_string).collect();
+    let mut python = cluster_tests::loopback::tied(Path::new("python3"), &arguments).unwrap();
+    python.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    assert!(python.status().unwrap().success());
 }
 
 /// The digest of a body, in hexadecimal digits.

@@ -11,6 +11,7 @@ mod support;
 // Real clients.
 mod analytics;
 mod arguments;
+mod buckets;
 mod hub;
 mod images;
 mod lfs;
