@@ -41,7 +41,7 @@ BENCH = $(BENCH_FOLDER)/$@ $(if $(JSON),--json $(JSON)) $(ARGS)
 # `ops/setup soak` installs h11 and h2 for the differential test.
 DIFFERENTIAL := env PYTHONPATH=$(CACHE)/differential/python python3 -B -m cluster-tests.differential
 
-.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-hdfs bench-racks bench-stream fuzz
+.PHONY: help env build run demo demo-switch top install package package-no-dpdk image hdfs-jar quick test-without-root test test-one test-all test-pci test-debian-13 test-releases test-kube soak check rack fabric lab bench-memswitch bench-memcached bench-directory bench-fabric bench-jobs bench-buckets bench-hdfs bench-racks bench-stream fuzz
 
 # `##@` begins a group, and `##` describes a target. The awk program wraps the descriptions at 80 columns.
 help:
@@ -221,6 +221,10 @@ endif
 bench-jobs: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real clients with a distant origin: direct, nginx and nodes. ONLY=pip, RUNS=3. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	python3 -B -m cluster-tests.jobs $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
+
+bench-buckets: $(if $(SMARTSWITCH_BIN),,setup-bench) ## Real readers of a private bucket: direct, a first and a second run. ONLY=s3a, RUNS=3. Needs root. (*)
+	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
+	python3 -B -m cluster-tests.buckets $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ONLY:%=--only %) $(RUNS:%=--runs %) $(if $(JSON),--json $(JSON)) $(ARGS)
 
 bench-hdfs: setup-bench ## Blocks of HDFS from a node beside a DataNode, jobs in three racks, and Parquet queries. ONLY_JOB=1 or ONLY_TABLES=1 for a part. (*)
 	$(BUILD_BENCH)

@@ -8,13 +8,14 @@ use crate::config::Config;
 use node_part::config::Document;
 
 /// Documents with complete configurations as examples.
-const GUIDES: [(&str, &str); 17] = [
+const GUIDES: [(&str, &str); 18] = [
     ("docs/bridge.md", include_str!("../../../../docs/bridge.md")),
     ("docs/interface.md", include_str!("../../../../docs/interface.md")),
     ("docs/certificates.md", include_str!("../../../../docs/certificates.md")),
     ("docs/shared-configuration.md", include_str!("../../../../docs/shared-configuration.md")),
     ("docs/intercept.md", include_str!("../../../../docs/intercept.md")),
     ("docs/web.md", include_str!("../../../../docs/web.md")),
+    ("docs/buckets.md", include_str!("../../../../docs/buckets.md")),
     ("README.md", include_str!("../../../../README.md")),
     ("docs/content.md", include_str!("../../../../docs/content.md")),
     ("docs/pools.md", include_str!("../../../../docs/pools.md")),
