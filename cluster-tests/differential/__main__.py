@@ -1,7 +1,7 @@
 """A differential test: clients read and upload through four nodes. Their origin has faults, and they must get what direct access would get.
 
 It needs root, the packages of `ops/setup soak` in PYTHONPATH, and 4 GiB of memory for the nodes' disks. oracle.py has the rules,
-workload.py the clients, and server.py the origin.
+workload.py the clients, and server.py the origin. The files store*.py have the same for private stores with `permission_folders`.
 """
 
 import argparse
@@ -12,6 +12,7 @@ import shutil
 import subprocess
 import sys
 import traceback
+from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 
@@ -21,8 +22,12 @@ from .fleet import CacheNode, start_fleet
 from .history import History
 from .node_faults import disturb_forever
 from .results import Results
-from .server import Server
-from .settings import ORIGINS, Fault, Settings
+from .server import Server, listen
+from .settings import ORIGINS, STORES, Fault, Settings
+from .store import Store
+from .store_oracle import judge_hits
+from .store_server import serve_store
+from .store_workload import run_jobs
 from .totals import judge_run
 from .workload import Workload
 
@@ -40,7 +45,9 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--requests", type=int, default=50_000, help="the minimum number of requests (default: 50000)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="repeats the files and scenarios, but not their timing")
     parser.add_argument("--faults", nargs="*", choices=faults, default=faults, help="injects only these, or none (default: all)")
-    parser.add_argument("--origins", nargs="+", choices=origins, default=origins, help="reads only from these (default: all)")
+    parser.add_argument(
+        "--origins", nargs="+", choices=origins, default=origins, help="reads only from these and the stores (default: all)"
+    )
     parser.add_argument("--logs", type=Path, help="a folder that gets a copy of all logs, also if the test passes")
     parser.add_argument("--log-filter", default="info", help="the nodes' `log` key (default: info)")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
@@ -62,11 +69,15 @@ async def watch_processes(nodes: list[CacheNode]) -> None:
 async def run_load(settings: Settings, nodes: list[CacheNode], history: History, results: Results, timeout_s: float) -> None:
     catalog = Catalog(settings)
     server = Server(settings, catalog, history)
+    store = Store()
     async with asyncio.timeout(timeout_s), asyncio.TaskGroup() as tasks:
-        background = [tasks.create_task(server.listen(origin)) for origin in settings.origins]
+        background = [tasks.create_task(listen(origin.port, partial(server.serve_connection, origin))) for origin in settings.origins]
+        background.extend(tasks.create_task(listen(origin.port, partial(serve_store, store))) for origin in STORES)
         background.append(tasks.create_task(disturb_forever(nodes, settings, history)))
         background.append(tasks.create_task(watch_processes(nodes)))
+        jobs = tasks.create_task(run_jobs(settings, nodes, store, results))
         await Workload(settings, nodes, catalog, history, results).run()
+        await jobs
         for task in background:
             task.cancel()
 
@@ -103,6 +114,8 @@ def main() -> int:
             results.fail("panic", f"{node}: {line}")
     for failure in judge_run(results.totals, history, settings.faults):
         results.fail(failure, str(results.totals))
+    for failure in judge_hits(results.folder_hits):
+        results.fail(failure, str(results.folder_hits))
     results.write_history()
     results.print_summary()
     if options.logs:

@@ -8,16 +8,17 @@ from ..rig.machines import create_switch, mount_tmpfs, run
 from ..rig.nodes import BaseNode, Successor
 from ..rig.origins import HOST
 from ..rig.status import NOTICE_S, wait_until
-from .settings import REMEMBER_S, Origin
+from .settings import MUTABLE_NAME, REMEMBER_S, SETS, STORES, Origin
 
 # The number of cache directories of each node. Node 4 caches only in memory, and so owns no slice of the disk pool.
 DRIVES = {1: 1, 2: 2, 3: 1, 4: 0}
+# The permit of a bearer token holds for one address, so the clients of the stores have two.
+CLIENT_ADDRESSES = (HOST, "10.0.0.253")
 
 
 class CacheNode(BaseNode):
     def __init__(self, number: int, binary: Path, folder: Path, origins: list[Origin], log_filter: str) -> None:
         super().__init__(number, binary, folder)
-        self.is_pooled = any(origin.is_pooled for origin in origins)
         # The processes that upgrades have replaced.
         self.predecessors: list[subprocess.Popen[bytes] | Successor] = []
         sections = [*self.fabric_sections(f"site/row/rack{number}"), 'memory = "64MiB"']
@@ -25,6 +26,7 @@ class CacheNode(BaseNode):
         if caches:
             sections.append(f'disk = {json.dumps(caches)}\ncapacity = "1GiB"')
         sections.extend(origin_section(origin) for origin in origins)
+        sections.extend(store_section(store, self.address) for store in STORES)
         sections.append(f"[telemetry]\nlog = {json.dumps(log_filter)}")
         self.file.write_text("\n".join(sections) + "\n")
 
@@ -35,8 +37,6 @@ class CacheNode(BaseNode):
         """Returns whether the node serves, and finds all nodes in the directory and in its disk pool."""
         if not self.is_serving() or len(json.loads(self.ask("/api/directory", NOTICE_S))["nodes"]) < len(DRIVES):
             return False
-        if not self.is_pooled:
-            return True
         pools = json.loads(self.ask("/api/status", NOTICE_S))["content"]["disk_pools"]
         owners = sum(count > 0 for count in DRIVES.values())
         return {pool["nodes"] for pool in pools} == {owners}
@@ -65,10 +65,17 @@ def origin_section(origin: Origin) -> str:
     return "\n".join(lines)
 
 
+def store_section(store: Origin, address: str) -> str:
+    lines = [origin_section(store), 'kind = "s3"', f'listen = "{address}:{store.port}"']
+    lines += [f'immutable_paths = ["/lake/*", "!*/{MUTABLE_NAME}"]', f'permission_folders = ["{SETS}*/"]']
+    return "\n".join(lines)
+
+
 def start_fleet(binary: Path, folder: Path, origins: list[Origin], log_filter: str) -> list[CacheNode]:
     """Builds the network, and starts the nodes. Their disks are in memory, so that other programs do not slow them."""
     memory = mount_tmpfs(folder / "memory", "10G")
     create_switch()
+    run("ip", "address", "add", f"{CLIENT_ADDRESSES[1]}/24", "dev", "switch")
     # A build may replace the binary while the test runs.
     own_binary = memory / "smartswitch"
     run("cp", binary, own_binary)

@@ -28,6 +28,8 @@ class Problem(StrEnum):
     WRONG_LENGTH = "short body that looks complete"
     OLD_VERSION = "old version"
     EXPIRED_TOKEN = "expired token accepted"
+    NO_PERMIT = "hit without a permit"
+    NOT_DIRECT = "response that the store would not give"
     WRONG_UPLOAD = "wrong body at the origin"
     REPEATED_UPLOAD = "upload sent twice"
     LOST_UPLOAD = "accepted upload that the origin lacks"

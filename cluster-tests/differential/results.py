@@ -8,12 +8,15 @@ from .clock import now, timestamp
 from .download import Download
 from .history import History
 from .oracle import judge, judge_upload, origin_faults, own_exchanges
+from .store_oracle import Call, folder_hits, judge_call
 from .tokens import parse_token
 from .totals import Totals
 from .upload import Upload
 
 # A failure lists the node events from this long before its request. An old process drains for some time after its upgrade.
 EVENTS_BEFORE_S = 30
+# A failure at a store lists this many earlier calls of its job.
+CALLS_BEFORE = 40
 # A line of progress is printed after this many requests.
 PROGRESS_REQUESTS = 5000
 
@@ -25,6 +28,7 @@ class Results:
         self.totals = Totals()
         # `counts[topic][value]` is a number of requests, such as `counts["statuses"]["206"]`.
         self.counts: dict[str, Counter[str]] = defaultdict(Counter)
+        self.folder_hits: Counter[str] = Counter()
         self.excused: Counter[str] = Counter()
         self.failures: Counter[str] = Counter()
         # These logs exist even if they stay empty, so that their copies replace those of an earlier run.
@@ -52,6 +56,17 @@ class Results:
                 self.excuse(f"upload, {finding.problem}: {finding.excuse}", describe_upload(upload, self.history))
             else:
                 self.fail(f"upload, {finding.problem}: {upload.kind}", describe_upload(upload, self.history))
+
+    def record_call(self, call: Call, earlier: list[Call]) -> None:
+        self.counts["calls to stores"][f"{call.method} {call.status}"] += 1
+        self.folder_hits.update(folder_hits(call, earlier))
+        for finding in judge_call(call, earlier, self.history):
+            if finding.excuse:
+                self.excuse(f"store, {finding.problem}: {finding.excuse}", f"  {call}")
+            else:
+                self.fail(
+                    f"store, {finding.problem}: {call.status}, direct {call.direct.status}", describe_call(call, earlier, self.history)
+                )
 
     def excuse(self, kind: str, details: str) -> None:
         self.excused[kind] += 1
@@ -83,6 +98,7 @@ class Results:
         print_counts("faults of nodes", Counter(event.fault for event in self.history.node_events))
         for topic, counts in self.counts.items():
             print_counts(topic, counts)
+        print_counts("hits by the permit of a folder", self.folder_hits)
         for title, kinds in [("excused", self.excused), ("failures", self.failures)]:
             print(f"{title}: {kinds.total()}")
             for kind, count in sorted(kinds.items()):
@@ -116,6 +132,12 @@ def circumstances(download: Download, history: History) -> str:
 def describe_upload(upload: Upload, history: History) -> str:
     lines = [f"{upload.period} {upload}", "node events:"]
     lines.extend(f"  {event}" for event in history.node_events_in(upload.period.extended_back(EVENTS_BEFORE_S)))
+    return "\n".join(f"  {line}" for line in lines)
+
+
+def describe_call(call: Call, earlier: list[Call], history: History) -> str:
+    lines = [str(call), "earlier calls, the latest first:", *map(str, reversed(earlier[-CALLS_BEFORE:])), "node events:"]
+    lines.extend(f"  {event}" for event in history.node_events_in(call.period.extended_back(EVENTS_BEFORE_S)))
     return "\n".join(f"  {line}" for line in lines)
 
 

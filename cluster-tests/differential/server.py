@@ -5,6 +5,7 @@ import contextlib
 import random
 import socket
 import struct
+from collections.abc import Callable, Coroutine
 from email.utils import formatdate
 
 import h11
@@ -72,22 +73,23 @@ class Responder:
             raise ConnectionError("the node has closed the stalled connection")
 
 
+async def listen(port: int, serve_connection: Callable[[socket.socket, str], Coroutine[None, None, None]]) -> None:
+    with socket.create_server((HOST, port), backlog=1024) as listener:
+        listener.setblocking(False)
+        # With a small buffer, the recorded byte counts are close to what the node has read.
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, PIECE_BYTES)
+        async with asyncio.TaskGroup() as connections:
+            while True:
+                tcp, (sender, _) = await asyncio.get_running_loop().sock_accept(listener)
+                connections.create_task(serve_connection(tcp, sender))
+
+
 class Server:
     def __init__(self, settings: Settings, catalog: Catalog, history: History) -> None:
         self.settings = settings
         self.catalog = catalog
         self.history = history
         self.faults = OriginFaults(settings.faults)
-
-    async def listen(self, origin: Origin) -> None:
-        with socket.create_server((HOST, origin.port), backlog=1024) as listener:
-            listener.setblocking(False)
-            # With a small buffer, the recorded byte counts are close to what the node has read.
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, PIECE_BYTES)
-            async with asyncio.TaskGroup() as connections:
-                while True:
-                    tcp, (sender, _) = await asyncio.get_running_loop().sock_accept(listener)
-                    connections.create_task(self.serve_connection(origin, tcp, sender))
 
     async def serve_connection(self, origin: Origin, tcp: socket.socket, sender: str) -> None:
         with tcp, contextlib.suppress(OSError):

@@ -8,6 +8,10 @@ from enum import StrEnum
 MAX_AGE_S = 4
 # The value of `remember_s` for the origins with lifetimes.
 REMEMBER_S = 3
+# In a private store, each folder below this one has its own permit.
+SETS = "/lake/sets/"
+# In a private store, `immutable_paths` covers all files but those with this name.
+MUTABLE_NAME = "labels.csv"
 
 
 class Fault(StrEnum):
@@ -46,6 +50,11 @@ ORIGINS = [
     Origin("lifetimes", 8002, has_lifetimes=True),
     Origin("pooled", 8003, is_pooled=True),
     Origin("pooled-lifetimes", 8004, has_lifetimes=True, is_pooled=True, trusts_peers=True),
+]
+# The private stores. Each run has both. A node listens for a store on the store's own port number.
+STORES = [
+    Origin("store", 8005, has_lifetimes=True),
+    Origin("pooled-store", 8006, has_lifetimes=True, is_pooled=True),
 ]
 
 

@@ -1,17 +1,21 @@
 """Shows that the oracle fails bad downloads and uploads, and excuses only what it should. It needs neither root nor a node."""
 
 import unittest
+from collections import Counter
+from dataclasses import replace
 from unittest.mock import patch
 
 from ..rig.origins import content
 from . import download
 from .clock import Period, now
-from .direct import direct_response
+from .direct import Response, direct_response
 from .download import Download, Ending, Protocol, Request
 from .files import Access, File, Uncacheable, Validator, Version
 from .history import REQUEST_ID, Exchange, History, NodeEvent
 from .oracle import MAX_WAIT_S, Excuse, Finding, Problem, judge, judge_upload
-from .settings import Fault, Origin
+from .settings import MUTABLE_NAME, REMEMBER_S, SETS, Fault, Origin
+from .store import Blob, Login, Store
+from .store_oracle import PROXY_HEADERS, Call, Connection, Hit, folder_hits, judge_call, judge_hits
 from .tokens import Token
 from .totals import Totals, judge_run
 from .upload import Receipt, Upload
@@ -20,6 +24,11 @@ LENGTH = 1000
 OWN_NODE = 1
 PEER = 2
 WITH_LIFETIMES = Origin("test", 0, has_lifetimes=True)
+ALICE = Login("ALICE", "secret", "session")
+CAROL = Login(token="carol")
+CONNECTION = Connection(0, OWN_NODE, "10.0.0.254", 50_000, opened=0)
+SAME_PORT = replace(CONNECTION, number=1)
+NO_PERMIT = [Finding(Problem.NO_PERMIT)]
 
 
 class Oracle(unittest.TestCase):
@@ -265,6 +274,127 @@ class UploadOracle(unittest.TestCase):
         self.assert_findings(Finding(Problem.LONG_WAIT))
         self.history.node_events.append(NodeEvent(OWN_NODE, Fault.FREEZE))
         self.assert_findings(Finding(Problem.LONG_WAIT, Excuse.NODE_FROZEN))
+
+
+class StoreOracle(unittest.TestCase):
+    def setUp(self) -> None:
+        self.store = Store()
+        self.calls: list[Call] = []
+        self.history = History()
+        for number, path in enumerate(["a/0", "a/1", f"a/{MUTABLE_NAME}", "a/kms0", "a/kms1", "ab/0"]):
+            folder, name = path.split("/")
+            file = File(WITH_LIFETIMES, number, [Version(0, LENGTH, Period(0))])
+            self.store.blobs[SETS + path] = Blob(f"{SETS}{folder}/", name, file, "key" if "kms" in name else None)
+        for login in (ALICE, CAROL):
+            self.store.rights[login] = {f"read {SETS}a/", f"write {SETS}a/", f"versionId {SETS}a/", "key"}
+
+    def call(self, path: str, login: Login = ALICE, on: Connection = CONNECTION, method: str = "GET", **headers: str) -> Call:
+        """A path that ends with `?presigned` becomes a presigned URL."""
+        target = SETS + path.removesuffix("?presigned")
+        if path.endswith("?presigned"):
+            target = login.presign(method, target, headers)
+        else:
+            headers = login.authorize(method, target, headers)
+        return Call(on, login, method, target, headers, self.store.lookup(target), self.store.answer(method, target, headers))
+
+    def deliver(self, call: Call, response: Response) -> list[Finding]:
+        body = content(response.body_name, response.span.start, response.span.stop) if call.method == "GET" else b""
+        call.receive(response.status, response.headers, bytes(body))
+        call.period.end = now()
+        return judge_call(call, self.calls, self.history)
+
+    def relay(self, call: Call) -> None:
+        call.exchanges.append(Exchange("node", call.method, call.headers, status=call.direct.status, validator=call.direct.headers.get("etag")))
+        self.assertEqual(self.deliver(call, call.direct), [])
+        self.calls.append(call)
+
+    def hit(self, call: Call) -> list[Finding]:
+        return self.deliver(call, call.blob.response(call.blob.file.versions[0], call.headers))
+
+    def test_the_store_checks_the_secret_the_folder_and_the_kms_key(self) -> None:
+        self.store.rights[ALICE].remove("key")
+        for path in ("a/0", "a/0?presigned", "ab/%2e%2e/a/0"):
+            self.assertEqual(self.call(path).direct.status, 200)
+            self.assertEqual(self.call(path, replace(ALICE, secret="guess")).direct.status, 403)
+        for path in ("ab/0", "a/../ab/0", "a/kms0", "a/0?tagging"):
+            self.assertEqual(self.call(path).direct.status, 403)
+
+    def test_a_permit_outlasts_a_revocation_only_for_remember_s(self) -> None:
+        self.relay(self.call("a/0"))
+        self.store.rights[ALICE].clear()
+        call = self.call("a/1")
+        self.assertEqual(self.hit(call), [])
+        self.assertEqual(folder_hits(call, self.calls), [Hit.SIGNED, Hit.REFUSED])
+        self.calls[0].period.end -= REMEMBER_S
+        self.calls.append(call)
+        self.assertEqual(self.hit(self.call("a/1")), NO_PERMIT)
+
+    def test_a_signed_permit_holds_for_one_connection_and_user(self) -> None:
+        self.relay(self.call("a/0"))
+        self.assertEqual(self.hit(self.call("a/1", method="HEAD")), [])
+        self.assertEqual(self.hit(self.call("a/1", on=SAME_PORT)), NO_PERMIT)
+        for login in (replace(ALICE, key_id="BOB"), replace(ALICE, token="other"), CAROL):
+            self.assertEqual(self.hit(self.call("a/1", login)), NO_PERMIT)
+
+    def test_a_bearer_permit_holds_for_one_address_and_node(self) -> None:
+        self.relay(self.call("a/0", CAROL))
+        self.assertEqual(self.hit(self.call("a/1", CAROL, SAME_PORT)), [])
+        for connection in (replace(SAME_PORT, address="10.0.0.253"), replace(SAME_PORT, node=PEER)):
+            self.assertEqual(self.hit(self.call("a/1", CAROL, connection)), NO_PERMIT)
+
+    def test_a_permit_covers_only_the_immutable_files_of_its_folder_and_kms_key(self) -> None:
+        self.relay(self.call("a/0"))
+        for path in ("ab/0", f"a/{MUTABLE_NAME}", "a/kms1"):
+            self.assertEqual(self.hit(self.call(path)), NO_PERMIT)
+        self.relay(self.call("a/kms0"))
+        self.assertEqual(self.hit(self.call("a/kms1")), [])
+
+    def test_some_requests_neither_give_nor_use_a_permit(self) -> None:
+        paths = ["a/0?presigned", "a/0?versionId=0", "a/../a/0", "a/%2E%2e/a/0", "a/..%2Fa/0"]
+        for path, headers in [(path, {}) for path in paths] + [("a/0", {name: "proxy"}) for name in PROXY_HEADERS]:
+            self.calls.clear()
+            self.relay(self.call(path, **headers))
+            self.assertEqual(self.hit(self.call("a/1")), NO_PERMIT)
+            self.calls.clear()
+            self.relay(self.call("a/1"))
+            self.assertEqual(self.hit(self.call(path, **headers)), NO_PERMIT)
+
+    def test_a_head_a_refusal_and_a_304_with_kms_give_no_permit(self) -> None:
+        self.relay(self.call("a/0", method="HEAD"))
+        self.relay(self.call("a/0", replace(ALICE, secret="guess")))
+        self.relay(self.call("a/kms0", **{"if-none-match": self.call("a/kms0").direct.headers["etag"]}))
+        for path in ("a/1", "a/kms1"):
+            self.assertEqual(self.hit(self.call(path)), NO_PERMIT)
+
+    def test_a_permit_excuses_neither_wrong_bytes_nor_an_ignored_refusal(self) -> None:
+        self.relay(self.call("a/0"))
+        call = self.call("a/1")
+        self.assertEqual(self.deliver(call, replace(call.direct, body_name="other")), [Finding(Problem.NOT_DIRECT)])
+        self.store.rights[ALICE].clear()
+        call = self.call("a/1")
+        call.exchanges.append(Exchange("node", "GET", call.headers, status=403))
+        self.assertEqual(self.hit(call), [Finding(Problem.NOT_DIRECT)])
+
+    def test_a_write_ends_the_old_version_only_at_its_own_node(self) -> None:
+        self.relay(self.call("a/0"))
+        for node, findings in [(PEER, []), (OWN_NODE, [Finding(Problem.OLD_VERSION)])]:
+            write = self.call("a/1", on=replace(SAME_PORT, node=node), method="PUT")
+            write.blob.file.change(LENGTH)
+            self.relay(write)
+            self.assertEqual(self.hit(self.call("a/1")), findings)
+        call = self.call("a/0", range="bytes=0-9")
+        self.assertEqual(self.hit(call), [])
+        self.assertEqual(folder_hits(call, self.calls), [Hit.SIGNED, Hit.AFTER_WRITE])
+
+    def test_the_permit_of_a_url_covers_only_the_allowed_version(self) -> None:
+        self.store.lookup(f"{SETS}a/0").file.change(LENGTH)
+        for path, findings in [("a/0?versionId=0", []), ("a/../a/0", NO_PERMIT)]:
+            self.relay(self.call(path, CAROL))
+            self.assertEqual(self.hit(self.call(path, CAROL)), findings)
+
+    def test_a_run_needs_each_kind_of_hit(self) -> None:
+        self.assertEqual(len(judge_hits(Counter())), len(Hit))
+        self.assertEqual(judge_hits(Counter(Hit)), [])
 
 
 if __name__ == "__main__":
