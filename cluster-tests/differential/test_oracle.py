@@ -304,7 +304,8 @@ class StoreOracle(unittest.TestCase):
         return judge_call(call, self.calls, self.history)
 
     def relay(self, call: Call) -> None:
-        call.exchanges.append(Exchange("node", call.method, call.headers, status=call.direct.status, validator=call.direct.headers.get("etag")))
+        etag = call.direct.headers.get("etag")
+        call.exchanges.append(Exchange("node", call.method, call.headers, status=call.direct.status, validator=etag))
         self.assertEqual(self.deliver(call, call.direct), [])
         self.calls.append(call)
 
