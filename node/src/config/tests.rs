@@ -4,6 +4,7 @@ mod documentation;
 mod embedded_pools;
 mod guests;
 mod intercept;
+mod origins;
 mod servers;
 mod typed;
 

@@ -178,3 +178,43 @@ fn a_remembered_permission_holds_for_the_same_request_and_ends() {
     revoked.set();
     wait("the end of the permission", || (read("good") == [403; 2]).then_some(()));
 }
+
+#[test]
+fn the_permission_for_a_folder_ends_with_its_connection_a_refusal_a_purge_or_a_reload() {
+    let origin = Origin::start(|request| {
+        let is_allowed = request.header("authorization").ends_with("Signature=right");
+        if is_allowed { request.file("1", b"file") } else { Reply::new(403, "") }
+    });
+    let keys = "honor_max_age = true\nremember_s = 60\nimmutable_paths = ['/sets/*']\npermission_folders = ['/sets/*/']";
+    let nodes = Nodes::start(&origin.section("web", keys));
+    // An agent sends all its requests over one connection.
+    let connect =
+        || ureq::Agent::from(ureq::Agent::config_builder().http_status_as_error(false).proxy(None).build());
+    let read = |agent: &ureq::Agent, file: &str, signature: &str| {
+        let login = format!("AWS4-HMAC-SHA256 Credential=alice/eu, Signature={signature}");
+        let request = agent.get(nodes.url(0, &format!("web/sets/{file}"))).header("authorization", login);
+        Received::read(request.call().unwrap())
+    };
+    let agent = connect();
+    let permit = |file| read(&agent, file, "right").assert(200, b"file");
+    // The node cannot check a signature, so a wrong one shows whether the origin is asked.
+    let is_permitted = || read(&agent, "a/1", "wrong").status == 200;
+    permit("a/1");
+    assert_eq!(read(&agent, "a/1", "wrong").header("cache-status"), "smartswitch; hit");
+    assert_eq!(read(&connect(), "a/1", "wrong").status, 403);
+    assert!(is_permitted());
+
+    let refusal = || assert_eq!(read(&agent, "a/uncached", "wrong").status, 403);
+    let purge = || _ = nodes.shell.run(&nodes.command(0, "forget web/sets/b/"));
+    let reload = || {
+        nodes.configure(0, &origin.section("web", &keys.replace("60", "59")));
+        nodes[0].run("reload", 0);
+    };
+    permit("b/1");
+    for (file, end) in [("a/2", &refusal as &dyn Fn()), ("a/3", &purge), ("a/4", &reload)] {
+        permit(file);
+        assert!(is_permitted());
+        end();
+        assert!(!is_permitted());
+    }
+}

@@ -214,3 +214,6 @@ impl Confirmations {
         self.list.capacity() * size_of::<Confirmation>() + hosts
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,35 @@
+//! The keys of an `[[origin]]` that need each other.
+
+use super::{assert_problem, good};
+
+const FOLDERS: &str = "[node]\nid = '1'\n[content]\n[[origin]]\nname = 's3'\nurl = 'http://store/'\nkind = 's3'\nhonor_max_age = true\n\
+    remember_s = 60\nimmutable_paths = ['/lake/sets/*']\npermission_folders = ['/lake/sets/*/']\n";
+
+#[test]
+fn permission_folders_that_can_have_no_effect_are_refused() {
+    let uncovered = "remedy: add `/lake/sets/*/*` to `immutable_paths`";
+    let invalid = "folders that begin and end with a slash";
+    for (old, new, problem) in [
+        ("remember_s = 60", "", "remedy: set `remember_s = 60`"),
+        ("immutable_paths = ['/lake/sets/*']", "", uncovered),
+        ("'/lake/sets/*'", "'/lake/other/*'", uncovered),
+        ("'/lake/sets/*'", "'*', '!/lake/*'", uncovered),
+        ("kind = 's3'", "immutable_s = 0", "remedy: remove `immutable_s`"),
+        ("kind = 's3'", "credentials = 'none'", "this origin gets no credentials"),
+        ("kind = 's3'", "kind = 'registry'", "is not for a registry or a model hub"),
+        ("'/lake/sets/*/'", "'/lake/sets/*'", invalid),
+        ("'/lake/sets/*/'", "'*/'", invalid),
+        ("'/lake/sets/*/'", "'!/lake/sets/a/'", invalid),
+        ("'/lake/sets/*/'", "'/lake/sets//'", invalid),
+        ("'/lake/sets/*/'", "'/lake/sets/../'", invalid),
+    ] {
+        assert_problem(&FOLDERS.replace(old, new), problem);
+    }
+}
+
+#[test]
+fn permission_folders_may_have_only_some_immutable_files() {
+    for paths in ["'*.parquet'", "'/lake/*', '!*.json'", "'/lake/sets/a/*'", "'/lake/sets/a/1'"] {
+        good(&FOLDERS.replace("'/lake/sets/*'", paths));
+    }
+}
