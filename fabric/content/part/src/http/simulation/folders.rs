@@ -219,7 +219,9 @@ async fn disturb(fleet: &Fleet, store: &ObjectStore, random: &mut Rng) {
         0..12 => {
             let right = (random.usize(..USERS), random.choice([folder, folder, "red", "blue"]).unwrap());
             let rights = &mut store.0.lock().rights;
-            if !rights.remove(&right) {
+            if random.u32(..3) == 0 {
+                rights.remove(&right);
+            } else {
                 rights.insert(right);
             }
         }
@@ -241,6 +243,7 @@ async fn read_at_random(fleet: &Fleet, mut random: Rng) {
     for what in FOLDERS.into_iter().chain(["red", "blue"]) {
         store.0.lock().rights.extend((0..USERS).filter(|_| random.u32(..3) > 0).map(|user| (user, what)));
     }
+    store.0.lock().rights.extend([(0, FOLDERS[0]), (1, FOLDERS[0])]);
     let history = Mutex::new(Vec::new());
     let client = async |mut random: Rng| {
         let mut usual = Connection::open(0).get("");
@@ -249,6 +252,11 @@ async fn read_at_random(fleet: &Fleet, mut random: Rng) {
             disturb(fleet, &store, &mut random).await;
             vary(&mut usual, &mut folder, &mut random);
             let exchange = send(fleet, &store, random_call(&usual, folder, &mut random)).await;
+            if exchange.status == StatusCode::FORBIDDEN && random.u32(..4) == 0 {
+                usual.user = random.usize(..USERS);
+                usual.login = Login::Signed;
+                folder = FOLDERS[0];
+            }
             history.lock().push(exchange);
         }
     };
