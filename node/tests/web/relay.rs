@@ -1,10 +1,14 @@
 //! Requests and replies pass as they came. The second node does not have the origin here, so each test covers both ways.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
 use serde_json::{Value, json};
 
 use crate::client::{Shell, get, send};
 use crate::nodes::Nodes;
 use crate::origin::{Flag, Origin, Reply};
+use crate::support::DEADLINE;
 use crate::{MIB, assert_comes_once, random};
 
 /// Starts the nodes, and returns the origin's URL at each node twice: the second read may get a copy.
@@ -71,6 +75,20 @@ fn the_origin_learns_of_the_reader_and_the_node() {
         let seen = origin.requests().pop().unwrap();
         assert_eq!(["host", "user-agent"].map(|name| seen.header(name)), ["bucket.example", "own"]);
     }
+}
+
+#[test]
+fn a_request_with_two_hosts_is_refused() {
+    let origin = Origin::start(|request| request.file("1", b"file"));
+    let nodes = Nodes::start(&origin.section("s3", "kind = 's3'"));
+    let url = nodes.url(0, "");
+    let mut client = TcpStream::connect(url.trim_start_matches("http://").trim_end_matches('/')).unwrap();
+    client.set_read_timeout(Some(DEADLINE)).unwrap();
+    client.write_all(b"GET /s3/a HTTP/1.1\r\nhost: one.test\r\nhost: other.test\r\n\r\n").unwrap();
+    let mut status = [0; 12];
+    client.read_exact(&mut status).unwrap();
+    assert_eq!(status.escape_ascii().to_string(), "HTTP/1.1 400");
+    assert!(origin.requests().is_empty());
 }
 
 #[test]

@@ -63,6 +63,7 @@ pub(crate) struct ClientRequest {
 
 impl ClientRequest {
     /// Returns `None` if `Host` is no name of a host. It is written into links, and must stay a part of them.
+    /// Also returns `None` for two such headers (RFC 9112, section 3.2), because the origin may choose its bucket by the other one.
     pub(crate) fn new(
         method: Method,
         target: Target,
@@ -75,7 +76,11 @@ impl ClientRequest {
         cookies::filter(&site.identity, &mut headers);
         site.rules.credentials.filter(&method, &mut headers);
         let with_sources = headers.remove(SOURCES).is_some();
-        let host = headers.get(header::HOST).map_or(Ok("localhost"), |host| host.to_str()).ok()?;
+        let mut hosts = headers.get_all(header::HOST).iter();
+        let host = hosts.next().map_or(Ok("localhost"), |host| host.to_str()).ok()?;
+        if hosts.next().is_some() {
+            return None;
+        }
         if !host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte)) {
             return None;
         }

@@ -158,7 +158,7 @@ impl Frontend {
         let Some(mut relayed) =
             http::ClientRequest::new(request.method, target, request.headers, peer, caller)
         else {
-            return (StatusCode::BAD_REQUEST, "`Host` is no name of a host\n").into_response();
+            return (StatusCode::BAD_REQUEST, "`Host` must be the name of one host\n").into_response();
         };
         if request.extensions.remove::<Repeated>().is_some() {
             // This pipelined request has succeeded once, and the node has dropped that response. So a transient error is now retried.
