@@ -218,3 +218,25 @@ fn the_permission_for_a_folder_ends_with_its_connection_a_refusal_a_purge_or_a_r
         assert!(!is_permitted());
     }
 }
+
+#[test]
+fn a_bucket_named_localhost_neither_opens_nor_fills_the_folders_of_other_buckets() {
+    // The store takes an unknown host name for that of a bucket, and Mallory owns this one.
+    let origin = Origin::start(|request| {
+        match (request.header("host").starts_with("localhost"), request.header("authorization")) {
+            (false, "Bearer alice") => request.file("a", b"secret"),
+            (true, "Bearer mallory") => request.file("m", b"forged"),
+            _ => Reply::new(403, ""),
+        }
+    });
+    let keys = "kind = 's3'\nshared = true\nhonor_max_age = true\nremember_s = 60\n\
+                immutable_paths = ['/lake/*']\npermission_folders = ['/lake/*/']";
+    let nodes = Nodes::start(&origin.section("s3", keys));
+    let url = |file: &str| nodes.url(0, &format!("s3/lake/a/{file}"));
+    let alice = [("authorization", "Bearer alice")];
+    let mallory = [("authorization", "Bearer mallory"), ("host", "localhost:80")];
+    get(&url("1"), &alice).assert(200, b"secret");
+    get(&url("2"), &mallory).assert(200, b"forged");
+    get(&url("1"), &mallory).assert(200, b"forged");
+    get(&url("2"), &alice).assert(200, b"secret");
+}

@@ -139,10 +139,12 @@ pub fn confirm(request: &Request, record: &Record, sent: SystemTime) -> Option<R
     Some(record)
 }
 
-/// Returns the node as the client calls it, if that name has chosen the bucket. Otherwise returns an empty text.
+/// Returns the node as the client calls it, if that name may have chosen the bucket. Otherwise returns an empty text.
 fn bucket_host(request: &Request) -> &str {
     let is_path_style = name::path_of(request.key.as_name()) == name::plain(&request.path).as_bytes();
-    if is_path_style { "" } else { &request.node }
+    // `localhost` shares the records of path style. But it is a valid name of a bucket, and a store may take an unknown host for one.
+    let is_localhost = request.rules.host_of_client && request.node.split(':').nth(1) == Some("//localhost");
+    if is_path_style && !is_localhost { "" } else { &request.node }
 }
 
 /// Whether a response would end the confirmations of a record that cannot be read at present, unless that has the offered version.
