@@ -102,6 +102,9 @@ pub fn check(options: &CheckOptions) -> Result<ExitCode, Box<dyn Error>> {
     let has_notes = ok && !options.text_only;
     let mut notes: Vec<String> =
         parts::all().iter().filter(|_| has_notes).flat_map(|kind| kind.notes(&file.document())).collect();
+    if ok {
+        notes.extend(parts::all().iter().flat_map(|kind| kind.suggestions(&file.document())));
+    }
     if let version @ 1.. = state.applied.number {
         notes.push(format!("the check includes version {version} of the shared configuration"));
         notes.extend(sharing::notes(&overrides, &unapplied));

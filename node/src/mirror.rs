@@ -98,8 +98,8 @@ impl Mirrors {
         let with_port = with_own_port(&self.mirrors);
         for mirror in &self.mirrors {
             let url = quote(&mirror.secret_url().into());
-            text += &format!("[[origin]]\nname = '{}'\nurl = {url}\n{}", mirror.name, mirror.further_keys());
-            text.extend(mirror.preset.kind().map(|kind| format!("kind = '{kind}'\n")));
+            let kind = mirror.preset.word();
+            text += &format!("[[origin]]\nname = '{}'\nurl = {url}\nkind = '{kind}'\n", mirror.name);
             if self.honor_max_age || (mirror.has_immutable_releases() && !self.revalidate) {
                 text += "honor_max_age = true\n";
             }

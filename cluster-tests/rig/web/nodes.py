@@ -25,8 +25,6 @@ MEMORY_MIB = 256
 class Mirror:
     # The value of `--mirror`.
     argument: str
-    # The keys that docs/web.md gives for such an `[[origin]]`. Peers need them, because a node with `--mirror` has no peers.
-    keys: str = ""
     # The end of the origin's name, such as `-2` for the second mirror of a host.
     suffix: str = ""
 
@@ -133,4 +131,4 @@ def _origin(node: Node, mirror: Mirror) -> str:
     url = mirror.url.geturl().replace(mirror.host, urlsplit(printed.server).netloc).removesuffix("/simple/")
     own_ports = set(re.findall(rf"{node.address}:(\d+)", printed.text)) - {str(SHARED_PORT)}
     listen = "".join(f"listen = '{node.address}:{port}'\n" for port in own_ports)
-    return f"[[origin]]\nname = '{mirror.name}'\nurl = '{url}/'\n{listen}{mirror.keys}\n"
+    return f"[[origin]]\nname = '{mirror.name}'\nurl = '{url}/'\nkind = '{printed.preset}'\n{listen}"

@@ -30,25 +30,20 @@ class Row:
 
 def conda_channel(row: str, suffix: str) -> Mirror:
     """Returns a mirror of the one channel that has a row's sample."""
-    return Mirror(f"conda.anaconda.org/{sample_for(row)}", CONDA, suffix)
+    return Mirror(f"conda.anaconda.org/{sample_for(row)}", suffix)
 
 
-REGISTRY = "kind = 'registry'"
-PACKAGES = "kind = 'packages'"
-DOCKER_HUB = Mirror("docker.io", REGISTRY)
-PUBLIC_REGISTRIES = [DOCKER_HUB, *(Mirror(host, REGISTRY) for host in ["ghcr.io", "quay.io", "registry.k8s.io", "public.ecr.aws"])]
-PRIVATE_REGISTRIES = [Mirror(f"registry=https://{LOGIN}@{name}.corp.example", REGISTRY) for name in ["registry", "images"]]
-HUB = Mirror("huggingface.co", "kind = 'huggingface'")
-PYPI = Mirror("pypi.org", f"{PACKAGES}\nlinks = ['https://files.pythonhosted.org']")
-WHEELS = f"{PACKAGES}\nignore_no_store = true"
-TORCH_LINKS = "'https://download-r2.pytorch.org', 'https://pypi.nvidia.com', 'https://files.pythonhosted.org'"
-TORCH = Mirror("download.pytorch.org", f"{WHEELS}\nlinks = [{TORCH_LINKS}]")
-TORCH_BUILD = Mirror("pypi=https://download.pytorch.org/whl/cu130", f"{WHEELS}\nlinks = [{TORCH_LINKS}, 'https://{TORCH.host}']", "-2")
-NPM = Mirror("registry.npmjs.org", "kind = 'npm'")
-GO = Mirror("proxy.golang.org", f"{PACKAGES}\nfollow = ['storage.googleapis.com']\nlinks = ['https://sum.golang.org']")
-CONDA = f"{PACKAGES}\nharmless_headers = ['x-expected-sha256']"
-ANACONDA = Mirror("conda.anaconda.org", CONDA)
-S3 = Mirror("s3.eu-west-1.amazonaws.com", "kind = 's3'")
+DOCKER_HUB = Mirror("docker.io")
+PUBLIC_REGISTRIES = [DOCKER_HUB, *(Mirror(host) for host in ["ghcr.io", "quay.io", "registry.k8s.io", "public.ecr.aws"])]
+PRIVATE_REGISTRIES = [Mirror(f"registry=https://{LOGIN}@{name}.corp.example") for name in ["registry", "images"]]
+HUB = Mirror("huggingface.co")
+PYPI = Mirror("pypi.org")
+TORCH = Mirror("download.pytorch.org")
+TORCH_BUILD = Mirror("pypi=https://download.pytorch.org/whl/cu130", "-2")
+NPM = Mirror("registry.npmjs.org")
+GO = Mirror("proxy.golang.org")
+ANACONDA = Mirror("conda.anaconda.org")
+S3 = Mirror("s3.eu-west-1.amazonaws.com")
 
 IMAGE = "team/{}:1"
 NO_INDEX = "No matching distribution"
@@ -74,23 +69,23 @@ ROWS = [
     Row("hub-gated", HUB, HuggingfaceHub("gated"), "gated/{}", HF_TOKEN, "Server error '(503|522)", models.gets_no_gated_file),
     Row("hub-javascript", HUB, models.javascript, "team/{}"),
     Row("pip", PYPI, packages.pip),
-    Row("pip-own-index", Mirror("pypi=https://python.corp.example/simple/", PACKAGES), packages.pip, is_long=True),
+    Row("pip-own-index", Mirror("pypi=https://python.corp.example/simple/"), packages.pip, is_long=True),
     Row("uv", PYPI, packages.uv),
     # The pages of these indexes are `no-store`, so only the wheels are cached. The end of a name says where PyTorch's page links to.
     Row("torch-nvidia", TORCH, packages.pip, outage_error=NO_INDEX),
     Row("torch-pypi", TORCH, packages.pip, outage_error=NO_INDEX, is_long=True),
     Row("torch-build-parent", TORCH_BUILD, packages.pip, outage_error=NO_INDEX),
     Row("torch-old-url-r2", TORCH_BUILD, packages.pip_at_mirror_root, outage_error=NO_INDEX, is_long=True),
-    Row("nvidia", Mirror("pypi.nvidia.com", WHEELS), packages.pip, outage_error=NO_INDEX, is_long=True),
+    Row("nvidia", Mirror("pypi.nvidia.com"), packages.pip, outage_error=NO_INDEX, is_long=True),
     Row("npm", NPM, packages.npm),
     Row("pnpm", NPM, packages.pnpm),
     Row("yarn", NPM, packages.yarn),
-    Row("npm-own-registry", Mirror("npm=npm.corp.example", "kind = 'npm'"), packages.npm, is_long=True),
-    Row("cargo", Mirror("index.crates.io", f"{PACKAGES}\nlinks = ['https://static.crates.io']"), packages.cargo),
+    Row("npm-own-registry", Mirror("npm=npm.corp.example"), packages.npm, is_long=True),
+    Row("cargo", Mirror("index.crates.io"), packages.cargo),
     Row("go", GO, packages.go),
-    Row("maven", Mirror("repo.maven.apache.org/maven2", PACKAGES), packages.maven),
-    Row("apt", Mirror("deb.debian.org", PACKAGES), packages.apt),
-    Row("helm", Mirror(f"charts.example/{sample_for('helm')}", PACKAGES), packages.helm, is_long=True),
+    Row("maven", Mirror("repo.maven.apache.org/maven2"), packages.maven),
+    Row("apt", Mirror("deb.debian.org"), packages.apt),
+    Row("helm", Mirror(f"charts.example/{sample_for('helm')}"), packages.helm, is_long=True),
     Row("conda", ANACONDA, packages.conda, is_long=True),
     Row("micromamba", ANACONDA, packages.micromamba, is_long=True),
     Row("pixi", ANACONDA, packages.pixi, is_long=True),
@@ -102,7 +97,7 @@ ROWS = [
     # Each download begins with a POST, which the node cannot answer.
     Row(
         "git-lfs",
-        Mirror(f"git-lfs=lfs.example/{sample_for('git-lfs')}", "kind = 'git-lfs'"),
+        Mirror(f"git-lfs=lfs.example/{sample_for('git-lfs')}"),
         files.git_lfs,
         outage_error="batch response: .*Server error",
     ),

@@ -33,6 +33,11 @@ pub trait Kind: Send {
         Vec::new()
     }
 
+    /// Returns better settings for a valid configuration. Unlike [`Kind::notes`], they follow from its text alone.
+    fn suggestions(&self, _document: &Document<'_>) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the most memory that the part can take with this configuration.
     fn footprint(&self, _document: &Document<'_>) -> Footprint {
         Footprint::default()

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::client::{Shell, get};
 use crate::nodes::listener;
 use crate::origin::{Origin, Reply};
-use crate::support::{Node, SMARTSWITCH, assert_has, said, smartswitch};
+use crate::support::{Node, SMARTSWITCH, assert_has, said, smartswitch, write_config};
 use crate::{MIB, assert_comes_once, random};
 
 const FREE_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"];
@@ -88,6 +88,62 @@ fn the_cache_outlasts_a_restart_and_can_be_purged() {
     assert_has(&mirror.node.run("ls 127.0.0.1", 0), &["100 % cached  file"]);
     mirror.node.run("forget 127.0.0.1", 0);
     assert_comes_once(file.len(), || origin.sent(), |_| read(&mirror));
+}
+
+/// Up to release 0.7.0, each preset for packages was `kind = "packages"` with further keys.
+#[test]
+fn the_cache_of_a_preset_outlasts_its_change_of_kind() {
+    const PAGE: &str = "<a href=\"/a-1.0.whl\">a</a>";
+    let (shell, wheel) = (Shell::new(), random(1, MIB));
+    let origin = Origin::start(move |request| match request.target.as_str() {
+        "/simple/a/" => request.file("1", PAGE.as_bytes()).with("content-type", "text/html"),
+        "/config.json" => request.file("1", b"{}"),
+        _ => request.file("1", wheel),
+    });
+    let read_all = |node: &Node| {
+        let url = format!("http://{}/127.0.0.1", node.address("files http://"));
+        shell
+            .run(&format!("curl -fsS {url}/simple/a/ {url}/config.json && curl -fsS {url}/a-1.0.whl | cksum"))
+    };
+    let data = shell.home.join("data");
+    let former = format!(
+        "[admin]\nlisten = '127.0.0.1:0'\n[content]\nlisten = '127.0.0.1:0'\ndisk = '{}/mirror'\ncapacity = '1GiB'\n{}",
+        data.display(),
+        origin.section(
+            "127.0.0.1",
+            "kind = 'packages'\nrewrite = ['!*/config.json', '!*/index.yaml', '!*repodata.json']"
+        )
+    );
+    let mut node = Node::start_file(&write_config("former-mirror", &former));
+    let before = read_all(&node);
+    assert!(node.stop(Signal::SIGTERM).success());
+    origin.leave();
+    let mirror = Mirror::start_with(
+        &[&format!("pypi=http://{}", origin.address)],
+        &["--data", data.to_str().unwrap()],
+    );
+    assert_eq!(read_all(&mirror.node), before);
+}
+
+#[test]
+fn check_suggests_the_kind_of_a_well_known_host() {
+    for (url, kind, better) in [
+        ("https://pypi.org", "packages", Some("pypi")),
+        ("https://download.pytorch.org/whl/cpu", "packages", Some("pypi")),
+        ("https://repo1.maven.org/maven2", "packages", Some("maven")),
+        ("https://registry.npmjs.org", "packages", Some("npm")),
+        ("https://pypi.org", "pypi", None),
+        ("https://packages.example", "packages", None),
+        ("https://wheels.s3.amazonaws.com", "packages", None),
+    ] {
+        let text =
+            format!("[content]\nmemory = '64MiB'\n[[origin]]\nname = 'a'\nurl = '{url}'\nkind = '{kind}'\n");
+        let file = write_config("better-kind", &text);
+        let report = smartswitch(&["check", "--text-only", file.to_str().unwrap()], 0);
+        assert_has(&report, &["no problems"]);
+        let suggested = report.split_once("use `kind = \"").and_then(|(_, rest)| rest.split('"').next());
+        assert_eq!(suggested, better, "{report}");
+    }
 }
 
 #[test]

@@ -14,6 +14,7 @@ use node_part::footprint::Footprint;
 use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wiring};
 use tokio::runtime::Handle;
 
+use crate::config::Place;
 use crate::interests::Interests;
 use crate::{Channels, Config, ContentPart, Opened, cli};
 
@@ -57,6 +58,15 @@ impl Kind for Content {
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
         Box::new(Config::read(document))
+    }
+
+    fn suggestions(&self, document: &Document<'_>) -> Vec<String> {
+        let origins = Config::read(document).map(|config| config.origins).unwrap_or_default();
+        let suggestion = |(name, place): (&String, &Place)| match place {
+            Place::Web(web) => web.suggestion(name),
+            Place::Folder(_) => None,
+        };
+        origins.iter().filter_map(suggestion).collect()
     }
 
     fn footprint(&self, document: &Document<'_>) -> Footprint {

@@ -52,6 +52,8 @@ pub(crate) fn origin_digests(config: &Config) -> Vec<Setting> {
 }
 
 fn rule_digests(name: &str, WebOrigin { kind, group, remember, rules, .. }: &WebOrigin) -> [Setting; 2] {
+    // An origin without a kind has the rules of `http`.
+    let kind = kind.filter(|kind| *kind != "http");
     let access = (rules.shared, rules.trust_peers, remember, rules.honor_max_age, rules.grace);
     [
         Setting::new("origin", name, "kind or group", &(kind, group)),

@@ -25,7 +25,7 @@
 //! | [`head`] | headers that an origin sends only for a `HEAD` |
 //! | [`hub`], [`npm`] | the URLs of a Hugging Face hub, and of npm's public registry |
 //! | [`collection`], [`sigv4`] | for prefetch: the files of an image, a model or a bucket, and signatures for S3 |
-//! | [`rules`] | the settings of an origin, and those of the known kinds |
+//! | [`rules`], [`kinds`] | the settings of an origin, and those that each `kind` gives |
 //! | [`mirror`] | the presets of `run --mirror`, and the settings for their clients |
 //! | [`place`], [`links`], [`page`] | the address of a server, and the links to it in headers and pages |
 //! | [`protocol`] | whether an intercepted connection is plain HTTP |
@@ -43,6 +43,7 @@ pub mod freshness;
 pub mod head;
 pub mod hub;
 pub mod immutable;
+pub mod kinds;
 pub mod links;
 pub mod mirror;
 pub mod name;

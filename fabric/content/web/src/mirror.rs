@@ -11,7 +11,7 @@ use url::{Host, Position, Url};
 pub use preset::Preset;
 pub use settings::{Addresses, Setting};
 
-use self::preset::{NVIDIA, PYTORCH};
+pub(crate) use self::preset::{NVIDIA, PYTORCH};
 use crate::Place;
 
 /// The most mirrors of one node. Each may take a port, and takes memory for its tables.
@@ -157,48 +157,6 @@ impl Mirror {
         !matches!(self.preset, Preset::Helm | Preset::S3)
             && !matches!(self.host(), PYTORCH | NVIDIA)
             && self.preset.knows(self.host())
-    }
-
-    /// Returns the keys of the origin that its `kind` does not set, as lines of TOML.
-    pub fn further_keys(&self) -> String {
-        let keys = match (self.preset, self.authority()) {
-            (Preset::Pypi, "pypi.org") => "links = ['https://files.pythonhosted.org']\n".to_owned(),
-            (Preset::Pypi, "test.pypi.org") => "links = ['https://test-files.pythonhosted.org']\n".to_owned(),
-            (Preset::Pypi, _) if self.host() == PYTORCH => self.pytorch_keys(),
-            (Preset::Pypi, NVIDIA) => "ignore_no_store = true\n".to_owned(),
-            (Preset::Cargo, "index.crates.io") => "links = ['https://static.crates.io']\n".to_owned(),
-            (Preset::Go, "proxy.golang.org") => {
-                "follow = ['storage.googleapis.com']\nlinks = ['https://sum.golang.org']\n".to_owned()
-            }
-            // pixi sends this header to a mirror. The node would take an unknown header for a credential.
-            (Preset::Conda, _) => "harmless_headers = ['x-expected-sha256']\n".to_owned(),
-            _ => String::new(),
-        };
-        if self.preset.kind() != Some("packages") {
-            return keys;
-        }
-        // The index of one package manager is an ordinary file in the repository of another.
-        let indexes = [
-            (Preset::Cargo, "!*/config.json"),
-            (Preset::Helm, "!*/index.yaml"),
-            (Preset::Conda, "!*repodata.json"),
-        ];
-        let files = indexes.iter().filter(|(preset, _)| *preset != self.preset).map(|(_, pattern)| pattern);
-        format!("{keys}rewrite = {:?}\n", Vec::from_iter(files))
-    }
-
-    /// Returns the keys for PyTorch's host. Its pages link to three other hosts, and many of the wheels come with `no-store`.
-    fn pytorch_keys(&self) -> String {
-        let whole_host = format!("{}://{PYTORCH}", self.url.scheme());
-        let mut links = vec![
-            "https://download-r2.pytorch.org",
-            "https://pypi.nvidia.com",
-            "https://files.pythonhosted.org",
-        ];
-        if self.url.path() != "/" {
-            links.push(whole_host.as_str());
-        }
-        format!("links = {links:?}\nignore_no_store = true\n")
     }
 }
 

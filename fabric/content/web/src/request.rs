@@ -154,7 +154,7 @@ pub(crate) mod tests {
 
     /// Returns a `GET` of `target` with the rules of a kind, or with none if `kind` is empty.
     pub(crate) fn request(kind: &str, target: &str, fields: &[(&str, &str)]) -> Request {
-        let rules = crate::rules::KINDS.iter().find(|(name, _)| *name == kind).map(|(_, rules)| rules());
+        let rules = crate::kinds::KINDS.iter().find(|(name, _)| *name == kind).map(|(_, rules)| rules());
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         Request {
             method: Method::GET,

@@ -10,6 +10,7 @@ use percent_encoding::percent_decode_str;
 
 use crate::credentials::Credentials;
 use crate::fields::{has_directive, is_harmless, only, words};
+use crate::kinds::PACKAGE_INDEXES;
 use crate::registry::CONTENT_DIGEST;
 use crate::{Place, Sha256};
 
@@ -78,53 +79,6 @@ pub struct Rules {
     pub has_password: bool,
 }
 
-/// Returns the rules of a kind of origins.
-pub type Kind = fn() -> Rules;
-
-/// The kinds of origins, by their names in the configuration.
-pub const KINDS: [(&str, Kind); 6] = [
-    ("git-lfs", || Rules {
-        rewrite: texts(&["*/objects/batch"]),
-        link_credentials: true,
-        digest_paths: texts(&["*/objects/{sha256}"]),
-        ..Rules::default()
-    }),
-    // A client that sees any trace of Xet fetches bodies by that protocol, past the node.
-    ("huggingface", || Rules {
-        follow: texts(&["*.huggingface.co", "*.hf.co"]),
-        rewrite: texts(&["/api/*/tree/*", "/api/*/paths-info/*", "!/api/resolve-cache/*"]),
-        indexes: texts(&["/api/*", "*/resolve/*", "!*-token/*", "!*-token"]),
-        drop_keys: texts(&["xetHash"]),
-        drop_headers: texts(&["x-xet-hash", "x-xet-refresh-route", "link: xet-auth"]),
-        digest_headers: vec![HeaderName::from_static(LINKED_TAG), header::ETAG],
-        is_hub: true,
-        ..Rules::default()
-    }),
-    ("npm", || Rules {
-        rewrite: texts(&["*", "!*.tgz", "!/*/-/*.*", "!/download/*/*"]),
-        has_packages: true,
-        ..Rules::default()
-    }),
-    ("packages", || Rules {
-        rewrite: texts(&["*/", "*/config.json", "*/index.yaml", "*repodata.json", "!*-repodata.json"]),
-        indexes: texts(&["*"]),
-        digest_paths: texts(&["*/by-hash/SHA256/{sha256}"]),
-        has_packages: true,
-        ..Rules::default()
-    }),
-    ("registry", || Rules {
-        digest_paths: texts(&["*/blobs/sha256:{sha256}", "*/manifests/sha256:{sha256}"]),
-        indexes: texts(&["*/tags/list", "*/manifests/*"]),
-        is_registry: true,
-        ..Rules::default()
-    }),
-    ("s3", || Rules { host_of_client: true, ..Rules::default() }),
-];
-
-fn texts(texts: &[&str]) -> Vec<String> {
-    texts.iter().map(ToString::to_string).collect()
-}
-
 impl Rules {
     /// Whether a `Host` is one of `node_names`, with any port.
     pub fn is_node_name(&self, host: &str) -> bool {
@@ -138,9 +92,11 @@ impl Rules {
         is_listed(&self.rewrite, path)
     }
 
-    /// Whether a path fits a pattern of `rewrite`, even if another pattern excludes it.
+    /// Whether a path fits a pattern of `rewrite`, even if another pattern excludes it. In a package repository, the index files of all
+    /// package managers count.
     pub(crate) fn resembles_page(&self, path: &str) -> bool {
-        self.rewrite.iter().any(|pattern| matches(pattern, path))
+        let is_package_index = || PACKAGE_INDEXES.iter().any(|pattern| matches(pattern, path));
+        self.rewrite.iter().any(|pattern| matches(pattern, path)) || self.has_packages && is_package_index()
     }
 
     /// Whether a path is listed in `indexes`.
@@ -321,6 +277,7 @@ pub fn describe_redirect(redirect: &HeaderMap) -> Option<HeaderMap> {
 mod tests {
     use super::*;
     use crate::fields::tests::headers;
+    use crate::kinds::KINDS;
     use crate::sha256::tests::ABC;
 
     fn kind(name: &str) -> Rules {

@@ -9,7 +9,8 @@ use axum::http::HeaderName;
 use axum::http::uri::Authority;
 use fabric_switch::intercept;
 use fabric_web::credentials::Credentials;
-use fabric_web::rules::{DIGEST, KINDS};
+use fabric_web::kinds::{KINDS, add_host_rules, better_kind};
+use fabric_web::rules::DIGEST;
 use fabric_web::{Place, Rules, folder, immutable};
 use ipnet::IpNet;
 use naming::{Digest, Rack};
@@ -129,6 +130,16 @@ impl WebOrigin {
         Digest::of(format!("url {}", self.url.expose()).as_bytes())
     }
 
+    /// Returns a note for `check` if another `kind` fits the origin's host better.
+    pub(crate) fn suggestion(&self, name: &str) -> Option<String> {
+        let kind = self.kind?;
+        let better = better_kind(kind, &self.place)?;
+        let host = self.place.host();
+        Some(format!(
+            "origin `{name}` has `kind = \"{kind}\"`; use `kind = \"{better}\"`, which has the rules that `--mirror` uses for {host}"
+        ))
+    }
+
     /// Returns `None` without a valid `url`. `clients` are those of `[content]`.
     pub(super) fn read(
         table: &mut Reader<'_, '_>,
@@ -152,7 +163,11 @@ impl WebOrigin {
         let group = table.text("group").map(|group| group.value);
         let remember = Duration::from_secs(integer(table, "remember_s", 0..=MAX_REMEMBER_S, 0));
         let kind = table.word("kind", &KINDS.map(|kind| (kind.0, kind))).map(|kind| kind.value);
-        let mut rules = rules(table, kind.map(|(_, rules)| rules()).unwrap_or_default());
+        let mut rules_of_kind = kind.map(|(_, rules)| rules()).unwrap_or_default();
+        if let (Some((name, _)), Some((_, place))) = (kind, &url) {
+            add_host_rules(name, place, &mut rules_of_kind);
+        }
+        let mut rules = rules(table, rules_of_kind);
         rules.node_names =
             node_names::read(table, url.as_ref().map(|(_, place)| place), rules.host_of_client);
         let credentials =
@@ -252,7 +267,9 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.honor_max_age = table.boolean("honor_max_age").is_some_and(|honors| honors.value);
     rules.immutable_lifetime =
         Duration::from_secs(integer(table, "immutable_s", 0..=MAX_IMMUTABLE_S, IMMUTABLE_S));
-    rules.ignore_no_store = table.boolean("ignore_no_store").is_some_and(|ignores| ignores.value);
+    if let Some(ignores) = table.boolean("ignore_no_store") {
+        rules.ignore_no_store = ignores.value;
+    }
     rules.grace = Duration::from_secs(integer(table, "grace_s", 0..=MAX_GRACE_S, 0));
     let is_host = |host: &String| {
         let host = host.strip_prefix("*.").unwrap_or(host);
@@ -279,12 +296,12 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     let folders = list(table, "permission_folders", FOLDERS, |pattern: &String| folder::is_pattern(pattern));
     rules.permission_folders = folders.iter().map(|pattern| immutable::plain_pattern(pattern)).collect();
     let is_no_login = |name: &HeaderName| !matches!(name.as_str(), "authorization" | "cookie");
-    rules.harmless_headers = list(
+    rules.harmless_headers.extend(list(
         table,
         "harmless_headers",
         "headers that are no credentials, such as \"x-trace-id\"",
         is_no_login,
-    );
+    ));
     let links = list::<String>(
         table,
         "links",
@@ -294,7 +311,10 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
                 && link.parse::<Place>().is_ok_and(|place| !place.has_credentials())
         },
     );
-    rules.links.extend(links.iter().filter_map(|link| link.parse::<Place>().ok()));
+    // The kind may already have a link that the section lists.
+    let mut links: Vec<Place> = links.iter().filter_map(|link| link.parse().ok()).collect();
+    links.retain(|link| !rules.links.contains(link));
+    rules.links.extend(links);
     rules
         .drop_keys
         .extend(list::<String>(table, "drop_keys", "keys such as \"xetHash\"", |key| !key.is_empty()));
@@ -363,3 +383,6 @@ fn list<T: FromStr<Err: Display>>(
     }
     items.into_iter().map(|item| item.value).collect()
 }
+
+#[cfg(test)]
+mod tests;

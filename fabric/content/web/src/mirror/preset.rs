@@ -5,9 +5,9 @@ use crate::rules::{LINKED, matches};
 
 const DOCKER_HUB: &str = "registry-1.docker.io";
 /// The host of PyTorch's Python indexes. Each build has one, such as `/whl/cu130`.
-pub(super) const PYTORCH: &str = "download.pytorch.org";
+pub(crate) const PYTORCH: &str = "download.pytorch.org";
 /// The host of NVIDIA's Python index, which has no folder `simple`.
-pub(super) const NVIDIA: &str = "pypi.nvidia.com";
+pub(crate) const NVIDIA: &str = "pypi.nvidia.com";
 
 /// A kind of server. It chooses the `kind` of the origin and the settings for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Preset {
         Self::Http,
     ];
 
-    /// Returns its name on the command line.
+    /// Returns its name on the command line, which is also the [`kind`](crate::kinds) of its origins.
     pub fn word(self) -> &'static str {
         match self {
             Self::Registry => "registry",
@@ -74,17 +74,6 @@ impl Preset {
             Self::S3 => "s3",
             Self::GitLfs => "git-lfs",
             Self::Http => "http",
-        }
-    }
-
-    /// Returns the `kind` of its origins.
-    pub fn kind(self) -> Option<&'static str> {
-        match self {
-            Self::Registry | Self::HuggingFace | Self::Npm | Self::S3 | Self::GitLfs => Some(self.word()),
-            Self::Pypi | Self::Conda | Self::Helm | Self::Cargo | Self::Go | Self::Maven | Self::Apt => {
-                Some("packages")
-            }
-            Self::Http => None,
         }
     }
 

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use url::ParseError;
 
 use super::*;
-use crate::rules::KINDS;
+use crate::kinds::KINDS;
 
 fn parse(text: &str) -> Result<Mirror, BadMirror> {
     Mirror::parse(text)
@@ -88,7 +88,6 @@ fn the_settings_name_the_node_as_each_client_needs_it() {
     }
     assert!(!printed("ghcr.io").contains("Docker"));
     assert!(!printed("go=host").contains("GOSUMDB"));
-    assert!(parse("pypi.org").unwrap().further_keys().contains("files.pythonhosted.org"));
 }
 
 #[test]
@@ -131,9 +130,9 @@ fn each_mirror_has_a_name_of_its_own() {
 
 #[test]
 fn each_kind_has_a_preset_and_the_manual_lists_them() {
-    let kinds: Vec<&str> = Preset::ALL.into_iter().filter_map(Preset::kind).collect();
-    assert!(KINDS.iter().all(|(kind, _)| kinds.contains(kind)));
-    assert!(kinds.iter().all(|used| KINDS.iter().any(|(kind, _)| kind == used)));
+    let mut words = Vec::from_iter(Preset::ALL.map(Preset::word).into_iter().chain(["packages"]));
+    words.sort_unstable();
+    assert_eq!(words, KINDS.map(|(kind, _)| kind));
     let manual = include_str!("../../../../../docs/web.md");
     for preset in Preset::ALL {
         for word in preset.hosts().iter().chain([&preset.word()]) {
