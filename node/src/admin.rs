@@ -139,7 +139,7 @@ fn router(admin: Admin) -> Router {
         .route("/api/fleet/names", get(node_names))
         .route(RELOAD, post(reload))
         .route("/api/upgrade", post(upgrade))
-        .merge(sharing::api::routes(Arc::clone(&admin.reloader)))
+        .merge(sharing::api::routes(Arc::clone(&admin.reloader), &admin.gatherer))
         .fallback(ask_parts)
         .with_state(admin.clone())
         .layer(middleware::from_fn_with_state(admin, check_request))

@@ -4,17 +4,20 @@
 //! |---|---|
 //! | `cli` | `smartswitch config apply`, `diff`, `show` and `rollback` |
 //! | `api` | the routes of those commands, which write the directory's record |
+//! | `compatibility` | refuses a change, or a joining node, if a release is too old for the sections |
 //! | `follow` | the task that applies the record's newest version, and its status |
 //! | `state` | the file with the version that the node runs |
 //! | `rollout` | describes which version each node runs |
 
 pub(crate) mod api;
 pub(crate) mod cli;
+mod compatibility;
 pub(crate) mod follow;
 pub(crate) mod rollout;
 pub(crate) mod state;
 
-use naming_directory_part::Record;
+use naming_directory_part::{Directory, Record};
+use node_join::release::Release;
 use node_sharing::{History, Refusal};
 
 /// The name of the shared configuration in the status.
@@ -24,6 +27,17 @@ const RECORD: &str = "config";
 
 fn history_in(record: Option<&Record>) -> Result<History, Refusal> {
     record.map_or_else(|| Ok(History::default()), |record| History::decode(&record.value))
+}
+
+/// Checks that a node of this release can use the newest version.
+///
+/// # Errors
+/// A message for the joining node.
+pub(crate) fn check_joining_node(directory: &Directory, release: Release) -> Result<(), String> {
+    let record = directory.records().watch().borrow().get(RECORD).cloned();
+    // A later release may have written the record, and the joining node may be able to read it.
+    let history = history_in(record.as_ref()).unwrap_or_default();
+    compatibility::check_joining_node(&history.newest().sections, release)
 }
 
 /// Describes how a node's files differ from the fleet's sections. The arguments are those fields of [`node_sharing::Merged`].

@@ -131,6 +131,21 @@ impl Ledger {
         Ok(())
     }
 
+    /// Checks that a node may join with a token.
+    ///
+    /// # Errors
+    /// If the token is unknown, revoked or expired.
+    pub fn check_token(&self, token: &Token, now: u64) -> Result<(), Refusal> {
+        // The time of this search depends on digests alone, which tell nothing about a secret.
+        let digest = token.digest();
+        match self.tokens.iter().find(|record| record.digest == digest) {
+            None => Err(Refusal::UnknownToken),
+            Some(record) if record.revoked => Err(Refusal::RevokedToken(token.id())),
+            Some(record) if !record.is_valid(now) => Err(Refusal::ExpiredToken(token.id())),
+            Some(_) => Ok(()),
+        }
+    }
+
     /// Admits the owner of `public_key`, and returns its id. The id is derived from the key: a repeated request gets the same one, and
     /// an old backup of the ledger cannot give one id to two nodes.
     ///
@@ -147,14 +162,7 @@ impl Ledger {
         name: &str,
         term: Term,
     ) -> Result<NodeId, Refusal> {
-        // The time of this search depends on digests alone, which tell nothing about a secret.
-        let digest = token.digest();
-        match self.tokens.iter().find(|record| record.digest == digest) {
-            None => return Err(Refusal::UnknownToken),
-            Some(record) if record.revoked => return Err(Refusal::RevokedToken(token.id())),
-            Some(record) if !record.is_valid(term.now) => return Err(Refusal::ExpiredToken(token.id())),
-            Some(_) => {}
-        }
+        self.check_token(token, term.now)?;
         let node = certified.unwrap_or_else(|| self.id_for(public_key));
         let record = self.grant(node, public_key, term)?;
         (record.name, record.token) = (Some(name.to_owned()), Some(token.id()));

@@ -9,10 +9,12 @@
 //! | [`ledger`] | the issuer's list of tokens and nodes, which decides who gets a certificate |
 //! | [`message`] | requests and replies |
 //! | [`origins`] | which `[[origin]]` sections a new node gets |
+//! | [`release`] | the keys and values that older nodes reject |
 
 pub mod ledger;
 pub mod message;
 pub mod origins;
+pub mod release;
 mod token;
 
 use std::fmt;

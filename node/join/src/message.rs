@@ -24,6 +24,8 @@ pub enum Request {
         token: Token,
         /// The node's name, for `token list`. The certificate does not have it.
         name: String,
+        /// The node's release, such as `0.8.0`. Releases up to 0.7.0 send none.
+        release: Option<String>,
     },
     /// The client has a valid certificate of the CA.
     Renew {},

@@ -9,6 +9,8 @@ use std::net::IpAddr;
 use http::Uri;
 use toml::{Table, Value};
 
+use crate::release::{Addition, Release};
+
 /// The keys that mean the same on every machine. Others are left out, such as `listen` and `tls`.
 pub const SHARED_KEYS: &[&str] = &[
     "name",
@@ -59,8 +61,15 @@ pub fn shareable(origin: &Table) -> Option<Table> {
     fits.then_some(shared)
 }
 
+/// Like [`shareable`], but also returns `None` if a node of this release would reject the section, or would drop one of its keys.
+pub fn shareable_with(release: Release, origin: &Table) -> Option<Table> {
+    let shared = shareable(origin)?;
+    let is_known = Addition::used_by("origin", &shared).iter().all(|addition| addition.release <= release);
+    is_known.then_some(shared)
+}
+
 /// Returns the items of a list, or else the value itself.
-fn items(value: &Value) -> &[Value] {
+pub(crate) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 

@@ -6,7 +6,8 @@ use test_kit::random::Random;
 
 use crate::ledger::{Ledger, MAX_NODES, MAX_TOKENS, Refusal, Term};
 use crate::message::{Malformed, Message as _, Reply, Request, decode, encode};
-use crate::origins::shareable;
+use crate::origins::{shareable, shareable_with};
+use crate::release::{Addition, BadRelease, Release};
 use crate::{BadToken, Id, Token};
 
 const SEEDS: u64 = 300;
@@ -80,7 +81,11 @@ fn messages_read_back_and_damaged_ones_never_give_another_token() {
     for seed in 0..SEEDS {
         let random = &mut Random::new(seed);
         let sent = token(random);
-        let request = Request::Join { token: sent.clone(), name: "n".repeat(random.below(65)) };
+        let request = Request::Join {
+            token: sent.clone(),
+            name: "n".repeat(random.below(65)),
+            release: Some("0.8.0".to_owned()),
+        };
         let bytes = encode(&request);
         assert_eq!(decode(&bytes), Ok(request), "seed {seed}");
         if let Ok(Request::Join { token, .. }) = decode(&damage(random, &bytes)) {
@@ -92,7 +97,7 @@ fn messages_read_back_and_damaged_ones_never_give_another_token() {
 
 #[test]
 fn requests_have_limits() {
-    let named = Request::Join { token: token(&mut Random::new(1)), name: "n".repeat(65) };
+    let named = Request::Join { token: token(&mut Random::new(1)), name: "n".repeat(65), release: None };
     assert_eq!(decode::<Request>(&encode(&named)), Err(Malformed));
     let padded = [encode(&Request::Renew {}), vec![b' '; Request::MAX_BYTES]].concat();
     assert_eq!(decode::<Request>(&padded), Err(Malformed));
@@ -197,6 +202,45 @@ fn origins_lose_what_is_local_and_those_with_secrets_stay() {
     ] {
         assert_eq!(shared(keys), None, "{keys}");
     }
+}
+
+#[test]
+fn a_joining_node_gets_no_origin_that_is_too_new_for_it() {
+    let token = serde_json::json!(token(&mut Random::new(1)));
+    let former_request = serde_json::json!({ "join": { "token": token, "name": "a" } }).to_string();
+    let Ok(Request::Join { release, .. }) = decode(former_request.as_bytes()) else { panic!("no request") };
+    let older = Release::of_joining_node(release.as_deref());
+    let current = Release::of_joining_node(Some(env!("CARGO_PKG_VERSION")));
+    for (keys, is_old) in [
+        ("kind = 'packages'\nimmutable_paths = ['/*']", true),
+        ("kind = 'pypi'", false),
+        ("kind = 's3'\nnode_names = []", false),
+        ("permission_folders = ['/a/']", false),
+    ] {
+        let origin = format!("name = 'pypi'\nurl = 'https://pypi.org'\n{keys}").parse().unwrap();
+        assert_eq!(shareable_with(older, &origin).is_some(), is_old, "{keys}");
+        assert_eq!(shareable_with(current, &origin), Some(origin), "{keys}");
+    }
+}
+
+#[test]
+fn releases_are_ordered_by_their_numbers() {
+    let release = |text: &str| text.parse::<Release>();
+    assert_eq!(release("0.7.0+0b1c4bfa.modified").unwrap().to_string(), "0.7.0");
+    assert!(release("0.10.0").unwrap() > release("0.9.1").unwrap());
+    for text in ["", "0.7", "0.7.0.1", "0.x.0", "unknown"] {
+        assert_eq!(release(text), Err(BadRelease), "{text}");
+    }
+}
+
+#[test]
+fn an_addition_is_found_in_the_inner_tables_of_its_own_list() {
+    let addition = Addition { path: "pool.server.zone", word: None, release: "1.0.0".parse().unwrap() };
+    let is_used = |list, keys: &str| addition.is_used_by(list, &keys.parse().unwrap());
+    assert!(is_used("pool", "server = [{ name = 'a' }, { zone = 'b' }]"));
+    assert!(is_used("pool", "server.zone = 'b'"));
+    assert!(!is_used("pool", "zone = 'b'\nserver = [{ name = 'a' }]"));
+    assert!(!is_used("route", "server.zone = 'b'"));
 }
 
 #[test]

@@ -16,7 +16,7 @@ mod sections;
 
 pub use history::{History, Version};
 pub use merge::{Merged, State};
-pub use sections::Sections;
+pub use sections::{Requirement, Sections};
 
 /// Why a version cannot be made or used.
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,9 @@
 //! Origins, pools and routes by their key, and which of them may be shared.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
+use node_join::release::Addition;
 use node_part::config::File;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
@@ -17,6 +19,22 @@ const MARK: &str = "fleet";
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Sections(pub(crate) BTreeMap<String, Table>);
+
+/// A key or a value in a shared section that older releases reject.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Requirement {
+    /// The key of the section, such as `origin.pypi`.
+    pub section: String,
+    /// The key or the value, with its release.
+    pub addition: &'static Addition,
+}
+
+impl fmt::Display for Requirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { section, addition } = self;
+        write!(f, "{section} has {addition}, which needs release {}", addition.release)
+    }
+}
 
 /// A section among the values of a configuration.
 pub(crate) struct Section<'v> {
@@ -73,6 +91,16 @@ impl Sections {
     /// Returns the keys of the sections, such as `pool.web`.
     pub fn keys(&self) -> impl Iterator<Item = &String> {
         self.0.keys()
+    }
+
+    /// Returns the keys and values that need a newer release than the oldest peer may have.
+    pub fn requirements(&self) -> Vec<Requirement> {
+        let mut requirements = Vec::new();
+        for (key, table) in &self.0 {
+            let additions = Addition::used_by(list_of(key), table).into_iter();
+            requirements.extend(additions.map(|addition| Requirement { section: key.clone(), addition }));
+        }
+        requirements
     }
 
     /// Returns the sections as TOML.

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum::Router;
 use fabric_quic::pki::Facts;
@@ -15,6 +15,7 @@ use naming::HostPort;
 use naming_directory_part::{Directory, Fabric};
 use node_join::ledger::{Refusal, id_of};
 use node_join::message::{Reply, Request, Welcome};
+use node_join::release::Release;
 use node_join::{Id, origins};
 use node_part::config::Document;
 use node_part::limits::{Admission, Connections};
@@ -31,7 +32,8 @@ use toml::Table;
 use super::issuer::Issuer;
 use super::kind::{Config, Role, folder_of};
 use super::renewal::Renewal;
-use super::{published, sections, tls, tokens};
+use super::{published, sections, tls, tokens, unix};
+use crate::sharing;
 
 /// The limits for clients, none of which is trusted before its request. Further connections are closed.
 const LIMITS: Connections = Connections { all: 256, per_client: 8, stall: tls::TIMEOUT };
@@ -160,7 +162,7 @@ impl Server {
     ) -> Result<Reply, BoxError> {
         let Settings { life, origins } = self.settings.lock().clone();
         self.check_not_revoked(shown)?;
-        let Request::Join { token, name } = request else {
+        let Request::Join { token, name, release } = request else {
             let (node, certificate) = self.issuer.renew(shown, life)?;
             tracing::info!(%node, %client, "renewed the certificate of a node");
             self.renewed.fetch_add(1, Relaxed);
@@ -170,17 +172,22 @@ impl Server {
             .directory
             .address()
             .ok_or("it has no address for other nodes; see its `smartswitch status`")?;
+        // Only a client with a valid token may learn about the shared sections.
+        self.issuer.ledger().check_token(token, unix(SystemTime::now()))?;
+        let release = Release::of_joining_node(release.as_deref());
+        sharing::check_joining_node(&self.directory, release)?;
         let (node, certificate) = self.issuer.join(token, name, shown, life)?;
         tracing::info!(%node, %client, name, token = token.id(), "a node has joined");
         self.joined.fetch_add(1, Relaxed);
-        let relayed = origins.iter().filter(|origin| origins::shareable(origin).is_none());
+        let copy = |origin: &Table| origins::shareable_with(release, origin);
+        let relayed = origins.iter().filter(|origin| copy(origin).is_none());
         Ok(Reply::Welcome(Box::new(Welcome {
             node: Id(node),
             ca: self.issuer.ca().pem.clone(),
             certificate,
             issuer: (Id(self.directory.node()), peer),
             peers: self.directory.some_peers(),
-            origins: origins.iter().filter_map(origins::shareable).collect(),
+            origins: origins.iter().filter_map(copy).collect(),
             relayed: relayed.map(|origin| sections::name_of(origin).to_owned()).collect(),
         })))
     }

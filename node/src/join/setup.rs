@@ -242,7 +242,9 @@ fn ask(token: &Token, machine: &Machine, key: &KeyPair) -> Result<(Box<Welcome>,
     };
     let name = machine.node.name.clone();
     let own = Credentials { certificate, key: PrivatePkcs8KeyDer::from(key.serialize_der()).into() };
-    let (server, request) = (&token.server, Request::Join { token: token.clone(), name });
+    let server = &token.server;
+    let release = Some(env!("CARGO_PKG_VERSION").to_owned());
+    let request = Request::Join { token: token.clone(), name, release };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match runtime.block_on(tls::ask(server, vec![token.pin], own, &request))? {
         (Reply::Welcome(welcome), source) => Ok((welcome, source)),

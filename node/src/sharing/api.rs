@@ -15,9 +15,11 @@ use node_sharing::{History, Sections, Version};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
-use super::{RECORD, history_in};
+use super::{RECORD, compatibility, history_in};
 use crate::config;
 use crate::reload::Reloader;
+use crate::status::fleet::Fleet;
+use crate::status::fleet::gather::Gatherer;
 
 pub(super) const SHOW: &str = "/api/config";
 pub(super) const APPLY: &str = "/api/config/apply";
@@ -45,6 +47,8 @@ pub(super) struct Outcome {
     pub(super) changes: Vec<Change>,
     /// The sections that stay although this node's files lack them, because another node has applied them.
     pub(super) kept: Vec<String>,
+    /// Names the nodes that do not answer, if the change needs a release that they may lack.
+    pub(super) warning: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -66,9 +70,12 @@ struct Plan {
 
 type Planner = fn(&Reloader, &History, &Request) -> Result<Plan, BoxError>;
 
-pub(crate) fn routes<S>(reloader: Arc<Reloader>) -> Router<S> {
+pub(crate) fn routes<S>(reloader: Arc<Reloader>, gatherer: &Arc<Gatherer>) -> Router<S> {
     let change_by = |planner: Planner| {
-        post(move |State(node), Query(request)| async move { reply(change(node, request, planner).await) })
+        let gatherer = Arc::clone(gatherer);
+        post(move |State(node), Query(request)| async move {
+            reply(change(node, gatherer, request, planner).await)
+        })
     };
     Router::new()
         .route(SHOW, get(|State(node), Query(request)| async move { reply(show(node, request)) }))
@@ -97,7 +104,12 @@ fn show(node: Arc<Reloader>, request: Request) -> Result<Shown, BoxError> {
 }
 
 /// Writes the planned version, unless the record has changed since it was read.
-async fn change(node: Arc<Reloader>, request: Request, planner: Planner) -> Result<Outcome, BoxError> {
+async fn change(
+    node: Arc<Reloader>,
+    gatherer: Arc<Gatherer>,
+    request: Request,
+    planner: Planner,
+) -> Result<Outcome, BoxError> {
     let (directory, dry_run) = (directory(&node)?, request.dry_run);
     let record = directory.records().get(RECORD).await?;
     let mut history = history_in(record.as_ref())?;
@@ -106,12 +118,14 @@ async fn change(node: Arc<Reloader>, request: Request, planner: Planner) -> Resu
         spawn_blocking(move || planner(&node, &history, &request)).await??
     };
     let newest = history.newest();
+    let warning = check_releases(&node, gatherer, &newest, &next).await?;
     let is_kept = |key: &&String| marked.as_ref().is_some_and(|marked| marked.keys().all(|own| own != *key));
     let mut outcome = Outcome {
         changed: next.sections != newest.sections,
         version: newest.number,
         changes: newest.changes(&next),
         kept: next.sections.keys().filter(is_kept).cloned().collect(),
+        warning,
     };
     if dry_run {
         return Ok(outcome);
@@ -129,6 +143,21 @@ async fn change(node: Arc<Reloader>, request: Request, planner: Planner) -> Resu
         spawn_blocking(move || node.set_marked(marked)).await?;
     }
     Ok(outcome)
+}
+
+/// Asks all nodes for their releases, if the change has a key or a value that older ones reject. May return a warning.
+async fn check_releases(
+    node: &Arc<Reloader>,
+    gatherer: Arc<Gatherer>,
+    current: &Version,
+    next: &Version,
+) -> Result<Option<String>, BoxError> {
+    let requirements = compatibility::added(&current.sections, &next.sections);
+    if requirements.is_empty() {
+        return Ok(None);
+    }
+    let fleet: Fleet = serde_json::from_slice(&gatherer.view(Arc::clone(node)).await?)?;
+    Ok(compatibility::check_fleet(&requirements, &fleet)?)
 }
 
 fn explain(error: RecordError) -> String {

@@ -125,13 +125,16 @@ fn change(target: &Target, path: &str, mut query: Parameters, dry_run: bool) -> 
     }
 }
 
-fn print_difference(Outcome { changed, version, changes, kept }: &Outcome, dry_run: bool) {
+fn print_difference(Outcome { changed, version, changes, kept, warning }: &Outcome, dry_run: bool) {
     changes.iter().for_each(|change| say(format_args!("{change}")));
     if *changed && changes.is_empty() {
         say(format_args!("~ the order of servers"));
     }
     for key in kept {
         say(format_args!("{key} stays, because another node has applied it; `--remove {key}` removes it"));
+    }
+    if let Some(warning) = warning {
+        say(format_args!("warning: {warning}"));
     }
     match (changed, dry_run) {
         (false, _) => say(format_args!("nothing differs from version {version}")),

@@ -5,10 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use node_join::release::ADDITIONS;
 use serde_json::Value;
 
-use super::{assert_found, listed, of_kind};
-use crate::released::run;
+use super::{RELEASES, assert_found, listed, of_kind};
+use crate::released::{released, run};
 use crate::support::{SMARTSWITCH, fresh_directory, said};
 
 /// The kinds of lines that this module checks.
@@ -37,6 +38,42 @@ fn released_commands_and_settings_exist() {
     let mut expected = listed();
     expected.retain(|line| KINDS.iter().any(|kind| line.starts_with(kind)));
     assert_found(&expected, &found);
+}
+
+#[test]
+fn each_key_and_value_that_an_older_peer_rejects_is_listed_with_its_release() {
+    const OLDEST_PEER: &str = "0.5.0";
+    let folder = fresh_directory();
+    let page = run(&folder, "help config");
+    let mut lines = Vec::new();
+    for line in keys(&page) {
+        let Some(path) = line.strip_prefix("key ") else { continue };
+        if ["origin.", "pool.", "route."].iter().any(|list| path.starts_with(list)) {
+            let words = choices(&folder, &page, path);
+            // The only word of a key is as old as the key, and no release lists it.
+            if words.len() > 1 {
+                lines.extend(words.iter().map(|word| format!("word {path} {word}")));
+            }
+            lines.push(line);
+        }
+    }
+    fs::remove_dir_all(folder).unwrap();
+    let texts = RELEASES.map(|release| fs::read_to_string(released(release).join("interfaces.txt")).unwrap());
+    let first_release = |line: &str| texts.iter().position(|text| text.lines().any(|listed| listed == line));
+    let oldest_peer = RELEASES.iter().position(|release| *release == OLDEST_PEER).unwrap();
+    let mut expected = BTreeSet::new();
+    for line in lines {
+        match first_release(&line) {
+            Some(index) if index <= oldest_peer => {}
+            Some(index) => _ = expected.insert(format!("{line} {}", RELEASES[index])),
+            None => _ = expected.insert(format!("{line} {}", env!("CARGO_PKG_VERSION"))),
+        }
+    }
+    let additions = ADDITIONS.iter().map(|addition| match addition.word {
+        Some(word) => format!("word {} {word} {}", addition.path, addition.release),
+        None => format!("key {} {}", addition.path, addition.release),
+    });
+    assert_eq!(additions.collect::<BTreeSet<_>>(), expected, "change ADDITIONS in node/join/src/release.rs");
 }
 
 #[test]
@@ -81,18 +118,28 @@ fn options(command: &str, help: &str) -> Vec<String> {
 ///
 /// A file with only this key may have unrelated errors. So `word` is accepted if it avoids an error that an invalid value causes.
 fn is_choice(folder: &Path, page: &str, path: &str, word: &str) -> bool {
+    !remedies(folder, page, path, "nonsense").is_subset(&remedies(folder, page, path, word))
+}
+
+/// Returns the words that the configuration key `path` accepts. `check` lists them for an invalid value.
+fn choices(folder: &Path, page: &str, path: &str) -> Vec<String> {
+    let remedies = remedies(folder, page, path, "nonsense");
+    let list =
+        remedies.iter().find_map(|remedy| remedy.split_once("give one of ")).map_or("", |(_, list)| list);
+    list.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+/// Returns the remedies that `check` gives for the key `path` with the value `word`, in a file without other keys.
+fn remedies(folder: &Path, page: &str, path: &str, word: &str) -> BTreeSet<String> {
     let (section, key) = path.rsplit_once('.').unwrap();
     let array = format!("[[{section}]]");
     let header = if page.contains(&array) { array } else { format!("[{section}]") };
-    let problems = |word: &str| -> BTreeSet<String> {
-        let file = folder.join("word.toml");
-        fs::write(&file, format!("{header}\n{key} = \"{word}\"\n")).unwrap();
-        let output = Command::new(SMARTSWITCH).args(["check", "--json"]).arg(file).output().unwrap();
-        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-        let of_key = report["problems"].as_array().unwrap().iter().filter(|problem| problem["line"] == 2);
-        of_key.map(|problem| problem["remedy"].to_string()).collect()
-    };
-    !problems("nonsense").is_subset(&problems(word))
+    let file = folder.join("word.toml");
+    fs::write(&file, format!("{header}\n{key} = \"{word}\"\n")).unwrap();
+    let output = Command::new(SMARTSWITCH).args(["check", "--json"]).arg(file).output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let of_key = report["problems"].as_array().unwrap().iter().filter(|problem| problem["line"] == 2);
+    of_key.map(|problem| problem["remedy"].to_string()).collect()
 }
 
 /// Lists the uses of environment variables. A variable is read if a wrong value is an error.
