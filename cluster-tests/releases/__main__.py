@@ -28,6 +28,7 @@ CHECKS = [
     web.cached_image,
     web.cached_index,
     web.cached_page,
+    web.wheel_of_another_kind,
     web.body_without_section,
     web.image_without_section,
     web.index_without_section,
@@ -40,6 +41,7 @@ CHECKS = [
     pools.shared_value,
     commands.prefetch_and_where,
     commands.fleet_status,
+    commands.new_kind_is_refused,
     commands.forget,
     directory.replication,
 ]

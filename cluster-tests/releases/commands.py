@@ -1,10 +1,11 @@
 """Commands for which the reader's node calls its peers."""
 
 import json
+import subprocess
 from random import randbytes
 
-from .fleet import DEADLINE_S, LENGTH, Fleet, Member, wait
-from .server import File
+from .fleet import DEADLINE_S, LENGTH, V0_8, Fleet, Member, wait
+from .server import URL, File
 from .web import assert_sent_once
 
 
@@ -24,6 +25,20 @@ def fleet_status(_: Fleet, source: Member, reader: Member) -> None:
         return health[f"{source.number:016x}"] in ("healthy", "degraded")
 
     wait(f"the report of {source}", is_reported)
+
+
+def new_kind_is_refused(fleet: Fleet, source: Member, reader: Member) -> None:
+    """The reader tries to share a kind that the source does not know."""
+    if not source.version < V0_8 <= reader.version:
+        return
+    fleet_status(fleet, source, reader)
+    with reader.file.open("a") as file:
+        file.write(f'[[origin]]\nname = "shared"\nurl = "{URL}/shared/"\nkind = "pypi"\nfleet = true\n')
+    applied = subprocess.run(reader.command_line("config", "apply"), capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    reader.configure()
+    assert applied.returncode == 1 and "needs release 0.8.0" in applied.stderr, applied
+    assert f"({source.number:016x}) runs " in applied.stderr, applied.stderr
+    assert reader.query("config", "show")["version"] == 0, "the refused change was stored"
 
 
 def forget(fleet: Fleet, source: Member, reader: Member) -> None:

@@ -18,6 +18,7 @@ from .server import URL, Server
 Version = tuple[int, ...]
 V0_2 = (0, 2, 0)
 V0_4 = (0, 4, 0)
+V0_8 = (0, 8, 0)
 NEW = (999,)
 # The new binary refuses the releases before this one.
 OLDEST_PEER = (0, 5, 0)
@@ -68,6 +69,10 @@ class Member(Node):
                 sections.append(f'[[origin]]\nname = "{name}"\nurl = "{URL}/{name}/"')
                 if kind != "plain":
                     sections.append(f'kind = "{kind}"')
+        if self.version >= V0_2:
+            # A fleet that is being upgraded knows one origin by two kinds.
+            sections.append(f'[[origin]]\nname = "python"\nurl = "{URL}/python/"')
+            sections.append('kind = "pypi"' if self.version >= V0_8 else 'kind = "packages"')
         self.file.write_text("\n".join(sections) + "\n")
 
     def start_upgraded(self, binary: Path) -> None:

@@ -102,6 +102,12 @@ def cached_page(fleet: Fleet, source: Member, reader: Member) -> None:
         fleet.wait_published(source, name, "32=record")
 
 
+def wheel_of_another_kind(fleet: Fleet, source: Member, reader: Member) -> None:
+    files = {f"/python/app-{source.number}.0-py3-none-any.whl": File(randbytes(LENGTH))}
+    cache(fleet, source, files)
+    read(fleet, source, reader, files)
+
+
 def body_without_section(fleet: Fleet, source: Member, reader: Member) -> None:
     read(fleet, source, reader, {f"/plain-{source.number}/body": File(randbytes(LENGTH))})
 
