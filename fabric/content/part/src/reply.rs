@@ -69,6 +69,8 @@ pub(crate) fn refusal(status: StatusCode, headers: &HeaderMap, text: &str) -> St
     let is_plain = text.starts_with(|first| first != '<' && first != '{') && !text.contains(char::is_control);
     match status {
         StatusCode::UNAUTHORIZED => format!("the origin answers {status}: give credentials with --header"),
+        // The command of a prefetch recognizes a rate limit by this status.
+        StatusCode::TOO_MANY_REQUESTS if is_plain => format!("the origin answers {status}: {text}"),
         _ if is_plain => text.to_owned(),
         _ => format!("the origin answers {status}"),
     }

@@ -13,6 +13,7 @@ use naming::{Component, Digest, Name, NameRef};
 use percent_encoding::percent_decode;
 use serde::{Deserialize, Serialize};
 
+use super::message::rate_limit::LastRateLimit;
 use super::records::purges::{PurgeTiming, Scope};
 use super::{ClientRequest, Web};
 
@@ -32,6 +33,13 @@ pub(crate) struct CachedEntry {
     pub(crate) cached: u64,
     /// Seconds since 1970 until which all of it is pinned.
     pub(crate) pinned_until: Option<u64>,
+}
+
+impl ClientRequest {
+    /// Returns the last rate limit of this request's origin.
+    pub(crate) fn last_rate_limit(&self) -> Arc<LastRateLimit> {
+        Arc::clone(&self.site.state.last_rate_limit)
+    }
 }
 
 impl Web {

@@ -23,6 +23,7 @@ use tokio::sync::OnceCell;
 
 use super::clock::WallClock;
 use super::members::Members;
+use super::message::rate_limit::LastRateLimit;
 use super::origin::client::{Client, Dialer};
 use super::origin::exchange::Server;
 use super::origin::health::Health;
@@ -69,6 +70,8 @@ pub(super) struct State {
     stale: Arc<Recent>,
     /// Tells the status that the origin limits the node.
     rate_limit: Arc<Recent>,
+    /// Tells a prefetch why a download has broken off, or why a response is stale.
+    pub(super) last_rate_limit: Arc<LastRateLimit>,
     pub(super) limiter: Arc<Limiter>,
     /// Whether the disk has objects that version 0.1.0 has stored for this origin.
     pub(super) has_earlier_objects: OnceCell<bool>,
@@ -205,6 +208,7 @@ impl Sites {
             transport,
             budget: Arc::clone(&state.budget),
             rate_limit: Arc::clone(&state.rate_limit),
+            last_rate_limit: Arc::clone(&state.last_rate_limit),
             clock: self.clock,
         };
         Arc::new(Site {

@@ -20,6 +20,7 @@ use super::Report;
 use super::order::FileRequest;
 use super::pin::bytes_in;
 use crate::http::clock::WallClock;
+use crate::http::message::rate_limit::{LastRateLimit, RateLimit};
 use crate::http::message::response::retry_after;
 use crate::reply::is_copy;
 use crate::server::frontend::{Frontend, THIS_NODE};
@@ -44,6 +45,26 @@ pub(crate) struct Prefetcher {
     pub(crate) capacity: u64,
 }
 
+/// Watches an origin for rate limits during one order. The cache hides them: it serves stale content, or breaks a download off.
+struct LimitWatch {
+    /// `None` for a folder.
+    last: Option<Arc<LastRateLimit>>,
+    began: tokio::time::Instant,
+}
+
+impl LimitWatch {
+    fn limit(&self) -> Option<RateLimit> {
+        self.last.as_ref()?.since(self.began)
+    }
+
+    /// Fails if the origin has limited this node during the order, and notes the pause in `report`.
+    fn check(&self, report: &mut Report) -> Result<(), RateLimit> {
+        let Some(limit) = self.limit() else { return Ok(()) };
+        report.retry_after_s = Some(whole_seconds(limit.pause));
+        Err(limit)
+    }
+}
+
 impl Prefetcher {
     /// Reads a file as a client would, but no faster than the disk keeps it. A file whose pin is refused is still fetched.
     pub(super) async fn prefetch(
@@ -60,7 +81,8 @@ impl Prefetcher {
         for (name, value) in file.headers.lines().filter_map(|line| line.split_once(':')) {
             headers.try_append(name.parse::<HeaderName>()?, value.trim().parse()?)?;
         }
-        let (mut redirects, uri, reply) = self.open(file.path.parse()?, &headers, report).await?;
+        let watch = self.watch_limits(&file.path);
+        let (mut redirects, uri, reply) = self.open(file.path.parse()?, &headers, &watch, report).await?;
         let length = reply.headers().typed_get().map(|ContentLength(length)| length);
         report.length = length.unwrap_or_default();
         if !is_copy(&reply) && length != Some(0) {
@@ -90,17 +112,17 @@ impl Prefetcher {
                 if Sha256::of(reply.headers()).is_some()
                     && share.first().is_some_and(|first| first.start == 0) =>
             {
-                self.drain(reply, report, reports).await?;
+                self.drain(reply, &watch, report, reports).await?;
                 report.done = report.length;
             }
             Some(share) => {
                 let tag = reply.into_parts().0.headers.remove(header::ETAG);
                 for slice in share {
-                    self.drain(self.open_slice(&uri, &headers, slice, tag.as_ref()).await?, report, reports)
-                        .await?;
+                    let reply = self.open_slice(&uri, &headers, slice, tag.as_ref(), &watch, report).await?;
+                    self.drain(reply, &watch, report, reports).await?;
                 }
             }
-            None => self.drain(reply, report, reports).await?,
+            None => self.drain(reply, &watch, report, reports).await?,
         }
         let Some(time) = pin_time else { return Ok(()) };
         let pinned = async {
@@ -114,6 +136,11 @@ impl Prefetcher {
         .await;
         report.is_pinned = pinned.is_ok();
         pinned.map_err(|error| format!("it is fetched, but not pinned: {error}").into())
+    }
+
+    fn watch_limits(&self, path: &str) -> LimitWatch {
+        let last = self.frontend.web_request(path).map(|request| request.last_rate_limit());
+        LimitWatch { last, began: tokio::time::Instant::now() }
     }
 
     /// Returns the slices that this node owns of a file with `length` bytes. `None` unless the file is pooled.
@@ -145,11 +172,12 @@ impl Prefetcher {
         headers: &HeaderMap,
         slice: &Range<u64>,
         tag: Option<&HeaderValue>,
+        watch: &LimitWatch,
+        report: &mut Report,
     ) -> Result<Response, BoxError> {
-        let mut request = Request::get(uri).body(Body::empty())?;
-        *request.headers_mut() = headers.clone();
-        request.headers_mut().typed_insert(headers::Range::bytes(slice.clone())?);
-        let reply = self.frontend.answer(None, THIS_NODE, request).await;
+        let mut headers = headers.clone();
+        headers.typed_insert(headers::Range::bytes(slice.clone())?);
+        let reply = self.request(uri, headers, watch, report).await?;
         match reply.status() {
             StatusCode::PARTIAL_CONTENT if reply.headers().get(header::ETAG) == tag => Ok(reply),
             StatusCode::PARTIAL_CONTENT => Err("it has changed meanwhile; try again".into()),
@@ -160,11 +188,15 @@ impl Prefetcher {
     async fn drain(
         &self,
         reply: Response,
+        watch: &LimitWatch,
         report: &mut Report,
         reports: &mpsc::Sender<Report>,
     ) -> Result<(), BoxError> {
         let (mut body, mut next) = (reply.into_body().into_data_stream(), Instant::now());
         while let Some(data) = body.next().await {
+            if data.is_err() {
+                watch.check(report)?;
+            }
             report.done += data?.len() as u64;
             self.store.caught_up().await;
             if Instant::now() >= next && report.done != report.length {
@@ -175,29 +207,22 @@ impl Prefetcher {
         Ok(())
     }
 
-    /// Returns the URLs that redirect to a file, the file's own URL, and its reply. Notes in `report` if an error may pass.
+    /// Returns the URLs that redirect to a file, the file's own URL, and its reply.
     async fn open(
         &self,
         mut uri: Uri,
         headers: &HeaderMap,
+        watch: &LimitWatch,
         report: &mut Report,
     ) -> Result<(Vec<Uri>, Uri, Response), BoxError> {
         let mut redirects = Vec::new();
         for _ in 0..MAX_REDIRECTS {
-            let mut request = Request::get(&uri).body(Body::empty())?;
-            *request.headers_mut() = headers.clone();
-            let reply = self.frontend.answer(None, THIS_NODE, request).await;
-            let status = reply.status();
-            if status == StatusCode::OK {
+            let reply = self.request(&uri, headers.clone(), watch, report).await?;
+            if reply.status() == StatusCode::OK {
                 return Ok((redirects, uri, reply));
             }
             let Some(place) = reply.headers().get(header::LOCATION) else {
-                report.retry_after_s = pause_before_retry(&reply).map(|pause| pause.as_secs());
-                let (head, body) = reply.into_parts();
-                let text = to_bytes(body, MAX_REFUSAL).await.unwrap_or_default();
-                return Err(
-                    crate::reply::refusal(status, &head.headers, &String::from_utf8_lossy(&text)).into()
-                );
+                return Err(refusal(reply).await);
             };
             let place = place.to_str()?;
             redirects.push(uri);
@@ -215,11 +240,41 @@ impl Prefetcher {
         }
         Err("the origin redirects too often".into())
     }
+
+    /// Sends a `GET` as a client would. Fails if the origin is unavailable, and notes in `report` that this may pass.
+    async fn request(
+        &self,
+        uri: &Uri,
+        headers: HeaderMap,
+        watch: &LimitWatch,
+        report: &mut Report,
+    ) -> Result<Response, BoxError> {
+        let mut request = Request::get(uri).body(Body::empty())?;
+        *request.headers_mut() = headers;
+        let reply = self.frontend.answer(None, THIS_NODE, request).await;
+        let outcome = reply.extensions().get::<Outcome>().copied();
+        let has_wrong_digest = outcome == Some(Outcome::Bypass(Reason::Inconsistent));
+        if decision::is_unavailable(reply.status()) && !has_wrong_digest {
+            // The reply lacks the pause if a registry's token server has asked for it.
+            let pause = retry_after(reply.headers(), WallClock::SYSTEM).or_else(|| watch.limit()?.pause);
+            report.retry_after_s = Some(whole_seconds(pause));
+            return Err(refusal(reply).await);
+        }
+        if matches!(outcome, Some(Outcome::Stale(_) | Outcome::Bypass(Reason::Unreadable))) {
+            watch.check(report)?;
+        }
+        Ok(reply)
+    }
 }
 
-/// Returns the pause that a refusal asks for, which may be zero. `None` if a further request would get the same refusal.
-fn pause_before_retry(reply: &Response) -> Option<Duration> {
-    let has_wrong_digest = reply.extensions().get() == Some(&Outcome::Bypass(Reason::Inconsistent));
-    let may_pass = decision::is_unavailable(reply.status()) && !has_wrong_digest;
-    may_pass.then(|| retry_after(reply.headers(), WallClock::SYSTEM).unwrap_or_default())
+/// Returns the error for a reply that lacks the file.
+async fn refusal(reply: Response) -> BoxError {
+    let (head, body) = reply.into_parts();
+    let text = to_bytes(body, MAX_REFUSAL).await.unwrap_or_default();
+    crate::reply::refusal(head.status, &head.headers, &String::from_utf8_lossy(&text)).into()
+}
+
+/// Rounds a pause up to seconds. No pause is 0.
+fn whole_seconds(pause: Option<Duration>) -> u64 {
+    pause.unwrap_or_default().as_secs_f64().ceil() as u64
 }

@@ -18,7 +18,7 @@ use crate::http::cache::Cache;
 use crate::http::caller::{ByName, Role};
 use crate::http::message::feed::Feed;
 use crate::http::message::fetched::Fetched;
-use crate::http::message::response::retry_after;
+use crate::http::message::rate_limit::RateLimit;
 use crate::http::request::ClientRequest;
 use crate::http::upstream::tunnel::Tunneled;
 
@@ -161,7 +161,13 @@ impl RangeFetcher {
     async fn reject(&self, fetched: Fetched, attempt: &Attempt) -> AttemptError<ReadError> {
         let (head, _) = fetched.response.into_parts();
         if decision::is_unavailable(head.status) {
-            return refusal(head.status, Remedy::Retry(retry_after(&head.headers, self.request.site.clock)));
+            let site = &self.request.site;
+            let limit = RateLimit::of(head.status, &head.headers, site.clock);
+            // A node without the origin meets the limit only in a peer's response.
+            if let Some(limit) = limit {
+                site.state.last_rate_limit.note(limit);
+            }
+            return refusal(head.status, Remedy::Retry(limit.and_then(|limit| limit.pause)));
         }
         // A peer may have another version than the origin.
         if head.status.is_success() && attempt.peer.is_some() {

@@ -72,15 +72,32 @@ pub(crate) fn counted(body: Body, memory: impl Send + Sync + 'static) -> Body {
     Body::new(body.map_frame(move |frame| frame.map_data(|data| guarded(data, Arc::clone(&memory)))))
 }
 
-/// Returns the pause that a response asks for. 0 and a past date count as none, which leads to the usual backoff.
+/// Returns the pause that a response asks for, in `Retry-After` or else in `RateLimit`. 0 and a past date count as none, which leads to
+/// the usual backoff.
 pub(crate) fn retry_after(response: &HeaderMap, clock: WallClock) -> Option<Duration> {
-    let text = response.get(header::RETRY_AFTER)?.to_str().ok()?;
-    let pause = match text.parse() {
-        Ok(seconds) => Duration::from_secs(seconds),
-        Err(_) => {
-            let now = response.typed_get::<Date>().map_or_else(|| clock.now(), Into::into);
-            httpdate::parse_http_date(text).ok()?.duration_since(now).ok()?
-        }
-    };
+    let pause = read_retry_after(response, clock).or_else(|| time_until_new_quota(response))?;
     (!pause.is_zero()).then_some(pause.min(MAX_PAUSE))
+}
+
+fn read_retry_after(response: &HeaderMap, clock: WallClock) -> Option<Duration> {
+    let text = response.get(header::RETRY_AFTER)?.to_str().ok()?;
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let now = response.typed_get::<Date>().map_or_else(|| clock.now(), Into::into);
+    httpdate::parse_http_date(text).ok()?.duration_since(now).ok()
+}
+
+/// Reads `RateLimit: "NAME";r=REMAINING;t=SECONDS` (draft-ietf-httpapi-ratelimit-headers). It may list several quotas, and only those
+/// that are spent count.
+fn time_until_new_quota(response: &HeaderMap) -> Option<Duration> {
+    let seconds_if_spent = |quota: &str| {
+        let parameter = |name| quota.split(';').find_map(|parameter| parameter.trim().strip_prefix(name));
+        if parameter("r=").is_some_and(|remaining| remaining != "0") {
+            return None;
+        }
+        parameter("t=")?.parse().ok()
+    };
+    let lines = response.get_all("ratelimit").iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).filter_map(seconds_if_spent).max().map(Duration::from_secs)
 }

@@ -15,7 +15,7 @@ use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::http::clock::WallClock;
 use crate::http::message::error::UpstreamError;
-use crate::http::message::response::retry_after;
+use crate::http::message::rate_limit::{LastRateLimit, RateLimit};
 use crate::http::message::spelling::Spelling;
 use crate::trace;
 
@@ -68,6 +68,7 @@ pub(crate) struct Client {
     pub(crate) budget: Arc<OriginBudget>,
     /// Tells the status that the origin limits the node.
     pub(crate) rate_limit: Arc<Recent>,
+    pub(crate) last_rate_limit: Arc<LastRateLimit>,
     pub(crate) clock: WallClock,
 }
 
@@ -87,10 +88,12 @@ impl Client {
 
     fn note_overload(&self, host: &str, response: &Response) {
         let status = response.status().as_u16();
-        let pause = retry_after(response.headers(), self.clock);
+        let limit = RateLimit::of(response.status(), response.headers(), self.clock);
+        let pause = limit.and_then(|limit| limit.pause);
         self.budget.note_overload(pause);
         // A 503 without a pause is an ordinary outage.
-        if status == 429 || pause.is_some() {
+        if let Some(limit) = limit {
+            self.last_rate_limit.note(limit);
             let problem = format!(
                 "{host} limits the rate of this node with status {status}, so background revalidations pause while it \
                  serves no request; raise the node's quota there, or save requests with `honor_max_age`"

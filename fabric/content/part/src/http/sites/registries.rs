@@ -41,12 +41,13 @@ impl Sites {
             let create = || {
                 let origin = patterns.config.origin(registry).ok_or(())?;
                 // The registries share their counters, their notes and their bandwidth, but each fails alone.
-                let State { metrics, limiter, stale, rate_limit, .. } = &*patterns.state;
+                let State { metrics, limiter, stale, rate_limit, last_rate_limit, .. } = &*patterns.state;
                 let state = State {
                     metrics: Arc::clone(metrics),
                     limiter: Arc::clone(limiter),
                     stale: Arc::clone(stale),
                     rate_limit: Arc::clone(rate_limit),
+                    last_rate_limit: Arc::clone(last_rate_limit),
                     ..State::default()
                 };
                 Ok::<_, ()>(self.configured(
