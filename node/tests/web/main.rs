@@ -41,6 +41,7 @@ mod permissions;
 mod pipelining;
 mod pooled;
 mod ranges;
+mod rate_limits;
 mod relay;
 mod reloaded_keys;
 mod responses;

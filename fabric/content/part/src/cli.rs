@@ -6,6 +6,8 @@ pub mod hdfs;
 mod jobs;
 mod list;
 mod location;
+mod pacer;
+mod pause;
 mod prefetch;
 mod progress;
 mod queue;

@@ -103,6 +103,12 @@ impl Report {
     fn failure(node: NodeId, error: String) -> Self {
         Self { node: node.to_string(), is_last: true, error: Some(error), ..Self::default() }
     }
+
+    /// Whether the error is a rate limit of the origin. All releases name a status 429 only in the text of the error.
+    pub(crate) fn is_rate_limited(&self) -> bool {
+        let has_pause = self.retry_after_s.is_some_and(|seconds| seconds > 0);
+        self.error.as_ref().is_some_and(|error| has_pause || error.contains("answers 429"))
+    }
 }
 
 /// The purges of this node, and its part in the fleet's log.

@@ -12,6 +12,7 @@ mod model;
 use std::io::Read as _;
 use std::iter;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -21,9 +22,12 @@ use node_part::terminal::say_error;
 use percent_encoding::utf8_percent_encode;
 
 use super::client::{Client, Headers};
+use super::pacer::{Limited, Pacer, Stopped};
 use super::retries;
 use super::{Location, NodeOptions, encode, refusal};
 use crate::UNRESERVED;
+use crate::http::clock::WallClock;
+use crate::http::message::rate_limit::RateLimit;
 use crate::jobs::describe::Description;
 
 /// Maximum number of pages of one list. S3 has a thousand files on each.
@@ -42,6 +46,7 @@ pub(super) struct ExpandOptions<'a> {
     pub(super) platforms: &'a [String],
     /// A file with paths, which is read in place of the origin's list.
     pub(super) files_from: Option<&'a Path>,
+    pub(super) pacer: Arc<Pacer>,
 }
 
 /// A file of a collection.
@@ -88,7 +93,8 @@ impl Collection {
 
 /// The source of the headers for each request.
 pub(super) trait Credentials: Sync {
-    /// Returns the headers for `target`, a path at the node with its query.
+    /// Returns the headers for `target`, a path at the node with its query. It runs within an attempt of the [`Pacer`], so it does not
+    /// wait for the end of a rate limit, but fails with [`Limited`].
     fn headers(&self, method: &str, target: &str) -> Result<Headers, BoxError>;
 
     /// Returns the headers for a `GET` without credentials, if `target` is probably public.
@@ -116,6 +122,8 @@ struct OriginClient {
     front: String,
     /// The headers that the operator has given.
     headers: Headers,
+    /// Waits for the end of a rate limit. Without it, a request fails with [`Limited`].
+    pacer: Option<Arc<Pacer>>,
 }
 
 struct Response {
@@ -128,7 +136,13 @@ impl OriginClient {
     fn new(options: &ExpandOptions<'_>, name: &str) -> Result<Self, BoxError> {
         let node = options.node.url_for_credentials().map_err(|error| error.to_string())?;
         let client = Client::for_lists(node, TIMEOUT)?;
-        Ok(Self { client, front: encode(name), headers: options.headers.clone() })
+        let pacer = Some(Arc::clone(&options.pacer));
+        Ok(Self { client, front: encode(name), headers: options.headers.clone(), pacer })
+    }
+
+    /// Returns a client for requests that are a part of another attempt.
+    fn without_pacer(&self) -> Self {
+        Self { pacer: None, ..self.clone() }
     }
 
     /// Returns the `Authorization` that the operator has given.
@@ -143,8 +157,22 @@ impl OriginClient {
         target: &str,
         credentials: &dyn Credentials,
     ) -> Result<Response, BoxError> {
+        let attempt = || self.send_once(&method, target, credentials);
+        match &self.pacer {
+            Some(pacer) => pacer.run(attempt),
+            None => attempt(),
+        }
+    }
+
+    fn send_once(
+        &self,
+        method: &Method,
+        target: &str,
+        credentials: &dyn Credentials,
+    ) -> Result<Response, BoxError> {
         let response =
-            self.client.send(&method, target, |target| credentials.headers(method.as_str(), target))?;
+            self.client.send(method, target, |target| credentials.headers(method.as_str(), target))?;
+        check_rate_limit(&response)?;
         let (status, headers, mut body) = (response.status(), response.headers().clone(), Vec::new());
         if response.take(MAX_PAGE + 1).read_to_end(&mut body)? as u64 > MAX_PAGE {
             return Err(format!("a page of the origin's list has more than {} MiB", MAX_PAGE >> 20).into());
@@ -157,7 +185,11 @@ impl OriginClient {
     fn get(&self, target: &str, credentials: &dyn Credentials, hint: &str) -> Result<Response, BoxError> {
         let mut response = self.send(Method::GET, target, credentials);
         for pause in retries::pauses() {
-            if response.as_ref().is_ok_and(|response| !decision::is_unavailable(response.status)) {
+            let is_final = match &response {
+                Ok(response) => !decision::is_unavailable(response.status),
+                Err(error) => error.is::<Limited>() || error.is::<Stopped>(),
+            };
+            if is_final {
                 break;
             }
             std::thread::sleep(pause);
@@ -174,6 +206,13 @@ impl OriginClient {
             status => refusal(status, &response.headers, &String::from_utf8_lossy(&response.body)),
         };
         Err(format!("{}: {reason}", target.split('?').next().unwrap_or_default()).into())
+    }
+}
+
+fn check_rate_limit(response: &reqwest::blocking::Response) -> Result<(), Limited> {
+    match RateLimit::of(response.status(), response.headers(), WallClock::SYSTEM) {
+        Some(limit) => Err(limit.into()),
+        None => Ok(()),
     }
 }
 

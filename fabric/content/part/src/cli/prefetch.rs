@@ -1,7 +1,8 @@
 //! `smartswitch get --nodes`: orders each file of a collection at many nodes, while its list is still being read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::error::Error;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use super::client::Headers;
 use super::collections::{self, Collection, Credentials, ExpandOptions, File, Page};
 use super::jobs::resolve_nodes;
+use super::pacer::{Limited, Pacer};
 use super::progress::Progress;
 use super::queue::{Queue, SLOTS};
 use super::retries::{self, FailedFiles};
@@ -21,6 +23,8 @@ use crate::jobs::{Report, UNCACHEABLE};
 
 /// Credentials that are this old may have expired. A registry's token may last for only a minute.
 const EXPIRY: Duration = Duration::from_secs(30);
+/// A job ends if a rate limit lets no request pass for so long.
+const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Brings a file, or all files of a collection, to `nodes`.
 pub(super) fn prefetch(options: &GetOptions, location: &Location, nodes: &str) -> Result<(), Box<dyn Error>> {
@@ -35,11 +39,14 @@ pub(super) fn prefetch(options: &GetOptions, location: &Location, nodes: &str) -
                 .into(),
         );
     }
+    let progress = Progress::new()?;
+    let pacer = Arc::new(Pacer::new(RATE_LIMIT_TIMEOUT, progress.bar()));
     let expand_options = ExpandOptions {
         node: &options.node,
         headers: given_headers(&options.headers),
         platforms: &options.platforms,
         files_from: options.files_from.as_deref(),
+        pacer: Arc::clone(&pacer),
     };
     let Collection { pages, credentials } =
         collections::expand(&expand_options, location, description).map_err(|error| error.to_string())?;
@@ -49,8 +56,9 @@ pub(super) fn prefetch(options: &GetOptions, location: &Location, nodes: &str) -
         pin_s: options.pin,
         credentials,
         queue: Queue::new(),
+        pacer,
         failed_files: Mutex::default(),
-        progress: Mutex::new(Progress::new()?),
+        progress: Mutex::new(progress),
     };
     let result = job.run(pages);
     let progress = job.progress.into_inner();
@@ -76,15 +84,26 @@ struct Job {
     pin_s: Option<u64>,
     credentials: Box<dyn Credentials>,
     queue: Queue,
+    pacer: Arc<Pacer>,
     failed_files: Mutex<FailedFiles>,
     progress: Mutex<Progress>,
+}
+
+/// The result of an order that no rate limit has cut short.
+struct Delivery {
+    /// The bytes of the file, as far as a node has told them.
+    length: u64,
+    /// The last reports of the nodes that have failed.
+    failures: Vec<Report>,
+    /// The time since the credentials of the last attempt were made.
+    credentials_age: Duration,
 }
 
 impl Job {
     /// Lists the files on this thread, and orders them on others. If the listing fails, the files before that are still fetched.
     fn run(&self, pages: impl Iterator<Item = Result<Page, BoxError>>) -> Result<(), BoxError> {
         let lists = thread::scope(|scope| {
-            let work = || self.work().inspect_err(|_| self.queue.abort());
+            let work = || self.work().inspect_err(|error| self.abort(error));
             let workers: Vec<_> = (0..SLOTS).map(|_| scope.spawn(work)).collect();
             let lists = self.list(pages);
             self.queue.close();
@@ -94,6 +113,11 @@ impl Job {
             lists
         })?;
         lists.iter().try_for_each(|list| self.fetch_list(list))
+    }
+
+    fn abort(&self, error: &BoxError) {
+        self.queue.abort();
+        self.pacer.stop(error.to_string());
     }
 
     /// Queues the files of all pages, and returns their lists.
@@ -125,20 +149,12 @@ impl Job {
         let Some(headers) = self.credentials.public_headers(&file.path) else {
             return self.fetch_with_credentials(file, self.nodes.clone());
         };
-        let mut failed = BTreeSet::new();
-        let mut length = 0;
-        self.send(file, &self.nodes, &headers, |report| {
-            length = length.max(report.length);
-            if report.error.is_some() {
-                failed.insert(report.node);
-            } else {
-                self.note(file, report);
-            }
-        })?;
-        if failed.is_empty() {
+        let Delivery { length, failures, .. } =
+            self.deliver(file, &self.nodes, || Ok(headers.clone()), |report| self.note(file, report))?;
+        if failures.is_empty() {
             return Ok(length);
         }
-        Ok(length.max(self.fetch_with_credentials(file, Vec::from_iter(failed).join(","))?))
+        Ok(length.max(self.fetch_with_credentials(file, nodes_of(&failures))?))
     }
 
     /// Brings one file to `nodes`, and returns its length. Nodes get the order again if their error may pass.
@@ -147,28 +163,23 @@ impl Job {
         let mut is_first = true;
         let mut length = 0;
         loop {
-            let mut pause = pauses.next();
-            let mut again = BTreeSet::new();
-            let began = Instant::now();
-            let headers = self.credentials.headers("GET", &file.path)?;
-            self.send(file, &nodes, &headers, |report| {
-                length = length.max(report.length);
-                // A second order has new credentials.
-                let has_expired = is_first && self.credentials.expire() && began.elapsed() >= EXPIRY;
-                let retry_after = match report.error {
-                    Some(_) if has_expired => Some(Duration::ZERO),
-                    _ => self.failed_files.lock().retry_after(&report),
-                };
-                if let Some((pause, retry_after)) = pause.as_mut().zip(retry_after) {
-                    *pause = retry_after.max(*pause);
-                    again.insert(report.node);
+            let headers = || self.credentials.headers("GET", &file.path);
+            let delivery = self.deliver(file, &nodes, headers, |report| self.note(file, report))?;
+            length = length.max(delivery.length);
+            // A second order has new credentials.
+            let has_expired = is_first && self.credentials.expire() && delivery.credentials_age >= EXPIRY;
+            let pause = pauses.next();
+            let mut again = Vec::new();
+            for report in delivery.failures {
+                if pause.is_some() && (has_expired || self.failed_files.lock().allows_retry(&report)) {
+                    again.push(report);
                 } else {
                     self.note(file, report);
                 }
-            })?;
+            }
             let Some(pause) = pause.filter(|_| !again.is_empty()) else { return Ok(length) };
             thread::sleep(pause);
-            nodes = Vec::from_iter(again).join(",");
+            nodes = nodes_of(&again);
             is_first = false;
         }
     }
@@ -187,11 +198,55 @@ impl Job {
 
     /// Brings a list to all nodes. It adds nothing to the progress, and may be uncacheable.
     fn fetch_list(&self, list: &File) -> Result<(), BoxError> {
-        let headers = self.credentials.headers("GET", &list.path)?;
-        self.send(list, &self.nodes, &headers, |report| {
+        let headers = || self.credentials.headers("GET", &list.path);
+        for report in self.deliver(list, &self.nodes, headers, drop)?.failures {
             if report.error.as_ref().is_some_and(|error| !error.starts_with(UNCACHEABLE)) {
                 self.progress.lock().finish(list, report);
             }
+        }
+        Ok(())
+    }
+
+    /// Sends an order until none of its nodes meets a rate limit. Passes the reports without an error to `handle`.
+    fn deliver(
+        &self,
+        file: &File,
+        nodes: &str,
+        headers: impl Fn() -> Result<Headers, BoxError>,
+        mut handle: impl FnMut(Report),
+    ) -> Result<Delivery, BoxError> {
+        let mut nodes = nodes.to_owned();
+        let mut length = 0;
+        let mut most_bytes = HashMap::<String, u64>::new();
+        let mut finished = HashSet::new();
+        self.pacer.run(|| {
+            let began = Instant::now();
+            let mut failures = Vec::new();
+            self.send(file, &nodes, &headers()?, |report| {
+                // An order for one node of a pool goes to all its nodes.
+                if finished.contains(&report.node) {
+                    return;
+                }
+                length = length.max(report.length);
+                let most = most_bytes.entry(report.node.clone()).or_default();
+                if report.done > *most {
+                    *most = report.done;
+                    self.pacer.note_progress();
+                }
+                if report.error.is_some() {
+                    return failures.push(report);
+                }
+                if report.is_last {
+                    finished.insert(report.node.clone());
+                }
+                handle(report);
+            })?;
+            let Some(limited) = longest_limit(&failures) else {
+                return Ok(Delivery { length, failures, credentials_age: began.elapsed() });
+            };
+            // A node that is down gets the order again too, because its pin is logged only once another node has succeeded.
+            nodes = nodes_of(&failures);
+            Err(limited.into())
         })
     }
 
@@ -213,4 +268,18 @@ impl Job {
         });
         sent.map_err(|error| error.to_string().into())
     }
+}
+
+/// Returns the nodes of some reports, as an order names them.
+fn nodes_of(reports: &[Report]) -> String {
+    let nodes: BTreeSet<&str> = reports.iter().map(|report| report.node.as_str()).collect();
+    Vec::from_iter(nodes).join(",")
+}
+
+/// Returns the rate limit with the longest pause that a node has met.
+fn longest_limit(failures: &[Report]) -> Option<Limited> {
+    let limited = failures.iter().filter(|report| report.is_rate_limited());
+    let Report { node, error, retry_after_s, .. } = limited.max_by_key(|report| report.retry_after_s)?;
+    let reason = format!("node {node}: {}", error.as_ref()?);
+    Some(Limited { reason, pause: retry_after_s.map(Duration::from_secs) })
 }

@@ -116,6 +116,10 @@ impl Progress {
         }
     }
 
+    pub(super) fn bar(&self) -> ProgressBar {
+        self.bar.clone()
+    }
+
     /// Returns the number of listed files.
     pub(super) fn files(&self) -> usize {
         self.files

@@ -1,4 +1,4 @@
-//! Decides when a command repeats a request that has failed for a reason that may pass.
+//! Decides when a command repeats a request that has failed for a reason that may pass. Rate limits are left to `pause`.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -7,8 +7,6 @@ use crate::jobs::Report;
 
 /// The longest pauses before the retries of one request.
 const PAUSES: [Duration; 3] = [Duration::from_millis(250), Duration::from_secs(1), Duration::from_secs(4)];
-/// Maximum `Retry-After` that a command waits for.
-const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// A node gets no retries after so many files in a row have failed there despite them. Each further file would hold up the other nodes.
 const MAX_FAILED_FILES: u32 = 32;
 
@@ -22,11 +20,10 @@ pub(super) fn pauses() -> impl Iterator<Item = Duration> {
 pub(super) struct FailedFiles(HashMap<String, u32>);
 
 impl FailedFiles {
-    /// Returns the least pause before a node gets an order again. `None` if its last `report` is final.
-    pub(super) fn retry_after(&self, report: &Report) -> Option<Duration> {
-        let pause = Duration::from_secs(report.retry_after_s?);
+    /// Returns whether a node gets an order again after the failure in `report`.
+    pub(super) fn allows_retry(&self, report: &Report) -> bool {
         let has_outage = self.0.get(&report.node).is_some_and(|files| *files >= MAX_FAILED_FILES);
-        (report.error.is_some() && pause <= MAX_RETRY_AFTER && !has_outage).then_some(pause)
+        report.retry_after_s.is_some() && !has_outage
     }
 
     /// Notes the final report of a node about a file.
@@ -49,16 +46,34 @@ mod tests {
     }
 
     #[test]
-    fn only_errors_that_pass_soon_are_retried() {
-        let pause = |seconds| FailedFiles::default().retry_after(&failure("1", seconds));
-        assert_eq!([None, Some(7), Some(3600)].map(pause), [None, Some(Duration::from_secs(7)), None]);
+    fn only_errors_that_may_pass_are_retried() {
+        let is_retried = |seconds| FailedFiles::default().allows_retry(&failure("1", seconds));
+        assert_eq!([None, Some(0)].map(is_retried), [false, true]);
+    }
+
+    #[test]
+    fn a_rate_limit_is_recognized_in_the_reports_of_all_releases() {
+        for (error, retry_after_s, is_limited) in [
+            ("the origin answers 429 Too Many Requests", None, true),
+            (
+                "the origin does not send the rest of this version: it answers 429 Too Many Requests",
+                None,
+                true,
+            ),
+            ("the origin answers 503 Service Unavailable", Some(5), true),
+            ("the origin answers 503 Service Unavailable", Some(0), false),
+            ("it is down, or unknown to the directory", None, false),
+        ] {
+            let report = Report { error: Some(error.to_owned()), retry_after_s, ..Report::default() };
+            assert_eq!(report.is_rate_limited(), is_limited, "{error}");
+        }
     }
 
     #[test]
     fn a_node_with_an_outage_gets_no_retries_until_a_file_succeeds() {
         let mut failed = FailedFiles::default();
         (0..MAX_FAILED_FILES).for_each(|_| failed.note(&failure("1", Some(0))));
-        let is_retried = |failed: &FailedFiles, node| failed.retry_after(&failure(node, Some(0))).is_some();
+        let is_retried = |failed: &FailedFiles, node| failed.allows_retry(&failure(node, Some(0)));
         assert_eq!([is_retried(&failed, "1"), is_retried(&failed, "2")], [false, true]);
         failed.note(&Report { node: "1".to_owned(), ..Report::default() });
         assert!(is_retried(&failed, "1"));

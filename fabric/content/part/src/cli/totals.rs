@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
+use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
-use indicatif::HumanBytes;
+use indicatif::{HumanBytes, ProgressBar};
 use node_part::BoxError;
 use node_part::admin::Admin;
 use node_part::terminal::say;
 use serde::Serialize;
 
 use super::collections::{self, Collection, ExpandOptions, File};
+use super::pacer::Pacer;
 use super::whereabouts::{file_name, node_names};
 use super::{Location, WhereOptions, given_headers};
 use crate::jobs::describe::Description;
@@ -20,6 +23,8 @@ use crate::status::Whereabouts;
 const MAX_FILES: usize = 10_000;
 /// Maximum number of concurrent lookups. A lookup of an uncached file waits for the origin.
 const MAX_LOOKUPS: usize = 8;
+/// How long a list waits for the end of a rate limit.
+const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sums over the files of a collection. `where --json` prints them.
 #[derive(Default, Serialize)]
@@ -52,6 +57,7 @@ pub(super) fn copies_of_collection(
         headers: given_headers(&options.headers),
         platforms: &options.platforms,
         files_from: None,
+        pacer: Arc::new(Pacer::new(RATE_LIMIT_TIMEOUT, ProgressBar::hidden())),
     };
     let totals = collections::expand(&expand_options, location, description)
         .and_then(|collection| sum(&admin, collection))

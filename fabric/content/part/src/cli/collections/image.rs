@@ -13,7 +13,10 @@ use node_part::BoxError;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{Collection, Credentials, File, Headers, OriginClient, TIMEOUT, encode, variable};
+use super::{
+    Collection, Credentials, File, Headers, Limited, OriginClient, TIMEOUT, check_rate_limit, encode,
+    variable,
+};
 
 const HINT: &str =
     "check the name, and log in with `docker login`, or give --header 'Authorization: Basic ...'";
@@ -142,10 +145,13 @@ impl Login {
         let body = match url.strip_prefix(&self.origin.client.node).filter(|target| target.starts_with('/')) {
             Some(target) => {
                 let headers = self.password.clone().map(|password| ("authorization".to_owned(), password));
-                self.origin.get(target, &Headers::from_iter(headers), HINT)?.body
+                self.origin.without_pacer().get(target, &Headers::from_iter(headers), HINT)?.body
             }
             None => self.request_directly(url).map_err(|error| {
-                format!("the registry's token server fails: {}", crate::reply::with_causes(&*error))
+                if error.is::<Limited>() {
+                    return error;
+                }
+                format!("the registry's token server fails: {}", crate::reply::with_causes(&*error)).into()
             })?,
         };
         let token = Token::parse(&body).ok_or("the registry's token server gives no token")?;
@@ -167,6 +173,7 @@ impl Login {
             .iter()
             .fold(client.get(url), |request, password| request.header("authorization", password));
         let (response, mut body) = (request.send()?, Vec::new());
+        check_rate_limit(&response)?;
         if response.status() != StatusCode::OK {
             return Err(format!("it answers {}: {HINT}", response.status()).into());
         }
