@@ -31,6 +31,20 @@ REFUSALS = {
     "origins.hub.url=https://a.example,origins.hub.kind=hub": "kind",
     "origins.hub.url=https://a.example,origins.hub.port=9340": "a port twice",
     "startupTaint.timeoutSeconds=0": "timeoutSeconds",
+    "serviceMonitor.interval=30": "interval",
+    "serviceMonitor.interval=30s1m": "interval",
+}
+# For each unit, the least number that a node accepts as `capacity`, and as `bandwidth`. `None` stands for a number without quotes.
+LEAST_SIZES = {
+    None: (1 << 30, 1 << 20),
+    "B": (1 << 30, 1 << 20),
+    "kb": (1073742, 1049),
+    " KiB": (1 << 20, 1024),
+    "M": (1024, 1),
+    "MB": (1074, 2),
+    "GB": (2, 1),
+    "GiB": (1, 1),
+    "TB": (1, 1),
 }
 
 
@@ -42,6 +56,15 @@ def render(*options: str) -> str:
     result = helm("template", "--name-template=smartswitch", *options)
     assert result.returncode == 0, result.stderr
     return result.stdout
+
+
+def sizes(capacity: int, bandwidth: int, unit: str | None) -> str:
+    """Returns the option that sets the cache's capacity, and an origin's bandwidth."""
+
+    def size(number: int) -> str:
+        return json.dumps(number if unit is None else f"{number}{unit}")
+
+    return f'--set-json=cache.capacity={size(capacity)},origins.web={{"url": "https://a.example/", "bandwidth": {size(bandwidth)}}}'
 
 
 def configurations(manifests: str) -> list[str]:
@@ -77,6 +100,17 @@ class Manifests(unittest.TestCase):
         cache, _ = configurations(render(ONLY_IMAGE, f"--set-json=origins.web={json.dumps(origin)}"))
         self.assertEqual(tomllib.loads(cache)["origin"][-1], {"name": "web", **origin})
 
+    def test_a_size_has_the_nodes_minimum_in_each_unit(self) -> None:
+        for unit, (capacity, bandwidth) in LEAST_SIZES.items():
+            with self.subTest(unit):
+                render(ONLY_IMAGE, sizes(capacity, bandwidth, unit))
+                self.assertIn("capacity` must be at least", helm("template", ONLY_IMAGE, sizes(capacity - 1, bandwidth, unit)).stderr)
+                self.assertIn("bandwidth` must be at least", helm("template", ONLY_IMAGE, sizes(capacity, bandwidth - 1, unit)).stderr)
+
+    def test_values_may_be_spelled_as_kubernetes_and_prometheus_do(self) -> None:
+        values = "cache.capacity=200Gi,cache.resources.limits.memory=512e6,cache.resources.requests.cpu=.5,serviceMonitor.interval=1m30s"
+        self.assertIn('capacity = "200GiB"', render(ONLY_IMAGE, f"--set={values}"))
+
     def test_the_own_registry_is_exempt_unless_it_is_listed(self) -> None:
         for values, exempt in {
             "image=team/smartswitch:1": "docker.io",
@@ -101,6 +135,7 @@ class Manifests(unittest.TestCase):
             ({"origins": {"a": {"kind": "registry", "url": "https://me:${PASSWORD}@A.example/"}}}, ["a.example"]),
             ({"origins": {"a": {"kind": "registry", "url": "https://registry-1.docker.io"}}}, ["docker.io", "registry-1.docker.io"]),
             ({"origins": {"a": {"kind": "registry", "url": "https://${HOST}/"}}}, ["_default"]),
+            ({"origins": {"a": {"kind": "registry", "url": "${URL}", "bandwidth": "${RATE}"}}}, ["_default"]),
             ({"origins": {"a": {"url": "https://a.example/"}}}, []),
         ]:
             options = [f"--set-json={key}={json.dumps(value)}" for key, value in ({"publicRegistries": []} | values).items()]
@@ -151,9 +186,11 @@ class Configurations(unittest.TestCase):
     def test_the_binary_accepts_them(self) -> None:
         if not self.binary:
             self.skipTest("no binary was given")
-        for values, pod, service in (ONLY_IMAGE, "10.0.0.1", "10.96.0.9"), (ALL_VALUES, "fd00::1", "fd01::9"):
+        cases = [(ONLY_IMAGE, "10.0.0.1", "10.96.0.9"), (ALL_VALUES, "fd00::1", "fd01::9")]
+        cases += [(sizes(*least, unit), "10.0.0.1", "10.96.0.9") for unit, least in LEAST_SIZES.items()]
+        for values, pod, service in cases:
             variables = {"POD_IP": pod, "SMARTSWITCH_DIRECTORY_SERVICE_HOST": service, "NODE_NAME": "node1", "PASSWORD": "secret"}
-            for text in configurations(render(values)):
+            for text in configurations(render(ONLY_IMAGE, values)):
                 with tempfile.TemporaryDirectory() as folder:
                     file = Path(folder, "node.toml")
                     file.write_text(text)

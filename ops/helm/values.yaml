@@ -31,7 +31,7 @@ publicRegistries:
 # The registry of `image` is mirrored only if it is here or in `origins`.
 registries: []
 # Model hubs, package indexes, S3 and other HTTP servers, by name. Each has the keys of [[origin]] in docs/configuration.md.
-# `port` replaces `listen`. Strings may have variables from `cache.env`, such as ${PASSWORD}.
+# `port` replaces `listen`. Strings may have variables from `cache.env`, such as ${PASSWORD}, unless they are a choice such as `kind`.
 origins: {}
 # CA certificates of registries and origins, as PEM text. They add to the public CAs.
 originCAs: ""
@@ -73,6 +73,7 @@ cache:
   # The cache is the folder smartswitch-NAMESPACE-RELEASE in this folder of each machine.
   parentDir: /var/lib
   # A size of at least 1GiB, or a share of the filesystem. It is allocated at the start.
+  # As in a node's file, 200G is 200GiB, and 200GB is a power of 1000.
   capacity: 20%
   # The cache takes less if it would leave less than this free. By default, the kubelet evicts pods below 15 %.
   keepFreePercent: 20
@@ -99,6 +100,7 @@ cache:
 
 directory:
   # How long a machine may be down until the directory forgets it. If it returns later, it publishes its cache again.
+  # Choose a time that is longer than a restart. 0: never.
   forgetAfterSeconds: 300
   resources:
     requests: {cpu: 100m, memory: 256Mi}

@@ -8,7 +8,7 @@ origins:
   hub: {url: "https://huggingface.co/", kind: huggingface, honor_max_age: true}
   wheels: {url: "https://wheels.example/", kind: packages, links: ["https://files.example"], port: 9342, grace_s: 604800}
   s3: {url: "https://s3.eu-west-1.amazonaws.com/", kind: s3, pool_disks: row, disk_share_percent: 50}
-  harbor: {url: "https://robot:${PASSWORD}@harbor.example/", kind: registry, bandwidth: 100MiB}
+  harbor: {url: "https://robot:${PASSWORD}@harbor.example/", kind: registry, bandwidth: 100MB}
 originCAs: |
   -----BEGIN CERTIFICATE-----
   ...

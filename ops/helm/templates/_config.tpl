@@ -9,6 +9,21 @@
 {{ printf "[${%s_DIRECTORY_SERVICE_HOST}]:%d" (include "smartswitch.name" . | upper | replace "-" "_") (int .Values.ports.fabric) | quote }}
 {{- end }}
 
+{{/*
+Fails if a size is below the node's minimum, which would stop each pod. Takes (list NAME SIZE MINIMUM_MIB).
+`MB` is a power of 1000, and `M`, `Mi` and `MiB` are powers of 1024. Only the node can check a share or a variable.
+*/}}
+{{- define "smartswitch.checkSize" -}}
+{{- $size := index . 1 | toJson | trimAll "\"" | nospace | lower }}
+{{- if regexMatch "^-?[0-9]+[a-z]*$" $size }}
+  {{- $bytes := regexFind "^-?[0-9]+" $size | float64 }}
+  {{- $base := regexMatch "[kmgt]b$" $size | ternary 1000 1024 }}
+  {{- $exponent := get (dict "" 0 "k" 1 "m" 2 "g" 3 "t" 4) (regexFind "[kmgt]" $size) }}
+  {{- range until $exponent }}{{ $bytes = mulf $bytes $base }}{{ end }}
+  {{- if lt $bytes (mulf (last .) 1024 1024) }}{{ fail (printf "`%s` must be at least %dMiB" (first .) (last .)) }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{/* The sections that the caches and the directory share. The last one is [fabric]. */}}
 {{- define "smartswitch.commonConfig" -}}
 {{- $readers := .Values.adminClients | default (.Values.serviceMonitor.enabled | ternary .Values.clients list) -}}
@@ -67,7 +82,8 @@ address = {{ include "smartswitch.directoryAddress" . }}
 listen = "{{ include "smartswitch.anyAddress" . }}:{{ .Values.ports.http }}"
 clients = {{ concat (list "127.0.0.0/8" "::1/128" "${POD_IP}") .Values.clients | toJson }}
 disk = "/var/lib/smartswitch/content"
-capacity = {{ regexReplaceAll "i$" .Values.cache.capacity "iB" | toJson }}
+{{- include "smartswitch.checkSize" (list "cache.capacity" .Values.cache.capacity 1024) }}
+capacity = {{ toJson .Values.cache.capacity | replace "i\"" "iB\"" }}
 keep_free_percent = {{ .Values.cache.keepFreePercent }}
 {{- with .Values.registries }}
 
@@ -86,6 +102,7 @@ honor_max_age = true
 remember_s = 60
 {{- end }}
 {{- range $name, $origin := .Values.origins }}
+{{- include "smartswitch.checkSize" (list (print "origins." $name ".bandwidth") (get $origin "bandwidth") 1) }}
 
 [[origin]]
 name = {{ toJson $name }}
