@@ -1,5 +1,6 @@
 mod beside;
 mod complete;
+mod deployment;
 mod documentation;
 mod embedded_pools;
 mod guests;
