@@ -6,8 +6,18 @@ publicRegistries: [docker.io, ghcr.io, registry.k8s.io]
 registries: ["registry.example:5000", "*.azurecr.io", ghcr.io]
 origins:
   hub: {url: "https://huggingface.co/", kind: huggingface, honor_max_age: true}
-  wheels: {url: "https://wheels.example/", kind: packages, links: ["https://files.example"], port: 9342, grace_s: 604800}
+  pypi: {url: "https://pypi.org/", kind: pypi, honor_max_age: true}
+  wheels: {url: "https://wheels.example/", kind: pypi, links: ["https://files.example"], port: 9342, grace_s: 604800}
   s3: {url: "https://s3.eu-west-1.amazonaws.com/", kind: s3, pool_disks: row, disk_share_percent: 50}
+  minio:
+    url: https://minio.example:9000/
+    kind: s3
+    port: 9343
+    node_names: [smartswitch.smartswitch.svc]
+    honor_max_age: true
+    remember_s: 60
+    immutable_paths: [/bucket/sets/*]
+    permission_folders: [/bucket/sets/*/]
   harbor: {url: "https://robot:${PASSWORD}@harbor.example/", kind: registry, bandwidth: 100MB}
 originCAs: |
   -----BEGIN CERTIFICATE-----

@@ -28,6 +28,11 @@ smartswitch_config:
     disk: /var/lib/smartswitch/content
     capacity: 200GiB
 
+  # HTTP servers that each node caches. docs/web.md#kinds lists the kinds.
+  # origin:
+  #   - {name: pypi, url: "https://pypi.org/", kind: pypi, honor_max_age: true}
+  #   - {name: central, url: "https://repo1.maven.org/maven2/", kind: maven, honor_max_age: true}
+
   # Hadoop's clients read blocks from the node of their rack.
   # hdfs:
   #   cluster: prod
