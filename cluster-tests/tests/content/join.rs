@@ -235,6 +235,7 @@ fn long_the_commands_of_the_tutorial_work_as_they_are_written() {
     }
     let sent = || registry.run("awk '/eth0:/ { print $10 }' /proc/net/dev").trim().parse::<f64>().unwrap();
     let (before, mut token, mut started, mut output) = (sent(), String::new(), 0, String::new());
+    let mut foreground: Option<Process> = None;
 
     for block in TUTORIAL.split("\nOn ").skip(1) {
         let machines = match block.split([',', ':']).next().unwrap() {
@@ -245,7 +246,18 @@ fn long_the_commands_of_the_tutorial_work_as_they_are_written() {
         };
         let script =
             block.split("```").nth(1).unwrap().strip_prefix("sh\n").unwrap().replace("TOKEN", &token);
+        if block.contains("Ctrl-C") {
+            let mut shell = foreground.take().unwrap();
+            run(command(None, "kill").unwrap().args(["-INT", &shell.children()[0].to_string()]), "").unwrap();
+            assert!(shell.wait_end(DEADLINE).unwrap().success(), "{}", shell.log_tail());
+        }
         for machine in machines {
+            if script.starts_with("smartswitch run") {
+                let mut shell = Process::start("mirror", &machine.home, &mut machine.shell(&script)).unwrap();
+                shell.wait_line("ready:", DEADLINE).unwrap();
+                foreground = Some(shell);
+                continue;
+            }
             if !script.ends_with("&\n") {
                 output = machine.run(&script);
                 continue;
@@ -253,9 +265,9 @@ fn long_the_commands_of_the_tutorial_work_as_they_are_written() {
             output = machine.start(&script);
             // A person takes longer to type the next command.
             started += 1;
-            machine.wait_for_origin("images", started);
+            machine.wait_for_origin("registry.example", started);
         }
-        if token.is_empty() {
+        if script.starts_with("smartswitch init") {
             token_in(&output).clone_into(&mut token);
         }
     }
