@@ -6,12 +6,12 @@ use fabric_content::extents::Extent;
 use fabric_content::read::wire;
 use fabric_content::{Object, chunk, span};
 use fabric_web::collection::{self, Manifest};
+use fabric_web::kinds::KINDS;
 use fabric_web::links::Links;
 use fabric_web::page::{Coding, Page};
 use fabric_web::protocol::is_plain_http;
 use fabric_web::range::{Wanted, wanted};
 use fabric_web::registry::{self, Challenge, Token};
-use fabric_web::rules::KINDS;
 use fabric_web::{Part, Place, Record, Sha256, cookies, hub, namespace, npm, region, write};
 use libfuzzer_sys::fuzz_target;
 
@@ -86,6 +86,10 @@ fuzz_target!(|input: &[u8]| {
     }
     _ = (fabric_web::fields::lifetime(&headers), fabric_web::vendor::unknown(&headers, &text, &[]));
     _ = (fabric_web::fields::age(&headers), registry::token_expiry(&headers));
+    if let Ok(value) = text.parse() {
+        headers.insert("ratelimit", value);
+        _ = fabric_web::fields::time_until_new_quota(&headers);
+    }
     cookies::mark(&naming::Digest::of(b"a"), &mut headers);
     cookies::filter(&naming::Digest::of(b"b"), &mut headers);
     let Some((length, text)) = input.split_first_chunk() else { return };

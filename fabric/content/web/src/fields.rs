@@ -271,6 +271,20 @@ pub fn fixes_range(headers: &HeaderMap, query: &str) -> bool {
         || lists.any(|list| list.replace("%3b", ";").split(';').any(|name| name == "range"))
 }
 
+/// Reads `RateLimit: "NAME";r=REMAINING;t=SECONDS` (draft-ietf-httpapi-ratelimit-headers). It may list several quotas, and only those
+/// that are spent count.
+pub fn time_until_new_quota(response: &HeaderMap) -> Option<Duration> {
+    let seconds_if_spent = |quota: &str| {
+        let parameter = |name| quota.split(';').find_map(|parameter| parameter.trim().strip_prefix(name));
+        if parameter("r=").is_some_and(|remaining| remaining != "0") {
+            return None;
+        }
+        parameter("t=")?.parse().ok()
+    };
+    let lines = response.get_all("ratelimit").iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).filter_map(seconds_if_spent).max().map(Duration::from_secs)
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;

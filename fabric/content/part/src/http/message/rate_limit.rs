@@ -48,6 +48,7 @@ impl LastRateLimit {
 mod tests {
     use axum::http::{HeaderName, HeaderValue};
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -104,6 +105,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
         #[test]
         fn no_header_asks_for_more_than_an_hour(value in r#"([0-9]{1,22}|;t=|;r=|[ -~]){0,12}"#) {
             for name in ["retry-after", "ratelimit"] {

@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use fabric_content::sources::MAX_PAUSE;
+use fabric_web::fields;
 use futures_util::{StreamExt as _, stream};
 use headers::{Date, HeaderMapExt as _};
 use http_body_util::BodyExt as _;
@@ -75,7 +76,7 @@ pub(crate) fn counted(body: Body, memory: impl Send + Sync + 'static) -> Body {
 /// Returns the pause that a response asks for, in `Retry-After` or else in `RateLimit`. 0 and a past date count as none, which leads to
 /// the usual backoff.
 pub(crate) fn retry_after(response: &HeaderMap, clock: WallClock) -> Option<Duration> {
-    let pause = read_retry_after(response, clock).or_else(|| time_until_new_quota(response))?;
+    let pause = read_retry_after(response, clock).or_else(|| fields::time_until_new_quota(response))?;
     (!pause.is_zero()).then_some(pause.min(MAX_PAUSE))
 }
 
@@ -86,18 +87,4 @@ fn read_retry_after(response: &HeaderMap, clock: WallClock) -> Option<Duration> 
     }
     let now = response.typed_get::<Date>().map_or_else(|| clock.now(), Into::into);
     httpdate::parse_http_date(text).ok()?.duration_since(now).ok()
-}
-
-/// Reads `RateLimit: "NAME";r=REMAINING;t=SECONDS` (draft-ietf-httpapi-ratelimit-headers). It may list several quotas, and only those
-/// that are spent count.
-fn time_until_new_quota(response: &HeaderMap) -> Option<Duration> {
-    let seconds_if_spent = |quota: &str| {
-        let parameter = |name| quota.split(';').find_map(|parameter| parameter.trim().strip_prefix(name));
-        if parameter("r=").is_some_and(|remaining| remaining != "0") {
-            return None;
-        }
-        parameter("t=")?.parse().ok()
-    };
-    let lines = response.get_all("ratelimit").iter().filter_map(|line| line.to_str().ok());
-    lines.flat_map(|line| line.split(',')).filter_map(seconds_if_spent).max().map(Duration::from_secs)
 }
