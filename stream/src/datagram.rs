@@ -1,72 +1,39 @@
-//! Filters of datagrams on the packet path: syslog, statsd, JSON lines.
+//! Filters of datagrams on the packet path: syslog and JSON.
 //!
 //! A datagram that no filter on its port matches is dropped in flight. What matches goes on to its receiver, and may become a record of a
 //! topic. Fragments, and datagrams over IPv6, pass unseen.
 
+mod last_failure;
+mod mailbox;
+
 use std::net::Ipv4Addr;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use crossbeam_queue::ArrayQueue;
 use fabric_dataplane::counters::Published;
 use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::udp4::Udp4;
-use memchr::memmem::Finder;
 
-use crate::json;
-
-/// A condition that a datagram fulfils or not.
-#[derive(Clone, Debug)]
-pub enum Condition {
-    /// It has this text anywhere.
-    Contains(Finder<'static>),
-    /// It has these bytes at an offset.
-    Bytes(usize, Vec<u8>),
-    /// It is JSON with this field, whose value is this text.
-    Text(Finder<'static>, Vec<u8>),
-    /// It is JSON with this field, whose value is a number in this range.
-    Number(Finder<'static>, RangeInclusive<f64>),
-}
-
-impl Condition {
-    /// The datagram has `text` anywhere.
-    pub fn contains(text: &str) -> Self {
-        Self::Contains(Finder::new(text).into_owned())
-    }
-
-    /// The field `name` is `text`. Escaped characters in a datagram are not understood.
-    pub fn text(name: &str, text: &str) -> Self {
-        Self::Text(json::field(name), format!("\"{text}\"").into_bytes())
-    }
-
-    /// The field `name` is a number in `range`.
-    pub fn number(name: &str, range: RangeInclusive<f64>) -> Self {
-        Self::Number(json::field(name), range)
-    }
-
-    /// Returns whether a datagram fulfils the condition.
-    pub fn is_met(&self, datagram: &[u8]) -> bool {
-        match self {
-            Self::Contains(text) => text.find(datagram).is_some(),
-            Self::Bytes(offset, bytes) => datagram.get(*offset..).is_some_and(|rest| rest.starts_with(bytes)),
-            Self::Text(field, text) => json::values(datagram, field).any(|value| value.starts_with(text)),
-            Self::Number(field, range) => json::values(datagram, field)
-                .any(|value| json::number(value).parse().is_ok_and(|number: f64| range.contains(&number))),
-        }
-    }
-}
+pub use self::last_failure::LastFailure;
+pub use self::mailbox::Mailbox;
+use crate::predicate::{Datagram, DatagramPredicate};
 
 /// Which datagrams a filter sees, and which it lets pass.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Filter {
     /// The receiver's port.
     pub port: u16,
     /// The receiver, or any.
     pub receiver: Option<Ipv4Addr>,
-    /// What a datagram must fulfil to pass.
-    pub conditions: Vec<Condition>,
+    /// The datagrams that match it pass.
+    pub predicate: DatagramPredicate,
+    /// Whether a datagram passes if the predicate cannot be evaluated for it.
+    pub passes_failures: bool,
+    /// Whether the filter only counts. It then has no effect on any datagram.
+    pub count_only: bool,
+    /// The last datagram for which the predicate could not be evaluated.
+    pub last_failure: LastFailure,
 }
 
 fabric_dataplane::counters! {
@@ -76,59 +43,10 @@ fabric_dataplane::counters! {
         matched,
         /// Datagrams that did not match. They are dropped, unless another filter matches.
         unmatched,
+        /// Datagrams that could not be evaluated. `on_error` says whether they pass.
+        failed,
         /// Matching datagrams that did not become records, because they came faster than Kafka takes them, or are damaged.
         lost,
-    }
-}
-
-/// Datagrams on their way from workers to a topic. Their memory is used again, so that workers allocate nothing.
-#[derive(Debug)]
-pub struct Mailbox {
-    is_closed: AtomicBool,
-    free: ArrayQueue<Vec<u8>>,
-    full: ArrayQueue<Vec<u8>>,
-}
-
-impl Mailbox {
-    /// A mailbox for `capacity` datagrams of at most `len` bytes.
-    pub fn new(capacity: usize, len: usize) -> Self {
-        let (free, full) = (ArrayQueue::new(capacity), ArrayQueue::new(capacity));
-        (0..capacity).for_each(|_| _ = free.push(Vec::with_capacity(len)));
-        Self { is_closed: AtomicBool::new(false), free, full }
-    }
-
-    /// Takes no more datagrams.
-    pub fn close(&self) {
-        self.is_closed.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns `true` after [`close`](Self::close).
-    pub fn is_closed(&self) -> bool {
-        self.is_closed.load(Ordering::Relaxed)
-    }
-
-    /// Copies a datagram into the mailbox. Returns `false` if that is full or closed.
-    fn put(&self, datagram: &[u8]) -> bool {
-        if self.is_closed() {
-            return false;
-        }
-        let Some(mut memory) = self.free.pop() else { return false };
-        let fits = datagram.len() <= memory.capacity();
-        if fits {
-            memory.extend_from_slice(datagram);
-        }
-        // Both queues have room for all memory there is.
-        _ = if fits { self.full.push(memory) } else { self.free.push(memory) };
-        fits
-    }
-
-    /// Takes the oldest datagram out, and hands it to `read`. `None` if there is none.
-    pub fn take<T>(&self, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        let mut memory = self.full.pop()?;
-        let result = read(&memory);
-        memory.clear();
-        _ = self.free.push(memory);
-        Some(result)
     }
 }
 
@@ -147,24 +65,43 @@ impl WorkerFilter {
         Self { filter, mailbox, counters: FilterCounters::default(), published }
     }
 
-    /// Decides about a datagram. `None` if it is for another port or receiver.
-    fn matches(&mut self, frame: &[u8], udp: &Udp4) -> Option<bool> {
-        let Filter { port, receiver, conditions } = &*self.filter;
-        if udp.dst_port != *port || receiver.is_some_and(|receiver| u32::from(receiver) != udp.dst) {
+    /// Returns whether the filter lets a datagram pass. Returns `None` if it is for another port or receiver, or the filter only counts.
+    fn keeps(&mut self, frame: &[u8], udp: &Udp4) -> Option<bool> {
+        let Filter { port, receiver, .. } = *self.filter;
+        if udp.dst_port != port || receiver.is_some_and(|receiver| u32::from(receiver) != udp.dst) {
             return None;
         }
         let datagram = &frame[udp.payload..udp.end];
-        if !conditions.iter().all(|condition| condition.is_met(datagram)) {
-            self.counters.unmatched += 1;
+        let is_kept = self.evaluate_and_count(datagram, udp.src.into());
+        if self.filter.count_only {
+            return None;
+        }
+        if !is_kept {
             return Some(false);
         }
-        self.counters.matched += 1;
         if let Some(mailbox) = &self.mailbox
             && !(udp.checksums_ok(frame) && mailbox.put(datagram))
         {
             self.counters.lost += 1;
         }
         Some(true)
+    }
+
+    /// Returns whether a datagram would pass.
+    fn evaluate_and_count(&mut self, payload: &[u8], sender: Ipv4Addr) -> bool {
+        let counters = &mut self.counters;
+        let datagram =
+            Datagram { payload, sender, number: counters.matched + counters.unmatched + counters.failed };
+        let result = self.filter.predicate.matches(datagram);
+        match result {
+            Some(true) => counters.matched += 1,
+            Some(false) => counters.unmatched += 1,
+            None => {
+                counters.failed += 1;
+                self.filter.last_failure.save(datagram);
+            }
+        }
+        result.unwrap_or(self.filter.passes_failures)
     }
 }
 
@@ -218,7 +155,7 @@ impl DatagramFilters {
         let Some(udp) = Udp4::parse(frame) else { return Verdict::Pass };
         let (mut is_seen, mut is_match, mut is_record) = (false, false, false);
         for filter in &mut self.filters {
-            let Some(matches) = filter.matches(frame, &udp) else { continue };
+            let Some(matches) = filter.keeps(frame, &udp) else { continue };
             is_seen = true;
             is_match |= matches;
             is_record |= matches && filter.mailbox.is_some();
@@ -278,9 +215,20 @@ mod tests {
         frame
     }
 
-    fn filter(conditions: Vec<Condition>, own: Ipv4Addr) -> (DatagramFilters, Arc<Mailbox>) {
+    fn settings(predicate: &str) -> Filter {
+        Filter {
+            port: 514,
+            receiver: Some(RECEIVER),
+            predicate: DatagramPredicate::compile(predicate).unwrap(),
+            passes_failures: true,
+            count_only: false,
+            last_failure: LastFailure::default(),
+        }
+    }
+
+    fn filter(settings: Filter, own: Ipv4Addr) -> (DatagramFilters, Arc<Mailbox>) {
         let mailbox = Arc::new(Mailbox::new(2, 100));
-        let filter = Arc::new(Filter { port: 514, receiver: Some(RECEIVER), conditions });
+        let filter = Arc::new(settings);
         let published = Published::new::<FilterCounters>();
         let filter = WorkerFilter::new(filter, Some(Arc::clone(&mailbox)), published);
         let pending = Arc::<PendingFilters>::default();
@@ -289,28 +237,46 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_met_or_not() {
-        let json = br#"{"level" : "error", "status": 503.5, "note": "status"}"#;
-        for (condition, is_met) in [
-            (Condition::contains("or\""), true),
-            (Condition::contains("warning"), false),
-            (Condition::Bytes(2, b"level".to_vec()), true),
-            (Condition::Bytes(3, b"level".to_vec()), false),
-            (Condition::Bytes(1000, b"x".to_vec()), false),
-            (Condition::text("level", "error"), true),
-            (Condition::text("level", "err"), false),
-            (Condition::text("note", "error"), false),
-            (Condition::number("status", 500.0..=f64::MAX), true),
-            (Condition::number("status", f64::MIN..=500.0), false),
-            (Condition::number("level", f64::MIN..=f64::MAX), false),
-        ] {
-            assert_eq!(condition.is_met(json), is_met, "{condition:?}");
+    fn a_failure_is_counted_and_explained_without_allocating() {
+        for (passes_failures, expected) in [(true, Verdict::Pass), (false, Verdict::Drop)] {
+            let (mut filters, mailbox) =
+                filter(Filter { passes_failures, ..settings("severity <= 4") }, Ipv4Addr::LOCALHOST);
+            let frame = frame(514, b"no priority");
+            let allocations = allocation_counter::measure(|| assert_eq!(filters.decide(&frame), expected));
+            assert_eq!(allocations.count_total, 0);
+            assert_eq!(mailbox.take(|_| ()).is_some(), passes_failures);
+            let WorkerFilter { filter, counters, .. } = &filters.filters[0];
+            assert_eq!((counters.matched, counters.unmatched, counters.failed), (0, 0, 1));
+            let reason = filter.last_failure.reason(&filter.predicate).unwrap();
+            assert!(reason.starts_with("from 10.0.0.1: the datagram has no syslog priority"), "{reason}");
         }
     }
 
     #[test]
+    fn a_filter_that_only_counts_has_no_effect() {
+        let (mut filters, mailbox) =
+            filter(Filter { count_only: true, ..settings("severity <= 4") }, RECEIVER);
+        let verdicts = ["<3>", "<6>"].map(|text| filters.decide(&frame(514, text.as_bytes())));
+        assert_eq!(verdicts, [Verdict::Pass, Verdict::Pass]);
+        assert_eq!(mailbox.take(|_| ()), None);
+        let counters = &filters.filters[0].counters;
+        assert_eq!((counters.matched, counters.unmatched), (1, 1));
+
+        filters.filters.extend(filter(settings("false"), RECEIVER).0.filters);
+        assert_eq!(filters.decide(&frame(514, b"<3>")), Verdict::Drop);
+    }
+
+    #[test]
+    fn the_running_number_keeps_a_sample() {
+        let (mut filters, _) = filter(settings("number % 3 == 0"), Ipv4Addr::LOCALHOST);
+        let passed: Vec<_> =
+            (0..8).filter(|_| filters.decide(&frame(514, b"a line")) == Verdict::Pass).collect();
+        assert_eq!(passed, [0, 3, 6]);
+    }
+
+    #[test]
     fn only_matching_datagrams_pass() {
-        let (mut filter, mailbox) = filter(vec![Condition::contains("error")], Ipv4Addr::LOCALHOST);
+        let (mut filter, mailbox) = filter(settings("text.contains('error')"), Ipv4Addr::LOCALHOST);
         assert_eq!(filter.decide(&frame(514, b"<3>an error")), Verdict::Pass);
         assert_eq!(filter.decide(&frame(514, b"<6>all is fine")), Verdict::Drop);
         assert_eq!(filter.decide(&frame(515, b"<6>all is fine")), Verdict::Pass, "another port");
@@ -319,7 +285,7 @@ mod tests {
         filter.decide(&frame(514, b"error 3"));
         let taken: Vec<_> = std::iter::from_fn(|| mailbox.take(<[u8]>::to_vec)).collect();
         assert_eq!(taken, [b"<3>an error".to_vec(), b"error 2".to_vec()]);
-        let FilterCounters { matched, unmatched, lost } = filter.filters[0].counters;
+        let FilterCounters { matched, unmatched, lost, .. } = filter.filters[0].counters;
         assert_eq!((matched, unmatched, lost), (4, 1, 2), "one is too long, and one finds no room");
         assert!(mailbox.put(b"again"));
         mailbox.close();
@@ -328,8 +294,8 @@ mod tests {
 
     #[test]
     fn a_datagram_passes_if_any_filter_matches() {
-        let (mut errors, _) = filter(vec![Condition::contains("error")], Ipv4Addr::LOCALHOST);
-        let (warnings, _) = filter(vec![Condition::contains("warning")], Ipv4Addr::LOCALHOST);
+        let (mut errors, _) = filter(settings("text.contains('error')"), Ipv4Addr::LOCALHOST);
+        let (warnings, _) = filter(settings("text.contains('warning')"), Ipv4Addr::LOCALHOST);
         errors.filters.extend(warnings.filters);
         let verdicts = ["error", "warning", "fine"].map(|text| errors.decide(&frame(514, text.as_bytes())));
         assert_eq!(verdicts, [Verdict::Pass, Verdict::Pass, Verdict::Drop]);
@@ -337,16 +303,14 @@ mod tests {
 
     #[test]
     fn datagrams_to_the_node_end_in_the_topic() {
-        let (mut filter, _) = filter(vec![Condition::contains("error")], RECEIVER);
+        let (mut filter, _) = filter(settings("text.contains('error')"), RECEIVER);
         assert_eq!(filter.decide(&frame(514, b"error")), Verdict::Drop);
     }
 
     proptest! {
         #[test]
         fn any_bytes_are_read_without_a_panic(payload: Vec<u8>, cut in 0..60_usize) {
-            let conditions = [Condition::text("a", "b"), Condition::number("a", 0.0..=1.0), Condition::Bytes(7, vec![1])];
-            conditions.iter().for_each(|condition| _ = condition.is_met(&payload));
-            let (mut filter, _) = filter(vec![], RECEIVER);
+            let (mut filter, _) = filter(settings("true"), RECEIVER);
             let frame = frame(514, &payload);
             filter.decide(&frame[..frame.len().saturating_sub(cut)]);
         }

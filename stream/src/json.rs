@@ -1,5 +1,7 @@
 //! Fields of JSON, found without parsing it.
 
+pub(crate) mod scanner;
+
 use memchr::memmem::Finder;
 
 /// Makes what finds a field by its name.

@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`batch`] | record batches: their offsets, and copies with fewer records |
-//! | [`predicate`] | which records a view shows, in the Common Expression Language |
+//! | [`predicate`] | which records a view shows, and which datagrams a filter keeps, in the Common Expression Language |
 //! | [`schema`] | values in Avro and Protobuf |
 //! | [`tails`] | the offsets behind the last match of a view |
 //! | [`shares`] | the share of its source's bytes that a view keeps |
@@ -15,6 +15,7 @@
 //! | [`session`] | incremental fetch sessions |
 //! | [`request`] | checks of requests before they are decoded |
 //! | [`datagram`] | filters of datagrams on the packet path |
+//! | [`syslog`] | the header of a syslog message |
 //! | [`login`] | how a node proves to brokers who it is |
 //!
 //! Messages are those of the crate `kafka-protocol`. Sockets are in `stream-part`.
@@ -34,6 +35,7 @@ pub mod request;
 pub mod schema;
 pub mod session;
 pub mod shares;
+pub mod syslog;
 pub mod tails;
 
 pub use batch::{Batch, Record, batches};

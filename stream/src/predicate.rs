@@ -1,4 +1,4 @@
-//! Predicates on records, in the [Common Expression Language](https://cel.dev).
+//! Predicates on records, and [on datagrams](DatagramPredicate), in the [Common Expression Language](https://cel.dev).
 //!
 //! `value` is the record's value: by its [schema](crate::schema), as JSON, or else as text. The other variables are `key`, `headers`,
 //! `timestamp`, `partition` and `offset`.
@@ -7,26 +7,35 @@
 //! `value.path.startsWith("/checkout")`, a value without it is not parsed. The same goes for numbers, as in `value.status >= 500`.
 //! Of JSON, only the fields that `where` names are read.
 
+mod compiled;
+mod datagram;
 pub(crate) mod fields;
 mod functions;
 mod matcher;
 mod names;
 mod needed;
-mod simple;
+mod payload;
+#[cfg(test)]
+pub(crate) mod samples;
 
 use std::collections::BTreeMap;
 
 use cel::{Context, Program};
 
+use self::compiled::Compiled;
+pub use self::datagram::{Datagram, DatagramPredicate};
 use self::fields::Field;
 pub use self::matcher::{Matcher, Notes, OnError};
+use self::matcher::{VARIABLES, Variable};
+use self::names::Names;
 pub(crate) use self::names::Usage;
-use self::names::{Names, Variable};
 use self::needed::Needed;
+pub use self::payload::ShortForm;
 
 /// A compiled predicate.
 pub struct Predicate {
     program: Program,
+    compiled: Compiled<Variable>,
     /// The functions.
     context: Context<'static, 'static>,
     needed: Needed,
@@ -44,11 +53,19 @@ pub enum NoPredicate {
     #[error("{0}")]
     Syntax(String),
     /// The expression names a variable that does not exist.
-    #[error("`{0}` is not known; there are `value`, `key`, `headers`, `timestamp`, `partition` and `offset`")]
-    Variable(String),
+    #[error("`{name}` is not known; there are {known}")]
+    Variable {
+        /// The name in the expression.
+        name: String,
+        /// The list of the variables that exist.
+        known: String,
+    },
     /// The expression has a call that fails for every record.
     #[error("{0}")]
     Call(String),
+    /// The expression is valid, but a filter of datagrams cannot use it.
+    #[error("{0}")]
+    Unsuitable(String),
 }
 
 impl Predicate {
@@ -58,14 +75,16 @@ impl Predicate {
     /// If it cannot be compiled. The message says where.
     pub fn compile(text: &str) -> Result<Self, NoPredicate> {
         let program = Program::compile(text).map_err(|error| NoPredicate::Syntax(error.to_string()))?;
-        let Names { fields, variables, usage, calls, unknown, .. } = Names::of(program.expression());
-        if let Some(name) = unknown {
-            return Err(NoPredicate::Variable(name.to_owned()));
-        }
-        let context = functions::context(&calls).map_err(NoPredicate::Call)?;
+        let expression = program.expression();
+        let names = Names::of(expression);
+        let variables = names.variables(&VARIABLES)?;
+        let Names { fields, usage, calls, .. } = names;
+        let mut context = Context::default();
+        functions::complete(&mut context, &calls).map_err(NoPredicate::Call)?;
         let field = |name| Field { variable: format!("value.{name}"), name };
         let fields = fields.map(|names| names.into_iter().map(field).collect());
-        Ok(Self { needed: Needed::by(program.expression()), context, fields, variables, usage, program })
+        let compiled = Compiled::new(expression, &VARIABLES);
+        Ok(Self { needed: Needed::by(expression), compiled, context, fields, variables, usage, program })
     }
 
     /// Returns a matcher for partition 0, without schemas.
@@ -76,6 +95,10 @@ impl Predicate {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::samples::{damaged, expression, object};
     use super::*;
     use crate::batch::tests::batch;
     use crate::batch::{Filter as _, Record, each_record, filter};
@@ -250,6 +273,35 @@ mod tests {
             let predicate = format!("value.a {operator} 5 || value.a {operator} 'b'");
             let found = values.iter().filter(|value| matches(&predicate, &format!(r#"{{"a": {value}}}"#)));
             assert_eq!(found.count(), count, "{predicate}");
+        }
+    }
+
+    #[test]
+    fn a_usual_predicate_allocates_nothing() {
+        let predicate = Predicate::compile("key != 'a' && !(value.request.status in [200, 304])").unwrap();
+        let value = br#"{"request": {"path": "\/cart", "status": 503}}"#;
+        let record = Record { key: Some(b"user"), value: Some(value), ..Record::default() };
+        let matcher = predicate.matcher();
+        assert_eq!(allocation_counter::measure(|| assert!(matcher.keeps(record))).count_total, 0);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 1000, ..ProptestConfig::default() })]
+
+        #[test]
+        fn compiled_tests_agree_with_the_interpreter(
+            text in expression(&["key", "partition", "offset", "timestamp"]),
+            key in prop::option::of(damaged("(|5|ab)")),
+            values in prop::collection::vec(damaged(object()), 20),
+        ) {
+            let predicate = Predicate::compile(&text).unwrap();
+            for value in &values {
+                let record = Record { offset: 4, key: key.as_deref(), value: Some(value), ..Record::default() };
+                let matcher = predicate.matcher().in_partition(5).on_error(OnError::Pass, 0);
+                let interpreted = matcher.evaluate(record);
+                prop_assert_eq!(matcher.keeps(record), interpreted != Ok(false), "{}", value.escape_ascii());
+                prop_assert_eq!(matcher.into_notes().failures.records, u64::from(interpreted.is_err()));
+            }
         }
     }
 }

@@ -1,11 +1,10 @@
-//! Values of any bytes: the quick check of a predicate drops no record that matches, and schemas and conditions on datagrams never panic.
+//! Values of any bytes: the quick check of a predicate drops no record that matches, and schemas never panic.
 #![no_main]
 
 use std::sync::{Arc, LazyLock};
 
 use libfuzzer_sys::fuzz_target;
 use stream::batch::Filter as _;
-use stream::datagram::Condition;
 use stream::schema::{Id, Schema, Schemas};
 use stream::{Predicate, Record};
 
@@ -41,7 +40,4 @@ fuzz_target!(|data: &[u8]| {
     if let Ok(text) = std::str::from_utf8(data) {
         drop(["AVRO", "PROTOBUF"].map(|kind| Schema::compile(kind, text, &[])));
     }
-    let conditions =
-        [Condition::text("a", "x"), Condition::number("a", 0.0..=5.0), Condition::Bytes(3, b"ab".to_vec())];
-    conditions.iter().for_each(|condition| _ = condition.is_met(data));
 });

@@ -58,7 +58,7 @@ pub fn stream(options: &StreamOptions) -> Result<(), Box<dyn Error>> {
     let admin = options.admin.client();
     let NodeStatus { kafka, filters } = admin.get("/api/status", &[])?;
     if let (Command::Status, false) = (&options.command, options.json) {
-        filters.iter().for_each(show_filter);
+        filters.iter().for_each(FilterStatus::show);
         if kafka.is_none() && !filters.is_empty() {
             return Ok(());
         }
@@ -78,12 +78,6 @@ pub fn stream(options: &StreamOptions) -> Result<(), Box<dyn Error>> {
         }
     }
     Ok(())
-}
-
-fn show_filter(FilterStatus { name, topic, matched, unmatched, lost }: &FilterStatus) {
-    let topic =
-        topic.as_ref().map_or_else(String::new, |topic| format!(", {lost} lost on the way to topic {topic}"));
-    say(format_args!("filter {name}: {matched} datagrams matched, {unmatched} did not{topic}"));
 }
 
 fn show_status(status: &KafkaStatus) {

@@ -2,6 +2,7 @@
 
 mod config;
 pub mod kind;
+mod status;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -21,11 +22,11 @@ use node_part::metrics::Metrics;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use stream::datagram::{DatagramFilters, FilterCounters, Mailbox, PendingFilters, WorkerFilter};
 use tokio::sync::watch;
 
 pub use config::FilterConfig;
+pub(crate) use status::FilterStatus;
 
 /// Maximum number of datagrams that wait for one topic.
 const MAX_WAITING: usize = 8192;
@@ -62,17 +63,6 @@ impl Running {
             self.counters.of_worker(worker),
         )
     }
-}
-
-/// A filter in `/api/status`.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct FilterStatus {
-    pub(crate) name: String,
-    pub(crate) topic: Option<String>,
-    /// Datagrams that matched, that did not, and that matched but did not become records.
-    pub(crate) matched: u64,
-    pub(crate) unmatched: u64,
-    pub(crate) lost: u64,
 }
 
 impl Filters {
@@ -144,19 +134,11 @@ impl Filters {
     }
 
     fn describe(&self) -> Vec<FilterStatus> {
-        let describe = |Running { config, counters, .. }: &Running| {
-            let totals = counters.totals();
-            let count = |name: &str| totals.get(name).copied().unwrap_or_default();
-            let (name, topic) = (config.name.clone(), config.topic.clone());
-            FilterStatus {
-                name,
-                topic,
-                matched: count("matched"),
-                unmatched: count("unmatched"),
-                lost: count("lost"),
-            }
-        };
-        self.filters.lock().iter().map(describe).collect()
+        self.filters
+            .lock()
+            .iter()
+            .map(|running| FilterStatus::new(&running.config, &running.counters))
+            .collect()
     }
 }
 

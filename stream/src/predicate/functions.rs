@@ -10,14 +10,14 @@ use regex_lite::Regex;
 
 use super::needed::text;
 
-const MATCHES: &str = "matches";
+pub(super) const MATCHES: &str = "matches";
 
-/// Returns a context with the functions for these calls.
+/// Adds the functions that these calls need to a context.
 ///
 /// # Errors
 /// If a function does not exist, or a pattern is no regular expression.
-pub(super) fn context(calls: &[&CallExpr]) -> Result<Context<'static, 'static>, String> {
-    let (mut context, mut patterns) = (Context::default(), HashMap::new());
+pub(super) fn complete(context: &mut Context<'_, '_>, calls: &[&CallExpr]) -> Result<(), String> {
+    let mut patterns = HashMap::new();
     for call in calls {
         if call.func_name == MATCHES {
             let ((Some(_), [pattern]) | (None, [_, pattern])) = (&call.target, call.args.as_slice()) else {
@@ -26,7 +26,7 @@ pub(super) fn context(calls: &[&CallExpr]) -> Result<Context<'static, 'static>, 
             if let Some(pattern) = text(pattern) {
                 patterns.insert(pattern.to_owned(), compile(pattern)?);
             }
-        } else if !exists(call, &context) {
+        } else if !exists(call, context) {
             return Err(format!("there is no function `{}`", call.func_name));
         }
     }
@@ -36,8 +36,7 @@ pub(super) fn context(calls: &[&CallExpr]) -> Result<Context<'static, 'static>, 
             .map(|pattern| pattern.is_match(&text))
             .map_err(|error| ExecutionError::function_error(MATCHES, error)),
     };
-    context.add_function(MATCHES, matches).map_err(|error| error.to_string())?;
-    Ok(context)
+    context.add_function(MATCHES, matches).map_err(|error| error.to_string())
 }
 
 fn compile(pattern: &str) -> Result<Regex, String> {

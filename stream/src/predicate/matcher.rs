@@ -7,9 +7,9 @@ use std::ops::Range;
 use cel::{Context, Value};
 use chrono::DateTime;
 
+use super::Predicate;
+use super::compiled::{Input, NoResult, Scalar, TextBuffer};
 use super::fields::{self, Field};
-use super::names::Variable;
-use super::{Predicate, simple};
 use crate::batch::{Batch, Filter, Record};
 use crate::ranges::Failures;
 use crate::schema::{self, Framed, Schemas, Side};
@@ -17,7 +17,24 @@ use crate::schema::{self, Framed, Schemas, Side};
 /// The end of CEL's timestamps, in milliseconds since 1970. The crate `cel` can panic when it adds to a later one.
 const YEAR_10000: i64 = 253_402_300_800_000;
 /// Characters of a reason, at most. It may quote a value.
-const MAX_REASON: usize = 200;
+pub(super) const MAX_REASON: usize = 200;
+pub(super) const VARIABLES: [(&str, Variable); 5] = [
+    ("key", Variable::Key),
+    ("headers", Variable::Headers),
+    ("timestamp", Variable::Timestamp),
+    ("partition", Variable::Partition),
+    ("offset", Variable::Offset),
+];
+
+/// A variable besides `value`.
+#[derive(Clone, Copy)]
+pub(super) enum Variable {
+    Key,
+    Headers,
+    Timestamp,
+    Partition,
+    Offset,
+}
 
 /// What becomes of a record for which the predicate has no value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -228,13 +245,38 @@ impl<'p> Matcher<'p> {
         if self.is_ruled_out(record, bytes) {
             return Ok(false);
         }
-        let value = self.decode(record);
-        if let Ok(Decoded::Fields(fields)) = &value
-            && let Some(truth) = simple::evaluate(self.predicate.program.expression(), fields)
-        {
-            return Ok(truth);
+        // The interpreter also runs for a failure, to find its reason.
+        let input = RecordInput { record, partition: self.partition, has_schemas: self.schemas.is_some() };
+        self.predicate.compiled.evaluate(&input).or_else(|_| self.evaluate(record))
+    }
+}
+
+/// A record with a value, as the input of compiled tests. They leave schemas, headers and timestamps to the interpreter.
+struct RecordInput<'r> {
+    record: Record<'r>,
+    partition: i32,
+    has_schemas: bool,
+}
+
+impl Input<Variable> for RecordInput<'_> {
+    fn json(&self) -> Result<&[u8], NoResult> {
+        match Framed::of(self.record, Side::Value) {
+            None => self.record.value.ok_or(NoResult::NeedsInterpreter),
+            Some(_) if self.has_schemas => Err(NoResult::NeedsInterpreter),
+            Some(framed) => Ok(framed.data),
         }
-        self.interpret(record, value)
+    }
+
+    fn variable<'a>(&'a self, variable: Variable, _: &'a mut TextBuffer) -> Result<Scalar<'a>, NoResult> {
+        match variable {
+            Variable::Key if self.has_schemas && Framed::of(self.record, Side::Key).is_some() => {
+                Err(NoResult::NeedsInterpreter)
+            }
+            Variable::Key => Ok(self.record.key.map_or(Scalar::Null, Scalar::Text)),
+            Variable::Partition => Ok(Scalar::Int(self.partition.into())),
+            Variable::Offset => Ok(Scalar::Int(self.record.offset)),
+            Variable::Headers | Variable::Timestamp => Err(NoResult::NeedsInterpreter),
+        }
     }
 }
 

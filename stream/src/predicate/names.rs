@@ -5,27 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, EntryExpr, Expr};
 
+use super::NoPredicate;
+
 /// Names of types, as in `type(value.id) == int`.
 const TYPES: [&str; 10] =
     ["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint"];
-const SEARCHES: [&str; 4] = ["contains", "startsWith", "endsWith", "matches"];
-const VARIABLES: [(&str, Variable); 5] = [
-    ("key", Variable::Key),
-    ("headers", Variable::Headers),
-    ("timestamp", Variable::Timestamp),
-    ("partition", Variable::Partition),
-    ("offset", Variable::Offset),
-];
-
-/// A variable besides `value`.
-#[derive(Clone, Copy)]
-pub(super) enum Variable {
-    Key,
-    Headers,
-    Timestamp,
-    Partition,
-    Offset,
-}
+pub(super) const SEARCHES: [&str; 4] = ["contains", "startsWith", "endsWith", "matches"];
 
 /// How an expression uses fields, at any depth, and the key. Some data can be read in two ways, and this chooses one.
 #[derive(Default)]
@@ -43,11 +28,10 @@ pub(crate) struct Usage {
 pub(super) struct Names<'e> {
     /// The fields of `value`; `None` if any of them may be read.
     pub(super) fields: Option<BTreeSet<String>>,
-    pub(super) variables: BTreeMap<&'static str, Variable>,
+    /// The names that must be variables besides `value`.
+    variables: BTreeSet<&'e str>,
     pub(super) usage: Usage,
     pub(super) calls: Vec<&'e CallExpr>,
-    /// A name without a meaning.
-    pub(super) unknown: Option<&'e str>,
     /// Names of the expression's own, as `item` in `value.items.exists(item, item > 1)`.
     own: Vec<&'e str>,
 }
@@ -57,6 +41,28 @@ impl<'e> Names<'e> {
         let mut names = Self { fields: Some(BTreeSet::new()), ..Self::default() };
         names.find(expression);
         names
+    }
+
+    /// Returns those of the `known` variables that the expression reads.
+    ///
+    /// # Errors
+    /// If the expression names another variable.
+    pub(super) fn variables<V: Copy>(
+        &self,
+        known: &[(&'static str, V)],
+    ) -> Result<BTreeMap<&'static str, V>, NoPredicate> {
+        let unknown = |name: &str| {
+            let mut list = "`value`".to_owned();
+            for (index, (variable, _)) in known.iter().enumerate() {
+                let separator = if index + 1 < known.len() { "," } else { " and" };
+                list += &format!("{separator} `{variable}`");
+            }
+            NoPredicate::Variable { name: name.to_owned(), known: list }
+        };
+        let find = |name: &&str| {
+            known.iter().find(|(variable, _)| variable == name).copied().ok_or_else(|| unknown(name))
+        };
+        self.variables.iter().map(find).collect()
     }
 
     fn find(&mut self, expression: &'e IdedExpr) {
@@ -102,10 +108,8 @@ impl<'e> Names<'e> {
             }
             Expr::Ident(name) if name == "value" => self.fields = None,
             Expr::Ident(name) => {
-                if let Some((name, variable)) = VARIABLES.iter().find(|(known, _)| known == name) {
-                    self.variables.insert(name, *variable);
-                } else if !TYPES.contains(&name.as_str()) && !self.own.contains(&name.as_str()) {
-                    self.unknown = Some(name);
+                if !TYPES.contains(&name.as_str()) && !self.own.contains(&name.as_str()) {
+                    self.variables.insert(name);
                 }
             }
             Expr::Literal(_) => {}
@@ -115,7 +119,7 @@ impl<'e> Names<'e> {
 }
 
 /// Returns `status` for `value.status`. `None` for `has(value.status)`, which needs an object that has the field.
-pub(super) fn field_of_value(expression: &IdedExpr) -> Option<&str> {
+fn field_of_value(expression: &IdedExpr) -> Option<&str> {
     let Expr::Select(select) = &expression.expr else { return None };
     let is_of_value = matches!(&select.operand.expr, Expr::Ident(name) if name == "value");
     (is_of_value && !select.test).then_some(&select.field)

@@ -1,0 +1,35 @@
+//! Datagrams of any bytes, with syslog headers and JSON: the compiled tests of a filter agree with the interpreter.
+#![no_main]
+
+use std::net::Ipv4Addr;
+use std::sync::LazyLock;
+
+use libfuzzer_sys::fuzz_target;
+use stream::predicate::{Datagram, DatagramPredicate};
+use stream::syslog::Syslog;
+
+const EXPRESSIONS: [&str; 6] = [
+    "severity <= 4 && facility != 3 && !value.contains('ab')",
+    "value.a == 5 || value.a.b > -3.5",
+    "has(value.a) && value.a.startsWith('ab')",
+    "int(value.a) % 2 == 0 || double(value['b']) < 1",
+    "value.a in ['x', null, true] || value.a < 'b'",
+    "payload.hasField('a', 'x') || payload.hasFieldBetween('a', 0, 5) || payload.hasTextAt(3, 'ab')",
+];
+
+static PREDICATES: LazyLock<[DatagramPredicate; 6]> =
+    LazyLock::new(|| EXPRESSIONS.map(|text| DatagramPredicate::compile(text).expect("a predicate")));
+
+fuzz_target!(|data: &[u8]| {
+    // The prefixes lead the fuzzer to the code behind the first bytes.
+    for prefix in ["", "<11>", "<11>1 - - - - - ", "{\"a\":"] {
+        let payload = [prefix.as_bytes(), data].concat();
+        if let Some(json) = Syslog::parse(&payload).and_then(Syslog::json) {
+            assert!(json.starts_with(b"{") && payload.ends_with(json));
+        }
+        let datagram = Datagram { payload: &payload, sender: Ipv4Addr::LOCALHOST, number: 0 };
+        for predicate in &*PREDICATES {
+            assert_eq!(predicate.matches(datagram), predicate.interpret(datagram).ok(), "{predicate:?}");
+        }
+    }
+});

@@ -1,0 +1,68 @@
+//! The state of a filter in `/api/status` and in `smartswitch stream status`.
+
+use fabric_dataplane::counters::CounterSet;
+use node_part::admin::say;
+use serde::{Deserialize, Serialize};
+
+use super::FilterConfig;
+
+/// A filter in `/api/status`. The defaults stand for fields that older nodes lack.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FilterStatus {
+    name: String,
+    topic: Option<String>,
+    /// The predicate, with the expressions of the short forms.
+    r#where: String,
+    /// Whether datagrams that cannot be evaluated pass.
+    passes_failures: bool,
+    count_only: bool,
+    /// Datagrams that matched.
+    matched: u64,
+    /// Datagrams that did not match.
+    unmatched: u64,
+    /// Datagrams that could not be evaluated.
+    failed: u64,
+    /// The reason why the last of those could not be evaluated.
+    failure: Option<String>,
+    /// Datagrams that passed, but did not become records.
+    lost: u64,
+}
+
+impl FilterStatus {
+    pub(super) fn new(config: &FilterConfig, counters: &CounterSet) -> Self {
+        let totals = counters.totals();
+        let count = |name: &str| totals.get(name).copied().unwrap_or_default();
+        let filter = &config.filter;
+        Self {
+            name: config.name.clone(),
+            topic: config.topic.clone(),
+            r#where: filter.predicate.source().to_owned(),
+            passes_failures: filter.passes_failures,
+            count_only: filter.count_only,
+            matched: count("matched"),
+            unmatched: count("unmatched"),
+            failed: count("failed"),
+            failure: filter.last_failure.reason(&filter.predicate),
+            lost: count("lost"),
+        }
+    }
+
+    /// Prints the filter's lines of `stream status`.
+    pub(crate) fn show(&self) {
+        let Self { name, matched, unmatched, failed, lost, .. } = self;
+        let effect = match &self.topic {
+            _ if self.count_only => "; it only counts".to_owned(),
+            Some(topic) => format!(", {lost} lost on the way to topic {topic}"),
+            None => String::new(),
+        };
+        say(format_args!("filter {name}: {matched} datagrams matched, {unmatched} did not{effect}"));
+        if *failed > 0 {
+            let setting = if self.passes_failures { "pass" } else { "drop" };
+            say(format_args!("  {failed} could not be evaluated (on_error = \"{setting}\")"));
+        }
+        if let Some(failure) = &self.failure {
+            say(format_args!("  the last one, {failure}"));
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The queue between the workers and the task that writes a topic.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crossbeam_queue::ArrayQueue;
+
+/// Datagrams on their way from workers to a topic. Their memory is used again, so that workers allocate nothing.
+#[derive(Debug)]
+pub struct Mailbox {
+    is_closed: AtomicBool,
+    free: ArrayQueue<Vec<u8>>,
+    full: ArrayQueue<Vec<u8>>,
+}
+
+impl Mailbox {
+    /// A mailbox for `capacity` datagrams of at most `len` bytes.
+    pub fn new(capacity: usize, len: usize) -> Self {
+        let (free, full) = (ArrayQueue::new(capacity), ArrayQueue::new(capacity));
+        (0..capacity).for_each(|_| _ = free.push(Vec::with_capacity(len)));
+        Self { is_closed: AtomicBool::new(false), free, full }
+    }
+
+    /// Takes no more datagrams.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns `true` after [`close`](Self::close).
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Copies a datagram into the mailbox. Returns `false` if that is full or closed.
+    pub(super) fn put(&self, datagram: &[u8]) -> bool {
+        if self.is_closed() {
+            return false;
+        }
+        let Some(mut memory) = self.free.pop() else { return false };
+        let fits = datagram.len() <= memory.capacity();
+        if fits {
+            memory.extend_from_slice(datagram);
+        }
+        // Both queues have room for all memory there is.
+        _ = if fits { self.full.push(memory) } else { self.free.push(memory) };
+        fits
+    }
+
+    /// Takes the oldest datagram out, and hands it to `read`. `None` if there is none.
+    pub fn take<T>(&self, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        let mut memory = self.full.pop()?;
+        let result = read(&memory);
+        memory.clear();
+        _ = self.free.push(memory);
+        Some(result)
+    }
+}

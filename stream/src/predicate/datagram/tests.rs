@@ -1,0 +1,212 @@
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+use crate::predicate::ShortForm;
+use crate::predicate::samples::{damaged, expression, object};
+
+const NGINX: &[u8] =
+    br#"<190>Jan  5 10:00:00 web1 nginx: {"status":"503","seconds":0.7,"request":{"path":"\/cart"},"tags":["a"]}"#;
+const GZIP: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xab\x56";
+
+fn datagram(payload: &[u8]) -> Datagram<'_> {
+    Datagram { payload, sender: Ipv4Addr::new(10, 0, 1, 7), number: 200 }
+}
+
+fn refusal(text: &str) -> String {
+    DatagramPredicate::compile(text).unwrap_err().to_string()
+}
+
+#[test]
+fn usual_predicates_have_their_result_without_allocating() {
+    let warnings = r#"severity <= 4 && !value.contains("healthz")"#;
+    let cases: &[(&str, &[u8], Option<bool>)] = &[
+        (warnings, b"<12>1 - web1 app - - - the disk is full", Some(true)),
+        (warnings, b"<13>Jan  5 10:00:00 web1 app: 0 errors", Some(false)),
+        (warnings, b"<12>Jan  5 10:00:00 web1 app: GET /healthz", Some(false)),
+        (warnings, br#"<12>app: {"path": "/healthz"}"#, Some(false)),
+        (warnings, b"<12>app: Latin-1 has \xfc", Some(true)),
+        (warnings, b"no priority", None),
+        (warnings, b"no priority, but healthz", Some(false)),
+        ("facility in [4, 10] || facility == 23", NGINX, Some(true)),
+        ("severity <= 4 || number % 100 == 0", NGINX, Some(true)),
+        ("sender.startsWith('10.0.1.') && sender != '10.0.1.70'", NGINX, Some(true)),
+        ("text.startsWith('<190>') && text.endsWith('}')", NGINX, Some(true)),
+        ("value.status >= 500", NGINX, None),
+        ("int(value.status) >= 500 && value.seconds >= 0.5", NGINX, Some(true)),
+        ("value.request.path.startsWith('/cart')", NGINX, Some(true)),
+        ("has(value.level) && value.level <= 3", NGINX, Some(false)),
+        ("value.level <= 3", NGINX, None),
+        ("value.level <= 3", GZIP, None),
+        ("value.level <= 3", b"{\"level\": 3}\0", Some(true)),
+        ("value['log.level'] in ['error', 'warn']", b"<14>{\"log.level\": \"warn\"}\n\0", Some(true)),
+        ("payload.hasField('status', '503') && payload.hasTextAt(1, '190')", NGINX, Some(true)),
+        ("severity <= 4 && text.matches('a+b')", NGINX, Some(false)),
+    ];
+    for (text, payload, expected) in cases {
+        let predicate = DatagramPredicate::compile(text).unwrap();
+        let mut result = None;
+        let allocations = allocation_counter::measure(|| result = predicate.matches(datagram(payload)));
+        assert_eq!(
+            (result, allocations.count_total),
+            (*expected, 0),
+            "{text} for {}",
+            payload.escape_ascii()
+        );
+        assert_eq!(predicate.interpret(datagram(payload)).ok(), *expected, "{text}");
+    }
+}
+
+#[test]
+fn the_interpreter_evaluates_other_predicates() {
+    for text in [
+        r"value.matches('web\\d') && !matches(value, '^nginx')",
+        "'a' in value.tags && size(text) > 50",
+        "payload.hasFieldBetween('seconds', 0.5, 1) && size(payload) > 50",
+        "[value.contains('cart')][0]",
+    ] {
+        assert_eq!(DatagramPredicate::compile(text).unwrap().matches(datagram(NGINX)), Some(true), "{text}");
+    }
+}
+
+#[test]
+fn a_failure_names_its_cause() {
+    for (text, payload, reason) in [
+        ("value.level <= 3", GZIP, r"the datagram is not JSON (the datagram begins with `\x1f\x8b"),
+        ("severity <= 4", GZIP, "the datagram has no syslog priority"),
+        ("value.level <= 3", NGINX, "the field `level` is missing"),
+        ("value.status >= 500", NGINX, "a string is compared with a number; int()"),
+        ("value.seconds", NGINX, "Unexpected type: got 'float', want 'bool'"),
+    ] {
+        let failure = DatagramPredicate::compile(text).unwrap().failure(datagram(payload)).unwrap();
+        assert!(failure.starts_with(reason), "{failure}");
+    }
+    assert_eq!(DatagramPredicate::compile("severity <= 4").unwrap().failure(datagram(NGINX)), None);
+}
+
+#[test]
+fn a_predicate_that_could_hold_a_worker_is_refused() {
+    let searches = |count| vec!["text.contains('a')"; count].join(" || ");
+    let patterns = |count| vec!["text.matches('[ab]{60}')"; count].join(" || ");
+    for (text, reason) in [
+        ("value.a.exists(x, value.a.exists(y, x == y))", "a loop"),
+        ("text.matches('(a{100}){100}')", "the regular expression `(a{100}){100}` is too large"),
+        (&patterns(8), "the regular expression `[ab]{60}` is too large"),
+        ("text.matches(value.pattern)", "the pattern of `matches` must be a constant"),
+        ("(text + text).matches('a')", "`matches` must search one variable or field"),
+        (&searches(101), "it could read a datagram more than 100 times"),
+        (
+            &format!("size({}) > 5", ["value.a"; 15].join(" + ")),
+            "it could read a datagram more than 100 times",
+        ),
+    ] {
+        assert!(refusal(text).starts_with(reason), "{text}: {}", refusal(text));
+    }
+    let hosts: Vec<_> = (0..1000).map(|host| format!("'10.0.{}.{}'", host / 250, host % 250)).collect();
+    for text in [searches(90), patterns(1), format!("sender in [{}]", hosts.join(", "))] {
+        DatagramPredicate::compile(&text).unwrap();
+    }
+}
+
+#[test]
+fn mistakes_are_explained() {
+    for (text, reason) in [
+        ("severity == 'err'", "`severity` is a number, not \"err\""),
+        ("'warning' >= severity", "`severity` is a number, not \"warning\""),
+        ("facility in ['auth', 'cron']", "`facility` is a number, not \"auth\""),
+        (
+            "sender in ['10.0.1.7', '10.0.2.0/24']",
+            "`sender` is an IPv4 address, and never equals \"10.0.2.0/24\"",
+        ),
+        (
+            "key == 'a'",
+            "`key` is not known; there are `value`, `text`, `payload`, `severity`, `facility`, `sender` and `number`",
+        ),
+        ("text.hasText('a')", "`hasText` is a method of `payload`"),
+        ("payload.hasTextAt('a')", "`hasTextAt` is a method of `payload`"),
+        ("text.matches('(')", "`(` is no regular expression"),
+        ("text.contain('a')", "there is no function `contain`"),
+    ] {
+        assert!(refusal(text).starts_with(reason), "{text}: {}", refusal(text));
+    }
+}
+
+/// The meaning of the keys in release 0.7.0. It must not change, and so shares no code with the product.
+fn released_meaning(form: &ShortForm, payload: &[u8]) -> bool {
+    let values_of = |name: &str| -> Vec<&[u8]> {
+        let quoted = format!("\"{name}\"");
+        let ends = memchr::memmem::find_iter(payload, &quoted).map(|start| start + quoted.len());
+        let values = ends.filter_map(|end| payload[end..].trim_ascii_start().strip_prefix(b":"));
+        values.map(<[u8]>::trim_ascii_start).collect()
+    };
+    match form {
+        ShortForm::Contains(text) => memchr::memmem::find(payload, text.as_bytes()).is_some(),
+        ShortForm::Bytes(offset, text) => {
+            payload.get(*offset..).is_some_and(|rest| rest.starts_with(text.as_bytes()))
+        }
+        ShortForm::FieldIs(name, text) => {
+            values_of(name).iter().any(|value| value.starts_with(format!("\"{text}\"").as_bytes()))
+        }
+        ShortForm::FieldBetween(name, range) => values_of(name).iter().any(|value| {
+            let number = value.iter().take_while(|byte| b"0123456789-+.eE".contains(byte));
+            let number: String = number.map(|byte| char::from(*byte)).collect();
+            number.parse().is_ok_and(|number: f64| range.contains(&number))
+        }),
+    }
+}
+
+fn short_form() -> impl Strategy<Value = ShortForm> {
+    let name = || "[abc]";
+    let text = || prop_oneof!["(|a|ab|5|\\{|\"a\"|\\\\|\\\\/b\\\\n|\n\t|\0|ü|\u{fffd}|')", ".{0,3}"];
+    let limit = || {
+        prop_oneof![
+            select(&[f64::MIN, -5.0, -0.0, 0.1, 4.0, 5.0, 1e19, f64::MAX][..]),
+            prop::num::f64::NORMAL
+        ]
+    };
+    prop_oneof![
+        text().prop_map(ShortForm::Contains),
+        (0..8_usize, text()).prop_map(|(offset, text)| ShortForm::Bytes(offset, text)),
+        (name(), text()).prop_map(|(name, text)| ShortForm::FieldIs(name, text)),
+        (name(), limit(), limit())
+            .prop_map(|(name, least, most)| ShortForm::FieldBetween(name, least..=most)),
+    ]
+}
+
+fn payloads() -> impl Strategy<Value = Vec<Vec<u8>>> {
+    let header = select(&["", "", "<4>", "<45>Jan  5 10:00:00 web1 app: ", "<0>1 - - - - - - ", "ab "][..]);
+    let message = prop_oneof![8 => object(), 1 => "(5|ab|\\[5\\]|\"ab\"|)"];
+    let text = (header, message, select(&["", "\n", "\0"][..]))
+        .prop_map(|(header, message, end)| format!("{header}{message}{end}"));
+    prop::collection::vec(damaged(text), 20)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 1000, ..ProptestConfig::default() })]
+
+    #[test]
+    fn compiled_tests_agree_with_the_interpreter(
+        text in expression(&VARIABLES.map(|(name, _)| name)),
+        payloads in payloads(),
+    ) {
+        let predicate = match DatagramPredicate::compile(&text) {
+            Err(NoPredicate::Unsuitable(_)) => return Err(TestCaseError::reject("a comparison is never true")),
+            predicate => predicate.unwrap(),
+        };
+        for payload in &payloads {
+            let interpreted = predicate.interpret(datagram(payload)).ok();
+            prop_assert_eq!(predicate.matches(datagram(payload)), interpreted, "{}", payload.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn short_forms_keep_their_released_meaning(form in short_form(), payloads in payloads()) {
+        let predicate = DatagramPredicate::compile(&form.expression()).unwrap();
+        for payload in &payloads {
+            let expected = released_meaning(&form, payload);
+            prop_assert_eq!(predicate.compiled.evaluate(&datagram(payload)), Ok(expected));
+            prop_assert_eq!(predicate.interpret(datagram(payload)), Ok(expected));
+        }
+    }
+}
