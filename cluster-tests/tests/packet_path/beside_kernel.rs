@@ -1,5 +1,6 @@
 //! The node works at a Linux bridge or at its host's interface, and its worker gets only named and filtered datagrams.
 
+mod bursts;
 mod changes;
 mod failover;
 mod filters;

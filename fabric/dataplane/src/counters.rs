@@ -39,6 +39,11 @@ impl Published {
         counters.values(|index, value| self.cells[index].store(value, Ordering::Relaxed));
     }
 
+    /// Adds `counters` to the copy. This is for counts that no worker keeps.
+    pub fn add<C: Counters>(&self, counters: &C) {
+        counters.values(|index, value| _ = self.cells[index].fetch_add(value, Ordering::Relaxed));
+    }
+
     /// `(name, help, value)` of each counter.
     pub fn read(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> + '_ {
         let cells = self.cells.iter().map(|cell| cell.load(Ordering::Relaxed));

@@ -15,8 +15,11 @@
 #include <linux/if_ether.h>
 #include <linux/if_packet.h>
 #include <linux/in.h>
+#include <linux/in6.h>
 #include <linux/ip.h>
+#include <linux/ipv6.h>
 #include <linux/pkt_cls.h>
+#include <linux/udp.h>
 #include <stdbool.h>
 
 #include <bpf/bpf_endian.h>
@@ -24,10 +27,16 @@
 
 // A worker that has been silent for this long gets no more datagrams.
 #define HEARTBEAT_TIMEOUT_NS 1000000000ull
-// In `receivers`: the filters of this port apply to all receivers.
+// In `struct port`: the filters of this port apply to all receivers.
 #define ANY_RECEIVER (~0ull)
 // The flag "more fragments" and the fragment offset of an IPv4 header.
 #define FRAGMENT_BITS 0x3fff
+// The fragment offset of an IPv4 header.
+#define IPV4_OFFSET_BITS 0x1fff
+// The fragment offset of an IPv6 fragment header.
+#define IPV6_OFFSET_BITS 0xfff8
+// Maximum number of IPv6 headers that are followed after the fixed one, with that of UDP. A worker has the same limit.
+#define MAX_IPV6_HEADERS 8
 // The VLAN id in a tag.
 #define VLAN_BITS 0xfff
 // The offset of the sender's MAC address in an ARP frame.
@@ -51,6 +60,12 @@ struct state {
 	__u64 secret;
 	// The mark of a datagram that has passed the filters, and enters its port for the second time. Two processes have different marks.
 	__u64 mark;
+	// A filter's datagrams pass unfiltered while this many frames wait for the worker.
+	__u64 max_backlog;
+	// The number of frames that the programs have sent to the worker.
+	__u64 diverted;
+	// The number of diverted frames that wait no more, because the worker has received them or they were lost. The worker writes it.
+	__u64 settled;
 	// Counters.
 	__u64 unfiltered;
 	__u64 unserved;
@@ -63,6 +78,25 @@ struct flow {
 	__be32 destination;
 	__be16 port;
 	__u16 zero;
+};
+
+// The filters of a UDP port. `fabric/switch/src/beside/filtered.rs` has the same layout.
+struct port {
+	// The address of the receiver whose datagrams are filtered. 0 if the port has no filter.
+	__u64 receiver;
+	// Counters of the datagrams that have passed without the worker. The node resets them when it reads them.
+	__u64 fragmented;
+	__u64 ipv6;
+	__u64 bypassed;
+};
+
+// The beginning of an IPv6 extension header.
+struct extension {
+	__u8 next_header;
+	// The header's length in units of eight bytes, without the first eight. A fragment header has none.
+	__u8 len;
+	// Only a fragment header has this field.
+	__be16 fragment_offset;
 };
 
 // Follows a filter's datagram on its way to the worker and back. To IP it is padding.
@@ -89,14 +123,14 @@ struct {
 	__type(value, __u8);
 } named SEC(".maps");
 
-// For each UDP port, the address of the receiver whose datagrams are filtered. 0 if the port has no filter.
+// Has an entry for each UDP port.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, 65536);
 	__type(key, __u32);
-	__type(value, __u64);
-} receivers SEC(".maps");
+	__type(value, struct port);
+} ports SEC(".maps");
 
 // The program that handles named datagrams without the worker, if there is one. It calls `to_worker` for the others.
 struct {
@@ -130,12 +164,72 @@ static __always_inline bool is_named(const struct flow *flow)
 	return bpf_map_lookup_elem(&named, &from_anybody) || bpf_map_lookup_elem(&named, flow);
 }
 
-static __always_inline bool is_filtered(const struct flow *flow)
+// Returns the entry of a UDP port, if that port has a filter.
+static __always_inline struct port *find_port(__be16 number)
 {
-	__u32 port = bpf_ntohs(flow->port);
-	__u64 *found = bpf_map_lookup_elem(&receivers, &port);
-	__u64 receiver = found ? *(volatile __u64 *)found : 0;
-	return receiver && (receiver == ANY_RECEIVER || receiver == bpf_ntohl(flow->destination));
+	__u32 index = bpf_ntohs(number);
+	struct port *port = bpf_map_lookup_elem(&ports, &index);
+	return port && port->receiver ? port : NULL;
+}
+
+// Returns the entry of the destination port in the UDP header at `offset`, if that port has a filter.
+static __always_inline struct port *find_port_at(struct __sk_buff *skb, __u32 offset)
+{
+	struct udphdr udp;
+	return bpf_skb_load_bytes(skb, offset, &udp, sizeof udp) ? NULL : find_port(udp.dest);
+}
+
+static __always_inline bool filters_receiver(const struct port *port, __be32 address)
+{
+	__u64 receiver = *(volatile __u64 *)&port->receiver;
+	return receiver == ANY_RECEIVER || receiver == bpf_ntohl(address);
+}
+
+// Returns the number of datagrams in a packet. With segmentation offload there are several.
+static __always_inline __u32 count_datagrams(struct __sk_buff *skb)
+{
+	__u32 segments = skb->gso_segs;
+	return segments ? segments : 1;
+}
+
+// Counts a first fragment, or a datagram with IP options, if a filter has its port and its receiver.
+static __always_inline void count_irregular_ipv4(struct __sk_buff *skb)
+{
+	struct iphdr ip;
+	if (bpf_skb_load_bytes(skb, ETH_HLEN, &ip, sizeof ip) || ip.frag_off & bpf_htons(IPV4_OFFSET_BITS))
+		return;
+	struct port *port = find_port_at(skb, ETH_HLEN + ip.ihl * 4);
+	if (!port || !filters_receiver(port, ip.daddr))
+		return;
+	if (ip.frag_off & bpf_htons(FRAGMENT_BITS))
+		__sync_fetch_and_add(&port->fragmented, 1);
+	else
+		__sync_fetch_and_add(&port->bypassed, count_datagrams(skb));
+}
+
+// Counts a UDP datagram over IPv6, or its first fragment, if a filter has its port.
+static __always_inline void count_ipv6(struct __sk_buff *skb)
+{
+	struct ipv6hdr ip;
+	if (bpf_skb_load_bytes(skb, ETH_HLEN, &ip, sizeof ip))
+		return;
+	__u8 header = ip.nexthdr;
+	__u32 offset = ETH_HLEN + sizeof ip;
+	for (int followed = 1; followed < MAX_IPV6_HEADERS && header != IPPROTO_UDP; followed++) {
+		bool is_fragment = header == IPPROTO_FRAGMENT;
+		if (!is_fragment && header != IPPROTO_HOPOPTS && header != IPPROTO_ROUTING && header != IPPROTO_DSTOPTS)
+			return;
+		struct extension extension;
+		if (bpf_skb_load_bytes(skb, offset, &extension, sizeof extension))
+			return;
+		if (is_fragment && extension.fragment_offset & bpf_htons(IPV6_OFFSET_BITS))
+			return;
+		header = extension.next_header;
+		offset += is_fragment ? 8 : 8 + extension.len * 8;
+	}
+	struct port *port = header == IPPROTO_UDP ? find_port_at(skb, offset) : NULL;
+	if (port)
+		__sync_fetch_and_add(&port->ipv6, count_datagrams(skb));
 }
 
 static __always_inline bool worker_runs(const struct state *state)
@@ -143,6 +237,20 @@ static __always_inline bool worker_runs(const struct state *state)
 	// The heartbeat is read before the clock, so that it is never the later of the two.
 	__u64 heartbeat = *(volatile __u64 *)&state->heartbeat;
 	return state->veth && bpf_ktime_get_coarse_ns() - heartbeat < HEARTBEAT_TIMEOUT_NS;
+}
+
+static __always_inline bool is_queue_full(const struct state *state)
+{
+	// The difference is signed, because a CPU may see the worker's count before the frames that it includes.
+	__s64 backlog = *(volatile __u64 *)&state->diverted - *(volatile __u64 *)&state->settled;
+	return backlog >= (__s64)state->max_backlog;
+}
+
+// Every frame for the worker takes this path, so that the backlog includes it.
+static __always_inline int divert(struct __sk_buff *skb, struct state *state)
+{
+	__sync_fetch_and_add(&state->diverted, count_datagrams(skb));
+	return bpf_redirect(state->veth, 0);
 }
 
 // Returns whether the bridge, its firewall or a qdisc may need more of a frame than comes back from the worker. Only the frame's bytes
@@ -181,17 +289,34 @@ SEC("classifier") int from_port(struct __sk_buff *skb)
 		skb->mark = 0;
 		return TC_ACT_UNSPEC;
 	}
+	if (!state->is_active)
+		return TC_ACT_UNSPEC;
+	if (skb->protocol == bpf_htons(ETH_P_IPV6)) {
+		count_ipv6(skb);
+		return TC_ACT_UNSPEC;
+	}
 	struct flow flow;
+	if (!read_flow(skb, &flow))
+		return TC_ACT_UNSPEC;
+	if (!flow.port) {
+		// The worker gets the fragments that are named, and counts them itself.
+		if (!is_named(&flow))
+			count_irregular_ipv4(skb);
+		return TC_ACT_UNSPEC;
+	}
+	struct port *port = find_port(flow.port);
 	// The worker would forward a named datagram with its ticket.
-	if (!state->is_active || !read_flow(skb, &flow) || !is_filtered(&flow) || is_named(&flow))
+	if (!port || !filters_receiver(port, flow.destination) || is_named(&flow))
 		return TC_ACT_UNSPEC;
 	// A packet with `gso_size` holds several datagrams.
 	bool fits = !skb->gso_size && skb->len <= state->max_len;
-	if (!worker_runs(state) || !fits || has_metadata(skb) || !append_ticket(skb, state->secret)) {
-		__sync_fetch_and_add(&state->unfiltered, 1);
+	if (!worker_runs(state) || is_queue_full(state) || !fits || has_metadata(skb) || !append_ticket(skb, state->secret)) {
+		__u32 datagrams = count_datagrams(skb);
+		__sync_fetch_and_add(&state->unfiltered, datagrams);
+		__sync_fetch_and_add(&port->bypassed, datagrams);
 		return TC_ACT_UNSPEC;
 	}
-	return bpf_redirect(state->veth, 0);
+	return divert(skb, state);
 }
 
 static __always_inline int leave_unserved(struct state *state)
@@ -204,7 +329,7 @@ static __always_inline int divert_named(struct __sk_buff *skb, struct state *sta
 {
 	if (bpf_skb_store_bytes(skb, 0, state->worker_mac, ETH_ALEN, 0))
 		return leave_unserved(state);
-	return bpf_redirect(state->veth, 0);
+	return divert(skb, state);
 }
 
 // Runs at the ingress of the interface that has the node's address.

@@ -12,9 +12,11 @@ use aya::maps::{HashMap, MapError};
 use aya::programs::TcAttachType;
 use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::packet::{MacAddr, ethernet};
+use fabric_dataplane::worker::Work;
 use fabric_tc::{Attachment, Filter, Method};
 use nix::time::{ClockId, clock_gettime};
 
+use crate::device::DESCRIPTORS;
 use crate::interface::Interface;
 use crate::kernel::{KernelError, KernelProgram, classifier, load_object, map_memory, set_tail_call};
 
@@ -32,6 +34,11 @@ const FIRST_MARK: u64 = 0x5357_0001;
 const SLOW_PATH: &str = "to_worker";
 /// The size of `struct flow`.
 const FLOW_LEN: usize = 12;
+/// Maximum number of frames that a `veth` holds on their way to the worker's queue (`VETH_RING_SIZE` of Linux).
+const VETH_RING_LEN: u16 = 256;
+/// A filter's datagrams pass unfiltered while this many frames wait for the worker. The rest of its queue is for named datagrams, and for
+/// frames that were still in the `veth` when the worker found its queue empty.
+const MAX_BACKLOG: u16 = DESCRIPTORS - VETH_RING_LEN;
 
 /// Tells the two processes of an upgrade apart. Each has its own `veth`, filters and mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +99,9 @@ enum Field {
     InterfaceMac,
     Secret,
     Mark,
+    MaxBacklog,
+    Diverted,
+    Settled,
     Unfiltered,
     Unserved,
     Dropped,
@@ -141,14 +151,36 @@ impl DiversionState {
         self.set(Field::IsActive, 0);
     }
 
+    /// Runs one round of the worker, and tells the programs how many of the diverted frames wait no more.
+    ///
+    /// A round that finds the queue empty settles all earlier frames. So frames that were lost on the way do not stay in the backlog.
+    /// Frames that the programs have not sent never make the backlog negative.
+    pub fn track_backlog(self, round: impl FnOnce() -> Work) -> Work {
+        let diverted = self.read(Field::Diverted);
+        let settled = self.read(Field::Settled);
+        let work = round();
+        // An idle worker writes nothing, because the CPUs that receive frames share this cache line.
+        if settled != diverted {
+            let is_empty = work.received == 0;
+            self.set(
+                Field::Settled,
+                if is_empty { diverted } else { diverted.min(settled + work.received as u64) },
+            );
+        }
+        work
+    }
+
     /// Returns the counters.
     pub fn counters(self) -> DiversionCounters {
-        let read = |field: Field| self.0[field as usize].load(Ordering::Relaxed);
         DiversionCounters {
-            unfiltered: read(Field::Unfiltered),
-            unserved: read(Field::Unserved),
-            dropped: read(Field::Dropped),
+            unfiltered: self.read(Field::Unfiltered),
+            unserved: self.read(Field::Unserved),
+            dropped: self.read(Field::Dropped),
         }
+    }
+
+    fn read(self, field: Field) -> u64 {
+        self.0[field as usize].load(Ordering::Acquire)
     }
 
     fn set(self, field: Field, value: u64) {
@@ -160,8 +192,8 @@ impl DiversionState {
 pub struct DiversionPrograms {
     /// The settings and counters.
     pub state: DiversionState,
-    /// The map `receivers`, which selects the datagrams of filters.
-    pub receivers: &'static [AtomicU64],
+    /// The map `ports`, which selects the datagrams of filters, and counts those that the worker does not get.
+    pub ports: &'static [AtomicU64],
     generation: Generation,
     ebpf: Ebpf,
     /// Kept because the kernel empties a map of programs when its last file is closed.
@@ -189,7 +221,8 @@ impl DiversionPrograms {
         state.set(Field::WorkerMac, mac_word(mac));
         state.set(Field::Secret, RandomState::new().hash_one(0));
         state.set(Field::Mark, FIRST_MARK + generation as u64);
-        Ok(Self { state, receivers: map_memory(&ebpf, "receivers")?, generation, ebpf, fast_path: None })
+        state.set(Field::MaxBacklog, MAX_BACKLOG.into());
+        Ok(Self { state, ports: map_memory(&ebpf, "ports")?, generation, ebpf, fast_path: None })
     }
 
     /// Begins or ends the diversion of a named flow.
@@ -277,4 +310,43 @@ fn flow_key(flow: NamedFlow) -> [u8; FLOW_LEN] {
     key[4..8].copy_from_slice(&destination.octets());
     key[8..10].copy_from_slice(&port.to_be_bytes());
     key
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn new_state() -> DiversionState {
+        DiversionState((0..=Field::Dropped as usize).map(|_| AtomicU64::new(0)).collect::<Vec<_>>().leak())
+    }
+
+    fn divert(state: DiversionState, frames: u64) {
+        state.set(Field::Diverted, state.read(Field::Diverted) + frames);
+    }
+
+    /// Runs a round that receives some frames, while the programs divert `meanwhile` further ones. Returns the backlog.
+    fn round(state: DiversionState, received: usize, meanwhile: u64) -> u64 {
+        state.track_backlog(|| {
+            divert(state, meanwhile);
+            Work { received, ..Work::default() }
+        });
+        state.read(Field::Diverted) - state.read(Field::Settled)
+    }
+
+    #[test]
+    fn lost_frames_leave_the_backlog_when_the_queue_is_empty() {
+        let state = new_state();
+        divert(state, 100);
+        assert_eq!(round(state, 64, 0), 36);
+        assert_eq!(round(state, 0, 5), 5, "frames that came during the round still wait");
+    }
+
+    #[test]
+    fn frames_of_other_senders_do_not_hide_a_later_backlog() {
+        let state = new_state();
+        divert(state, 1);
+        assert_eq!(round(state, 64, 0), 0);
+        divert(state, 100);
+        assert_eq!(round(state, 64, 0), 36);
+    }
 }

@@ -28,7 +28,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const FRAME_OVERHEAD_BYTES: u32 = sys::RTE_ETHER_HDR_LEN + 2 * 4 + sys::RTE_ETHER_CRC_LEN;
 
 /// Packets in each queue, unless the device wants another number.
-const DESCRIPTORS: u16 = 1024;
+pub(crate) const DESCRIPTORS: u16 = 1024;
 
 /// The DPDK port numbers that are open. They make a [`Device`] the only one of its port, hence a queue that of one worker.
 /// Locked while devices come and go, which DPDK wants done one after another.

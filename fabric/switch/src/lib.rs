@@ -64,7 +64,7 @@ use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 
-pub use beside::FilteredPorts;
+pub use beside::{FilteredPorts, KernelCounts};
 pub use clock::Clock;
 pub use config::Config;
 #[cfg(feature = "dpdk")]

@@ -12,7 +12,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -96,6 +96,8 @@ pub struct Switch {
     pub(crate) egress_traffic: Option<TrafficCounters>,
     /// The state of the TC programs, if the node is beside the kernel.
     pub(crate) diversion: Option<DiversionState>,
+    /// The frames that were lost before the worker's port, if the node is beside the kernel.
+    pub(crate) veth_drops: Option<Arc<AtomicU64>>,
     /// Name and device of each port, by id.
     pub(crate) names: Vec<(String, PortSpec)>,
     /// The weaknesses of the NICs and the kernel, for the status.
@@ -187,6 +189,7 @@ impl Switch {
             traffic,
             egress_traffic: egress.as_ref().map(|egress| egress.program.traffic),
             diversion: diversion.as_ref().map(|diversion| diversion.lock().state()),
+            veth_drops: diversion.as_ref().map(|diversion| diversion.lock().veth_drops()),
             names,
             stations,
             is_announcement_due: Arc::default(),
@@ -297,11 +300,12 @@ impl Switch {
             }
             let published = worker.published();
             let activity = Arc::new(Activity::new());
-            let wake = Wake { mailboxes: mailboxes.clone(), doorbells: Arc::clone(&doorbells) };
+            let wake = Wake { own: id, mailboxes: mailboxes.clone(), doorbells: Arc::clone(&doorbells) };
             let (clock, stop) = (self.clock, Arc::clone(&self.stop));
             let seen = Arc::clone(&activity);
+            let diversion = self.diversion;
             let thread = lcore::spawn(eal, &format!("worker-{index}"), Some(core), move || {
-                worker::run(worker, id, clock, sleep, &wake, &stop, &seen);
+                worker::run(worker, diversion, clock, sleep, &wake, &stop, &seen);
             })?;
             self.workers.get_mut().push(RunningWorker { core, published, activity, thread });
         }

@@ -62,6 +62,7 @@ pub struct MemberStatus {
 mod of_switch {
     use std::collections::BTreeMap;
     use std::sync::Arc;
+    use std::sync::atomic::Ordering;
 
     use fabric_dataplane::counters::CounterSet;
     use fabric_dataplane::io::PortId;
@@ -194,9 +195,10 @@ mod of_switch {
             self.supervisor.lock().as_ref().map(Supervisor::problems).unwrap_or_default()
         }
 
-        /// Returns the counters of a port, including packets that the kernel's programs have handled.
+        /// Returns the counters of a port, including packets that the kernel's programs have handled, or that the worker's `veth` has dropped.
         fn statistics(&self, port: PortId) -> PortStatistics {
             let mut counted = self.ports.statistics(port).unwrap_or_default();
+            counted.rx_missed += self.veth_drops.as_ref().map_or(0, |drops| drops.load(Ordering::Relaxed));
             for traffic in self.traffic.iter().chain(&self.egress_traffic) {
                 let in_kernel = traffic.of(port);
                 counted.rx_packets += in_kernel.rx_packets;
@@ -287,7 +289,7 @@ mod of_switch {
     }
 
     fn collect_diversion(counters: DiversionCounters, metrics: &mut Metrics) {
-        let help = "Datagrams of a filter that passed unfiltered, because they were too long, had metadata, or the worker did not run.";
+        let help = "Datagrams of a filter that passed unfiltered, because they were too long, had metadata, or the worker did not run or had a full queue.";
         metrics.counter("smartswitch_bridge_unfiltered_total", help, &[], counters.unfiltered);
         let help = "Named datagrams that were left to the host's kernel, because they were too long or the worker did not run.";
         metrics.counter("smartswitch_bridge_unserved_total", help, &[], counters.unserved);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use fabric_dataplane::function::WorkerId;
 use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::{Backoff, Idle, Mailboxes, Patience, Rest, Worker};
+use fabric_dpdk::beside::DiversionState;
 use fabric_dpdk::{Clock, Doorbell, Events, Mbuf, WorkerIo};
 use nix::sys::prctl;
 use node_part::watchdog::Heartbeat;
@@ -93,6 +94,8 @@ impl Sleep {
 
 /// Wakes workers that have got packets from another one.
 pub(crate) struct Wake<P> {
+    /// The worker that wakes the others.
+    pub(crate) own: WorkerId,
     pub(crate) mailboxes: Mailboxes<P>,
     /// By worker. Empty if there is only one, or if workers do not sleep until a packet comes.
     pub(crate) doorbells: Arc<[Doorbell]>,
@@ -106,10 +109,10 @@ impl<P> Wake<P> {
     }
 }
 
-/// Runs `worker` until `stop` is set.
+/// Runs `worker` until `stop` is set. Beside the kernel, it keeps the backlog in `diversion` up to date.
 pub(crate) fn run(
     mut worker: Worker<WorkerIo>,
-    id: WorkerId,
+    diversion: Option<DiversionState>,
     clock: Clock,
     sleep: Sleep,
     wake: &Wake<Mbuf>,
@@ -129,7 +132,11 @@ pub(crate) fn run(
         worker.io().follow_ports(sleep.events());
         for _ in 0..ROUNDS {
             worker.io().set_time(now);
-            let worked = worker.step(now).found_any();
+            let work = match diversion {
+                Some(diversion) => diversion.track_backlog(|| worker.step(now)),
+                None => worker.step(now),
+            };
+            let worked = work.found_any();
             let ended = clock.now();
             load.count(worked, now, ended, activity);
             now = ended;
@@ -146,10 +153,10 @@ pub(crate) fn run(
                         guests_notify = true;
                         continue;
                     }
-                    let sleeps = is_tired && wake.mailboxes.falls_asleep(id);
+                    let sleeps = is_tired && wake.mailboxes.falls_asleep(wake.own);
                     if sleeps {
                         let is_woken = events.wait(patience.sleep_timeout(now));
-                        wake.mailboxes.wakes_up(id);
+                        wake.mailboxes.wakes_up(wake.own);
                         now = clock.now();
                         if is_woken {
                             worker.io().expect_packets();

@@ -8,6 +8,7 @@
 
 pub mod arp;
 pub mod checksum;
+mod destination;
 pub mod ethernet;
 mod headers;
 pub mod ipv4;
@@ -19,6 +20,7 @@ pub mod udp;
 pub mod udp4;
 
 pub use checksum::Sum;
+pub use destination::UdpDestination;
 pub use ethernet::{EtherType, MacAddr};
 pub use headers::{Headers, Network, Transport};
 pub use malformed::Malformed;

@@ -6,6 +6,7 @@ use std::collections::btree_map::Entry;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::packet::MacAddr;
@@ -108,7 +109,7 @@ impl Diversion {
         let named: Vec<_> = functions.iter().flat_map(|functions| functions.named_flows()).collect();
         let programs = DiversionPrograms::load(claim.generation, config.mac, config.mtu, named.len())
             .map_err(StartError::Diversion)?;
-        let receivers = programs.receivers;
+        let (entries, _) = programs.ports.as_chunks();
         let vips = functions.iter().flat_map(|functions| functions.virtual_addresses());
         let vips: Vec<Ipv4Addr> = vips.map(|(_, vip)| vip).collect();
         if !beside.manages_vips {
@@ -139,13 +140,18 @@ impl Diversion {
                 diversion.lock().set_has_filters(has_filters);
             }
         });
-        let ports = FilteredPorts { receivers, on_change };
+        let ports = FilteredPorts { entries, on_change };
         functions.iter().for_each(|functions| functions.select_filtered(ports.clone()));
         Ok(Some(diversion))
     }
 
     pub(crate) fn state(&self) -> DiversionState {
         self.programs.state
+    }
+
+    /// Returns the counter of the frames that the `veth` has dropped on their way to the worker. Each check updates it.
+    pub(crate) fn veth_drops(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.veth.drops)
     }
 
     /// Returns the DPDK device of the worker's port.

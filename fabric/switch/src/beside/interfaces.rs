@@ -6,7 +6,7 @@ use fabric_dataplane::packet::MacAddr;
 use fabric_netlink::{Netlink, attribute, encode, u32_at};
 use nix::libc::{
     ARPHRD_ETHER, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO,
-    IFLA_MASTER, IFLA_XDP, NETLINK_ROUTE, RTM_GETLINK, RTM_NEWLINK,
+    IFLA_MASTER, IFLA_STATS64, IFLA_XDP, NETLINK_ROUTE, RTM_GETLINK, RTM_NEWLINK,
 };
 
 /// The size of `struct ifinfomsg`, which precedes the attributes.
@@ -17,6 +17,8 @@ const TYPE_OFFSET: usize = 2;
 const INDEX_OFFSET: usize = 4;
 /// The offset of the interface's flags in the header.
 const FLAGS_OFFSET: usize = 8;
+/// The offset of `tx_dropped` in `struct rtnl_link_stats64`.
+const TX_DROPPED_OFFSET: usize = 56;
 /// The attribute inside `IFLA_XDP` that has the mode of the XDP program, or 0 if there is none.
 const IFLA_XDP_ATTACHED: u16 = 2;
 /// The attribute inside a bridge's `IFLA_INFO_DATA` that has its option `nf_call_iptables`.
@@ -35,6 +37,8 @@ pub(super) struct Interface {
     /// Whether this is a bridge with the option `nf_call_iptables`.
     pub(super) calls_iptables: bool,
     pub(super) has_xdp_program: bool,
+    /// The number of frames that the interface has dropped in place of sending them.
+    pub(super) tx_dropped: u64,
 }
 
 impl Interface {
@@ -61,6 +65,8 @@ impl Interface {
         let is_bridge = attribute(info, IFLA_INFO_KIND) == Some(b"bridge\0");
         let options = attribute(info, IFLA_INFO_DATA).unwrap_or_default();
         let xdp_mode = attribute(attributes, IFLA_XDP).and_then(|xdp| attribute(xdp, IFLA_XDP_ATTACHED));
+        let statistics = attribute(attributes, IFLA_STATS64).unwrap_or_default();
+        let tx_dropped = statistics.get(TX_DROPPED_OFFSET..).and_then(<[u8]>::first_chunk);
         Some(Self {
             name: String::from_utf8_lossy(name).into_owned(),
             index: u32_at(reply, INDEX_OFFSET)?,
@@ -70,6 +76,7 @@ impl Interface {
             is_bridge,
             calls_iptables: is_bridge && attribute(options, IFLA_BR_NF_CALL_IPTABLES) == Some(&[1]),
             has_xdp_program: xdp_mode.is_some_and(|mode| mode != [0]),
+            tx_dropped: tx_dropped.map_or(0, |bytes| u64::from_ne_bytes(*bytes)),
         })
     }
 }

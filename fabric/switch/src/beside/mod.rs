@@ -5,7 +5,7 @@
 //!
 //! | module | what it has |
 //! |---|---|
-//! | `filtered` | the ports whose datagrams the filters get |
+//! | `filtered` | the ports whose datagrams the filters get, and the counts of those that they miss |
 //! | `diversion` | follows the interface, and keeps the programs on it (feature `dpdk`) |
 //! | `generation` | lets two processes use one interface, but only for an upgrade (feature `dpdk`) |
 //! | `veth` | the interface pair that leads to the worker (feature `dpdk`) |
@@ -30,7 +30,7 @@ mod interfaces;
 #[cfg(feature = "dpdk")]
 mod veth;
 
-pub use filtered::FilteredPorts;
+pub use filtered::{FilteredPorts, KernelCounts};
 #[cfg(feature = "dpdk")]
 pub(crate) use {
     diversion::{Diversion, probe},

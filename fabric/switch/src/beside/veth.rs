@@ -1,6 +1,8 @@
 //! The `veth` pair between the kernel and the worker. It is no port of a bridge, whose MTU, MAC address and spanning tree it would affect.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_dpdk::beside::{Generation, TICKET_LEN, WORKER_END_PREFIX, set_veth_offloads};
 
@@ -60,6 +62,10 @@ pub(super) struct Veth {
     mtu: u16,
     /// Whether the worker's end had an XDP program at the last check.
     has_xdp_program: bool,
+    /// The number of frames that have been dropped on their way to the worker's queue, also by pairs that were replaced.
+    pub(super) drops: Arc<AtomicU64>,
+    /// The drops of the current pair that [`drops`](Self::drops) includes.
+    counted_drops: u64,
 }
 
 impl Veth {
@@ -70,6 +76,8 @@ impl Veth {
             kernel_end: end_name(KERNEL_END_PREFIX, interface, generation),
             mtu: mtu + TICKET_LEN,
             has_xdp_program: false,
+            drops: Arc::default(),
+            counted_drops: 0,
         };
         veth.restore()?;
         Ok(veth)
@@ -80,6 +88,10 @@ impl Veth {
     pub(super) fn restore(&mut self) -> Result<Interface, VethError> {
         let worker = Interface::find(&self.worker_end)?;
         let kernel = Interface::find(&self.kernel_end)?;
+        if let Some(kernel) = &kernel {
+            self.drops.fetch_add(kernel.tx_dropped.saturating_sub(self.counted_drops), Ordering::Relaxed);
+            self.counted_drops = kernel.tx_dropped;
+        }
         let had_xdp_program = self.has_xdp_program;
         self.has_xdp_program = worker.as_ref().is_some_and(|worker| worker.has_xdp_program);
         match (worker, kernel) {
@@ -95,7 +107,8 @@ impl Veth {
         Ok(Interface::find(&self.kernel_end)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?)
     }
 
-    fn add(&self) -> Result<(), IpError> {
+    fn add(&mut self) -> Result<(), IpError> {
+        self.counted_drops = 0;
         let Self { worker_end, kernel_end, mtu, .. } = self;
         ip(&format!("link add name {worker_end} mtu {mtu} type veth peer name {kernel_end} mtu {mtu}"))?;
         self.set_up()
