@@ -3,12 +3,13 @@
 
 mod support;
 
-use std::net::{SocketAddrV4, UdpSocket};
+use std::net::{IpAddr, SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
 use cluster_tests::kafka::{Broker, Settings, kcat};
-use cluster_tests::rack::{ADMIN, Driver, Rack, smartswitch_binary};
+use cluster_tests::rack::{ADMIN, Driver, Form, Rack, smartswitch_binary};
 use cluster_tests::wait;
+use cluster_tests::wire::{Ethernet, FrameSender, ethertype};
 use support::smart;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -27,12 +28,16 @@ fn reload(rack: &Rack, filters: &str) {
     let mut config: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
     config.remove("filter");
     std::fs::write(&file, format!("{config}\n{filters}")).unwrap();
-    let binary = smartswitch_binary().unwrap();
-    let report = rack
-        .switch_host()
-        .exec(binary.to_str().unwrap(), &["reload", "--admin", &ADMIN.to_string()])
-        .unwrap();
+    let report = smartswitch(rack, &["reload"]).unwrap();
     assert!(!report.contains("restart"), "{report}");
+}
+
+/// Runs a command against the rack's node. An error has the command's output too.
+fn smartswitch(rack: &Rack, command: &[&str]) -> Result<String, String> {
+    let binary = smartswitch_binary().unwrap();
+    let admin = ADMIN.to_string();
+    let arguments = [command, &["--admin", &admin]].concat();
+    rack.switch_host().exec(binary.to_str().unwrap(), &arguments).map_err(|error| error.to_string())
 }
 
 /// Datagrams that all queues on the way have room for.
@@ -144,6 +149,10 @@ fn matching_datagrams_become_records() {
         records == expected
     });
     assert!(is_whole.is_ok(), "{records}{}{}", rack.admin().status().unwrap(), rack.switch_log());
+    // The length of a missing key is -1.
+    let arguments = ["-b", &broker.address, "-C", "-e", "-t", "syslog.errors", "-o", "1", "-f", "%K %h\n"];
+    let keys_and_headers = kcat(namespace, &arguments, "").unwrap();
+    assert_eq!(keys_and_headers, format!("-1 sender={}\n", rack.client(0).address).repeat(101));
 
     kcat(namespace, &["-b", &broker.address, "-P", "-t", "other"], "first\n").unwrap();
     reload(&rack, "[[filter]]\nname = 'syslog'\nport = 514\ncontains = 'error'\ntopic = 'other'\n");
@@ -151,4 +160,78 @@ fn matching_datagrams_become_records() {
     let read = || kcat(namespace, &["-b", &broker.address, "-C", "-e", "-t", "other"], "").unwrap();
     wait::until_true("the record in the new topic", PATIENCE, || read() == format!("first\n{LAST}\n"))
         .unwrap();
+}
+
+/// Sends datagrams that filters cannot read to a port of the receiver. Two come in IPv4 fragments, and four over
+/// IPv6, of which one is in fragments and one has an extension header.
+fn send_unreadable(rack: &Rack, port: u16) {
+    let receiver = rack.host("receiver");
+    let socket = receiver.run(|| UdpSocket::bind(("::", port)).unwrap());
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let client = rack.client(0);
+    let sender = client.run(|| UdpSocket::bind("[::]:0").unwrap());
+    let send = |address: IpAddr, len: usize| {
+        // Each later fragment begins with bytes that look like a UDP header with this port.
+        let payload = port.to_be_bytes().repeat(len / 2);
+        sender.send_to(&payload, (address, port)).unwrap();
+        assert_eq!(socket.recv(&mut [0; 10_000]).unwrap(), len);
+    };
+    for len in [2000, 5000] {
+        send(receiver.address.to_ipv6_mapped().into(), len);
+    }
+    for len in [10, 1000, 5000] {
+        send(receiver.address6.into(), len);
+    }
+    // A header of destination options that has only padding, and then a UDP header without a checksum. The receiver drops this one.
+    let headers = [&[17, 0, 1, 4, 0, 0, 0, 0, 0, 1][..], &port.to_be_bytes(), &[0, 8, 0, 0]].concat();
+    let addresses = [client.address6.octets(), receiver.address6.octets()].concat();
+    let packet = [&[0x60, 0, 0, 0, 0, 16, 60, 64][..], &addresses, &headers].concat();
+    let frame = Ethernet { to: receiver.mac, from: client.mac, vlan: None }.frame(ethertype::IPV6, &packet);
+    FrameSender::open(client).unwrap().send(&frame).unwrap();
+}
+
+fn count_unreadable(form: Form) {
+    let filters = "[kafka]\nbrokers = ['127.0.0.1:19092']\n\
+         [[filter]]\nname = 'errors'\nport = 514\ncontains = 'error'\ntopic = 'logs'\n\
+         [[filter]]\nname = 'warnings'\nport = 514\ncontains = 'warning'\n\
+         [[filter]]\nname = 'elsewhere'\nport = 515\nreceiver = '192.0.2.1'\ncontains = 'error'\n";
+    let builder = smart(Driver::AfXdp, 1).form(form).host("receiver");
+    let rack = builder.configure(|config| config.more = filters.parse().unwrap()).build().unwrap();
+    for port in [516, 515, 514] {
+        send_unreadable(&rack, port);
+    }
+    let expected = [[2, 4, 0], [2, 4, 0], [0, 4, 0]];
+    let mut counts = [[0; 3]; 3];
+    let is_counted = wait::until_true("the counts", PATIENCE, || {
+        let filters = &rack.admin().status().unwrap()["filters"];
+        let count = |filter: usize, name: &str| filters[filter][name].as_u64().unwrap();
+        counts = [0, 1, 2].map(|filter| ["fragmented", "ipv6", "bypassed"].map(|name| count(filter, name)));
+        counts == expected
+    });
+    assert!(is_counted.is_ok(), "{counts:?}");
+    let metrics = rack.admin().metrics().unwrap();
+    assert_eq!([metrics.sum("filter_fragmented"), metrics.sum("filter_ipv6")], [4.0, 12.0]);
+    let shown = smartswitch(&rack, &["stream", "status"]).unwrap();
+    assert!(shown.contains("passed unfiltered: 2 in fragments, 4 over IPv6, 0 others"), "{shown}");
+
+    // The status fails, because no broker runs.
+    let status = || smartswitch(&rack, &["status"]).unwrap_or_else(|output| output);
+    for note in [
+        "IP fragments pass filter `errors` unread, and are missing in topic `logs` (2 so far); let the senders shorten",
+        "IPv6 pass filter `errors` unread, and are missing in topic `logs` (4 so far); give the senders",
+    ] {
+        let has_note = wait::until_true("the note", PATIENCE, || status().contains(note));
+        assert!(has_note.is_ok(), "{}", status());
+    }
+    assert_eq!(status().matches("unread").count(), 2, "filters without a topic have no note");
+}
+
+#[test]
+fn a_switch_counts_fragments_and_ipv6() {
+    count_unreadable(Form::Switch);
+}
+
+#[test]
+fn a_node_beside_a_bridge_counts_fragments_and_ipv6() {
+    count_unreadable(Form::BesideBridge);
 }

@@ -1,18 +1,19 @@
 //! Filters of datagrams on the packet path: syslog and JSON.
 //!
 //! A datagram that no filter on its port matches is dropped in flight. What matches goes on to its receiver, and may become a record of a
-//! topic. Fragments, and datagrams over IPv6, pass unseen.
+//! topic. Fragments, and datagrams over IPv6, pass unfiltered, and are counted.
 
 mod last_failure;
 mod mailbox;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use crossbeam_queue::ArrayQueue;
 use fabric_dataplane::counters::Published;
 use fabric_dataplane::function::{Burst, Context, NetworkFunction, Verdict};
 use fabric_dataplane::io::PacketBuf;
+use fabric_dataplane::packet::UdpDestination;
 use fabric_dataplane::packet::udp4::Udp4;
 
 pub use self::last_failure::LastFailure;
@@ -47,6 +48,12 @@ fabric_dataplane::counters! {
         failed,
         /// Matching datagrams that did not become records, because they came faster than Kafka takes them, or are damaged.
         lost,
+        /// Datagrams that passed unfiltered, because they came in IPv4 fragments.
+        fragmented,
+        /// Datagrams to the filter's port that passed unfiltered, because they came over IPv6.
+        ipv6,
+        /// Other datagrams that passed unfiltered. They had unusual headers, or the worker of a node beside the kernel could not take them.
+        bypassed,
     }
 }
 
@@ -80,11 +87,24 @@ impl WorkerFilter {
             return Some(false);
         }
         if let Some(mailbox) = &self.mailbox
-            && !(udp.checksums_ok(frame) && mailbox.put(datagram))
+            && !(udp.checksums_ok(frame) && mailbox.put(datagram, udp.src.into()))
         {
             self.counters.lost += 1;
         }
         Some(true)
+    }
+
+    /// Counts a datagram that filters cannot read, if it is for this filter. An IPv6 address may be that of any receiver.
+    fn count_unreadable(&mut self, destination: UdpDestination) {
+        if destination.port != self.filter.port {
+            return;
+        }
+        match destination.address {
+            IpAddr::V6(_) => self.counters.ipv6 += 1,
+            IpAddr::V4(address) if self.filter.receiver.is_some_and(|receiver| receiver != address) => {}
+            IpAddr::V4(_) if destination.is_fragment => self.counters.fragmented += 1,
+            IpAddr::V4(_) => self.counters.bypassed += 1,
+        }
     }
 
     /// Returns whether a datagram would pass.
@@ -152,7 +172,12 @@ impl DatagramFilters {
     }
 
     fn decide(&mut self, frame: &[u8]) -> Verdict {
-        let Some(udp) = Udp4::parse(frame) else { return Verdict::Pass };
+        let Some(udp) = Udp4::parse(frame) else {
+            if let Some(destination) = UdpDestination::parse(frame) {
+                self.filters.iter_mut().for_each(|filter| filter.count_unreadable(destination));
+            }
+            return Verdict::Pass;
+        };
         let (mut is_seen, mut is_match, mut is_record) = (false, false, false);
         for filter in &mut self.filters {
             let Some(matches) = filter.keeps(frame, &udp) else { continue };
@@ -244,7 +269,7 @@ mod tests {
             let frame = frame(514, b"no priority");
             let allocations = allocation_counter::measure(|| assert_eq!(filters.decide(&frame), expected));
             assert_eq!(allocations.count_total, 0);
-            assert_eq!(mailbox.take(|_| ()).is_some(), passes_failures);
+            assert_eq!(mailbox.take(|_, _| ()).is_some(), passes_failures);
             let WorkerFilter { filter, counters, .. } = &filters.filters[0];
             assert_eq!((counters.matched, counters.unmatched, counters.failed), (0, 0, 1));
             let reason = filter.last_failure.reason(&filter.predicate).unwrap();
@@ -258,7 +283,7 @@ mod tests {
             filter(Filter { count_only: true, ..settings("severity <= 4") }, RECEIVER);
         let verdicts = ["<3>", "<6>"].map(|text| filters.decide(&frame(514, text.as_bytes())));
         assert_eq!(verdicts, [Verdict::Pass, Verdict::Pass]);
-        assert_eq!(mailbox.take(|_| ()), None);
+        assert_eq!(mailbox.take(|_, _| ()), None);
         let counters = &filters.filters[0].counters;
         assert_eq!((counters.matched, counters.unmatched), (1, 1));
 
@@ -283,13 +308,13 @@ mod tests {
         filter.decide(&frame(514, &[b"error".as_slice(), &[b'x'; 200]].concat()));
         filter.decide(&frame(514, b"error 2"));
         filter.decide(&frame(514, b"error 3"));
-        let taken: Vec<_> = std::iter::from_fn(|| mailbox.take(<[u8]>::to_vec)).collect();
+        let taken: Vec<_> = std::iter::from_fn(|| mailbox.take(|datagram, _| datagram.to_vec())).collect();
         assert_eq!(taken, [b"<3>an error".to_vec(), b"error 2".to_vec()]);
         let FilterCounters { matched, unmatched, lost, .. } = filter.filters[0].counters;
         assert_eq!((matched, unmatched, lost), (4, 1, 2), "one is too long, and one finds no room");
-        assert!(mailbox.put(b"again"));
+        assert!(mailbox.put(b"again", RECEIVER));
         mailbox.close();
-        assert!(!mailbox.put(b"too late"));
+        assert!(!mailbox.put(b"too late", RECEIVER));
     }
 
     #[test]

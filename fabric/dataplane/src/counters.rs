@@ -79,6 +79,12 @@ impl CounterSet {
         Arc::clone(&self.workers[usize::from(worker.0)])
     }
 
+    /// Returns one counter's sum over all workers, or 0 if there is no such counter.
+    pub fn total(&self, counter: &str) -> u64 {
+        let values = self.workers.iter().flat_map(|worker| worker.read());
+        values.filter(|(name, ..)| *name == counter).map(|(.., value)| value).sum()
+    }
+
     /// Returns each counter's sum over all workers.
     pub fn totals(&self) -> BTreeMap<String, u64> {
         let mut totals = BTreeMap::new();

@@ -100,6 +100,11 @@ pub trait Functions: Send + Sync {
         Vec::new()
     }
 
+    /// Names what works worse than it could, each with a remedy. The switch shows these notes in its status.
+    fn notes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the addresses for which the functions answer ARP, each with its VLAN, or 0 for the untagged network. The node has its own
     /// address on these VLANs too.
     fn virtual_addresses(&self) -> Vec<(u16, Ipv4Addr)> {

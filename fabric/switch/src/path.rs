@@ -109,7 +109,7 @@ pub struct Switch {
     pub(crate) workers: Mutex<Vec<RunningWorker>>,
     /// Notified when the workers have stopped for an upgrade.
     pub(crate) handed_over: Notify,
-    functions: Vec<Arc<dyn Functions>>,
+    pub(crate) functions: Vec<Arc<dyn Functions>>,
     chain: Option<Arc<Chain<Packet>>>,
     kernel_rules: Vec<RuleMap>,
     pool: Mempool,

@@ -158,7 +158,14 @@ mod of_switch {
 
         fn notes(&self) -> Vec<String> {
             let of_host = self.inspector.iter().flat_map(|inspector| inspector.findings().notes);
-            self.notes.iter().cloned().chain(self.problems().note).chain(of_host).collect()
+            let of_functions = self.functions.iter().flat_map(|functions| functions.notes());
+            self.notes
+                .iter()
+                .cloned()
+                .chain(self.problems().note)
+                .chain(of_host)
+                .chain(of_functions)
+                .collect()
         }
 
         /// At an upgrade, the workers serve until the other parts have handed over.

@@ -3,6 +3,7 @@
 mod config;
 pub mod kind;
 mod status;
+mod unfiltered;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -12,8 +13,9 @@ use std::time::{Duration, Instant};
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
+use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::TICK;
-use fabric_switch::{FilteredPorts, Functions, Packet};
+use fabric_switch::{FilteredPorts, Functions, KernelCounts, Packet};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use node_part::config::Document;
@@ -27,6 +29,7 @@ use tokio::sync::watch;
 
 pub use config::FilterConfig;
 pub(crate) use status::FilterStatus;
+use unfiltered::Unfiltered;
 
 /// Maximum number of datagrams that wait for one topic.
 const MAX_WAITING: usize = 8192;
@@ -52,7 +55,9 @@ pub struct Filters {
 struct Running {
     config: FilterConfig,
     mailbox: Option<Arc<Mailbox>>,
+    /// The counters of each worker, and then those of the kernel.
     counters: CounterSet,
+    unfiltered: Unfiltered,
 }
 
 impl Running {
@@ -62,6 +67,21 @@ impl Running {
             self.mailbox.clone(),
             self.counters.of_worker(worker),
         )
+    }
+
+    fn add_kernel_counts(&self, KernelCounts { fragmented, ipv6, bypassed }: KernelCounts) {
+        if let Some(of_kernel) = self.counters.workers.last() {
+            of_kernel.add(&FilterCounters { fragmented, ipv6, bypassed, ..FilterCounters::default() });
+        }
+    }
+
+    fn notes(&self) -> Vec<String> {
+        match &self.config.topic {
+            Some(topic) if !self.config.filter.count_only => {
+                self.unfiltered.notes(&self.config.name, topic, Instant::now())
+            }
+            _ => Vec::new(),
+        }
     }
 }
 
@@ -93,7 +113,8 @@ impl Filters {
             let mailbox = config.topic.as_ref().map(|topic| {
                 Arc::clone(mailboxes.entry(topic.clone()).or_insert_with(|| self.mailbox_for(topic)))
             });
-            filters.push(Running { counters: self.counters_for(&config.name), mailbox, config });
+            let (counters, unfiltered) = self.counters_for(&config.name);
+            filters.push(Running { config, mailbox, counters, unfiltered });
         }
         for (worker, pending) in (0..).map(WorkerId).zip(&self.pending) {
             pending.set(filters.iter().map(|filter| filter.on_worker(worker)).collect());
@@ -107,13 +128,21 @@ impl Filters {
         existing.unwrap_or_else(|| Arc::new(Mailbox::new(MAX_WAITING, self.mtu.into())))
     }
 
-    fn counters_for(&self, name: &str) -> CounterSet {
+    fn counters_for(&self, name: &str) -> (CounterSet, Unfiltered) {
         if let Some(existing) = self.filters.lock().iter().find(|filter| filter.config.name == name) {
-            return existing.counters.clone();
+            return (existing.counters.clone(), existing.unfiltered);
         }
-        CounterSet {
-            by_worker: false,
-            ..CounterSet::new::<FilterCounters>("filter", Some(name), self.pending.len())
+        let counters = CounterSet::new::<FilterCounters>("filter", Some(name), self.pending.len() + 1);
+        (CounterSet { by_worker: false, ..counters }, Unfiltered::default())
+    }
+
+    /// Moves the kernel's counts of each port to the filters of that port.
+    fn collect_kernel_counts(&self, filters: &[Running]) {
+        let Some(ports) = self.ports.get() else { return };
+        let mut taken = BTreeMap::new();
+        for running in filters {
+            let port = running.config.filter.port;
+            running.add_kernel_counts(*taken.entry(port).or_insert_with(|| ports.take_counts(port)));
         }
     }
 
@@ -152,9 +181,21 @@ impl Functions for Filters {
         self.filters.lock().iter().map(|filter| filter.counters.clone()).collect()
     }
 
+    fn notes(&self) -> Vec<String> {
+        self.filters.lock().iter().flat_map(Running::notes).collect()
+    }
+
     fn select_filtered(&self, ports: FilteredPorts) {
         _ = self.ports.set(ports);
         self.update_ports();
+    }
+
+    fn maintain(&self, _: Nanos) {
+        // A reload holds the lock while it attaches programs, and the other functions of this thread must not wait for that.
+        let Some(mut filters) = self.filters.try_lock() else { return };
+        self.collect_kernel_counts(&filters);
+        let now = Instant::now();
+        filters.iter_mut().for_each(|running| running.unfiltered.check(&running.counters, now));
     }
 }
 
@@ -175,6 +216,7 @@ impl Part for Filters {
     }
 
     fn reload(&self, new: &Document<'_>) -> Result<(), BoxError> {
+        self.collect_kernel_counts(&self.filters.lock());
         let mailboxes = self.replace(FilterConfig::read(new));
         self.update_ports();
         // Workers fill the mailbox of a removed topic until they have the new filters.

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::indexmap::IndexMap;
 use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::protocol::StrBytes;
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
 use node_budget::unix_time;
 use node_part::Draining;
@@ -23,9 +24,11 @@ use crate::filters::Mailboxes;
 
 /// The version in which the node writes: it names topics.
 const PRODUCE: i16 = 9;
+/// The header of a record that has the sender's address. A key would tie each sender to one partition.
+const SENDER_HEADER: &str = "sender";
 /// Datagrams are written so often.
 const LINGER: Duration = Duration::from_millis(20);
-/// Bytes of datagrams in a batch. Kafka takes 1 MiB by default.
+/// Bytes of datagrams and their headers in a batch. Kafka takes 1 MiB by default.
 const BATCH: usize = 512 << 10;
 /// How long a broker may take for a batch. Less than a node has to end.
 const SEND: Duration = Duration::from_secs(4);
@@ -121,9 +124,11 @@ fn take(mailbox: &Mailbox) -> Vec<Record> {
     let timestamp = unix_time(SystemTime::now()).as_millis() as i64;
     let (mut records, mut bytes) = (Vec::new(), 0);
     while bytes < BATCH
-        && let Some(value) = mailbox.take(Bytes::copy_from_slice)
+        && let Some((value, sender)) =
+            mailbox.take(|datagram, sender| (Bytes::copy_from_slice(datagram), sender))
     {
-        bytes += value.len();
+        let sender = Bytes::from(sender.to_string());
+        bytes += value.len() + SENDER_HEADER.len() + sender.len();
         records.push(Record {
             transactional: false,
             control: false,
@@ -138,7 +143,7 @@ fn take(mailbox: &Mailbox) -> Vec<Record> {
             timestamp,
             key: None,
             value: Some(value),
-            headers: IndexMap::new(),
+            headers: IndexMap::from([(StrBytes::from_static_str(SENDER_HEADER), Some(sender))]),
         });
     }
     records

@@ -1,5 +1,6 @@
 //! The queue between the workers and the task that writes a topic.
 
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crossbeam_queue::ArrayQueue;
@@ -9,7 +10,8 @@ use crossbeam_queue::ArrayQueue;
 pub struct Mailbox {
     is_closed: AtomicBool,
     free: ArrayQueue<Vec<u8>>,
-    full: ArrayQueue<Vec<u8>>,
+    /// Each datagram with its sender.
+    full: ArrayQueue<(Vec<u8>, Ipv4Addr)>,
 }
 
 impl Mailbox {
@@ -31,24 +33,25 @@ impl Mailbox {
     }
 
     /// Copies a datagram into the mailbox. Returns `false` if that is full or closed.
-    pub(super) fn put(&self, datagram: &[u8]) -> bool {
+    pub(super) fn put(&self, datagram: &[u8], sender: Ipv4Addr) -> bool {
         if self.is_closed() {
             return false;
         }
         let Some(mut memory) = self.free.pop() else { return false };
-        let fits = datagram.len() <= memory.capacity();
-        if fits {
-            memory.extend_from_slice(datagram);
-        }
         // Both queues have room for all memory there is.
-        _ = if fits { self.full.push(memory) } else { self.free.push(memory) };
-        fits
+        if datagram.len() > memory.capacity() {
+            _ = self.free.push(memory);
+            return false;
+        }
+        memory.extend_from_slice(datagram);
+        _ = self.full.push((memory, sender));
+        true
     }
 
-    /// Takes the oldest datagram out, and hands it to `read`. `None` if there is none.
-    pub fn take<T>(&self, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
-        let mut memory = self.full.pop()?;
-        let result = read(&memory);
+    /// Takes the oldest datagram out, and hands it to `read` with its sender. `None` if there is none.
+    pub fn take<T>(&self, read: impl FnOnce(&[u8], Ipv4Addr) -> T) -> Option<T> {
+        let (mut memory, sender) = self.full.pop()?;
+        let result = read(&memory, sender);
         memory.clear();
         _ = self.free.push(memory);
         Some(result)

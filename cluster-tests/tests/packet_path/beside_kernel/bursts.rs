@@ -57,6 +57,8 @@ fn send_burst(rack: &Rack, flow: &Flow, node: Pid) -> usize {
     assert!(arrived == lines);
     assert_eq!(counter(rack, "rx_missed"), missed);
     let waited = BURST_LINES - (counter(rack, "bridge_unfiltered") - unfiltered) as usize;
+    let is_counted = || counter(rack, "filter_bypassed") == counter(rack, "bridge_unfiltered");
+    wait::until_true("the filter's count", IN_TIME, is_counted).unwrap();
     assert!(flow.is_filtered());
     waited
 }

@@ -27,12 +27,17 @@ pub(crate) struct FilterStatus {
     failure: Option<String>,
     /// Datagrams that passed, but did not become records.
     lost: u64,
+    /// Datagrams in IPv4 fragments, which passed unfiltered.
+    fragmented: u64,
+    /// Datagrams over IPv6, which passed unfiltered.
+    ipv6: u64,
+    /// Other datagrams that passed unfiltered.
+    bypassed: u64,
 }
 
 impl FilterStatus {
     pub(super) fn new(config: &FilterConfig, counters: &CounterSet) -> Self {
-        let totals = counters.totals();
-        let count = |name: &str| totals.get(name).copied().unwrap_or_default();
+        let count = |name: &str| counters.total(name);
         let filter = &config.filter;
         Self {
             name: config.name.clone(),
@@ -45,18 +50,26 @@ impl FilterStatus {
             failed: count("failed"),
             failure: filter.last_failure.reason(&filter.predicate),
             lost: count("lost"),
+            fragmented: count("fragmented"),
+            ipv6: count("ipv6"),
+            bypassed: count("bypassed"),
         }
     }
 
     /// Prints the filter's lines of `stream status`.
     pub(crate) fn show(&self) {
-        let Self { name, matched, unmatched, failed, lost, .. } = self;
+        let Self { name, matched, unmatched, failed, lost, fragmented, ipv6, bypassed, .. } = self;
         let effect = match &self.topic {
             _ if self.count_only => "; it only counts".to_owned(),
             Some(topic) => format!(", {lost} lost on the way to topic {topic}"),
             None => String::new(),
         };
         say(format_args!("filter {name}: {matched} datagrams matched, {unmatched} did not{effect}"));
+        if fragmented + ipv6 + bypassed > 0 {
+            say(format_args!(
+                "  passed unfiltered: {fragmented} in fragments, {ipv6} over IPv6, {bypassed} others"
+            ));
+        }
         if *failed > 0 {
             let setting = if self.passes_failures { "pass" } else { "drop" };
             say(format_args!("  {failed} could not be evaluated (on_error = \"{setting}\")"));
