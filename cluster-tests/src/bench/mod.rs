@@ -2,6 +2,7 @@
 //!
 //! | module | what it is |
 //! |---|---|
+//! | [`accounts`] | all CPU time of a middle box, without that of other hosts |
 //! | [`capacity`] | packets each second of one core |
 //! | [`comparison`] | arms that are measured in rounds, with their table and JSON |
 //! | [`cpu_time`] | processor time of a process |
@@ -15,6 +16,7 @@
 //! | [`table`] | tables as Markdown |
 //! | [`twemproxy`] | the configuration of the proxy that others are compared with |
 
+pub mod accounts;
 pub mod capacity;
 pub mod comparison;
 pub mod cpu_time;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::net::SocketAddrV4;
 
 use cluster_tests::RackError;
+use cluster_tests::bench::accounts::Position;
 use cluster_tests::load::{Target, Transport};
 use cluster_tests::rack::{Form, MEMCACHED_PORT, Process, Rack, SwitchProgram};
 
@@ -62,6 +63,17 @@ impl MiddleBox {
             Self::Node(form) => default_node::add_to(builder, form).build(),
             Self::TwemproxyOnOwnHost => builder.host(twemproxy::HOST).switch(SwitchProgram::Bridge).build(),
             Self::BridgeAlone | Self::TwemproxyBesideBridge => builder.switch(SwitchProgram::Bridge).build(),
+        }
+    }
+
+    /// Returns where this box is in its rack.
+    pub(super) fn position(self, rack: &Rack) -> Position<'_> {
+        match self {
+            Self::BridgeAlone
+            | Self::TwemproxyBesideBridge
+            | Self::Node(Form::Switch | Form::BesideBridge) => Position::Switch,
+            Self::Node(Form::OnePort | Form::Interface) => Position::BehindBridge,
+            Self::TwemproxyOnOwnHost => Position::Host(rack.host(twemproxy::HOST)),
         }
     }
 

@@ -3,7 +3,6 @@
 //! The time includes all work of the box's kernel, and no work of another host. [`accounts`] explains how the two are told apart,
 //! and [`control`] checks that in each round.
 
-mod accounts;
 mod arms;
 mod control;
 mod results;
@@ -14,13 +13,13 @@ use std::error::Error;
 use std::time::Duration;
 
 use cluster_tests::RackError;
+use cluster_tests::bench::accounts::{self, Accounts};
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::load::{Closed, Keys, Order, Transport};
 use cluster_tests::rack::{Process, Rack};
 
 use crate::Plan;
 use crate::rack::fill;
-use accounts::Accounts;
 use arms::{Arm, IN_FLIGHT};
 use results::{Cost, Samples};
 
@@ -71,7 +70,8 @@ fn measure_arm(
     fill(&rack, &[COLD_KEYS])?;
     let twemproxy = arm.middle_box.start_twemproxy(&rack)?;
     let node = rack.switch_process_id();
-    let accounts = Accounts::open(&rack, arm.middle_box, node.or(twemproxy.as_ref().map(Process::id)))?;
+    let position = arm.middle_box.position(&rack);
+    let accounts = Accounts::open(&rack, position, node.or(twemproxy.as_ref().map(Process::id)))?;
     let bench = Bench { rack: &rack, arm, accounts, duration: plan.times.throughput };
 
     let warm_up = plan.times.warm_up;

@@ -14,20 +14,30 @@ use std::error::Error;
 use std::time::Duration;
 use std::{io, process};
 
-use cluster_tests::RackError;
-use cluster_tests::bench::cpu_time;
-use cluster_tests::rack::{Form, Host, LINK, RACK_LINK, Rack, Server, command, run};
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::unistd::Pid;
 
-use super::arms::MiddleBox;
-use crate::twemproxy;
+use super::cpu_time;
+use crate::RackError;
+use crate::rack::{Host, LINK, RACK_LINK, Rack, Server, command, run};
 
 /// The core that runs the whole rack. The rack's configuration gives the node's worker the same one.
 const CORE: usize = 1;
 
+/// The box's position in its rack, which decides whose interfaces are whose.
+#[derive(Clone, Copy, Debug)]
+pub enum Position<'a> {
+    /// The box is the rack's switch, or runs its bridge.
+    Switch,
+    /// The box is the node's host, and its [`RACK_LINK`] leads to a bridge on another host.
+    BehindBridge,
+    /// The box is one of the rack's other hosts.
+    Host(&'a Host),
+}
+
 /// The process ids whose CPU time is counted.
-pub(super) struct Accounts {
+#[derive(Debug)]
+pub struct Accounts {
     /// `None` for a bridge alone.
     box_process: Option<u32>,
     /// The NAPI threads of the box's interfaces, and the core's ksoftirqd.
@@ -37,24 +47,27 @@ pub(super) struct Accounts {
 }
 
 /// The CPU time of each account.
-#[derive(Clone, Copy)]
-pub(super) struct CpuTimes {
+#[derive(Clone, Copy, Debug)]
+pub struct CpuTimes {
     /// The box's process, with its system calls.
-    pub(super) box_process: Duration,
+    pub box_process: Duration,
     /// The box's kernel, from the arrival of a frame until it is queued for a socket or for a link. This includes XDP and TC programs.
-    pub(super) box_receiving: Duration,
+    pub box_receiving: Duration,
     /// The client, the servers, and a bridge that is not on the box's host.
-    pub(super) others: Duration,
+    pub others: Duration,
 }
 
 impl Accounts {
-    /// Turns on threaded NAPI in the whole rack, and moves the box and the servers to [`CORE`].
-    pub(super) fn open(
+    /// Turns on threaded NAPI in the whole rack, and moves the box and the servers to one core.
+    ///
+    /// # Errors
+    /// If a link cannot be set up, or if the kernel's threads are not visible, as in a container.
+    pub fn open(
         rack: &Rack,
-        middle_box: MiddleBox,
+        position: Position<'_>,
         box_process: Option<u32>,
     ) -> Result<Self, Box<dyn Error>> {
-        let interfaces = Interfaces::of(rack, middle_box);
+        let interfaces = Interfaces::of(rack, position);
         // Only the box's own virtual interfaces still use softirqs, and ksoftirqd may take those over.
         let mut box_receiving = cpu_time::kernel_threads(&format!("ksoftirqd/{CORE}\n"))?;
         for interface in &interfaces.of_box {
@@ -75,7 +88,10 @@ impl Accounts {
     }
 
     /// Returns the CPU times so far.
-    pub(super) fn read(&self) -> io::Result<CpuTimes> {
+    ///
+    /// # Errors
+    /// If one of the processes has ended.
+    pub fn read(&self) -> io::Result<CpuTimes> {
         Ok(CpuTimes {
             box_process: cpu_time::of_all(self.box_process.as_slice())?,
             box_receiving: cpu_time::of_all(&self.box_receiving)?,
@@ -85,7 +101,8 @@ impl Accounts {
 }
 
 impl CpuTimes {
-    pub(super) fn since(self, earlier: Self) -> Self {
+    /// Returns the CPU times that were spent after `earlier`.
+    pub fn since(self, earlier: Self) -> Self {
         Self {
             box_process: self.box_process.saturating_sub(earlier.box_process),
             box_receiving: self.box_receiving.saturating_sub(earlier.box_receiving),
@@ -94,8 +111,11 @@ impl CpuTimes {
     }
 }
 
-/// Moves the calling thread to [`CORE`].
-pub(super) fn pin_this_thread() -> nix::Result<()> {
+/// Moves the calling thread to the rack's core.
+///
+/// # Errors
+/// If the machine has only one core.
+pub fn pin_this_thread() -> nix::Result<()> {
     let mut cores = CpuSet::new();
     cores.set(CORE)?;
     sched_setaffinity(Pid::from_raw(0), &cores)
@@ -115,7 +135,7 @@ struct Interfaces {
 }
 
 impl Interfaces {
-    fn of(rack: &Rack, middle_box: MiddleBox) -> Self {
+    fn of(rack: &Rack, position: Position<'_>) -> Self {
         let hosts: Vec<&Host> =
             rack.clients().iter().chain(rack.servers().iter().map(|server| &server.host)).collect();
         let ports_in = |namespace: &str| -> Vec<Interface> {
@@ -124,22 +144,19 @@ impl Interfaces {
         let switch = rack.switch_host();
         let mut of_others: Vec<Interface> =
             hosts.iter().map(|host| Interface::new(&host.namespace, LINK)).collect();
-        let of_box = match middle_box {
-            MiddleBox::BridgeAlone
-            | MiddleBox::TwemproxyBesideBridge
-            | MiddleBox::Node(Form::Switch | Form::BesideBridge) => ports_in(&switch.namespace),
-            MiddleBox::Node(Form::OnePort | Form::Interface) => {
+        let of_box = match position {
+            Position::Switch => ports_in(&switch.namespace),
+            Position::BehindBridge => {
                 // The names of a rack's namespaces differ only in the host's name at their end.
                 let bridge = format!("{}bridge", switch.namespace.trim_end_matches(&switch.name));
                 of_others.extend(ports_in(&bridge));
                 of_others.push(Interface::new(&bridge, LINK));
                 vec![Interface::new(&switch.namespace, RACK_LINK)]
             }
-            MiddleBox::TwemproxyOnOwnHost => {
-                let proxy = rack.host(twemproxy::HOST);
+            Position::Host(host) => {
                 of_others.extend(ports_in(&switch.namespace));
-                of_others.push(Interface::new(&switch.namespace, &proxy.port));
-                vec![Interface::new(&proxy.namespace, LINK)]
+                of_others.push(Interface::new(&switch.namespace, &host.port));
+                vec![Interface::new(&host.namespace, LINK)]
             }
         };
         Self { of_box, of_others }
