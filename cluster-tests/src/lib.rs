@@ -29,6 +29,7 @@
 //! | [`proxied`] | memcached servers and a node that serves them over TCP, as a pool or by a route, on the loopback interface |
 //! | [`random`] | a small seeded generator |
 //! | `routed` | racks with networks of their own behind a router, whose nodes are their switches (feature `directory`) |
+//! | [`rsyslog`] | rsyslog as a relay, to compare filters with |
 //! | [`scratch`] | a directory that goes when it is no longer needed |
 //! | [`upgrade`] | the processes that `smartswitch upgrade` starts |
 //! | [`wait`] | waiting for a condition, with a deadline |
@@ -58,6 +59,7 @@ pub mod proxied;
 pub mod rack;
 #[cfg(feature = "directory")]
 pub mod routed;
+pub mod rsyslog;
 pub mod scratch;
 pub mod upgrade;
 pub mod wait;

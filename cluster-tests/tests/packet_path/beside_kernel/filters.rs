@@ -1,5 +1,7 @@
 //! A datagram that passes a filter enters its port again, as it came.
 
+mod predicates;
+
 use std::net::SocketAddrV4;
 
 use cluster_tests::rack::{Driver, Form, LINK, NODE_ADDRESS, Rack};
