@@ -234,9 +234,12 @@ bench-racks: setup-racks ## The latency of memcached in the racks of `lab`, with
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_RELEASE))
 	ops/lab/hosts 3 /usr/bin/python3 -B -m cluster-tests.racks.latency $(or $(SMARTSWITCH_BIN),$(RELEASE)/smartswitch) $(ARGS)
 
-bench-stream: setup-bench ## Kafka through nodes beside direct access, and the bytes between racks. (*)
+# This driver times predicates in its own process, so their crates are optimized too.
+bench-stream: OPTIMIZED_DRIVER += $(foreach crate,stream memchr,$(addprefix --config profile.fast.package.$(crate).,opt-level=3 debug-assertions=false overflow-checks=false codegen-units=1))
+
+bench-stream: setup-bench ## Kafka through nodes beside direct access, and datagram filters beside rsyslog. ONLY=datagrams or ONLY=kafka for a part. (*)
 	$(BUILD_BENCH)
-	$(BENCH)
+	$(BENCH) $(ONLY:%=--only %)
 
 ##@ Other
 

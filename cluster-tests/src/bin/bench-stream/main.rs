@@ -1,8 +1,9 @@
-//! `bench-stream`: Kafka through nodes, beside direct access to the broker.
+//! `bench-stream`: Kafka through nodes beside direct access to the broker, and datagram filters beside rsyslog.
 //!
-//! The broker is in one rack. Consumers are in another one, behind an uplink of 200 Mbit/s. They read through the node in their rack, or
+//! For Kafka, the broker is in one rack. Consumers are in another one, behind an uplink of 200 Mbit/s. They read through the node in their rack, or
 //! straight from the broker. Producers are in the broker's rack. The clients are kcat, and all of it runs on this machine.
 
+mod datagrams;
 mod filter;
 mod report;
 
@@ -10,7 +11,7 @@ use std::error::Error;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use cluster_tests::bench::cpu_time;
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::report::Output;
@@ -37,10 +38,13 @@ const VIEWS: [(&str, &str); 3] = [
 ];
 
 #[derive(Debug, Parser)]
-#[command(about = "Measures Kafka through nodes, beside direct access")]
+#[command(about = "Measures Kafka through nodes, beside direct access, and datagram filters beside rsyslog")]
 struct Arguments {
     #[command(flatten)]
     output: Output,
+    /// Only this part; may be repeated.
+    #[arg(long, value_enum)]
+    only: Vec<Part>,
     /// Records of each topic.
     #[arg(long, default_value_t = 60_000)]
     records: usize,
@@ -49,9 +53,27 @@ struct Arguments {
     rounds: usize,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Part {
+    Datagrams,
+    Kafka,
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
     let mut report = Report::begin(arguments.rounds);
+    let is_wanted = |part| arguments.only.is_empty() || arguments.only.contains(&part);
+    if is_wanted(Part::Datagrams) {
+        report.datagrams = Some(datagrams::measure(arguments.rounds)?);
+    }
+    if is_wanted(Part::Kafka) {
+        measure_kafka(&arguments, &mut report)?;
+    }
+    arguments.output.publish(&report)?;
+    Ok(())
+}
+
+fn measure_kafka(arguments: &Arguments, report: &mut Report) -> Result<(), Box<dyn Error>> {
     // The filter runs inside this program, not in the node's binary.
     if cfg!(debug_assertions) {
         eprintln!("skipped: the filter needs a release build of bench-stream");
@@ -78,12 +100,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     })?;
     let bar = Progress.bar("stream", arguments.rounds as u64);
     for round in 0..arguments.rounds {
-        measure(&fleet, &broker, round, arguments.records, &mut report)?;
+        measure(&fleet, &broker, round, arguments.records, report)?;
         bar.inc(1);
     }
     bar.finish_and_clear();
     report.compare();
-    arguments.output.publish(&report)?;
     Ok(())
 }
 

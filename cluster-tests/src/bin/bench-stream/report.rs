@@ -8,6 +8,7 @@ use cluster_tests::bench::spread::Spread;
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
+use crate::datagrams::Datagrams;
 use crate::filter::Speeds;
 
 /// One measurement.
@@ -36,6 +37,8 @@ pub(crate) struct Report {
     /// How long records are on their way to another rack, at 10,000 records a second.
     delays: BTreeMap<&'static str, Delays>,
     rows: Vec<Row>,
+    /// The cost of datagram filters.
+    pub(crate) datagrams: Option<Datagrams>,
 }
 
 /// Milliseconds in each round.
@@ -74,7 +77,15 @@ impl Report {
     /// An empty one, for here and now.
     pub(crate) fn begin(rounds: usize) -> Self {
         let (ratio_to_direct, spine_share, filter_mrps, delays, rows) = Default::default();
-        Self { run: Run::begin(rounds), ratio_to_direct, spine_share, filter_mrps, delays, rows }
+        Self {
+            run: Run::begin(rounds),
+            ratio_to_direct,
+            spine_share,
+            filter_mrps,
+            delays,
+            rows,
+            datagrams: None,
+        }
     }
 
     /// Adds the delay of records in a round: its median and 99th percentile.
@@ -149,8 +160,9 @@ impl report::Report for Report {
             ("bytes between racks, view of 10 %", &self.spine_share.view_10_percent, 3),
             ("bytes between racks, view of 100 %", &self.spine_share.view_100_percent, 3),
         ] {
-            let spread = spread.as_ref().map_or_else(String::new, |spread| spread.show(digits));
-            compared.row([name.to_owned(), spread]);
+            if let Some(spread) = spread {
+                compared.row([name.to_owned(), spread.show(digits)]);
+            }
         }
         let heads = ["way", "median in ms", "99th percentile in ms"];
         let mut delays =
@@ -167,6 +179,7 @@ impl report::Report for Report {
         vec![
             Section::new("stream-kafka", [speeds, compared, delays]),
             Section::new("stream-filter", [filter]),
+            Section::new("stream-datagrams", self.datagrams.iter().flat_map(Datagrams::tables)),
         ]
     }
 }
