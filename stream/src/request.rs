@@ -3,7 +3,11 @@
 //! The crate `kafka-protocol` reserves memory for as many items as a list says it has. A request of 30 bytes can say that it has four
 //! billion.
 
+mod share;
+
 use kafka_protocol::messages::ApiKey;
+
+pub use self::share::{SHARE_LAYOUT, SHARE_VERSIONS, ShareAcknowledgeReply, ShareFetch};
 
 /// The last version of `Fetch` that is checked. Versions 17 and 18 only add fields for brokers that replicate.
 pub const LAST_FETCH: i16 = 16;
@@ -34,6 +38,8 @@ enum Field {
     List(Vec<Field>),
     /// Numbers of four bytes.
     Numbers,
+    /// Items that each have their length in front.
+    Texts,
 }
 
 /// The rest of a message.
@@ -78,13 +84,34 @@ pub fn is_whole(key: ApiKey, version: i16, body: &[u8]) -> bool {
         ApiKey::WriteTxnMarkers if version == LAST_MARKERS => {
             (1, vec![List(vec![Fixed(11), List(vec![Text, Field::Numbers]), Fixed(4)])])
         }
+        ApiKey::ShareGroupHeartbeat if version == 1 => (0, vec![Text, Text, Fixed(4), Text, Field::Texts]),
+        ApiKey::ShareFetch if SHARE_VERSIONS.contains(&version) => {
+            // Two offsets, and a list of single bytes, which is encoded like a text.
+            let acknowledgements = List(vec![Fixed(16), Text]);
+            let fetched = List(vec![Fixed(16), List(vec![Fixed(4), acknowledgements])]);
+            let forgotten = List(vec![Fixed(16), Field::Numbers]);
+            (0, vec![Text, Text, Fixed(24 + since(2, 2)), fetched, forgotten])
+        }
         _ => return false,
     };
     Rest { bytes: body, is_flexible: version >= flexible_from }.structure(&fields).is_some()
 }
 
 impl Rest<'_> {
+    /// Skips the fields of a structure, and its tagged fields.
     fn structure(&mut self, fields: &[Field]) -> Option<()> {
+        self.fields(fields)?;
+        if self.is_flexible {
+            for _ in 0..self.varint()? {
+                self.varint()?;
+                let len = self.varint()?;
+                self.skip(len)?;
+            }
+        }
+        Some(())
+    }
+
+    fn fields(&mut self, fields: &[Field]) -> Option<()> {
         for field in fields {
             match field {
                 Field::Fixed(len) => self.skip(*len)?,
@@ -96,6 +123,11 @@ impl Rest<'_> {
                     let count = self.count()?;
                     self.skip(count.checked_mul(4)?)?;
                 }
+                Field::Texts => {
+                    for _ in 0..self.count()? {
+                        self.fields(&[Field::Text])?;
+                    }
+                }
                 Field::List(item) => {
                     for _ in 0..self.count()? {
                         // An item that takes no bytes would be counted without an end.
@@ -106,13 +138,6 @@ impl Rest<'_> {
                         }
                     }
                 }
-            }
-        }
-        if self.is_flexible {
-            for _ in 0..self.varint()? {
-                self.varint()?;
-                let len = self.varint()?;
-                self.skip(len)?;
             }
         }
         Some(())

@@ -3,11 +3,11 @@
 
 use kafka_protocol::messages::{
     ApiKey, FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetForLeaderEpochRequest,
-    TxnOffsetCommitRequest, WriteTxnMarkersRequest,
+    ShareGroupHeartbeatRequest, TxnOffsetCommitRequest, WriteTxnMarkersRequest,
 };
 use kafka_protocol::protocol::Decodable as _;
 use libfuzzer_sys::fuzz_target;
-use stream::request::is_whole;
+use stream::request::{ShareFetch, is_whole};
 
 fuzz_target!(|data: &[u8]| {
     drop(["PLAIN", "SCRAM-SHA-256"].map(|mechanism| stream::hosts::user(mechanism, data)));
@@ -16,6 +16,10 @@ fuzz_target!(|data: &[u8]| {
         assert_eq!(stream::committed::unpack(0, &packed), Some((7, &*metadata)));
     }
     let [kind, version, body @ ..] = data else { return };
+    if let Some(fetch) = ShareFetch::decode(i16::from(*version % 4), body) {
+        let encoded = fetch.encode().unwrap();
+        assert_eq!(ShareFetch::decode(i16::from(*version % 4), &encoded), Some(fetch));
+    }
     let keys = [
         ApiKey::Fetch,
         ApiKey::ListOffsets,
@@ -23,6 +27,7 @@ fuzz_target!(|data: &[u8]| {
         ApiKey::OffsetCommit,
         ApiKey::TxnOffsetCommit,
         ApiKey::WriteTxnMarkers,
+        ApiKey::ShareGroupHeartbeat,
     ];
     let key = keys[usize::from(*kind) % keys.len()];
     let versions = key.valid_versions();
@@ -35,6 +40,7 @@ fuzz_target!(|data: &[u8]| {
             ApiKey::OffsetCommit => drop(OffsetCommitRequest::decode(body, version)),
             ApiKey::TxnOffsetCommit => drop(TxnOffsetCommitRequest::decode(body, version)),
             ApiKey::WriteTxnMarkers => drop(WriteTxnMarkersRequest::decode(body, version)),
+            ApiKey::ShareGroupHeartbeat => drop(ShareGroupHeartbeatRequest::decode(body, version)),
             _ => drop(OffsetForLeaderEpochRequest::decode(body, version)),
         }
     }

@@ -5,6 +5,7 @@ mod cut_off;
 mod operating;
 mod reading;
 mod restore;
+mod share_groups;
 mod tap;
 mod unattended;
 mod upgrade;

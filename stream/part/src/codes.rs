@@ -20,11 +20,14 @@ pub(crate) const CLUSTER_REFUSED: i16 = 31;
 pub(crate) const UNSUPPORTED_MECHANISM: i16 = 33;
 pub(crate) const UNSUPPORTED_VERSION: i16 = 35;
 pub(crate) const TOPIC_EXISTS: i16 = 36;
+pub(crate) const INVALID_REQUEST: i16 = 42;
 pub(crate) const SECURITY_DISABLED: i16 = 54;
 /// The client has missed a change of the leader. It then checks whether the log was truncated.
 pub(crate) const OLD_EPOCH: i16 = 74;
 pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
 pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
+/// The client opens a new share session, and lists all its partitions.
+pub(crate) const SHARE_SESSION_NOT_FOUND: i16 = 122;
 
 /// Turns a code other than 0 into an error with its name.
 pub(crate) fn check(code: i16) -> Result<(), BoxError> {

@@ -178,6 +178,7 @@ impl KafkaPart {
             peers,
             packs_commits: config.zero_lag_at_brokers,
             unknown: versions::Unknown::default(),
+            share_groups: relay::share::ShareGroups::new(budget),
             responses: Arc::default(),
         });
         let limits = Connections {

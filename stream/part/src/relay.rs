@@ -6,6 +6,7 @@
 
 mod login;
 mod reading;
+pub(crate) mod share;
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -67,6 +68,7 @@ pub(crate) struct Relay {
     /// Whether commits go through [`commits::pack`].
     pub(crate) packs_commits: bool,
     pub(crate) unknown: Unknown,
+    pub(crate) share_groups: share::ShareGroups,
     pub(crate) responses: Arc<Responses>,
 }
 
@@ -109,6 +111,7 @@ struct Requests {
     in_flight: Arc<InFlight>,
     identity: Client,
     login: Login,
+    share: share::ShareClient,
     library: Library,
     gaps: Gaps,
     rights: HashMap<Key, Right>,
@@ -124,6 +127,7 @@ impl Relay {
         route: Route,
         draining: Draining,
     ) -> Result<(), BoxError> {
+        let share = share::ShareClient::new(route.node.clone());
         let (waiting, replies) = mpsc::channel(MAX_WAITING);
         let in_flight = Arc::new(InFlight::new(Arc::clone(&self.responses)));
         let replies =
@@ -135,6 +139,7 @@ impl Relay {
             address: route.broker,
             identity: Client { address: route.client, user: Some(ANONYMOUS.to_owned()) },
             login: Login::NotBegun,
+            share,
             library: Library::Other,
             gaps: Gaps::Plain,
             waiting,
@@ -287,6 +292,10 @@ impl Requests {
                         continue;
                     }
                     self.begin(len, &request).await?;
+                }
+                Some(key @ (ApiKey::ShareGroupHeartbeat | ApiKey::ShareFetch)) => {
+                    self.share_request(key, parsed, &head, rest).await?;
+                    continue;
                 }
                 Some(ApiKey::Produce) => {
                     self.begin(len, &head).await?;

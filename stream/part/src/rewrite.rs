@@ -6,8 +6,8 @@ use kafka_protocol::messages::{
     DescribeProducersResponse, FindCoordinatorResponse, MetadataResponse, OffsetFetchResponse,
     ProduceResponse, ResponseHeader,
 };
-use kafka_protocol::protocol::{Decodable as _, StrBytes};
-use stream::request::layout;
+use kafka_protocol::protocol::{Decodable as _, Encodable as _, StrBytes};
+use stream::request::{ShareAcknowledgeReply, layout};
 
 use crate::address::Address;
 use crate::codes::UNSUPPORTED_VERSION;
@@ -34,7 +34,13 @@ impl Request {
                 && self.version >= self.key.valid_versions().min
                 && versions::is_readable(self.key, self.version);
         }
-        let keys = [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::DescribeCluster];
+        let keys = [
+            ApiKey::ApiVersions,
+            ApiKey::Metadata,
+            ApiKey::FindCoordinator,
+            ApiKey::DescribeCluster,
+            ApiKey::ShareAcknowledge,
+        ];
         // From version 10 on, producers learn about new leaders from replies.
         let names_brokers = self.key == ApiKey::Produce && self.version >= 10;
         names_brokers || !self.produced.refusals.is_empty() || keys.contains(&self.key)
@@ -50,13 +56,6 @@ impl Request {
         let Self { key, version, produced, names_peers } = self;
         let (key, version) = (*key, *version);
         let header = ResponseHeader::decode(&mut reply, key.response_header_version(version))?;
-        let redirect = |broker: i32, name: &mut StrBytes, port: &mut i32| {
-            if *port > 0
-                && let Some(own) = node.port_of(broker)
-            {
-                (*name, *port) = (StrBytes::from_string(node.host.clone()), own.into());
-            }
-        };
         let id = header.correlation_id;
         match key {
             ApiKey::ApiVersions => {
@@ -69,7 +68,7 @@ impl Request {
             ApiKey::Metadata => {
                 let mut metadata = MetadataResponse::decode(&mut reply, version)?;
                 for broker in &mut metadata.brokers {
-                    redirect(broker.node_id.0, &mut broker.host, &mut broker.port);
+                    redirect(node, broker.node_id.0, &mut broker.host, &mut broker.port);
                 }
                 // Tools that talk to each broker, as for a list of groups, ask for no topic.
                 if *names_peers && !metadata.topics.is_empty() {
@@ -100,29 +99,58 @@ impl Request {
             }
             ApiKey::FindCoordinator => {
                 let mut found = FindCoordinatorResponse::decode(&mut reply, version)?;
-                redirect(found.node_id.0, &mut found.host, &mut found.port);
+                redirect(node, found.node_id.0, &mut found.host, &mut found.port);
                 for coordinator in &mut found.coordinators {
-                    redirect(coordinator.node_id.0, &mut coordinator.host, &mut coordinator.port);
+                    redirect(node, coordinator.node_id.0, &mut coordinator.host, &mut coordinator.port);
                 }
                 answer(key, version, id, &found)
             }
             ApiKey::DescribeCluster => {
                 let mut cluster = DescribeClusterResponse::decode(&mut reply, version)?;
                 for broker in &mut cluster.brokers {
-                    redirect(broker.broker_id.0, &mut broker.host, &mut broker.port);
+                    redirect(node, broker.broker_id.0, &mut broker.host, &mut broker.port);
                 }
                 answer(key, version, id, &cluster)
             }
+            ApiKey::ShareAcknowledge => redirect_share_acknowledge(node, &header, version, &reply),
             _ => {
                 let mut response = ProduceResponse::decode(&mut reply, version)?;
                 for leader in &mut response.node_endpoints {
-                    redirect(leader.node_id.0, &mut leader.host, &mut leader.port);
+                    redirect(node, leader.node_id.0, &mut leader.host, &mut leader.port);
                 }
                 produce::explain(&mut response, &produced.refusals);
                 answer(key, version, id, &response)
             }
         }
     }
+}
+
+/// Replaces the address of a broker by the node's port for it. The client knows the node by the address `node`.
+pub(crate) fn redirect(node: &Address, broker: i32, host: &mut StrBytes, port: &mut i32) {
+    if *port > 0
+        && let Some(own) = node.port_of(broker)
+    {
+        *host = StrBytes::from_string(node.host.clone());
+        *port = own.into();
+    }
+}
+
+/// Replaces the addresses of new leaders in the body `reply` of a response to `ShareAcknowledge`. Returns the whole message.
+fn redirect_share_acknowledge(
+    node: &Address,
+    header: &ResponseHeader,
+    version: i16,
+    reply: &[u8],
+) -> Result<Bytes, BoxError> {
+    let mut decoded =
+        ShareAcknowledgeReply::decode(version, reply).ok_or("a damaged response to ShareAcknowledge")?;
+    for leader in &mut decoded.response.node_endpoints {
+        redirect(node, leader.node_id.0, &mut leader.host, &mut leader.port);
+    }
+    let mut message = Vec::new();
+    header.encode(&mut message, ApiKey::ShareAcknowledge.response_header_version(version))?;
+    message.extend(decoded.encode().ok_or("the response to ShareAcknowledge cannot be encoded")?);
+    Ok([&(message.len() as u32).to_be_bytes()[..], &message].concat().into())
 }
 
 /// Encodes the answer to a client's request.
@@ -134,4 +162,26 @@ pub(crate) fn answer(
 ) -> Result<Bytes, BoxError> {
     let header = ResponseHeader::default().with_correlation_id(correlation);
     encode(&header, key.response_header_version(version), message, layout(key as i16, version))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A real broker names a leader here only if the leader moves during the request.
+    #[test]
+    fn a_share_consumer_finds_a_new_leader_at_the_node() {
+        let node = "node:9092".parse().unwrap();
+        let header = ResponseHeader::default().with_correlation_id(7);
+        for (version, lock_timeout) in [(1, &b""[..]), (2, b"LOCK")] {
+            // No error, no topics, and the endpoint of broker 2.
+            let body = |host: &[u8], port: i32| {
+                [&[0; 7], lock_timeout, b"\x01\x02\0\0\0\x02", host, &port.to_be_bytes(), &[0; 3]].concat()
+            };
+            let rewritten =
+                redirect_share_acknowledge(&node, &header, version, &body(b"\x07broker", 19092)).unwrap();
+            let message = [&b"\0\0\0\x07\0"[..], &body(b"\x05node", 9095)].concat();
+            assert_eq!(rewritten, [&(message.len() as u32).to_be_bytes()[..], &message].concat());
+        }
+    }
 }

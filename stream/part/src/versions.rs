@@ -8,12 +8,10 @@ use std::collections::HashSet;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use parking_lot::Mutex;
-use stream::request::{LAST_COMMIT, LAST_FETCH, LAST_TXN_COMMIT, layout};
+use stream::request::{LAST_COMMIT, LAST_FETCH, LAST_TXN_COMMIT, SHARE_VERSIONS, layout};
 
 use crate::{BoxError, produce};
 
-/// Keys of the requests of share groups. They would read past the node.
-const SHARE_GROUPS: std::ops::RangeInclusive<i16> = 76..=79;
 /// Kinds of refused requests that are logged, at most.
 const MAX_LOGGED: usize = 256;
 
@@ -23,6 +21,7 @@ pub(crate) fn is_readable(key: ApiKey, version: i16) -> bool {
         ApiKey::Produce => produce::BY_ID,
         // The node decodes only the response.
         ApiKey::OffsetFetch => 10,
+        ApiKey::ShareFetch | ApiKey::ShareAcknowledge => return SHARE_VERSIONS.contains(&version),
         _ => key.valid_versions().max,
     };
     layout(key as i16, version) <= last
@@ -46,9 +45,11 @@ impl Unknown {
                 | ApiKey::FindCoordinator
                 | ApiKey::DescribeCluster
                 | ApiKey::SaslHandshake
-                | ApiKey::SaslAuthenticate),
+                | ApiKey::SaslAuthenticate
+                | ApiKey::ShareGroupHeartbeat
+                | ApiKey::ShareFetch
+                | ApiKey::ShareAcknowledge),
             ) if !is_readable(known, version) => known,
-            Ok(known) if SHARE_GROUPS.contains(&key) => known,
             _ => return Ok(()),
         };
         let mut logged = self.0.lock();
@@ -75,6 +76,7 @@ pub(crate) fn narrow(offer: &mut ApiVersion) -> bool {
             (0, key.valid_versions().max)
         }
         Ok(ApiKey::TxnOffsetCommit) => (0, LAST_TXN_COMMIT),
+        Ok(ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => SHARE_VERSIONS.into_inner(),
         Ok(
             key @ (ApiKey::ListOffsets
             | ApiKey::OffsetForLeaderEpoch
@@ -83,9 +85,10 @@ pub(crate) fn narrow(offer: &mut ApiVersion) -> bool {
             | ApiKey::FindCoordinator
             | ApiKey::DescribeCluster
             | ApiKey::SaslHandshake
-            | ApiKey::SaslAuthenticate),
+            | ApiKey::SaslAuthenticate
+            | ApiKey::ShareGroupHeartbeat),
         ) => (key.valid_versions().min, key.valid_versions().max),
-        _ => return !SHARE_GROUPS.contains(&offer.api_key),
+        _ => return true,
     };
     offer.min_version = offer.min_version.max(least);
     offer.max_version = offer.max_version.min(most);
@@ -106,6 +109,9 @@ mod tests {
             (ApiKey::Metadata, 13),
             (ApiKey::OffsetFetch, 10),
             (ApiKey::FindCoordinator, 6),
+            (ApiKey::ShareGroupHeartbeat, 1),
+            (ApiKey::ShareFetch, 2),
+            (ApiKey::ShareAcknowledge, 2),
         ] {
             assert!(unknown.check(key as i16, last).is_ok(), "{key:?}");
             let refusal = unknown.check(key as i16, last + 1).unwrap_err().to_string();
@@ -124,6 +130,7 @@ mod tests {
         assert_eq!(offered(ApiKey::OffsetFetch, 1, 10), Some((1, 9)));
         assert_eq!(offered(ApiKey::ListOffsets, 0, 7), Some((1, 7)));
         assert_eq!(offered(ApiKey::JoinGroup, 0, 99), Some((0, 99)));
-        assert_eq!([offered(ApiKey::Fetch, 98, 99), offered(ApiKey::ShareFetch, 0, 1)], [None; 2]);
+        assert_eq!(offered(ApiKey::ShareFetch, 0, 99), Some((1, 2)));
+        assert_eq!([offered(ApiKey::Fetch, 98, 99), offered(ApiKey::ShareFetch, 0, 0)], [None; 2]);
     }
 }
