@@ -4,7 +4,6 @@
 //! of the outermost object, deep nesting, and huge numbers. A caller must leave a refused object to `serde_json`.
 
 use arrayvec::ArrayString;
-use memchr::memchr2;
 
 /// Maximum number of nested objects and arrays.
 const MAX_DEPTH: usize = 32;
@@ -137,16 +136,14 @@ impl<'j> Scanner<'j> {
         self.expect(b'"')?;
         let start = self.position;
         loop {
-            self.position += memchr2(b'"', b'\\', self.rest())?;
-            if self.next()? == b'"' {
-                break;
+            // Most strings are so short that a vectorized search would take longer.
+            self.skip_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' '));
+            match self.next()? {
+                b'"' => return Some(&self.json[start..self.position - 1]),
+                b'\\' => _ = self.escape()?,
+                _ => return None,
             }
-            self.escape()?;
         }
-        let content = &self.json[start..self.position - 1];
-        // The minimum has no early exit, so the compiler uses vector instructions for it.
-        let has_control_character = content.bytes().fold(u8::MAX, u8::min) < b' ';
-        (!has_control_character).then_some(content)
     }
 
     /// Returns the character of an escape whose backslash has been read.

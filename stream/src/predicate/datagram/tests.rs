@@ -95,6 +95,7 @@ fn a_predicate_that_could_hold_a_worker_is_refused() {
         (&patterns(8), "the regular expression `[ab]{60}` is too large"),
         ("text.matches(value.pattern)", "the pattern of `matches` must be a constant"),
         ("(text + text).matches('a')", "`matches` must search one variable or field"),
+        (&["value.a.b.c == 1"; 40].join(" || "), "it could read a datagram more than 100 times"),
         (&searches(101), "it could read a datagram more than 100 times"),
         (
             &format!("size({}) > 5", ["value.a"; 15].join(" + ")),
