@@ -51,6 +51,19 @@ groups:
           summary: "Port {{ $labels.port }} of node {{ $labels.instance }} loses over 0.1 % of its frames, because its receive queue is full."
           action: "Keep other programs off the workers' cores. Give a switch more `cores`. With `interface` or `bridge`, send less through filters and VIPs."
 
+      - alert: SmartSwitchFilterBypassed
+        # A single burst leaves the rates after 5 minutes, so it raises no alert.
+        expr: >-
+          rate(smartswitch_filter_bypassed_total[5m])
+          / (rate(smartswitch_filter_bypassed_total[5m]) + rate(smartswitch_filter_failed_total[5m])
+            + rate(smartswitch_filter_matched_total[5m]) + rate(smartswitch_filter_unmatched_total[5m]))
+          > 0.01
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Over 1 % of the datagrams of filter {{ $labels.filter }} on node {{ $labels.instance }} pass unfiltered."
+          action: "Keep other programs off the worker's core, or send less through filters. docs/interface.md lists the datagrams that the worker cannot take."
+
       - alert: SmartSwitchCacheDiskErrors
         expr: >-
           increase(smartswitch_content_disk_errors_total[1h]) > 0

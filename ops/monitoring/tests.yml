@@ -292,6 +292,31 @@ tests:
           - {labels: '{alertname="SmartSwitchPortLosesFrames",port="overloaded"}', value: 1}
           - {labels: '{alertname="SmartSwitchPortLosesFrames",port="stalled"}', value: 1}
 
+  - name: Only a filter that is bypassed for long raises an alert
+    interval: 1m
+    input_series:
+      - {series: 'smartswitch_filter_bypassed_total{instance="a",filter="overloaded"}', values: "0+2000x40"}
+      - {series: 'smartswitch_filter_failed_total{instance="a",filter="overloaded"}', values: "0x40"}
+      - {series: 'smartswitch_filter_matched_total{instance="a",filter="overloaded"}', values: "0+1000x40"}
+      - {series: 'smartswitch_filter_unmatched_total{instance="a",filter="overloaded"}', values: "0+100000x40"}
+      - {series: 'smartswitch_filter_bypassed_total{instance="a",filter="burst"}', values: "0x17 50000x22"}
+      - {series: 'smartswitch_filter_failed_total{instance="a",filter="burst"}', values: "0x40"}
+      - {series: 'smartswitch_filter_matched_total{instance="a",filter="burst"}', values: "0+1000x40"}
+      - {series: 'smartswitch_filter_unmatched_total{instance="a",filter="burst"}', values: "0+100000x40"}
+      - {series: 'smartswitch_filter_bypassed_total{instance="a",filter="rare"}', values: "0+100x40"}
+      - {series: 'smartswitch_filter_failed_total{instance="a",filter="rare"}', values: "0x40"}
+      - {series: 'smartswitch_filter_matched_total{instance="a",filter="rare"}', values: "0+1000x40"}
+      - {series: 'smartswitch_filter_unmatched_total{instance="a",filter="rare"}', values: "0+100000x40"}
+      - {series: 'smartswitch_filter_bypassed_total{instance="a",filter="idle"}', values: "0x40"}
+      - {series: 'smartswitch_filter_failed_total{instance="a",filter="idle"}', values: "0x40"}
+      - {series: 'smartswitch_filter_matched_total{instance="a",filter="idle"}', values: "0x40"}
+      - {series: 'smartswitch_filter_unmatched_total{instance="a",filter="idle"}', values: "0x40"}
+    promql_expr_test:
+      - expr: count by (alertname, filter) (count_over_time(ALERTS{alertstate="firing"}[40m]))
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="SmartSwitchFilterBypassed",filter="overloaded"}', value: 1}
+
   - name: Each service that rejects clients is named
     interval: 30s
     input_series:

@@ -7,6 +7,9 @@ use cluster_tests::config::fabric_section;
 
 use crate::support::{Node, fresh_directory, make_authority, write_config};
 
+/// Another test keeps this page equal to what the binary exports.
+const METRICS_PAGE: &str = include_str!("../../../docs/metrics.md");
+
 /// Returns the names of metrics in a text, without the suffixes of histograms.
 fn metrics(text: &str) -> BTreeSet<String> {
     let names = cluster_tests::metric_names::of(text).into_iter();
@@ -40,9 +43,14 @@ fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ops/monitoring");
     for file in ["rules.yml", "dashboard.json"] {
         let named = metrics(&std::fs::read_to_string(folder.join(file)).unwrap());
-        // This node has no switch ports. The cluster test `uplinks` checks the metrics of ports.
-        let missing: Vec<&String> =
-            named.difference(&exist).filter(|name| !name.starts_with("smartswitch_port_")).collect();
+        // This node has no packet path. The cluster test `uplinks` checks the metrics of ports, and docs/metrics.md has those of filters.
+        let is_documented_filter = |name: &str| {
+            name.starts_with("smartswitch_filter_") && METRICS_PAGE.contains(&format!("`{name}`"))
+        };
+        let missing: Vec<&String> = named
+            .difference(&exist)
+            .filter(|name| !name.starts_with("smartswitch_port_") && !is_documented_filter(name))
+            .collect();
         assert!(
             !named.is_empty() && missing.is_empty(),
             "{file} names metrics that do not exist: {missing:?}"
