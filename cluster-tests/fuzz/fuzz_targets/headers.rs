@@ -2,7 +2,7 @@
 #![no_main]
 
 use fabric_dataplane::packet::udp4::{Udp4, turn_around};
-use fabric_dataplane::packet::{Headers, Network, Sum, Transport, arp};
+use fabric_dataplane::packet::{Headers, Network, Sum, Transport, UdpDestination, arp};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|frame: &[u8]| {
@@ -11,7 +11,9 @@ fuzz_target!(|frame: &[u8]| {
     if let Ok(headers) = &slow {
         check(frame, headers);
     }
+    let destination = UdpDestination::parse(frame);
     let Some(fast) = fast else { return };
+    assert_eq!(destination.map(|destination| destination.port), Some(fast.dst_port));
     let Ok(Headers { network: Network::Ipv4(ipv4), transport: Transport::Udp(udp), vlan, .. }) = slow else {
         panic!("only the fast path takes this: {slow:?}");
     };

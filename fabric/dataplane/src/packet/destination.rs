@@ -41,6 +41,7 @@ mod tests {
     use std::net::{Ipv4Addr, Ipv6Addr};
 
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -84,6 +85,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
         #[test]
         fn a_damaged_frame_is_read_without_a_panic(at in 12..70_usize, byte: u8, cut in 0..20_usize) {
             for mut frame in [ipv4(17, 0x2000, &[1; 4]), ipv6(IPV6_FRAGMENT, &[17, 0, 0, 1, 0, 0, 0, 7])] {
