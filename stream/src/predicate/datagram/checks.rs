@@ -63,7 +63,9 @@ impl Cost {
             Expr::Literal(LiteralValue::Bytes(bytes)) => leaf(SCALAR_LEN + bytes.inner().len()),
             Expr::Literal(_) | Expr::Unspecified => leaf(SCALAR_LEN),
             // All fields of `value` are found in one pass, but each nested field takes another.
-            Expr::Select(select) if !select.test && variable_name(&select.operand).is_some() => leaf(VARIABLE_LEN),
+            Expr::Select(select) if !select.test && variable_name(&select.operand).is_some() => {
+                leaf(VARIABLE_LEN)
+            }
             Expr::Select(select) if !select.test => Self::of_operands([&*select.operand]),
             Expr::Select(select) => {
                 Ok(Self { result_len: SCALAR_LEN, ..Self::of_operands([&*select.operand])? })
