@@ -16,11 +16,13 @@
 //! | [`request`] | checks of requests before they are decoded |
 //! | [`datagram`] | filters of datagrams on the packet path |
 //! | [`syslog`] | the header of a syslog message |
+//! | [`capture`] | captures and lines of text, on which a filter is tried |
 //! | [`login`] | how a node proves to brokers who it is |
 //!
 //! Messages are those of the crate `kafka-protocol`. Sockets are in `stream-part`.
 
 pub mod batch;
+pub mod capture;
 pub mod committed;
 mod compression;
 pub mod datagram;

@@ -43,5 +43,6 @@ mod threads;
 mod tls;
 mod traces;
 mod troubles;
+mod try_file;
 mod unix_sockets;
 mod upgrade;

@@ -1,8 +1,12 @@
-//! `smartswitch stream`: asks a running node about its topics and views.
+//! `smartswitch stream`: asks a running node about its topics and views, or tries a filter on a file.
+
+mod summary;
+mod try_file;
 
 use std::error::Error;
+use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use indicatif::HumanBytes;
 use node_part::admin::{AdminOption, say};
 use serde::Deserialize;
@@ -11,9 +15,12 @@ use crate::filters::FilterStatus;
 use crate::status::KafkaStatus;
 use crate::trial::Trial;
 
+const TRY_USAGE: &str = "smartswitch stream try [OPTIONS] --source <TOPIC> --where <PREDICATE>
+       smartswitch stream try [OPTIONS] --file <FILE> --where <PREDICATE>";
+
 /// Options of `stream`.
 #[derive(Debug, Args)]
-#[command(after_help = "Manual: docs/kafka.md")]
+#[command(after_help = "Manual: docs/kafka.md, docs/filters.md")]
 #[command(mut_arg("url", |admin| admin.global(true)))]
 pub struct StreamOptions {
     #[command(subcommand)]
@@ -29,17 +36,24 @@ pub struct StreamOptions {
 enum Command {
     /// Show what consumers read of each topic and view.
     Status,
-    /// Show which records a view would have. Changes nothing.
+    /// Show which records a view would have, or which datagrams a filter would pass. Changes nothing.
+    #[command(group(ArgGroup::new("input").args(["source", "file"]).required(true)))]
+    #[command(override_usage = TRY_USAGE)]
     Try {
         /// The topic with the records.
         #[arg(long, value_name = "TOPIC")]
-        source: String,
+        source: Option<String>,
+        /// A capture by tcpdump, or lines of text with one datagram each; - is standard input. Needs no node.
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
         /// The predicate, such as 'value.status >= 500'.
         #[arg(long, value_name = "PREDICATE")]
         r#where: String,
         /// How many of the last records are looked at.
-        #[arg(long, value_name = "RECORDS", default_value_t = 1000)]
+        #[arg(long, value_name = "RECORDS", default_value_t = 1000, conflicts_with = "file")]
         last: u64,
+        #[command(flatten)]
+        file_options: try_file::FileOptions,
     },
 }
 
@@ -53,8 +67,11 @@ struct NodeStatus {
 /// Runs `smartswitch stream`.
 ///
 /// # Errors
-/// If no node answers, or it has no Kafka, or the predicate cannot be tried.
+/// If no node answers, or it has no Kafka, or the predicate cannot be tried, or the file cannot be read.
 pub fn stream(options: &StreamOptions) -> Result<(), Box<dyn Error>> {
+    if let Command::Try { file: Some(file), r#where, file_options, .. } = &options.command {
+        return try_file::run(file, r#where, file_options, options.json);
+    }
     let admin = options.admin.client();
     let NodeStatus { kafka, filters } = admin.get("/api/status", &[])?;
     if let (Command::Status, false) = (&options.command, options.json) {
@@ -67,8 +84,9 @@ pub fn stream(options: &StreamOptions) -> Result<(), Box<dyn Error>> {
     match &options.command {
         Command::Status if options.json => say(format_args!("{}", serde_json::to_string(&status)?)),
         Command::Status => show_status(&status),
-        Command::Try { source, r#where, last } => {
-            let query = [("source", source.clone()), ("where", r#where.clone()), ("last", last.to_string())];
+        Command::Try { source, r#where, last, .. } => {
+            let source = source.clone().ok_or("give --source or --file")?;
+            let query = [("source", source), ("where", r#where.clone()), ("last", last.to_string())];
             let trial: Trial = admin.get("/api/kafka/try", &query)?;
             if options.json {
                 say(format_args!("{}", serde_json::to_string(&trial)?));

@@ -71,7 +71,7 @@ impl Kind for Kafka {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Show what Kafka clients read, or what a view would give them.
+    /// Show what Kafka clients read, or try a view or a filter.
     Stream(cli::StreamOptions),
 }
 
