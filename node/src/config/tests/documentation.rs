@@ -29,6 +29,9 @@ const GUIDES: [(&str, &str); 18] = [
     ("docs/kafka.md", include_str!("../../../../docs/kafka.md")),
 ];
 
+/// The sections that a `[[filter]]` needs.
+const FILTER_SETUP: &str = "[node]\naddress = '10.0.1.9/24'\n[dataplane]\ncores = [1]\ninterface = 'eth0'\n";
+
 /// The TOML blocks of a Markdown document.
 fn blocks(document: &str) -> impl Iterator<Item = &str> {
     document.split("```toml\n").skip(1).filter_map(|block| block.split("```").next())
@@ -103,7 +106,9 @@ fn the_examples_in_the_guides_are_valid() {
     for (file, text) in GUIDES {
         assert!(blocks(text).next().is_some(), "{file} has no example");
         for block in blocks(text) {
-            assert_eq!(parse(block).problems, [], "{file}: {block}");
+            // An example of a filter alone omits the packet path.
+            let start = if block.starts_with("[[filter]]") { FILTER_SETUP } else { "" };
+            assert_eq!(parse(&format!("{start}{block}")).problems, [], "{file}: {block}");
         }
     }
 }
