@@ -237,7 +237,7 @@ bench-racks: setup-racks ## The latency of memcached in the racks of `lab`, with
 # This driver times predicates in its own process, so their crates are optimized too.
 bench-stream: OPTIMIZED_DRIVER += $(foreach crate,stream memchr,$(addprefix --config profile.fast.package.$(crate).,opt-level=3 debug-assertions=false overflow-checks=false codegen-units=1))
 
-bench-stream: setup-bench ## Kafka through nodes beside direct access, and datagram filters beside rsyslog. ONLY=datagrams or ONLY=kafka for a part. (*)
+bench-stream: setup-bench ## Kafka through nodes beside direct access, and datagram filters beside rsyslog. ONLY=kafka, loads or datagrams for a part. (*)
 	$(BUILD_BENCH)
 	$(BENCH) $(ONLY:%=--only %)
 

@@ -2,9 +2,11 @@
 //!
 //! For Kafka, the broker is in one rack. Consumers are in another one, behind an uplink of 200 Mbit/s. They read through the node in their rack, or
 //! straight from the broker. Producers are in the broker's rack. The clients are kcat, and all of it runs on this machine.
+//! The part [`loads`] has hosts of its own, and Java's client.
 
 mod datagrams;
 mod filter;
+mod loads;
 mod report;
 
 use std::error::Error;
@@ -45,7 +47,10 @@ struct Arguments {
     /// Only this part; may be repeated.
     #[arg(long, value_enum)]
     only: Vec<Part>,
-    /// Records of each topic.
+    /// In the part `loads`, only this load; may be repeated.
+    #[arg(long, value_enum)]
+    load: Vec<loads::Load>,
+    /// Records of each topic in the part `kafka`.
     #[arg(long, default_value_t = 60_000)]
     records: usize,
     /// Rounds.
@@ -57,6 +62,7 @@ struct Arguments {
 enum Part {
     Datagrams,
     Kafka,
+    Loads,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -68,6 +74,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if is_wanted(Part::Kafka) {
         measure_kafka(&arguments, &mut report)?;
+    }
+    if is_wanted(Part::Loads) {
+        report.loads = Some(loads::measure(&arguments.load, arguments.rounds)?);
     }
     arguments.output.publish(&report)?;
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cluster_tests::bench::comparison::Comparison;
 use cluster_tests::bench::report::{self, Section};
 use cluster_tests::bench::results::Run;
 use cluster_tests::bench::spread::Spread;
@@ -39,6 +40,8 @@ pub(crate) struct Report {
     rows: Vec<Row>,
     /// The cost of datagram filters.
     pub(crate) datagrams: Option<Datagrams>,
+    /// Replays, a quota and a wide topic, with Java's client.
+    pub(crate) loads: Option<Comparison>,
 }
 
 /// Milliseconds in each round.
@@ -85,6 +88,7 @@ impl Report {
             delays,
             rows,
             datagrams: None,
+            loads: None,
         }
     }
 
@@ -178,6 +182,7 @@ impl report::Report for Report {
         }
         vec![
             Section::new("stream-kafka", [speeds, compared, delays]),
+            Section::new("stream-loads", self.loads.iter().map(Comparison::table)),
             Section::new("stream-filter", [filter]),
             Section::new("stream-datagrams", self.datagrams.iter().flat_map(Datagrams::tables)),
         ]
