@@ -2,6 +2,8 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | [`fetch`] | how the fetch requests of consumers are answered |
+//! | [`codes`] | error codes |
 //! | [`batch`] | record batches: their offsets, and copies with fewer records |
 //! | [`predicate`] | which records a view shows, and which datagrams a filter keeps, in the Common Expression Language |
 //! | [`schema`] | values in Avro and Protobuf |
@@ -11,8 +13,6 @@
 //! | [`hosts`] | Kafka's access rules for hosts |
 //! | [`metadata`] | which broker is asked, and whose metadata is believed |
 //! | [`ranges`] | ranges of logs in memory |
-//! | [`polls`] | which fetch requests are sent, and how long they may wait |
-//! | [`session`] | incremental fetch sessions |
 //! | [`request`] | checks of requests before they are decoded |
 //! | [`datagram`] | filters of datagrams on the packet path |
 //! | [`syslog`] | the header of a syslog message |
@@ -23,19 +23,19 @@
 
 pub mod batch;
 pub mod capture;
+pub mod codes;
 pub mod committed;
 mod compression;
 pub mod datagram;
+pub mod fetch;
 pub mod hosts;
 mod json;
 pub mod login;
 pub mod metadata;
-pub mod polls;
 pub mod predicate;
 pub mod ranges;
 pub mod request;
 pub mod schema;
-pub mod session;
 pub mod shares;
 pub mod syslog;
 pub mod tails;

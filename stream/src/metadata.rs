@@ -17,6 +17,9 @@ use kafka_protocol::messages::metadata_response::{
     MetadataResponse, MetadataResponsePartition, MetadataResponseTopic,
 };
 
+use crate::codes;
+use crate::ranges::Log;
+
 pub use lookup::{Lookup, Step};
 pub use roster::{Roster, Standing};
 
@@ -32,6 +35,24 @@ pub struct Broker {
     pub rack: Option<Arc<str>>,
 }
 
+/// The leader of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leader<'m> {
+    /// The id of the topic.
+    pub topic_id: u128,
+    /// The leader epoch.
+    pub epoch: i32,
+    /// The broker.
+    pub broker: &'m Broker,
+}
+
+impl Leader<'_> {
+    /// Returns the log of the partition under this leader.
+    pub fn log(&self, partition: i32, committed: bool, view: u64) -> Log {
+        Log { topic: self.topic_id, partition, epoch: self.epoch, committed, view }
+    }
+}
+
 /// The brokers of a cluster, and the topics that the node has asked for.
 #[derive(Clone, Debug, Default)]
 pub struct Metadata {
@@ -45,6 +66,8 @@ pub struct Metadata {
     pub missing: BTreeMap<i32, Broker>,
     /// The topics by their names. The partitions of each are sorted by their numbers.
     pub topics: HashMap<String, MetadataResponseTopic>,
+    /// The names of topics by their ids. It may have the ids of topics that `topics` has lost since.
+    names: HashMap<u128, String>,
     /// Topics that the node may not see.
     pub refused: HashSet<String>,
 }
@@ -65,7 +88,7 @@ impl From<MetadataResponse> for Metadata {
             let Some(name) = topic.name.as_ref().map(|name| name.to_string()) else { continue };
             topic.partitions.sort_unstable_by_key(|partition| partition.partition_index);
             match ResponseError::try_from_code(topic.error_code) {
-                None => _ = metadata.topics.insert(name, topic),
+                None => metadata.insert_topic(name, topic),
                 Some(ResponseError::TopicAuthorizationFailed) => _ = metadata.refused.insert(name),
                 Some(_) => {}
             }
@@ -80,6 +103,56 @@ impl Metadata {
         let topic = self.topics.get(topic)?;
         let place = topic.partitions.binary_search_by_key(&index, |found| found.partition_index).ok()?;
         Some((topic.topic_id.as_u128(), &topic.partitions[place]))
+    }
+
+    fn insert_topic(&mut self, name: String, topic: MetadataResponseTopic) {
+        self.names.insert(topic.topic_id.as_u128(), name.clone());
+        self.topics.insert(name, topic);
+    }
+
+    /// Returns the name of the topic with this id.
+    pub fn topic_name(&self, id: u128) -> Option<&str> {
+        let name = self.names.get(&id)?;
+        (self.topics.get(name)?.topic_id.as_u128() == id).then_some(name)
+    }
+
+    /// Returns whether the topic exists, or the brokers refuse to tell the node.
+    pub fn knows(&self, topic: &str) -> bool {
+        self.topics.contains_key(topic) || self.refused.contains(topic)
+    }
+
+    /// Returns the leader of a partition.
+    pub fn leader(&self, topic: &str, partition: i32) -> Option<Leader<'_>> {
+        let (topic_id, found) = self.partition(topic, partition)?;
+        Some(Leader { topic_id, epoch: found.leader_epoch, broker: self.brokers.get(&found.leader_id.0)? })
+    }
+
+    /// Returns the error code for a partition that has no [leader](Self::leader).
+    pub fn why_no_leader(&self, topic: &str, partition: i32) -> i16 {
+        match self.partition(topic, partition) {
+            Some(_) => codes::NOT_LEADER,
+            None if self.refused.contains(topic) => codes::TOPIC_REFUSED,
+            None => codes::UNKNOWN_TOPIC,
+        }
+    }
+
+    /// Returns a broker if its replica of the partition is in sync.
+    pub fn replica_in_sync(&self, topic: &str, partition: i32, broker: i32) -> Option<&Broker> {
+        let (_, found) = self.partition(topic, partition)?;
+        if !found.isr_nodes.contains(&broker.into()) {
+            return None;
+        }
+        self.brokers.get(&broker)
+    }
+
+    /// Returns the topics that `newer` lacks, or in which it has other leaders or replicas.
+    pub fn changed_topics(&self, newer: &Self) -> HashSet<&str> {
+        let has_same_brokers = self.brokers == newer.brokers;
+        let changed = self
+            .topics
+            .iter()
+            .filter(|(name, topic)| !has_same_brokers || newer.topics.get(*name) != Some(topic));
+        changed.map(|(name, _)| name.as_str()).collect()
     }
 
     /// Returns whether a live broker has this address.
@@ -131,7 +204,7 @@ impl Metadata {
     fn keep_newer_topics(&mut self, known: &Self) {
         for (name, topic) in &known.topics {
             if self.has_older(topic) {
-                self.topics.insert(name.clone(), topic.clone());
+                self.insert_topic(name.clone(), topic.clone());
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Ranges of logs in memory, within a limit of bytes.
 //!
 //! A range is found by any offset in it. So consumers that began at different places share what was read. If there is no room, the
-//! oldest range goes that nobody has read since its last chance.
+//! oldest range goes, because consumers read on towards the newer ones.
 
 mod isolation;
 
@@ -30,6 +30,14 @@ pub struct Log {
     pub committed: bool,
     /// The id of the view; 0 for all records.
     pub view: u64,
+}
+
+impl Log {
+    /// Returns the log without its view and isolation level.
+    #[must_use]
+    pub fn partition_only(self) -> Self {
+        Self { committed: false, view: 0, ..self }
+    }
 }
 
 /// Batches without a gap between them.
@@ -138,17 +146,15 @@ impl AddAssign for Amount {
 struct Entry {
     chunk: Chunk,
     since: Instant,
-    /// Whether the range was read since it was last considered for eviction.
-    is_used: bool,
 }
 
 /// The ranges.
 pub struct Ranges {
     capacity: u64,
     bytes: u64,
-    /// By the log and the first offset.
+    /// By the log and the first offset. No range lies within another one, so the last one that begins before an offset reaches farthest.
     entries: BTreeMap<(Log, i64), Entry>,
-    /// The keys of `entries`, the next to evict first.
+    /// The keys of `entries`, the next to evict first. It may also have the keys of ranges that a longer one has replaced.
     order: VecDeque<(Log, i64)>,
 }
 
@@ -159,35 +165,32 @@ impl Ranges {
     }
 
     /// Returns the range with this offset, from there on.
-    pub fn get(&mut self, log: Log, offset: i64) -> Option<Chunk> {
-        let (key, entry) = self.entries.range_mut(..=(log, offset)).next_back()?;
-        if key.0 != log || entry.chunk.next <= offset {
-            return None;
-        }
-        entry.is_used = true;
-        Some(entry.chunk.clone().from(offset))
+    pub fn get(&self, log: Log, offset: i64) -> Option<Chunk> {
+        Some(self.range_with(log, offset)?.clone().from(offset))
     }
 
-    /// Keeps a range that begins at `offset`, unless it is larger than all the room.
+    fn range_with(&self, log: Log, offset: i64) -> Option<&Chunk> {
+        let (key, entry) = self.entries.range(..=(log, offset)).next_back()?;
+        (key.0 == log && offset < entry.chunk.next).then_some(&entry.chunk)
+    }
+
+    /// Keeps a range that begins at `offset`, unless it is larger than all the room, or lies within another range.
     pub fn insert(&mut self, log: Log, offset: i64, chunk: Chunk, now: Instant) {
-        if weight(&chunk) > self.capacity {
+        let is_covered = self.range_with(log, offset).is_some_and(|other| other.next >= chunk.next);
+        if is_covered || chunk.next <= offset || weight(&chunk) > self.capacity {
             return;
         }
+        let within = self
+            .entries
+            .extract_if((log, offset)..(log, chunk.next), |_, other| other.chunk.next <= chunk.next);
+        self.bytes -= within.map(|(_, other)| weight(&other.chunk)).sum::<u64>();
         self.bytes += weight(&chunk);
-        let entry = Entry { chunk, since: now, is_used: false };
-        match self.entries.insert((log, offset), entry) {
-            Some(old) => self.bytes -= weight(&old.chunk),
-            None => self.order.push_back((log, offset)),
-        }
+        self.entries.insert((log, offset), Entry { chunk, since: now });
+        self.order.push_back((log, offset));
         while self.bytes > self.capacity
             && let Some(key) = self.order.pop_front()
         {
-            if let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.is_used) {
-                entry.is_used = false;
-                self.order.push_back(key);
-            } else if let Some(entry) = self.entries.remove(&key) {
-                self.bytes -= weight(&entry.chunk);
-            }
+            self.bytes -= self.entries.remove(&key).map_or(0, |entry| weight(&entry.chunk));
         }
     }
 
@@ -261,22 +264,29 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_are_read_stay_longer() {
+    fn the_oldest_range_is_evicted_even_if_it_was_read() {
         let mut ranges = Ranges::new(4 * 1024);
-        let insert = |ranges: &mut Ranges, offset| {
-            ranges.insert(
-                LOG,
-                offset,
-                chunk(&[batch(offset, &["x".repeat(700).as_str()])], &[]),
-                Instant::now(),
-            );
-        };
-        (0..3).for_each(|offset| insert(&mut ranges, offset));
-        for offset in 3..50 {
-            assert!(ranges.get(LOG, 0).is_some(), "{offset}");
-            insert(&mut ranges, offset);
-            assert!(ranges.bytes() <= 4 * 1024 && ranges.order.len() == ranges.entries.len());
+        for offset in 0..50 {
+            let large = chunk(&[batch(offset, &["x".repeat(700).as_str()])], &[]);
+            ranges.insert(LOG, offset, large, Instant::now());
+            let cached: Vec<_> = (0..50).filter(|offset| ranges.get(LOG, *offset).is_some()).collect();
+            assert_eq!(cached, Vec::from_iter((offset - 2).max(0)..=offset));
         }
-        assert!(ranges.get(LOG, 1).is_none());
+    }
+
+    #[test]
+    fn a_short_range_does_not_hide_a_longer_one() {
+        let long = chunk(&[batch(0, &["a"]), batch(1, &["b"]), batch(2, &["c"])], &[]);
+        let short = chunk(&[batch(1, &["b"])], &[]);
+        for order in [[(0, &long), (1, &short)], [(1, &short), (0, &long)]] {
+            let mut ranges = Ranges::new(1 << 20);
+            for (offset, chunk) in order {
+                ranges.insert(LOG, offset, chunk.clone(), Instant::now());
+            }
+            assert_eq!(
+                (ranges.get(LOG, 2).map(|chunk| chunk.next), ranges.bytes()),
+                (Some(3), weight(&long))
+            );
+        }
     }
 }

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::connection::{Connection, MAX_ANSWER, question};
+use crate::connection::{Connection, MAX_ANSWER, encode_request};
 use crate::{BoxError, Config};
 
 /// How long a broker may take to accept a connection, with TLS.
@@ -96,7 +96,7 @@ impl Access {
 
     /// Checks that the other side speaks Kafka's protocol, and logs in.
     async fn greet(&self, connection: &mut Connection) -> Result<(), BoxError> {
-        let versions = question(0, &ApiVersionsRequest::default())?;
+        let versions = encode_request(0, &ApiVersionsRequest::default())?;
         if let Err(error) = connection.exchange(&versions, MAX_VERSIONS).await {
             let remedy = if self.tls.is_none() { "; if it wants TLS, add [kafka.server_tls]" } else { "" };
             return Err(format!("it does not answer as a broker does ({error}){remedy}").into());

@@ -1,7 +1,8 @@
 //! The brokers and their topics, and requests of the node itself.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -11,34 +12,46 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Request, StrBytes};
 use parking_lot::{Mutex, MutexGuard};
-use stream::metadata::{Broker, Lookup, Metadata, Roster, Step};
-use stream::ranges::Log;
+use stream::fetch::{RefreshReason, TopicKey};
+use stream::metadata::{Lookup, Metadata, Roster, Step};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::access::Access;
-use crate::connection::{question, read_answer};
+use crate::connection::{decode_response, encode_request, encode_request_as};
 use crate::hedge::first_success;
-use crate::{BoxError, codes};
+use crate::{BoxError, REFRESH, codes};
 
 /// How long a broker may take for an answer, besides the time it may wait for records.
-const ANSWER: Duration = Duration::from_secs(15);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The version in which the node reads: it names topics by their ids.
-const FETCH: i16 = 13;
+pub(crate) const FETCH_VERSION: i16 = 13;
 /// The version in which the node asks for metadata: it has the ids of topics.
 pub(crate) const METADATA: i16 = 12;
+/// The node stops asking for a topic that nothing has used for this long.
+const UNUSED_TOPIC_TIMEOUT: Duration = Duration::from_secs(60);
+/// Without a sign of a change, the time between two lookups is [`REFRESH`] for each of this many partitions. A lookup lists them all.
+const PARTITIONS_PER_REFRESH: usize = 100;
+/// Maximum time between two lookups.
+const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(120);
+/// Minimum time between two lookups that fetch requests have asked for.
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The Kafka cluster, as the node knows it.
 pub(crate) struct Cluster {
     bootstrap: Vec<String>,
     access: Mutex<Arc<Access>>,
-    known: Mutex<Metadata>,
+    known: Mutex<Arc<Metadata>>,
     /// Locked after `known`, if both are needed.
     roster: Mutex<Roster>,
     /// Brokers that answer with old metadata, and that the cluster does not list.
     expelled: watch::Sender<Vec<String>>,
-    /// Topics that the node asks for: those of views, and those that clients read.
-    followed: Mutex<HashSet<String>>,
+    /// The topics that the node asks for, each with the time of its last use. They are those of views, and those that clients read.
+    followed: Mutex<HashMap<String, Instant>>,
+    /// Whether a broker has failed or has listed other brokers, since the last periodic lookup.
+    have_brokers_changed: AtomicBool,
+    /// The strongest reason for which the fetcher has requested a lookup that has not begun yet.
+    requested_refresh: watch::Sender<Option<RefreshReason>>,
     /// When the last lookup began, and its scope. Held during a lookup.
     last_lookup: tokio::sync::Mutex<Option<(Instant, Scope)>>,
     /// Notified when a broker may have restarted.
@@ -52,20 +65,6 @@ enum Scope {
     AllBrokers,
 }
 
-/// Who leads a partition.
-pub(crate) struct Leader {
-    pub(crate) topic_id: u128,
-    pub(crate) epoch: i32,
-    pub(crate) broker: Broker,
-}
-
-impl Leader {
-    /// Returns the log of the partition under this leader.
-    pub(crate) fn log(&self, partition: i32, committed: bool, view: u64) -> Log {
-        Log { topic: self.topic_id, partition, epoch: self.epoch, committed, view }
-    }
-}
-
 impl Cluster {
     pub(crate) fn new(bootstrap: Vec<String>, access: Access) -> Self {
         Self {
@@ -75,6 +74,8 @@ impl Cluster {
             known: Mutex::default(),
             expelled: watch::Sender::default(),
             followed: Mutex::default(),
+            have_brokers_changed: AtomicBool::new(false),
+            requested_refresh: watch::Sender::default(),
             last_lookup: tokio::sync::Mutex::default(),
             restarted: Notify::new(),
         }
@@ -89,33 +90,82 @@ impl Cluster {
         *self.access.lock() = Arc::new(access);
     }
 
-    /// Refreshes the metadata if `broker` has told a client newer facts: a recreated topic, more partitions, or a new leader.
-    pub(crate) async fn catch_up(&self, broker: &str, told: &[MetadataResponseTopic]) {
-        // If the best broker does not know these facts, it may be the one that is wrong.
-        for scope in [Scope::BestBroker, Scope::AllBrokers] {
-            let is_outdated = told.iter().any(|topic| self.known().is_outdated_by(topic));
-            if !is_outdated || self.roster().standing(broker).is_stale() {
-                return;
-            }
-            if self.refresh_from(scope).await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Asks for the topics from now on.
+    /// Asks for the topics from now on, until nothing has followed them for [`UNUSED_TOPIC_TIMEOUT`].
     pub(crate) async fn follow<'t>(&self, topics: impl IntoIterator<Item = &'t str>) {
-        let mut is_new = false;
-        for topic in topics {
-            if !self.known().topics.contains_key(topic) {
-                self.followed.lock().insert(topic.to_owned());
-                is_new = true;
-            }
-        }
-        if is_new {
+        if self.note_use(topics) {
             // Readers see an unknown topic if this fails, and ask again.
             _ = self.refresh().await;
         }
+    }
+
+    /// Returns whether one of the topics is not known yet.
+    pub(crate) fn note_use<'t>(&self, topics: impl IntoIterator<Item = &'t str>) -> bool {
+        let known = self.metadata();
+        let now = Instant::now();
+        let mut followed = self.followed.lock();
+        let mut has_unknown = false;
+        for topic in topics {
+            match followed.get_mut(topic) {
+                Some(used) => *used = now,
+                None => _ = followed.insert(topic.to_owned(), now),
+            }
+            has_unknown |= !known.topics.contains_key(topic);
+        }
+        has_unknown
+    }
+
+    /// Like [`Self::follow`], for topics that may be named by their ids.
+    pub(crate) async fn follow_keys(&self, keys: Vec<&TopicKey>) {
+        let known = self.metadata();
+        let mut names = Vec::new();
+        let mut unknown_ids = Vec::new();
+        for key in keys {
+            match key {
+                TopicKey::Name(name) => names.push(&**name),
+                TopicKey::Id(id) => match known.topic_name(id.as_u128()) {
+                    Some(name) => names.push(name),
+                    None => unknown_ids.push(topic_id(id.as_u128())),
+                },
+            }
+        }
+        let mut found = Vec::new();
+        if !unknown_ids.is_empty() {
+            let request = MetadataRequest::default().with_topics(Some(unknown_ids));
+            found =
+                self.ask_any(METADATA, &request).await.map(|response| response.topics).unwrap_or_default();
+        }
+        names.extend(found.iter().filter_map(|topic| Some(topic.name.as_ref()?.as_str())));
+        self.follow(names).await;
+    }
+
+    /// Has [`Self::refresh_when_requested`] look the metadata up.
+    pub(crate) fn request_refresh(&self, reason: RefreshReason) {
+        self.requested_refresh.send_modify(|requested| *requested = (*requested).max(Some(reason)));
+    }
+
+    /// Waits for [`Self::request_refresh`], and refreshes the metadata.
+    pub(crate) async fn refresh_when_requested(&self) {
+        _ = self.requested_refresh.subscribe().wait_for(Option::is_some).await;
+        let last_begun = self.last_lookup.lock().await.map(|(begun, _)| begun);
+        sleep_until(last_begun.map_or_else(Instant::now, |begun| begun + MIN_REFRESH_INTERVAL)).await;
+        let reason = self.requested_refresh.send_replace(None);
+        let old = self.metadata();
+        let is_unchanged = self.refresh().await.is_ok() && old.changed_topics(&self.metadata()).is_empty();
+        // If the best broker does not know what a consumer knows, it may be the one that is wrong.
+        if is_unchanged && reason == Some(RefreshReason::ConsumerIsAhead) {
+            _ = self.refresh_from(Scope::AllBrokers).await;
+        }
+    }
+
+    /// Refreshes the metadata, unless it has many partitions, is recent, and the brokers have not changed. Call this every [`REFRESH`].
+    pub(crate) async fn refresh_if_due(&self) -> Result<(), BoxError> {
+        let partitions: usize = self.metadata().topics.values().map(|topic| topic.partitions.len()).sum();
+        let interval = MAX_REFRESH_INTERVAL.min(REFRESH * (partitions / PARTITIONS_PER_REFRESH) as u32);
+        let is_recent = self.last_lookup.lock().await.is_some_and(|(begun, _)| begun.elapsed() < interval);
+        if !self.have_brokers_changed.swap(false, Ordering::Relaxed) && is_recent {
+            return Ok(());
+        }
+        self.refresh().await
     }
 
     /// Asks for all brokers, and the topics that the node follows. Callers at the same time share a lookup.
@@ -130,7 +180,7 @@ impl Cluster {
             return Ok(());
         }
         let begun = Instant::now();
-        let names: Vec<String> = self.followed.lock().iter().cloned().collect();
+        let names = self.remove_unused_topics();
         let topic = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let topics = names.iter().map(topic).collect();
         let request =
@@ -138,6 +188,15 @@ impl Cluster {
         self.learn(self.look_up(scope, &request).await?, &names);
         *last_lookup = Some((begun, scope));
         Ok(())
+    }
+
+    /// Forgets the topics that nothing uses. Returns the names of the others.
+    fn remove_unused_topics(&self) -> Vec<String> {
+        let mut followed = self.followed.lock();
+        for (name, _) in followed.extract_if(|_, used| used.elapsed() >= UNUSED_TOPIC_TIMEOUT) {
+            Arc::make_mut(&mut self.known.lock()).topics.remove(&name);
+        }
+        followed.keys().cloned().collect()
     }
 
     /// Returns the metadata to believe.
@@ -152,10 +211,8 @@ impl Cluster {
         };
         let mut requests = FuturesUnordered::new();
         loop {
-            let step = {
-                let known = self.known();
-                lookup.poll(&mut self.roster(), &known, Instant::now().into_std())
-            };
+            let known = self.metadata();
+            let step = lookup.poll(&mut self.roster(), &known, Instant::now().into_std());
             let ended = match step {
                 Step::Ask(addresses) => {
                     requests.extend(addresses.into_iter().map(ask));
@@ -182,9 +239,13 @@ impl Cluster {
             Ok(response) => {
                 let metadata = Metadata::from(response);
                 self.roster().note_response(address, &metadata);
+                self.have_brokers_changed
+                    .fetch_or(metadata.brokers != self.metadata().brokers, Ordering::Relaxed);
                 Some(metadata)
             }
             Err(error) => {
+                let is_listed = self.metadata().lists(address);
+                self.have_brokers_changed.fetch_or(is_listed, Ordering::Relaxed);
                 if self.roster().note_failure(address, error.to_string()) {
                     self.restarted.notify_one();
                 }
@@ -196,13 +257,13 @@ impl Cluster {
     fn learn(&self, metadata: Metadata, names: &[String]) {
         let mut followed = self.followed.lock();
         for name in names {
-            if !metadata.topics.contains_key(name) && !metadata.refused.contains(name) {
+            if !metadata.knows(name) {
                 followed.remove(name);
             }
         }
         drop(followed);
-        let mut known = self.known();
-        *known = metadata;
+        let mut known = self.known.lock();
+        *known = Arc::new(metadata);
         let roster = self.roster();
         let mut expelled = roster.ranked();
         expelled.retain(|address| roster.standing(address).is_stale() && !known.lists(address));
@@ -216,28 +277,28 @@ impl Cluster {
 
     /// Returns the id that the cluster has given itself.
     pub(crate) fn id(&self) -> String {
-        self.known().id.clone()
+        self.metadata().id.clone()
     }
 
     /// Returns the address of a broker.
     pub(crate) fn broker(&self, id: i32) -> Option<String> {
-        Some(self.known().brokers.get(&id)?.address.to_string())
+        Some(self.metadata().brokers.get(&id)?.address.to_string())
     }
 
     /// Returns the ids of all brokers.
     pub(crate) fn brokers(&self) -> Vec<i32> {
-        self.known().brokers.keys().copied().collect()
+        self.metadata().brokers.keys().copied().collect()
     }
 
     /// Returns the address of the broker that makes topics. With ZooKeeper, all others refuse to.
     pub(crate) fn controller(&self) -> Option<String> {
-        let id = self.known().controller;
+        let id = self.metadata().controller;
         self.broker(id)
     }
 
     /// Returns the addresses of the brokers that should answer.
     pub(crate) fn expected(&self) -> Vec<String> {
-        let known = self.known();
+        let known = self.metadata();
         if known.brokers.is_empty() {
             return self.bootstrap.clone();
         }
@@ -251,44 +312,18 @@ impl Cluster {
 
     /// Returns a topic with its partitions.
     pub(crate) fn topic(&self, topic: &str) -> Option<MetadataResponseTopic> {
-        self.known().topics.get(topic).cloned()
-    }
-
-    /// Returns the leader of a partition.
-    pub(crate) fn leader(&self, topic: &str, partition: i32) -> Option<Leader> {
-        let known = self.known();
-        let (topic_id, found) = known.partition(topic, partition)?;
-        let broker = known.brokers.get(&found.leader_id.0)?.clone();
-        Some(Leader { topic_id, epoch: found.leader_epoch, broker })
-    }
-
-    /// Returns the error code for a partition of which [`Cluster::leader`] knows no leader.
-    pub(crate) fn why_no_leader(&self, topic: &str, partition: i32) -> i16 {
-        let known = self.known();
-        match known.partition(topic, partition) {
-            Some(_) => codes::NOT_LEADER,
-            None if known.refused.contains(topic) => codes::TOPIC_REFUSED,
-            None => codes::UNKNOWN_TOPIC,
-        }
-    }
-
-    /// Returns a broker if its replica of the partition is in sync.
-    pub(crate) fn replica(&self, topic: &str, partition: i32, broker: i32) -> Option<Broker> {
-        let known = self.known();
-        let is_in_sync = known.partition(topic, partition)?.1.isr_nodes.contains(&broker.into());
-        known.brokers.get(&broker).filter(|_| is_in_sync).cloned()
+        self.metadata().topics.get(topic).cloned()
     }
 
     /// Returns the name of the topic with this id. `None` if it is gone.
     pub(crate) fn topic_name(&self, id: u128) -> Option<String> {
-        let known = self.known();
-        let (name, _) = known.topics.iter().find(|(_, topic)| topic.topic_id.as_u128() == id)?;
-        Some(name.clone())
+        self.metadata().topic_name(id).map(str::to_owned)
     }
 
     /// Returns the name of the topic with this id, or an error code. Asks a broker for a topic that the node does not follow yet.
     pub(crate) async fn find_name(&self, id: u128) -> Result<String, i16> {
         if let Some(name) = self.topic_name(id) {
+            self.note_use([name.as_str()]);
             return Ok(name);
         }
         let request = MetadataRequest::default().with_topics(Some(vec![topic_id(id)]));
@@ -309,7 +344,8 @@ impl Cluster {
         request: &R,
         patience: Duration,
     ) -> Result<R::Response, BoxError> {
-        self.exchange(broker, version, request, patience, |_| true).await
+        let message = encode_request(version, request)?;
+        self.exchange::<R>(broker, version, &message, RESPONSE_TIMEOUT + patience, |_| true).await
     }
 
     /// Asks the best broker that answers. The request must change nothing, because several brokers may get it.
@@ -323,29 +359,34 @@ impl Cluster {
         first_success(groups, ask).await
     }
 
-    /// Reads records.
+    /// Reads records, within the quota of `client_id`.
     pub(crate) async fn fetch(
         &self,
         broker: &str,
         request: &FetchRequest,
+        client_id: Option<StrBytes>,
+        time_limit: Duration,
     ) -> Result<FetchResponse, BoxError> {
-        let patience = Duration::from_millis(request.max_wait_ms.max(0) as u64);
+        let message = encode_request_as(FETCH_VERSION, request, client_id)?;
         // A broker does not listen to a connection while it throttles it.
-        self.exchange(broker, FETCH, request, patience, |answer| answer.throttle_time_ms <= 0).await
+        self.exchange::<FetchRequest>(broker, FETCH_VERSION, &message, time_limit, |answer| {
+            answer.throttle_time_ms <= 0
+        })
+        .await
     }
 
     async fn exchange<R: Request>(
         &self,
         broker: &str,
         version: i16,
-        request: &R,
-        patience: Duration,
+        message: &[u8],
+        time_limit: Duration,
         is_reusable: fn(&R::Response) -> bool,
     ) -> Result<R::Response, BoxError> {
-        let (access, question) = (self.access(), question(version, request)?);
-        let answer = timeout(ANSWER + patience, access.exchange(broker, &question, &self.restarted)).await;
+        let access = self.access();
+        let answer = timeout(time_limit, access.exchange(broker, message, &self.restarted)).await;
         let (answer, connection) = answer.map_err(|_| "no answer in time")??;
-        let answer = read_answer::<R>(version, answer)?;
+        let answer = decode_response::<R>(version, answer)?;
         if is_reusable(&answer) {
             access.keep(broker, connection);
         }
@@ -356,8 +397,9 @@ impl Cluster {
         self.roster.lock()
     }
 
-    fn known(&self) -> MutexGuard<'_, Metadata> {
-        self.known.lock()
+    /// Returns the current metadata.
+    pub(crate) fn metadata(&self) -> Arc<Metadata> {
+        Arc::clone(&self.known.lock())
     }
 }
 

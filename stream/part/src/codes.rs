@@ -1,31 +1,23 @@
 //! Error codes of Kafka.
 
 use kafka_protocol::ResponseError;
+pub(crate) use stream::codes::*;
 
 use crate::BoxError;
 
-pub(crate) const UNKNOWN: i16 = -1;
-pub(crate) const OUT_OF_RANGE: i16 = 1;
-pub(crate) const UNKNOWN_TOPIC: i16 = 3;
 pub(crate) const LEADER_NOT_AVAILABLE: i16 = 5;
-/// Clients ask for the leader, and try again.
-pub(crate) const NOT_LEADER: i16 = 6;
 pub(crate) const TOO_LARGE: i16 = 10;
 /// Producers do not try again.
 pub(crate) const INVALID_TOPIC: i16 = 17;
 pub(crate) const UNKNOWN_MEMBER: i16 = 25;
 pub(crate) const REBALANCE: i16 = 27;
-pub(crate) const TOPIC_REFUSED: i16 = 29;
 pub(crate) const CLUSTER_REFUSED: i16 = 31;
 pub(crate) const UNSUPPORTED_MECHANISM: i16 = 33;
 pub(crate) const UNSUPPORTED_VERSION: i16 = 35;
 pub(crate) const TOPIC_EXISTS: i16 = 36;
 pub(crate) const INVALID_REQUEST: i16 = 42;
 pub(crate) const SECURITY_DISABLED: i16 = 54;
-/// The client has missed a change of the leader. It then checks whether the log was truncated.
-pub(crate) const OLD_EPOCH: i16 = 74;
 pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
-pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
 /// The client opens a new share session, and lists all its partitions.
 pub(crate) const SHARE_SESSION_NOT_FOUND: i16 = 122;
 

@@ -63,7 +63,7 @@ pub(crate) fn show(response: &mut OffsetFetchResponse, reads: &Reads) {
         if let Some((real, own)) = metadata.as_deref().and_then(|text| committed::unpack(*offset, text)) {
             (*offset, *metadata) = (real, Some(own.to_owned().into()));
         }
-        if let Some(higher) = fetches.skip(view, partition, *offset) {
+        if let Some(higher) = fetches.skip_unmatched(view, partition, *offset) {
             // The committed epoch may have ended before the new offset, which clients would take for a truncated log.
             (*offset, *epoch) = (higher, -1);
         }

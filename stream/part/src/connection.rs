@@ -1,5 +1,6 @@
 //! Connections that carry Kafka's messages: a length of four bytes, and the message.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
 
 use bytes::{Bytes, BytesMut};
@@ -19,6 +20,7 @@ use tokio::io::{
     BufReader, BufWriter, split,
 };
 use tokio::net::tcp::OwnedReadHalf;
+use tokio::sync::oneshot;
 use tokio_util::either::Either;
 
 use crate::BoxError;
@@ -31,6 +33,8 @@ pub(crate) const MAX_ANSWER: usize = i32::MAX as usize;
 const RESERVED: usize = 16 << 20;
 /// Bytes of an answer to the node that the kernel collects before it wakes the reader. Waking up costs more than copying a segment.
 const COLLECTED: usize = 256 << 10;
+/// The client id of the requests in the node's own name.
+pub(crate) const NODE_CLIENT_ID: &str = "smartswitch";
 /// The versions in which the node logs in.
 const HANDSHAKE: i16 = 1;
 const AUTHENTICATE: i16 = 1;
@@ -77,32 +81,15 @@ impl Connection {
         version: i16,
         request: &R,
     ) -> Result<R::Response, BoxError> {
-        let answer = self.exchange(&question(version, request)?, MAX_ANSWER).await?;
-        read_answer::<R>(version, answer)
+        let answer = self.exchange(&encode_request(version, request)?, MAX_ANSWER).await?;
+        decode_response::<R>(version, answer)
     }
 
     /// Sends a whole message, and returns the next one that comes. The connection is of no use after an error, or if this is cancelled.
     pub(crate) async fn exchange(&mut self, message: &[u8], most: usize) -> io::Result<Bytes> {
         self.writer.write_all(message).await?;
         self.writer.flush().await?;
-        let len = self.reader.read_u32().await? as usize;
-        let mut answer = reserve(len, most, RESERVED)?;
-        let mut current_mark = 1;
-        loop {
-            // The socket is not readable with fewer bytes than its mark, so the mark must never exceed what is still to come.
-            let coming = (len - answer.len()).saturating_sub(self.reader.buffer().len());
-            let mark = if coming > BUFFER { coming.min(COLLECTED) } else { 1 };
-            if let Either::Left(plain) = self.reader.get_ref()
-                && mark != current_mark
-            {
-                setsockopt(plain.as_ref(), LowWater, &mark)?;
-                current_mark = mark;
-            }
-            if answer.len() == len {
-                return Ok(answer.freeze());
-            }
-            read_more(&mut self.reader, &mut answer, len).await?;
-        }
+        read_response(&mut self.reader, most).await
     }
 
     /// Proves to a broker who the node is.
@@ -140,6 +127,82 @@ impl Connection {
             return Err(format!("the broker refuses the user in [kafka.sasl]{text}").into());
         }
         Ok(String::from_utf8_lossy(&answer.auth_bytes).into_owned())
+    }
+}
+
+/// A request of the node on a client's connection to its broker.
+pub(crate) struct NodeRequest {
+    pub(crate) message: Bytes,
+    pub(crate) receiver: NodeReceiver,
+}
+
+/// Takes the response to a [`NodeRequest`] from the connection.
+pub(crate) struct NodeReceiver {
+    correlation_id: i32,
+    has_begun: oneshot::Sender<()>,
+    message: oneshot::Sender<Bytes>,
+}
+
+/// The response to a [`NodeRequest`]. Both channels close if the connection ends.
+pub(crate) struct NodeResponse {
+    pub(crate) has_begun: oneshot::Receiver<()>,
+    pub(crate) message: oneshot::Receiver<Bytes>,
+}
+
+impl NodeRequest {
+    pub(crate) fn new<R: Request>(
+        version: i16,
+        request: &R,
+        client_id: Option<StrBytes>,
+    ) -> Result<(Self, NodeResponse), BoxError> {
+        // The client cannot guess this id. So it cannot make the node take the response to another request for a right, or cache it.
+        let correlation_id = RandomState::new().hash_one(0) as i32;
+        let header = request_header::<R>(version, client_id).with_correlation_id(correlation_id);
+        let message = encode(&header, R::header_version(version), request, layout(R::KEY, version))?;
+        Ok(Self::encoded(message, correlation_id))
+    }
+
+    /// Like [`Self::new`], for a whole message with its length.
+    pub(crate) fn encoded(message: Bytes, correlation_id: i32) -> (Self, NodeResponse) {
+        let (begun_sender, has_begun) = oneshot::channel();
+        let (message_sender, response) = oneshot::channel();
+        let receiver = NodeReceiver { correlation_id, has_begun: begun_sender, message: message_sender };
+        (Self { message, receiver }, NodeResponse { has_begun, message: response })
+    }
+}
+
+impl NodeReceiver {
+    /// Reads the response, whose first bytes have arrived.
+    pub(crate) async fn receive(self, broker: &mut Reader) -> Result<(), BoxError> {
+        _ = self.has_begun.send(());
+        let message = read_response(broker, MAX_ANSWER).await?;
+        if !message.starts_with(&self.correlation_id.to_be_bytes()) {
+            return Err("the broker has answered another request than the node's".into());
+        }
+        _ = self.message.send(message);
+        Ok(())
+    }
+}
+
+/// Reads the next message, which is a response to the node of at most `most` bytes.
+async fn read_response(reader: &mut Reader, most: usize) -> io::Result<Bytes> {
+    let len = reader.read_u32().await? as usize;
+    let mut response = reserve(len, most, RESERVED)?;
+    let mut current_mark = 1;
+    loop {
+        // The socket is not readable with fewer bytes than its mark, so the mark must never exceed what is still to come.
+        let coming = (len - response.len()).saturating_sub(reader.buffer().len());
+        let mark = if coming > BUFFER { coming.min(COLLECTED) } else { 1 };
+        if let Either::Left(plain) = reader.get_ref()
+            && mark != current_mark
+        {
+            setsockopt(plain.as_ref(), LowWater, &mark)?;
+            current_mark = mark;
+        }
+        if response.len() == len {
+            return Ok(response.freeze());
+        }
+        read_more(reader, &mut response, len).await?;
     }
 }
 
@@ -195,16 +258,33 @@ pub(crate) async fn pass(
 }
 
 /// Encodes a request of the node itself.
-pub(crate) fn question<R: Request>(version: i16, request: &R) -> Result<Bytes, BoxError> {
-    let header = RequestHeader::default()
+pub(crate) fn encode_request<R: Request>(version: i16, request: &R) -> Result<Bytes, BoxError> {
+    encode_request_as(version, request, Some(NODE_CLIENT_ID.into()))
+}
+
+/// Like [`encode_request`], with the client id of a consumer.
+pub(crate) fn encode_request_as<R: Request>(
+    version: i16,
+    request: &R,
+    client_id: Option<StrBytes>,
+) -> Result<Bytes, BoxError> {
+    encode(
+        &request_header::<R>(version, client_id),
+        R::header_version(version),
+        request,
+        layout(R::KEY, version),
+    )
+}
+
+fn request_header<R: Request>(version: i16, client_id: Option<StrBytes>) -> RequestHeader {
+    RequestHeader::default()
         .with_request_api_key(R::KEY)
         .with_request_api_version(version)
-        .with_client_id(Some(StrBytes::from_static_str("smartswitch")));
-    encode(&header, R::header_version(version), request, layout(R::KEY, version))
+        .with_client_id(client_id)
 }
 
 /// Decodes the answer to a request of the node itself.
-pub(crate) fn read_answer<R: Request>(version: i16, mut answer: Bytes) -> Result<R::Response, BoxError> {
+pub(crate) fn decode_response<R: Request>(version: i16, mut answer: Bytes) -> Result<R::Response, BoxError> {
     ResponseHeader::decode(&mut answer, R::Response::header_version(version))?;
     Ok(R::Response::decode(&mut answer, layout(R::KEY, version))?)
 }

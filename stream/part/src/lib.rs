@@ -1,9 +1,9 @@
 //! Kafka as a part of a node: the address that the clients of a rack have as `bootstrap.servers`.
 //!
 //! ```text
-//!  client ──► relay ──────────────────────────────► broker     everything but reads
-//!               └──► reads ──► fetches ──► memory
-//!                                 ├──────────────► leader      one read of each range for all consumers
+//!  client ──► relay ──────────────────────────────► broker     everything but fetch requests
+//!               └──► reads ──► fetches ──► cache
+//!                                 ├──────────────► broker      each range once for all consumers
 //!                                 └──► neighbours               filter for views in the leader's rack
 //! ```
 //!
@@ -16,8 +16,8 @@
 //! | `relay` | passes messages between a client and a broker |
 //! | `produce`, `rewrite`, `versions`, `commits`, `admin` | requests and replies that the node changes |
 //! | `rights` | access rules for hosts |
-//! | `reads` | answers consumers |
-//! | `fetches` | what is read of partitions, and how long it is kept |
+//! | `reads` | the topics and views that consumers read |
+//! | `fetches` | runs [`stream::fetch`], which decides how fetch requests are answered |
 //! | `neighbours`, `peers` | nodes in other racks, and nodes for the same clients |
 //! | `cluster`, `offsets`, `health`, `hedge` | brokers, topics, and requests of the node itself |
 //! | `view`, `topics`, `registry` | views, the topics behind them, and the schemas of values |
@@ -166,8 +166,10 @@ impl KafkaPart {
         let cluster = Arc::new(Cluster::new(config.brokers.clone(), access));
         wait_briefly(async { _ = cluster.refresh().await });
         let neighbours = Neighbours::new(directory, identity.rack.clone(), registry.is_some());
-        let reads =
-            Reads::new(Fetches::new(Arc::clone(&cluster), neighbours, config.memory, registry), budget);
+        let reads = Reads::new(
+            Fetches::new(Arc::clone(&cluster), neighbours, config.memory, registry, budget),
+            budget,
+        );
         reads.views.configure(views);
         let listen = Some(config.listen).filter(|listen| !listen.ip().is_unspecified());
         let peers = Peers::new(config.advertised.clone().or(listen.map(Into::into)), config.peers.clone());
@@ -208,7 +210,8 @@ impl KafkaPart {
         let mut background = JoinSet::new();
         background.spawn(channels.serve(Arc::clone(&self.relay.reads)));
         background.spawn(Arc::clone(&self.relay.cluster).probe_forever(Arc::clone(&self.retries)));
-        background.spawn(Arc::clone(&self.relay.reads.fetches).forget_at_restarts());
+        background.spawn(Arc::clone(&self.relay.reads.fetches).clear_cache_at_restarts());
+        background.spawn(Arc::clone(&self.relay.reads.fetches).refresh_metadata_on_demand());
         let part = Arc::clone(&self);
         background.spawn(async move { part.relay.peers.meet(&part.relay.cluster, || part.group()).await });
         let mut writers = JoinSet::new();
@@ -252,15 +255,21 @@ impl KafkaPart {
             for (listener, broker) in self.ports.lock().waiting.drain(..) {
                 listeners.spawn(Arc::clone(self).accept(listener, broker, draining.clone()));
             }
-            self.relay.reads.fetches.expire().await;
+            self.relay.reads.fetches.expire();
             _ = timeout(REFRESH, self.reloaded.notified()).await;
         }
     }
 
     async fn refresh(&self) -> Result<(), BoxError> {
         let Relay { cluster, reads, rules, .. } = &*self.relay;
-        cluster.refresh().await?;
-        topics::inspect(cluster, &reads.views.configured(), &reads.views).await;
+        let views = reads.views.configured();
+        // Clients get the partitions of a view from the node's metadata, so that must be recent.
+        if views.is_empty() {
+            cluster.refresh_if_due().await?
+        } else {
+            cluster.refresh().await?
+        }
+        topics::inspect(cluster, &views, &reads.views).await;
         for view in reads.views.served().values() {
             let task = format!("view {}", view.topic);
             match topics::make(cluster, view).await {

@@ -2,28 +2,27 @@
 //! rack.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use fabric_quic::{Calls, IncomingCall, Services};
 use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse};
-use kafka_protocol::protocol::{Decodable as _, Encodable as _};
+use kafka_protocol::protocol::{Decodable as _, Encodable as _, StrBytes};
 use naming::{NodeId, Rack};
 use naming_directory_part::Directory;
 use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use stream::fetch::{ClientInfo, Peers, UpstreamResponse};
 use stream::predicate::OnError;
 use stream::ranges::{Amount, Failures, Log};
 use stream::request::is_whole;
-use stream::session::SessionCache;
 use tokio::sync::mpsc;
 
 use crate::BoxError;
 use crate::codes::OUT_OF_RANGE;
-use crate::fetches::PATIENCE;
+use crate::connection::NODE_CLIENT_ID;
 use crate::reads::Reads;
 use crate::view::{MODULE, Options, View};
 
@@ -32,15 +31,15 @@ const VERSION: i16 = 12;
 /// Reads of views by other nodes. The number is part of the protocol between nodes.
 const VIEWS: Calls = Calls::new(20, "kafka-views").max_bytes(1 << 20, 64 << 20).concurrent(1024);
 /// How long a node may take for an answer, besides the time it may wait for records.
-const ANSWER: Duration = Duration::from_secs(5);
+pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node that gives no answer is not asked again.
 const PAUSE: Duration = Duration::from_secs(30);
-/// The values of `on_error` by their numbers in a question.
+/// The values of `on_error` by their numbers in a request.
 const ON_ERROR: [OnError; 3] = [OnError::Drop, OnError::Pass, OnError::Stop];
 
-/// A question for matching records.
+/// A request for matching records.
 #[derive(Clone, PartialEq, Message)]
-struct Question {
+struct ViewRequest {
     /// The id of the Kafka cluster.
     #[prost(string, tag = "1")]
     cluster: String,
@@ -57,15 +56,18 @@ struct Question {
     tombstones: bool,
     #[prost(string, optional, tag = "6")]
     schema_context: Option<String>,
+    /// The client id in whose quota a backlog counts. Releases before 0.8.0 neither send nor use it.
+    #[prost(string, optional, tag = "7")]
+    client_id: Option<String>,
 }
 
 /// The matching records. Empty if the node has another cluster, or none.
 #[derive(Clone, PartialEq, Message)]
-struct Answer {
-    /// An answer of Kafka.
+struct ViewResponse {
+    /// A response of Kafka.
     #[prost(bytes = "bytes", tag = "1")]
     fetch: Bytes,
-    /// What was looked at, for each partition in the answer.
+    /// What was looked at, for each partition in the response.
     #[prost(message, repeated, tag = "2")]
     amounts: Vec<LookedAt>,
 }
@@ -81,30 +83,6 @@ struct LookedAt {
     failed: u64,
     #[prost(string, optional, tag = "4")]
     reason: Option<String>,
-}
-
-/// What a node has found.
-pub(crate) struct Found {
-    pub(crate) answer: FetchResponse,
-    /// What was looked at, for each partition in the answer.
-    pub(crate) amounts: Vec<(Amount, Failures)>,
-}
-
-impl Found {
-    /// Leaves out the partitions that have not changed since the last response of the session `id`.
-    fn in_session(self, id: i32, sessions: &mut SessionCache) -> Self {
-        let (mut answer, mut all, mut amounts) =
-            (self.answer.with_session_id(id), self.amounts.into_iter(), Vec::new());
-        answer.responses.retain_mut(|topic| {
-            topic.partitions.retain(|data| {
-                let is_listed = sessions.must_list(id, &topic.topic, data);
-                amounts.extend(all.next().filter(|_| is_listed));
-                is_listed
-            });
-            !topic.partitions.is_empty()
-        });
-        Self { answer, amounts }
-    }
 }
 
 /// Calls of other nodes, which must be declared before the node's endpoint listens.
@@ -132,42 +110,37 @@ impl Channels {
     }
 }
 
-/// Reads the Kafka records that another node has asked for. Returns an encoded [`Answer`].
-async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Bytes, BoxError> {
-    let mut question = Question::decode(question)?;
-    if question.cluster != reads.fetches.cluster.id() {
+/// Reads the Kafka records that another node has asked for. Returns an encoded [`ViewResponse`].
+async fn find(reads: &Arc<Reads>, view_request: Bytes) -> Result<Bytes, BoxError> {
+    let mut view_request = ViewRequest::decode(view_request)?;
+    if view_request.cluster != reads.fetches.cluster.id() {
         return Err("it has another Kafka cluster".into());
     }
-    if !is_whole(ApiKey::Fetch, VERSION, &question.fetch) {
+    if !is_whole(ApiKey::Fetch, VERSION, &view_request.fetch) {
         return Err("its request is damaged".into());
     }
-    let mut request = FetchRequest::decode(&mut question.fetch, VERSION)?;
-    let predicate = without_dialect(&question.predicate, reads.fetches.neighbours.dialect)
+    let fetch = FetchRequest::decode(&mut view_request.fetch, VERSION)?;
+    let predicate = without_dialect(&view_request.predicate, reads.fetches.neighbours.dialect)
         .ok_or("it evaluates predicates in another way")?;
     let options = Options {
-        on_error: *ON_ERROR.get(question.on_error as usize).ok_or("its `on_error` is not known")?,
-        tombstones: Some(question.tombstones),
-        schema_context: question.schema_context,
+        on_error: *ON_ERROR.get(view_request.on_error as usize).ok_or("its `on_error` is not known")?,
+        tombstones: Some(view_request.tombstones),
+        schema_context: view_request.schema_context,
     };
-    let sessions = &reads.fetches.neighbours.sessions;
-    let session = sessions.lock().expand(&mut request, Instant::now());
-    let Found { answer, amounts } = match session {
-        Ok(id) => {
-            let (answer, amounts) = reads.find(request, predicate, options).await?;
-            Found { answer, amounts }.in_session(id, &mut sessions.lock())
-        }
-        Err(code) => Found { answer: FetchResponse::default().with_error_code(code), amounts: Vec::new() },
-    };
+    let view = reads.view_for_peer(predicate, options)?;
+    let client_id = view_request.client_id.map_or(NODE_CLIENT_ID.into(), StrBytes::from);
+    let client = ClientInfo { client_id: Some(client_id), ..ClientInfo::default() };
+    let (answer, usages) = reads.respond_to_peer(&fetch, &view, client).await?;
     let len = answer.compute_size(VERSION)?;
     reads.fetches.counts.given_bytes.add(len as u64);
-    let amounts = amounts.into_iter().map(|(Amount { records, bytes }, failures)| LookedAt {
-        records,
-        bytes,
-        failed: failures.records,
-        reason: failures.reason.as_deref().map(str::to_owned),
+    let amounts = usages.into_iter().map(|usage| LookedAt {
+        records: usage.source.records,
+        bytes: usage.source.bytes,
+        failed: usage.failures.records,
+        reason: usage.failures.reason.as_deref().map(str::to_owned),
     });
     // The field `fetch` is encoded in place, which saves a copy of the records.
-    let mut encoded = Answer { fetch: Bytes::new(), amounts: amounts.collect() }.encode_to_vec();
+    let mut encoded = ViewResponse { fetch: Bytes::new(), amounts: amounts.collect() }.encode_to_vec();
     encode_key(1, WireType::LengthDelimited, &mut encoded);
     encode_varint(len as u64, &mut encoded);
     encoded.reserve_exact(len);
@@ -175,7 +148,7 @@ async fn find(reads: &Arc<Reads>, question: Bytes) -> Result<Bytes, BoxError> {
     Ok(encoded.into())
 }
 
-/// Returns the rule in a question. `None` if it is a predicate of another dialect.
+/// Returns the rule in a request. `None` if it is a predicate of another dialect.
 fn without_dialect<'t>(text: &'t str, dialect: &str) -> Option<&'t str> {
     if text.starts_with(MODULE) { Some(text) } else { text.strip_prefix(dialect) }
 }
@@ -184,24 +157,15 @@ fn without_dialect<'t>(text: &'t str, dialect: &str) -> Option<&'t str> {
 pub(crate) struct Neighbours {
     directory: Option<Arc<Directory>>,
     pub(crate) rack: Rack,
-    /// Stands in front of each predicate in a question. A node that would evaluate it in another way cannot compile it then.
+    /// Stands in front of each predicate in a request. A node that would evaluate it in another way cannot compile it then.
     /// Its number has to grow with each change of the records that a predicate shows.
     dialect: &'static str,
     /// Nodes that gave no answer, with the id of the view, and when.
     silent: Mutex<HashMap<(NodeId, u64), Instant>>,
-    /// The fetch sessions that other nodes have at this one.
-    sessions: Mutex<SessionCache>,
 }
 
-impl Neighbours {
-    pub(crate) fn new(directory: Option<Arc<Directory>>, rack: Rack, has_registry: bool) -> Self {
-        let dialect = if has_registry { "schemas2:" } else { "cel2:" };
-        let sessions = Mutex::new(SessionCache::new(RandomState::new().hash_one(0) as u32));
-        Self { directory, rack, dialect, silent: Mutex::default(), sessions }
-    }
-
-    /// Returns the node in another rack that filters a partition. `None` if it is this node's own rack, or there is no node.
-    pub(crate) fn node_in(&self, rack: &str, log: Log) -> Option<NodeId> {
+impl Peers for Neighbours {
+    fn filtering_node(&self, rack: &str, log: Log) -> Option<NodeId> {
         let directory = self.directory.as_ref().filter(|_| rack != self.rack.as_str())?;
         directory.endpoint()?;
         let (nodes, mut silent) = (directory.nodes(), self.silent.lock());
@@ -214,16 +178,25 @@ impl Neighbours {
         // All racks ask the same node for a partition, so that it filters once.
         there.get(log.partition as usize % there.len().max(1)).copied()
     }
+}
 
-    /// Asks a node for the matching records.
-    pub(crate) async fn ask(
+impl Neighbours {
+    pub(crate) fn new(directory: Option<Arc<Directory>>, rack: Rack, has_registry: bool) -> Self {
+        let dialect = if has_registry { "schemas2:" } else { "cel2:" };
+        Self { directory, rack, dialect, silent: Mutex::default() }
+    }
+
+    /// Asks a node for the matching records. If that fails, the node is not asked for this view for a while.
+    pub(crate) async fn fetch(
         &self,
         node: NodeId,
         cluster: &str,
         view: &View,
         request: &FetchRequest,
-    ) -> Option<Found> {
-        let found = self.call(node, cluster, view, request).await;
+        client_id: Option<StrBytes>,
+        timeout: Duration,
+    ) -> Option<UpstreamResponse> {
+        let found = self.call(node, cluster, view, request, client_id, timeout).await;
         found
             .inspect_err(|error| {
                 tracing::info!(%node, %error, "a peer cannot filter records, so this node reads from the broker for now");
@@ -238,7 +211,9 @@ impl Neighbours {
         cluster: &str,
         view: &View,
         request: &FetchRequest,
-    ) -> Result<Found, BoxError> {
+        client_id: Option<StrBytes>,
+        timeout: Duration,
+    ) -> Result<UpstreamResponse, BoxError> {
         let endpoint = self
             .directory
             .as_ref()
@@ -247,22 +222,22 @@ impl Neighbours {
         let mut fetch = BytesMut::new();
         request.encode(&mut fetch, VERSION)?;
         let dialect = if view.text.starts_with(MODULE) { "" } else { self.dialect };
-        let question = Question {
+        let view_request = ViewRequest {
             cluster: cluster.to_owned(),
             predicate: format!("{dialect}{}", view.text),
             fetch: fetch.freeze(),
             on_error: ON_ERROR.iter().take_while(|other| **other != view.options.on_error).count() as u32,
             tombstones: view.options.tombstones == Some(true),
             schema_context: view.options.schema_context.clone(),
+            client_id: Some(client_id.unwrap_or_default().to_string()),
         };
-        let (runtime, question) = (endpoint.runtime().clone(), question.encode_to_vec().into());
-        let answer = runtime
-            .spawn(async move { endpoint.call(node, &VIEWS, question, PATIENCE + ANSWER).await })
-            .await??;
+        let (runtime, view_request) = (endpoint.runtime().clone(), view_request.encode_to_vec().into());
+        let answer =
+            runtime.spawn(async move { endpoint.call(node, &VIEWS, view_request, timeout).await }).await??;
         if answer.is_empty() {
             return Err("it does not have this Kafka cluster, or cannot apply the rule of this view".into());
         }
-        let Answer { mut fetch, amounts } = Answer::decode(answer)?;
+        let ViewResponse { mut fetch, amounts } = ViewResponse::decode(answer)?;
         let amounts = amounts.into_iter().map(|LookedAt { records, bytes, failed, reason }| {
             (Amount { records, bytes }, Failures { records: failed, reason: reason.map(Into::into) })
         });
@@ -272,7 +247,7 @@ impl Neighbours {
         if let Some(error) = errors.find(|error| ![0, OUT_OF_RANGE].contains(error)) {
             return Err(format!("it cannot read the source: Kafka's error {error}").into());
         }
-        Ok(Found { answer, amounts: amounts.collect() })
+        Ok(UpstreamResponse::new(answer, amounts.collect()))
     }
 }
 
@@ -284,12 +259,12 @@ mod tests {
     fn nodes_of_earlier_releases_share_only_modules() {
         for has_registry in [false, true] {
             let dialect = Neighbours::new(None, "a".parse().unwrap(), has_registry).dialect;
-            let question = format!("{dialect}true");
-            assert_eq!(without_dialect(&question, dialect), Some("true"));
+            let view_request = format!("{dialect}true");
+            assert_eq!(without_dialect(&view_request, dialect), Some("true"));
             assert_eq!(without_dialect("wasm:12", dialect), Some("wasm:12"));
             for earlier in ["", "cel:", "schemas:"] {
                 assert_eq!(without_dialect(&format!("{earlier}true"), dialect), None);
-                assert!(stream::Predicate::compile(question.trim_start_matches(earlier)).is_err());
+                assert!(stream::Predicate::compile(view_request.trim_start_matches(earlier)).is_err());
             }
         }
     }

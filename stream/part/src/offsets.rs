@@ -26,11 +26,12 @@ impl Cluster {
     /// Returns an end of each partition whose leader tells it.
     pub(crate) async fn offsets(&self, partitions: &[Partition], end: End) -> HashMap<Partition, i64> {
         let mut by_broker: HashMap<_, HashMap<&str, Vec<_>>> = HashMap::new();
+        let metadata = self.metadata();
         for (topic, index) in partitions {
-            let Some(leader) = self.leader(topic, *index) else { continue };
+            let Some(leader) = metadata.leader(topic, *index) else { continue };
             let partition =
                 ListOffsetsPartition::default().with_partition_index(*index).with_timestamp(end as i64);
-            by_broker.entry(leader.broker.address).or_default().entry(topic).or_default().push(partition);
+            by_broker.entry(&leader.broker.address).or_default().entry(topic).or_default().push(partition);
         }
         let mut questions = Vec::new();
         for (broker, topics) in by_broker {
@@ -41,7 +42,7 @@ impl Cluster {
             let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1));
             let request = request.with_topics(topics.into_iter().map(topic).collect());
             questions
-                .push(async move { self.ask(&broker, LIST_OFFSETS, &request, Duration::ZERO).await.ok() });
+                .push(async move { self.ask(broker, LIST_OFFSETS, &request, Duration::ZERO).await.ok() });
         }
         let mut offsets = HashMap::new();
         for topic in join_all(questions).await.into_iter().flatten().flat_map(|answer| answer.topics) {

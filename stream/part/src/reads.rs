@@ -1,216 +1,154 @@
-//! Answers reads of consumers and of other nodes.
-//!
-//! A consumer of a view gets the matching records only. The node reads on until one matches, because some clients ask again at once if
-//! they get none.
+//! Tells the fetcher which records are behind the topics that clients and peers name, and counts what clients get.
 
-mod gaps;
-mod gather;
-mod part;
 mod unsent;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use kafka_protocol::messages::fetch_request::FetchPartition;
-use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
-use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use node_budget::{Budget, Priority};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use stream::fetch::{ClientInfo, PartitionUsage, ResponseLimits, Subject, TopicKey};
 
-pub(crate) use self::gaps::Gaps;
-use self::gather::Limits;
-use self::part::{Part, nothing};
 use self::unsent::Unsent;
-use crate::counts::Flow;
-use crate::fetches::{Fetches, LookedAt, PATIENCE, Wanted};
-use crate::view::{MODULE, Options, Rule, View, Views};
+use crate::fetches::Fetches;
+use crate::view::{ByTopic, MODULE, Options, Rule, View, Views};
 use crate::{BoxError, codes};
 
-/// Bytes of an answer at most, unless one batch is longer. Brokers have the same default.
-const MAX_ANSWER: u64 = 55 << 20;
-/// Predicates of other nodes that are kept.
-const MAX_PREDICATES: usize = 256;
+/// Maximum number of compiled predicates of peers.
+const MAX_PEER_VIEWS: usize = 256;
 
 pub(crate) struct Reads {
     pub(crate) fetches: Arc<Fetches>,
     pub(crate) views: Views,
-    /// Views for other nodes, by their predicate and options.
-    foreign: Mutex<HashMap<(String, Options), Arc<View>>>,
+    /// The views that peers read, by their predicate and options.
+    peer_views: Mutex<HashMap<(String, Options), Arc<View>>>,
     /// Once responses that clients have not taken fill half of it, further ones have one batch. So slow clients hold up nobody.
     budget: Budget,
     /// A response waits here if the budget has no room even for that.
     pub(crate) unsent: Unsent,
 }
 
-/// The records that a consumer reads by a name: those of a topic, or those that a view shows of it.
-struct Subject {
-    topic: Arc<str>,
-    view: Option<Arc<View>>,
-    flow: Option<Arc<Flow>>,
-    gaps: Gaps,
+/// The name of each topic in a client's request, or an error code if the client may not read it.
+pub(crate) type PermittedTopics = HashMap<TopicKey, Result<String, i16>>;
+
+/// The topics of a client's request.
+pub(crate) struct ClientTopics {
+    names: PermittedTopics,
+    pub(crate) subjects: HashMap<TopicKey, Result<Subject, i16>>,
+    /// Keeps the views of the subjects, even if a reload replaces them.
+    views: Arc<ByTopic>,
 }
 
 impl Reads {
     pub(crate) fn new(fetches: Arc<Fetches>, budget: &Budget) -> Arc<Self> {
-        let (views, foreign) = Default::default();
-        Arc::new(Self { fetches, views, foreign, budget: budget.clone(), unsent: Unsent::new(budget) })
+        Arc::new(Self {
+            fetches,
+            views: Views::default(),
+            peer_views: Mutex::default(),
+            budget: budget.clone(),
+            unsent: Unsent::new(budget),
+        })
     }
 
-    /// Answers a consumer. `names` has an item for each topic of the request: its name, or an error code if it may not be read.
-    pub(crate) async fn answer(
-        &self,
-        request: FetchRequest,
-        names: Vec<Result<TopicName, i16>>,
-        gaps: Gaps,
-    ) -> FetchResponse {
-        let (views, counts) = (self.views.served(), &self.fetches.counts);
-        let subject = |name: TopicName| {
-            let view = views.get(name.as_str()).cloned();
-            let topic = view.as_ref().map_or(name.as_str(), |view| &view.source).into();
-            Subject { topic, view, flow: Some(counts.topic(&name)), gaps }
+    /// Returns the limits for a response that begins now.
+    pub(crate) fn response_limits(&self) -> ResponseLimits {
+        ResponseLimits { max_bytes: self.budget.available(Priority::Speed), may_wait: true }
+    }
+
+    /// Finds the topic or the view behind each name.
+    pub(crate) fn client_topics(&self, names: PermittedTopics) -> ClientTopics {
+        let views = self.views.served();
+        let subject = |name: &Result<String, i16>| {
+            let name = name.as_ref().map_err(|code| *code)?;
+            match views.get(name) {
+                None => Ok(self.fetches.subject(name, None)),
+                // The next refresh tells whether the source is compacted.
+                Some(view) if view.options.tombstones.is_none() => Err(codes::NOT_LEADER),
+                Some(view) => Ok(self.fetches.subject(&view.source, Some(view))),
+            }
         };
-        let subjects = names.iter().map(|name| name.clone().map(subject)).collect();
-        let (response, _) = self.read(request, subjects).await;
-        for (name, topic) in names.iter().zip(&response.responses) {
-            let Ok(name) = name else { continue };
-            if topic.partitions.iter().any(|data| data.error_code == codes::TOPIC_REFUSED) {
-                let source = views.get(name.as_str()).map_or(name.as_str(), |view| &view.source);
+        let subjects = names.iter().map(|(key, name)| (key.clone(), subject(name))).collect();
+        ClientTopics { names, subjects, views }
+    }
+
+    /// Counts the partitions of a response to a client.
+    pub(crate) fn count(&self, topics: &ClientTopics, usages: &[PartitionUsage]) {
+        let counts = &self.fetches.counts;
+        for of_topic in usages.chunk_by(|left, right| left.topic == right.topic) {
+            let Some(Ok(name)) = topics.names.get(&of_topic[0].topic) else { continue };
+            let flow = counts.topic(name);
+            for usage in of_topic {
+                flow.add(usage.source, usage.sent);
+                flow.add_failures(name, &usage.failures);
+                if let Some(lag) = usage.lag {
+                    flow.note_lag(usage.partition, lag);
+                }
+            }
+            if of_topic.iter().any(|usage| usage.error_code == codes::TOPIC_REFUSED) {
+                let source = topics.views.get(name).map_or(name, |view| &view.source);
                 counts.note_failure(
                     name,
                     Some(format!("the node may not read `{source}`; allow its user `Read` on it")),
                 );
             }
         }
-        response
     }
 
-    /// Finds matching records for another node. Also returns what was looked at and what failed, for each partition.
+    /// Answers a peer's request for the records that a view shows of the request's topics.
+    ///
+    /// # Errors
+    /// If another request has taken over the peer's fetch session.
+    pub(crate) async fn respond_to_peer(
+        &self,
+        request: &FetchRequest,
+        view: &Arc<View>,
+        client: ClientInfo,
+    ) -> Result<(FetchResponse, Vec<PartitionUsage>), BoxError> {
+        let fetches = &self.fetches;
+        let accepted = fetches.update(|fetcher, now| {
+            let consumer = fetcher.consumer_of_peer(request)?;
+            Ok((consumer, fetcher.handle_request(consumer, request, client, now)?))
+        });
+        let (consumer, topics) = match accepted {
+            Ok(accepted) => accepted,
+            Err(code) => return Ok((FetchResponse::default().with_error_code(code), Vec::new())),
+        };
+        fetches.cluster.follow(topics.iter().filter_map(TopicKey::as_name)).await;
+        let subject =
+            |key: &TopicKey| Ok(fetches.subject(key.as_name().ok_or(codes::UNKNOWN_TOPIC)?, Some(view)));
+        let subjects = topics.iter().map(|key| (key.clone(), subject(key))).collect();
+        let response = fetches.response(consumer, &subjects, self.response_limits()).await;
+        let response = response.ok_or("its fetch session has ended")?;
+        fetches.update(|fetcher, _| fetcher.end_request(consumer));
+        Ok(response.into_message())
+    }
+
+    /// Returns the view with a peer's rule.
     ///
     /// # Errors
     /// If this node does not understand the predicate, or has no view with this module.
-    pub(crate) async fn find(
-        &self,
-        request: FetchRequest,
-        predicate: &str,
-        options: Options,
-    ) -> Result<(FetchResponse, Vec<LookedAt>), BoxError> {
-        let key = (predicate.to_owned(), options.clone());
-        let known = self.foreign.lock().get(&key).cloned();
-        let view = match known {
-            Some(view) => view,
-            None if predicate.starts_with(MODULE) => {
-                let views = self.views.served();
-                let view = views.values().find(|view| view.text == predicate);
-                Arc::clone(view.ok_or("this node has no view with the module that the other node asks for")?)
-            }
-            None => {
-                let rule = Rule::predicate(predicate)?;
-                let view =
-                    Arc::new(View::new(String::new(), String::new(), predicate.to_owned(), rule, options));
-                let mut foreign = self.foreign.lock();
-                if foreign.len() >= MAX_PREDICATES {
-                    foreign.clear();
-                }
-                foreign.insert(key, Arc::clone(&view));
-                view
-            }
-        };
-        let subjects = request.topics.iter().map(|asked| {
-            Ok(Subject {
-                topic: asked.topic.as_str().into(),
-                view: Some(Arc::clone(&view)),
-                flow: None,
-                gaps: Gaps::Plain,
-            })
-        });
-        let subjects = subjects.collect();
-        Ok(self.read(request, subjects).await)
-    }
-
-    /// Answers a request, which has a subject or an error code for each of its topics.
-    async fn read(
-        &self,
-        request: FetchRequest,
-        subjects: Vec<Result<Subject, i16>>,
-    ) -> (FetchResponse, Vec<LookedAt>) {
-        let sources: Vec<&str> = subjects.iter().flatten().map(|subject| &*subject.topic).collect();
-        self.fetches.cluster.follow(sources).await;
-        let (mut topics, mut parts) = self.parts(&request, &subjects);
-        let has_errors = topics.iter().flat_map(|topic| &topic.partitions).any(|data| data.error_code != 0);
-        let wait =
-            Duration::from_millis(if request.min_bytes > 0 { request.max_wait_ms.max(0) as u64 } else { 0 });
-        let limits = Limits {
-            wait: if has_errors { wait.min(PATIENCE) } else { wait },
-            min_bytes: request.min_bytes.max(0) as u64,
-            max_bytes: MAX_ANSWER.min(request.max_bytes.max(0) as u64),
-        };
-        let deadline = Instant::now() + limits.wait;
-        self.gather(&mut parts, limits).await;
-        if matches!(&parts[..], [part] if part.is_plain_gap()) {
-            sleep_until(deadline + gaps::DELAY).await;
+    pub(crate) fn view_for_peer(&self, rule: &str, options: Options) -> Result<Arc<View>, BoxError> {
+        if rule.starts_with(MODULE) {
+            let view = self.views.served().values().find(|view| view.text == rule).cloned();
+            return Ok(view.ok_or("this node has no view with the module that the peer asks for")?);
         }
-        // A client pauses for this time. It need not while it gets records from memory.
-        let throttle = parts
-            .iter()
-            .all(Part::is_empty)
-            .then(|| parts.iter().map(|part| self.fetches.throttle(&part.wanted)).max());
-        let throttle_ms = throttle.flatten().unwrap_or_default().as_millis() as i32;
-        let (mut parts, mut amounts) = (parts.into_iter(), Vec::new());
-        for data in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            let part = if data.error_code == 0 { parts.next() } else { None };
-            amounts.push(part.as_ref().map(|part| (part.source, part.failures.clone())).unwrap_or_default());
-            if let Some(part) = part {
-                let ends = self.fetches.ends(&part.wanted.log);
-                *data = part.into_data(ends);
-            }
+        let key = (rule.to_owned(), options.clone());
+        if let Some(view) = self.peer_views.lock().get(&key) {
+            return Ok(Arc::clone(view));
         }
-        (FetchResponse::default().with_throttle_time_ms(throttle_ms).with_responses(topics), amounts)
-    }
-
-    /// Returns an answer without records, and a part for each of its partitions that has no error.
-    fn parts(
-        &self,
-        request: &FetchRequest,
-        subjects: &[Result<Subject, i16>],
-    ) -> (Vec<FetchableTopicResponse>, Vec<Part>) {
-        let (mut topics, mut parts) = (Vec::new(), Vec::new());
-        for (asked, subject) in request.topics.iter().zip(subjects) {
-            let mut topic = FetchableTopicResponse::default()
-                .with_topic(asked.topic.clone())
-                .with_topic_id(asked.topic_id);
-            for partition in &asked.partitions {
-                let subject = subject.as_ref().map_err(|error| *error);
-                let part =
-                    subject.and_then(|subject| self.part(subject, partition, request.isolation_level == 1));
-                let error = part.map(|part| parts.push(part)).err().unwrap_or(0);
-                topic.partitions.push(nothing(partition.partition).with_error_code(error));
-            }
-            topics.push(topic);
+        let view = Arc::new(View::new(
+            String::new(),
+            String::new(),
+            rule.to_owned(),
+            Rule::predicate(rule)?,
+            options,
+        ));
+        let mut peer_views = self.peer_views.lock();
+        if peer_views.len() >= MAX_PEER_VIEWS {
+            peer_views.clear();
         }
-        (topics, parts)
-    }
-
-    fn part(&self, subject: &Subject, asked: &FetchPartition, committed: bool) -> Result<Part, i16> {
-        let (Subject { topic, view, flow, gaps }, cluster) = (subject, &self.fetches.cluster);
-        let leader = cluster
-            .leader(topic, asked.partition)
-            .ok_or_else(|| cluster.why_no_leader(topic, asked.partition))?;
-        if view.is_none() && (0..leader.epoch).contains(&asked.current_leader_epoch) {
-            return Err(codes::OLD_EPOCH);
-        }
-        if view.as_ref().is_some_and(|view| view.options.tombstones.is_none()) {
-            // The next refresh tells whether the source is compacted.
-            return Err(codes::NOT_LEADER);
-        }
-        let log = leader.log(asked.partition, committed, view.as_ref().map_or(0, |view| view.id));
-        let wanted = Wanted { topic: Arc::clone(topic), view: view.clone(), log, offset: asked.fetch_offset };
-        Ok(Part::new(wanted, flow.clone(), asked.partition_max_bytes, *gaps))
-    }
-
-    /// Returns the bytes that further answers may take.
-    fn free_bytes(&self) -> u64 {
-        self.budget.available(Priority::Speed)
+        peer_views.insert(key, Arc::clone(&view));
+        Ok(view)
     }
 }

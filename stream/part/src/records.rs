@@ -154,7 +154,8 @@ async fn send(cluster: &Cluster, topic: &str, turn: usize, records: &[Record]) -
     cluster.follow([topic]).await;
     let partitions = cluster.topic(topic).ok_or("there is no such topic")?.partitions.len();
     let partition = (turn % partitions.max(1)) as i32;
-    let leader = cluster.leader(topic, partition).ok_or("the partition has no leader")?;
+    let metadata = cluster.metadata();
+    let leader = metadata.leader(topic, partition).ok_or("the partition has no leader")?;
     let mut batch = BytesMut::new();
     let options = RecordEncodeOptions { version: 2, compression: Compression::None };
     RecordBatchEncoder::encode(&mut batch, records, &options).map_err(|error| error.to_string())?;

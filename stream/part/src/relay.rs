@@ -1,14 +1,16 @@
 //! Relays what a client and a broker say to each other.
 //!
 //! Each client has a connection to the broker of its own, and logs in there by itself. Most messages pass as they are. The node answers
-//! reads, after it has asked the broker on the client's connection what the client may read. Where a request names a view, the node asks
+//! fetch requests. It checks the client's rights and reads its backlogs on that same connection. Where a request names a view, the node asks
 //! for the source.
 
+mod fetch;
 mod login;
-mod reading;
+mod rights;
 pub(crate) mod share;
+mod view_offsets;
 
-use std::collections::HashMap;
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,23 +22,27 @@ use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, FetchRequest, ListOffsetsRequest, MetadataRequest,
     MetadataResponse, OffsetForLeaderEpochRequest, RequestHeader,
 };
-use kafka_protocol::protocol::{Decodable, Request as Question};
+use kafka_protocol::protocol::{self, Decodable};
 use node_part::Draining;
+use stream::fetch::{ClientInfo, Gaps};
 use stream::hosts::{Client, Operation};
 use stream::request::{LAST_MARKERS, is_whole, layout};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use self::login::{ANONYMOUS, Login};
-use self::reading::{Key, Right};
+use self::rights::ClientRights;
 use crate::address::Address;
 use crate::cluster::{Cluster, METADATA};
 use crate::codes::{LEADER_NOT_AVAILABLE, TOPIC_REFUSED, UNSUPPORTED_VERSION};
-use crate::connection::{Connection, MAX_ANSWER, Reader, Writer, pass, question, read, read_answer};
+use crate::connection::{
+    Connection, MAX_ANSWER, NodeReceiver, NodeRequest, Reader, Writer, decode_response, pass, read,
+};
+use crate::fetches::ConsumerHandle;
 use crate::peers::{Library, Peers};
 use crate::produce::{Produced, Refusal, Target, produce};
-use crate::reads::{Gaps, Reads};
+use crate::reads::Reads;
 use crate::responses::{InFlight, Outcome, Responses};
 use crate::rewrite::{Request, answer};
 use crate::rights::Rules;
@@ -86,8 +92,8 @@ enum Reply {
     Passed,
     /// The broker's next message, with changes.
     Changed(Request),
-    /// The broker's next message is for the node.
-    ForNode(oneshot::Sender<Bytes>),
+    /// The broker's next message is for the node. The node's own answers do not wait for it.
+    ForNode(NodeReceiver),
     /// An answer of the node, and who wants to know that the client has it.
     Own(Bytes, oneshot::Sender<()>),
 }
@@ -113,9 +119,9 @@ struct Requests {
     login: Login,
     share: share::ShareClient,
     library: Library,
-    gaps: Gaps,
-    rights: HashMap<Key, Right>,
-    rights_until: Instant,
+    client_info: ClientInfo,
+    consumer: ConsumerHandle,
+    rights: ClientRights,
 }
 
 impl Relay {
@@ -133,6 +139,8 @@ impl Relay {
         let replies =
             pass_replies(Arc::clone(&self), broker.reader, client.writer, route.node, replies, &in_flight);
         let requests = Requests {
+            client_info: ClientInfo { broker: Some(route.broker.as_str().into()), ..ClientInfo::default() },
+            consumer: self.reads.fetches.add_consumer(),
             relay: self,
             client: client.reader,
             broker: broker.writer,
@@ -141,11 +149,9 @@ impl Relay {
             login: Login::NotBegun,
             share,
             library: Library::Other,
-            gaps: Gaps::Plain,
             waiting,
             in_flight: Arc::clone(&in_flight),
-            rights: HashMap::new(),
-            rights_until: Instant::now(),
+            rights: ClientRights::default(),
         };
         tokio::pin!(replies);
         tokio::select! {
@@ -170,7 +176,7 @@ impl Relay {
                     topic.partitions.retain(|partition| partition.partition_index < known);
                     topic.partitions.iter_mut().for_each(|partition| partition.leader_epoch = -1);
                 }
-                None if self.cluster.why_no_leader(&view.source, 0) == TOPIC_REFUSED => {
+                None if self.cluster.metadata().why_no_leader(&view.source, 0) == TOPIC_REFUSED => {
                     topic.error_code = TOPIC_REFUSED
                 }
                 None => topic.error_code = LEADER_NOT_AVAILABLE,
@@ -188,11 +194,26 @@ async fn pass_replies(
     mut replies: mpsc::Receiver<Reply>,
     in_flight: &InFlight,
 ) -> Result<(), BoxError> {
+    let mut for_node = VecDeque::<NodeReceiver>::new();
     loop {
         let reply = tokio::select! {
             reply = replies.recv() => reply,
-            Err(error) = wait_for_broker(&mut broker, in_flight) => return Err(error),
+            arrived = wait_for_broker(&mut broker, in_flight) => {
+                arrived?;
+                if let Some(receiver) = for_node.pop_front() {
+                    receiver.receive(&mut broker).await?;
+                    continue;
+                }
+                replies.recv().await
+            }
         };
+        // The broker answers the node's earlier requests first.
+        if !matches!(reply, None | Some(Reply::Own(..) | Reply::ForNode(_))) {
+            for receiver in for_node.drain(..) {
+                wait_for_broker(&mut broker, in_flight).await?;
+                receiver.receive(&mut broker).await?;
+            }
+        }
         match reply {
             None => return Ok(()),
             Some(Reply::Own(reply, taken)) => {
@@ -219,10 +240,8 @@ async fn pass_replies(
                 let reply = read(&mut broker, len, MAX_ANSWER).await?;
                 client.write_all(&request.rewritten(&relay, reply, &node)?).await?;
             }
-            Some(Reply::ForNode(node)) => {
-                wait_for_broker(&mut broker, in_flight).await?;
-                let len = broker.read_u32().await? as usize;
-                _ = node.send(read(&mut broker, len, MAX_ANSWER).await?);
+            Some(Reply::ForNode(receiver)) => {
+                for_node.push_back(receiver);
                 continue;
             }
         }
@@ -383,24 +402,35 @@ impl Requests {
     }
 
     /// Asks the broker in the client's name.
-    async fn ask<R: Question>(&mut self, version: i16, request: &R) -> Result<R::Response, BoxError> {
-        let (node, reply) = oneshot::channel();
-        self.broker.write_all(&question(version, request)?).await?;
-        self.end(Reply::ForNode(node)).await?;
-        read_answer::<R>(version, reply.await?)
+    async fn ask<R: protocol::Request>(
+        &mut self,
+        version: i16,
+        request: &R,
+    ) -> Result<R::Response, BoxError> {
+        let (request, response) = NodeRequest::new(version, request, self.client_info.client_id.clone())?;
+        self.send_for_node(request).await?;
+        decode_response::<R>(version, response.message.await?)
+    }
+
+    /// Sends a request in the client's name, whose response is for the node.
+    async fn send_for_node(&mut self, request: NodeRequest) -> Result<(), BoxError> {
+        self.broker.write_all(&request.message).await?;
+        self.end(Reply::ForNode(request.receiver)).await
     }
 
     /// Answers a request. Returns false if the broker has to.
     async fn answer(&mut self, key: ApiKey, head: Head, body: &mut Bytes) -> Result<bool, BoxError> {
         let Head { version, correlation, .. } = head;
         let header = RequestHeader::decode(body, key.request_header_version(version))?;
+        // A copy of the id does not keep the whole request in memory.
+        self.client_info.client_id = header.client_id.as_ref().map(|id| id.to_string().into());
         let layout = layout(head.key, version);
         let answer = match key {
             ApiKey::ApiVersions => {
                 let request = ApiVersionsRequest::decode(body, version).unwrap_or_default();
                 let (name, id) = (&request.client_software_name, header.client_id.unwrap_or_default());
                 self.library = Library::of(name, &id);
-                self.gaps = Gaps::of(name, &request.client_software_version, &id);
+                self.client_info.gaps = Gaps::of(name, &request.client_software_version, &id);
                 return Ok(false);
             }
             ApiKey::SaslHandshake => {
@@ -411,10 +441,7 @@ impl Requests {
                 return Err(format!("a request that is damaged, or of the unknown version {version}").into());
             }
             ApiKey::Fetch => {
-                return self
-                    .fetch_within_budget(head, FetchRequest::decode(body, layout)?)
-                    .await
-                    .map(|()| true);
+                return self.fetch(head, FetchRequest::decode(body, layout)?).await.map(|()| true);
             }
             ApiKey::ListOffsets => {
                 let request = ListOffsetsRequest::decode(body, layout)?;

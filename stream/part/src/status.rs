@@ -75,7 +75,7 @@ impl KafkaPart {
             problems: self.problems(),
             peers: self.relay.peers.addresses().iter().map(ToString::to_string).collect(),
             connections: self.admission.open(),
-            memory_bytes: reads.fetches.memory(),
+            memory_bytes: reads.fetches.cached_bytes(),
             broker_bytes: counts.broker_bytes.get(),
             node_bytes: counts.node_bytes.get(),
             given_bytes: counts.given_bytes.get(),

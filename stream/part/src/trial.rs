@@ -2,17 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::Instant;
 
+use bytes::Bytes;
+use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use serde::{Deserialize, Serialize};
 use stream::Predicate;
-use stream::batch::each_record;
-use stream::polls::Demand;
+use stream::batch::{Batch, batches, each_record};
+use stream::fetch::{ClientInfo, ConsumerId, TopicKey};
 use stream::predicate::Matcher;
 use stream::schema::{Id, Schemas};
 
 use crate::BoxError;
-use crate::fetches::{PATIENCE, Wanted};
+use crate::cluster::topic_name;
+use crate::connection::NODE_CLIENT_ID;
 use crate::offsets::End;
 use crate::reads::Reads;
 use crate::registry::Scope;
@@ -21,6 +24,10 @@ use crate::registry::Scope;
 const MAX_RECORDS: u64 = 1_000_000;
 /// Answers without records after which a partition is left. A broker that throttles or names a replica sends one.
 const MAX_EMPTY_ANSWERS: u32 = 3;
+/// Bytes that are read at a time.
+const FETCH_BYTES: i32 = 1 << 20;
+/// How long a fetch request waits for records.
+const FETCH_WAIT_MS: i32 = 500;
 /// Matching records that are returned, at most, and bytes of their keys and values.
 const MAX_MATCHES: usize = 1000;
 const MAX_TEXT: usize = 1000;
@@ -53,13 +60,9 @@ pub(crate) struct Match {
 ///
 /// # Errors
 /// If the text is no predicate, or the topic cannot be read.
-pub(crate) async fn run(
-    Reads { fetches, views, .. }: &Reads,
-    source: &str,
-    text: &str,
-    last: u64,
-) -> Result<Trial, BoxError> {
+pub(crate) async fn run(reads: &Reads, source: &str, text: &str, last: u64) -> Result<Trial, BoxError> {
     let predicate = Predicate::compile(text).map_err(|error| format!("`{text}` is no predicate: {error}"))?;
+    let Reads { fetches, views, .. } = reads;
     let cluster = &fetches.cluster;
     cluster.follow([source]).await;
     let topic = cluster.topic(source).ok_or_else(|| format!("the node knows no topic `{source}`"))?;
@@ -69,34 +72,64 @@ pub(crate) async fn run(
         views.iter().filter(|view| view.source == source).map(|view| &view.options.schema_context);
     let scope = Scope { topic: source.to_owned(), context: contexts.find_map(Clone::clone) };
     let mut trial = Trial::default();
+    let consumer = fetches.add_consumer();
     for partition in topic.partitions {
         let partition = partition.partition_index;
-        let leader = cluster.leader(source, partition).ok_or("a partition has no leader now; try again")?;
         let [start, end] = [End::Earliest, End::Latest].map(|end| cluster.offset(source, partition, end));
         let (start, end) =
             start.await.zip(end.await).ok_or("the leader of a partition does not answer; try again")?;
-        let (log, mut empty_answers) = (leader.log(partition, false, 0), 0);
         let range = start.max(end - each)..end;
-        let mut wanted = Wanted { topic: source.into(), view: None, log, offset: range.start };
-        while wanted.offset < end && empty_answers < MAX_EMPTY_ANSWERS {
-            let mut demand = Demand::new(1, PATIENCE, Instant::now());
-            let fetch = fetches.begin(std::slice::from_ref(&wanted), &mut demand).fetches.remove(0).await;
-            let chunk =
-                fetch.map_err(|error| format!("partition {partition} gives error {error} of Kafka"))?;
-            empty_answers += u32::from(chunk.next <= wanted.offset);
-            wanted.offset = chunk.next;
+        let mut offset = range.start;
+        let mut empty_answers = 0;
+        while offset < end && empty_answers < MAX_EMPTY_ANSWERS {
+            let records = fetch(reads, consumer.id, source, partition, offset).await?;
+            match batches(&records).last().map(Batch::next_offset) {
+                Some(next) => offset = next,
+                None => empty_answers += 1,
+            }
             let schemas = match &fetches.registry {
                 Some(registry) => {
-                    let missing = missing(&predicate, &registry.schemas(&scope), &chunk.batches);
+                    let missing = missing(&predicate, &registry.schemas(&scope), &records);
                     Some(registry.load(&scope, missing).await?)
                 }
                 None => None,
             };
             let matcher = predicate.matcher().in_partition(partition).with_schemas(schemas.as_deref());
-            trial.add(&matcher, partition, &range, &chunk.batches);
+            trial.add(&matcher, partition, &range, &records);
         }
     }
     Ok(trial)
+}
+
+/// Returns the batches of a partition from `offset` on.
+async fn fetch(
+    reads: &Reads,
+    consumer: ConsumerId,
+    topic: &str,
+    partition: i32,
+    offset: i64,
+) -> Result<Bytes, BoxError> {
+    let fetches = &reads.fetches;
+    let wanted = FetchPartition::default()
+        .with_partition(partition)
+        .with_fetch_offset(offset)
+        .with_partition_max_bytes(FETCH_BYTES);
+    let topics = vec![FetchTopic::default().with_topic(topic_name(topic)).with_partitions(vec![wanted])];
+    let request =
+        FetchRequest::default().with_min_bytes(1).with_max_wait_ms(FETCH_WAIT_MS).with_topics(topics);
+    let client = ClientInfo { client_id: Some(NODE_CLIENT_ID.into()), ..ClientInfo::default() };
+    let failure = |code| format!("partition {partition} gives error {code} of Kafka");
+    fetches
+        .update(|fetcher, now| fetcher.handle_request(consumer, &request, client, now))
+        .map_err(failure)?;
+    let subjects = [(TopicKey::Name(topic.into()), Ok(fetches.subject(topic, None)))].into();
+    let response = fetches.response(consumer, &subjects, reads.response_limits()).await;
+    let (message, _) = response.ok_or("the request was cancelled")?.into_message();
+    let data = message.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+    if data.error_code != 0 {
+        return Err(failure(data.error_code).into());
+    }
+    Ok(data.records.unwrap_or_default())
 }
 
 /// Returns the ids of the schemas that the predicate needs for these batches, besides those that are `known`.

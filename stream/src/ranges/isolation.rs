@@ -13,7 +13,7 @@ const LOOK_AHEAD: usize = 1024;
 
 impl Ranges {
     /// Like [`Self::get`], but also uses the ranges of the other isolation level. `last_stable` is the log's last stable offset.
-    pub fn lookup(&mut self, log: Log, offset: i64, last_stable: i64) -> Option<Chunk> {
+    pub fn lookup(&self, log: Log, offset: i64, last_stable: i64) -> Option<Chunk> {
         if let Some(chunk) = self.get(log, offset) {
             return Some(chunk);
         }
@@ -118,7 +118,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_aborted_or_unstable_record_is_shared(letters in "[-_aAxbBy]{1,15}", last_stable in 0..16_i64) {
-            let mut ranges = cached(UNCOMMITTED, &letters);
+            let ranges = cached(UNCOMMITTED, &letters);
             for chunk in (0..15).filter_map(|offset| ranges.lookup(COMMITTED, offset, last_stable)) {
                 for batch in batches(&chunk.batches) {
                     let rest = &letters[batch.base_offset() as usize..];

@@ -1,51 +1,45 @@
 //! Makes the ranges of views from those of their sources.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use stream::batch::{Filtered, batches, before, gap_before};
-use stream::polls::Read as _;
+use stream::fetch::{FilterJob, Read};
 use stream::predicate::Notes;
 use stream::ranges::{Amount, Chunk};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::ledger::Ledger;
-use super::{Fetch, Fetches, Outcome, PATIENCE, Wanted};
+use super::Fetches;
 use crate::offsets::End;
 use crate::registry::Scope;
 use crate::view::View;
 use crate::{BoxError, codes};
 
-impl Fetches {
-    /// Returns the matching records of a read of the view's source. They are filtered once for all who wait.
-    pub(super) fn filter(self: &Arc<Self>, ledger: &mut Ledger, wanted: &Wanted, source: Fetch) -> Fetch {
-        if !ledger.is_awaited(wanted.position()) {
-            let (this, wanted) = (Arc::clone(self), wanted.clone());
-            tokio::spawn(async move {
-                let outcome = this.filtered(&wanted, source).await;
-                this.ledger.lock().finish(wanted.position(), outcome);
-            });
-        }
-        ledger.wait(wanted.position())
-    }
+/// A view reports a failure after this time, because its consumers try again at once.
+const FAILURE_DELAY: Duration = Duration::from_millis(500);
 
-    async fn filtered(&self, wanted: &Wanted, source: Fetch) -> Outcome {
-        match (source.await, &wanted.view) {
-            (Ok(chunk), Some(view)) if !chunk.batches.is_empty() => {
-                self.matching(chunk, view, wanted).await.map(|chunk| self.store(wanted, chunk))
-            }
-            (Err(codes::OUT_OF_RANGE), _) => self.skip_to_start(wanted).await,
-            (other, _) => other,
-        }
+/// A range of a view, or an error code of Kafka.
+type Outcome = Result<Chunk, i16>;
+
+impl Fetches {
+    /// Runs a job, and passes its outcome to the fetcher. `view` is `None` if a reload has removed it.
+    pub(super) async fn run_filter(self: Arc<Self>, job: FilterJob, view: Option<Arc<View>>) {
+        let outcome = match (job.source, view) {
+            (Some(source), Some(view)) => self.matching(source, &view, &job.read).await,
+            (None, _) => self.skip_to_start(&job.read).await,
+            (_, None) => Err(codes::NOT_LEADER),
+        };
+        self.update(|fetcher, now| fetcher.handle_filtered(job.id, outcome, now));
     }
 
     /// Leads a consumer whose offset is before the log to its start. Retention passes the last match of a rare view, at which some
     /// clients commit. An error would make them jump to the end, and miss the matches in between.
-    async fn skip_to_start(&self, wanted: &Wanted) -> Outcome {
-        let start = self.cluster.offset(&wanted.topic, wanted.log.partition, End::Earliest).await;
+    async fn skip_to_start(&self, read: &Read) -> Outcome {
+        let start = self.cluster.offset(&read.topic, read.log.partition, End::Earliest).await;
         let next = start.ok_or(codes::NOT_LEADER)?;
-        if !(0..next).contains(&wanted.offset) {
+        if !(0..next).contains(&read.offset) {
             return Err(codes::OUT_OF_RANGE);
         }
         let batches = gap_before(next);
@@ -57,12 +51,11 @@ impl Fetches {
         })
     }
 
-    async fn matching(&self, chunk: Chunk, view: &Arc<View>, wanted: &Wanted) -> Outcome {
-        let filtered = self.apply(view, &chunk.batches, wanted).await;
+    async fn matching(&self, chunk: Chunk, view: &Arc<View>, read: &Read) -> Outcome {
+        let filtered = self.apply(view, &chunk.batches, read).await;
         self.counts.note_failure(&view.topic, filtered.as_ref().err().map(ToString::to_string));
         let Ok((filtered, notes)) = filtered else {
-            // Consumers try again at once.
-            sleep(PATIENCE).await;
+            sleep(FAILURE_DELAY).await;
             return Err(codes::UNKNOWN);
         };
         let chunk = chunk.up_to(filtered.consumed as u64);
@@ -77,16 +70,16 @@ impl Fetches {
         let kept = Amount { records: filtered.kept as u64, bytes: filtered.batches.len() as u64 };
         let chunk = Chunk { batches: filtered.batches, source: chunk.kept, kept, ..chunk };
         let Some(stop) = notes.stop else { return Ok(Chunk { failures: notes.failures, ..chunk }) };
-        if let Some(chunk) = end_before(chunk, wanted.offset, stop) {
+        if let Some(chunk) = end_before(chunk, read.offset, stop) {
             return Ok(chunk);
         }
-        let (partition, reason) = (wanted.log.partition, notes.failures.reason.unwrap_or_default());
+        let (partition, reason) = (read.log.partition, notes.failures.reason.unwrap_or_default());
         let error = format!(
             "the view stops at offset {stop} of partition {partition}: {reason}; \
              change `where` or `on_error`, or move the consumers past this record"
         );
         self.counts.note_stop(&view.topic, partition, error);
-        sleep(PATIENCE).await;
+        sleep(FAILURE_DELAY).await;
         Err(codes::UNKNOWN)
     }
 
@@ -95,17 +88,17 @@ impl Fetches {
         &self,
         view: &Arc<View>,
         data: &Bytes,
-        wanted: &Wanted,
+        read: &Read,
     ) -> Result<(Filtered, Notes), BoxError> {
-        let scope = Scope { topic: wanted.topic.to_string(), context: view.options.schema_context.clone() };
+        let scope = Scope { topic: read.topic.to_string(), context: view.options.schema_context.clone() };
         let mut schemas = self.registry.as_ref().map(|registry| registry.schemas(&scope));
-        let (partition, offset) = (wanted.log.partition, wanted.offset);
+        let (partition, offset) = (read.log.partition, read.offset);
         loop {
-            let processor = self.processors.acquire().await;
+            let permit = self.filter_permits.acquire().await;
             let (view, data) = (Arc::clone(view), data.clone());
             let (filtered, notes) =
                 spawn_blocking(move || view.apply(&data, partition, offset, schemas.as_deref())).await??;
-            drop(processor);
+            drop(permit);
             let Some(registry) = self.registry.as_ref().filter(|_| !notes.missing.is_empty()) else {
                 return Ok((filtered, notes));
             };

@@ -6,7 +6,6 @@
 mod session;
 
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,19 +14,17 @@ use kafka_protocol::messages::{
     ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
 use kafka_protocol::protocol::Decodable as _;
-use node_budget::{Budget, PIECE_BYTES, Permit, Priority, guarded};
+use node_budget::{Budget, PIECE_BYTES, Priority};
 use parking_lot::Mutex;
 use stream::hosts::Operation;
 use stream::request::{SHARE_LAYOUT, ShareFetch, is_whole};
-use tokio::io::AsyncWriteExt as _;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use self::session::{Refusal, Refusals, ShareSession};
 use super::{Head, MAX_REQUEST, Reply, Requests, is_closed};
 use crate::address::Address;
 use crate::cluster::METADATA;
-use crate::connection::{read, read_answer};
+use crate::connection::{NodeRequest, decode_response, read};
 use crate::rewrite::{answer, redirect};
 use crate::view::View;
 use crate::{BoxError, codes};
@@ -97,10 +94,16 @@ impl Requests {
             return self.share_heartbeat(head, &message, body).await;
         }
         let fetch = ShareFetch::decode(head.version, &body).ok_or("a damaged ShareFetch")?;
-        let response = self.share_fetch(&message[..message.len() - body.len()], fetch).await?;
+        let response =
+            self.share_fetch(&message[..message.len() - body.len()], head.correlation, fetch).await?;
         let encoded = answer(key, SHARE_LAYOUT, head.correlation, &response)?;
         drop(response);
-        self.reply_with_permit(encoded).await
+        if encoded.len() <= PIECE_BYTES {
+            return self.reply(encoded).await;
+        }
+        // The records are acquired, so the response cannot be dropped and made anew like that of a `Fetch`.
+        let permit = self.relay.reads.unsent.acquire(encoded.len() as u64).await;
+        self.reply_with_permit(encoded, Some(permit)).await
     }
 
     /// Refuses a member that subscribes to a view. Java shows the message of this error, but not that of an error in a fetch.
@@ -130,6 +133,7 @@ impl Requests {
     async fn share_fetch(
         &mut self,
         header: &[u8],
+        correlation_id: i32,
         mut fetch: ShareFetch,
     ) -> Result<ShareFetchResponse, BoxError> {
         let max_wait = Duration::from_millis(fetch.request.max_wait_ms.max(0) as u64);
@@ -143,7 +147,7 @@ impl Requests {
         session.withhold(&mut fetch.request, &refusals);
         self.relay.share_groups.limit(&mut fetch.request);
 
-        let mut response = self.forward_share_fetch(header, &fetch).await?;
+        let mut response = self.forward_share_fetch(header, correlation_id, &fetch).await?;
         for leader in &mut response.node_endpoints {
             redirect(&self.share.node, leader.node_id.0, &mut leader.host, &mut leader.port);
         }
@@ -196,33 +200,17 @@ impl Requests {
     async fn forward_share_fetch(
         &mut self,
         header: &[u8],
+        correlation_id: i32,
         fetch: &ShareFetch,
     ) -> Result<ShareFetchResponse, BoxError> {
         let body = fetch.encode().ok_or("the ShareFetch cannot be encoded")?;
-        self.begin(header.len() + body.len(), header).await?;
-        self.broker.write_all(&body).await?;
-        let (sender, response) = oneshot::channel();
-        self.end(Reply::ForNode(sender)).await?;
+        let len = (header.len() + body.len()) as u32;
+        let (request, response) =
+            NodeRequest::encoded([&len.to_be_bytes(), header, &body].concat().into(), correlation_id);
+        self.send_for_node(request).await?;
         tokio::select! {
-            response = response => read_answer::<ShareFetchRequest>(SHARE_LAYOUT, response?),
+            message = response.message => decode_response::<ShareFetchRequest>(SHARE_LAYOUT, message?),
             true = is_closed(&mut self.client) => Err("the client has closed the connection".into()),
-        }
-    }
-
-    /// Sends a response that counts in the budget. Its records are acquired, so it cannot be dropped and fetched again like that of a `Fetch`.
-    async fn reply_with_permit(&mut self, response: Bytes) -> Result<(), BoxError> {
-        if response.len() <= PIECE_BYTES {
-            return self.reply(response).await;
-        }
-        let reads = Arc::clone(&self.relay.reads);
-        let permit = reads.unsent.acquire(response.len() as u64).await;
-        let has_slot = matches!(permit, Permit::Slot(_));
-        tokio::select! {
-            sent = self.reply(guarded(response, permit)) => sent,
-            () = reads.unsent.turn_is_over(), if has_slot => {
-                tracing::warn!(client = %self.identity.address, "a slow share consumer is disconnected, because others wait for its buffer; raise `buffers` in [node]");
-                Err("the client is too slow".into())
-            }
         }
     }
 }

@@ -9,14 +9,17 @@
 use std::time::Duration;
 
 /// How long after the client's wait a response with only an empty batch is sent. Clients round their wait down to milliseconds.
-pub(super) const DELAY: Duration = Duration::from_millis(5);
+pub const GAP_DELAY: Duration = Duration::from_millis(5);
 /// The limit of a partition's bytes at which librdkafka reports errors.
-const LAST_LIMIT: i32 = 1 << 30;
+const LAST_LIMIT: u64 = 1 << 30;
 
 /// The kind of empty batches that a client gets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Gaps {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Gaps {
+    /// Ordinary batches without records.
+    #[default]
     Plain,
+    /// Control batches without records.
     Control,
     /// Control batches once the limit has grown. A program may give librdkafka any name.
     ControlAtLimit,
@@ -25,7 +28,7 @@ pub(crate) enum Gaps {
 impl Gaps {
     /// Chooses by the name and version of the software in `ApiVersions`. aiokafka sends none. Old releases of librdkafka do not either, but
     /// their default client id tells.
-    pub(crate) fn of(name: &str, version: &str, client_id: &str) -> Self {
+    pub fn of(name: &str, version: &str, client_id: &str) -> Self {
         if [name, version].iter().any(|text| text.contains("rdkafka"))
             || client_id == "rdkafka"
             || name.starts_with("confluent-kafka")
@@ -39,7 +42,7 @@ impl Gaps {
     }
 
     /// Returns whether a partition with this limit of bytes gets control batches.
-    pub(super) fn are_control(self, limit: i32) -> bool {
+    pub(super) fn are_control(self, limit: u64) -> bool {
         self == Self::Control || self == Self::ControlAtLimit && limit >= LAST_LIMIT
     }
 }

@@ -1,0 +1,474 @@
+//! Reads the new records of partitions, once for all consumers.
+//!
+//! A log that was read to its end gets a *subscription*, which cursors watch. A *poller* reads its subscriptions with one long poll at a
+//! time, in a fetch session, and only while a consumer waits. The subscriptions that a consumer watches together are merged into one
+//! poller. So unrelated consumers do not delay each other.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kafka_protocol::indexmap::IndexSet;
+
+use super::cache::Watermarks;
+use super::pacing::{Demand, LINGER, Pacing, Terms};
+use super::routing::{Role, Route, Server};
+use super::session::{ClientSession, Listing};
+use super::upstream::{UpstreamResponse, wire_bytes, wire_millis};
+use super::{Action, ConsumerId, CursorId, Outbox, PartitionKey, Read, RequestId, UpstreamRequest};
+use crate::ranges::Log;
+
+/// Minimum number of bytes that a long poll allows for a partition.
+const MIN_PARTITION_BYTES: u64 = 1 << 20;
+/// Maximum number of bytes in the response to a long poll.
+const MAX_POLL_BYTES: u64 = 8 << 20;
+/// A poller that has paused for longer may have missed records, so consumers wait for its next response.
+const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// A subscription without news ends after this time without a watcher.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A subscription ends after this many responses in a row that do not reach the end of its log. The rest is a backlog.
+const MAX_BEHIND: u32 = 2;
+/// After this many refusals of a fetch session in a row, the status names the broker.
+const LASTING_REFUSALS: u32 = 10;
+
+/// Older pollers have lower ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct PollerId(u64);
+
+struct Subscription {
+    /// The read at the end of the log.
+    read: Read,
+    poller: PollerId,
+    /// The cursors that wait for news, each with whether it is a guest.
+    ///
+    /// A guest reads with `read_committed`, and watches the subscription of `read_uncommitted` consumers. It does not keep that alive.
+    watchers: Vec<(CursorId, bool)>,
+    /// The last time at which a watcher was seen that is not a guest.
+    wanted: Instant,
+    /// The number of responses in a row that did not reach the end.
+    behind: u32,
+}
+
+impl Subscription {
+    fn note_watchers(&mut self, now: Instant) {
+        if self.watchers.iter().any(|(_, is_guest)| !is_guest) {
+            self.wanted = now;
+        }
+    }
+}
+
+struct Poller {
+    route: Route,
+    logs: IndexSet<Log>,
+    session: ClientSession,
+    pacing: Pacing,
+    in_flight: Option<LongPoll>,
+    /// The time at which the server last confirmed the watermarks of all subscriptions.
+    confirmed: Instant,
+    /// Whether the last response had no records.
+    is_idle: bool,
+}
+
+#[derive(Clone, Copy)]
+struct LongPoll {
+    terms: Terms,
+    /// Whether the server answers at once, because the poller has paused.
+    is_urgent: bool,
+}
+
+/// The facts about a poller's request, at the time of its outcome.
+pub(super) struct CompletedPoll {
+    pub(super) poller: PollerId,
+    pub(super) route: Route,
+    pub(super) listing: Listing,
+    /// The consumers that may need a further request.
+    pub(super) consumers: Vec<ConsumerId>,
+}
+
+#[derive(Default)]
+pub(super) struct Pollers {
+    subscriptions: HashMap<Log, Subscription>,
+    pollers: BTreeMap<PollerId, Poller>,
+    last_poller: u64,
+    /// `watched[consumer][poller]` is the number of the consumer's cursors that watch subscriptions of that poller.
+    watched: HashMap<ConsumerId, BTreeMap<PollerId, usize>>,
+    requests: HashMap<RequestId, PollerId>,
+    /// The servers at which the node is over its quota, each with the end of that.
+    throttles: HashMap<Server, Instant>,
+}
+
+/// Watching.
+impl Pollers {
+    /// Returns the log of a subscription that has news as soon as `read` has records.
+    ///
+    /// `is_confirmed` says that the server has just accepted the read, and had no records for it.
+    pub(super) fn subscription_for(
+        &self,
+        read: &Read,
+        watermarks: Watermarks,
+        is_confirmed: bool,
+    ) -> Option<Log> {
+        let is_at_end = (watermarks.end_of(read.log)..=watermarks.high).contains(&read.offset);
+        if is_at_end && let Some(host) = self.host_of_guest(read) {
+            return Some(host);
+        }
+        let offset = self.subscriptions.get(&read.log)?.read.offset;
+        (offset == read.offset || (offset < read.offset && (is_at_end || is_confirmed))).then_some(read.log)
+    }
+
+    /// Returns the subscription that a `read_committed` read at the end of its log can watch as a guest.
+    fn host_of_guest(&self, read: &Read) -> Option<Log> {
+        let host = Log { committed: false, ..read.log };
+        let offset = self.subscriptions.get(&host)?.read.offset;
+        // A commit marker ends a broker's long poll. But a peer waits on for a match, so it would not report the end of a transaction.
+        (read.log.committed && (read.log.view == 0 || offset <= read.offset)).then_some(host)
+    }
+
+    pub(super) fn watch(&mut self, log: Log, cursor: CursorId, is_guest: bool, now: Instant) {
+        let Some(subscription) = self.subscriptions.get_mut(&log) else { return };
+        *self.watched.entry(cursor.0).or_default().entry(subscription.poller).or_default() += 1;
+        subscription.watchers.push((cursor, is_guest));
+        if !is_guest {
+            subscription.wanted = now;
+        }
+    }
+
+    pub(super) fn unwatch(&mut self, log: Log, consumer: ConsumerId, partition: &PartitionKey) {
+        let Some(subscription) = self.subscriptions.get_mut(&log) else { return };
+        let is_cursor = |(cursor, _): &(CursorId, bool)| cursor.0 == consumer && cursor.1 == *partition;
+        let Some(index) = subscription.watchers.iter().position(is_cursor) else { return };
+        subscription.watchers.remove(index);
+        uncount(&mut self.watched, consumer, subscription.poller);
+    }
+
+    /// Removes the watchers of a subscription, and returns them.
+    fn take_watchers(&mut self, log: Log) -> Vec<CursorId> {
+        let Some(subscription) = self.subscriptions.get_mut(&log) else { return Vec::new() };
+        let cursors: Vec<_> = subscription.watchers.drain(..).map(|(cursor, _)| cursor).collect();
+        cursors.iter().for_each(|cursor| uncount(&mut self.watched, cursor.0, subscription.poller));
+        cursors
+    }
+
+    /// Returns the time at which a subscription of either isolation level last confirmed the watermarks of a log.
+    pub(super) fn confirmed_at(&self, log: Log) -> Option<Instant> {
+        let confirmed = |committed| {
+            let subscription = self.subscriptions.get(&Log { committed, ..log })?;
+            Some(self.pollers.get(&subscription.poller)?.confirmed)
+        };
+        confirmed(false).max(confirmed(true))
+    }
+
+    fn watched_by(&self, consumer: ConsumerId) -> Vec<PollerId> {
+        self.watched.get(&consumer).into_iter().flat_map(BTreeMap::keys).copied().collect()
+    }
+}
+
+/// Beginning and ending subscriptions. The methods return the cursors that have to look at their partitions again.
+impl Pollers {
+    /// Subscribes to logs that a backlog request has read to their ends. Each read comes with the end that the response has named.
+    pub(super) fn subscribe(
+        &mut self,
+        route: &Route,
+        reads: Vec<(Read, i64)>,
+        now: Instant,
+    ) -> Vec<CursorId> {
+        let mut cursors = Vec::new();
+        let mut poller = None;
+        for (read, end) in reads {
+            let log = read.log;
+            let is_useful = |existing: &Subscription| {
+                (end.min(read.offset)..=read.offset).contains(&existing.read.offset)
+            };
+            if self.subscriptions.get(&log).is_some_and(is_useful) {
+                continue;
+            }
+            cursors.extend(self.cancel(log));
+            // The watchers of the other isolation level become guests.
+            if route.role != Role::Peer && !log.committed {
+                cursors.extend(self.cancel(Log { committed: true, ..log }));
+            }
+            let poller = *poller.get_or_insert_with(|| self.add_poller(route.clone(), now));
+            let read = Read { max_bytes: read.max_bytes.clamp(MIN_PARTITION_BYTES, MAX_POLL_BYTES), ..read };
+            self.add_to_poller(poller, &read);
+            self.subscriptions
+                .insert(log, Subscription { read, poller, watchers: Vec::new(), wanted: now, behind: 0 });
+        }
+        cursors
+    }
+
+    /// Notes that a poller's response has listed a log, with records up to the offset `next`.
+    pub(super) fn advance(&mut self, log: Log, next: i64, is_at_end: bool, now: Instant) -> Vec<CursorId> {
+        let Some(subscription) = self.subscriptions.get_mut(&log) else { return Vec::new() };
+        subscription.note_watchers(now);
+        subscription.behind = if is_at_end { 0 } else { subscription.behind + 1 };
+        if subscription.behind >= MAX_BEHIND || now >= subscription.wanted + LINGER {
+            return self.cancel(log);
+        }
+        if next > subscription.read.offset {
+            subscription.read.offset = next;
+            let (poller, read) = (subscription.poller, subscription.read.clone());
+            self.add_to_poller(poller, &read);
+        }
+        self.take_watchers(log)
+    }
+
+    pub(super) fn cancel(&mut self, log: Log) -> Vec<CursorId> {
+        let cursors = self.take_watchers(log);
+        if let Some(subscription) = self.subscriptions.remove(&log) {
+            self.remove_from_poller(subscription.poller, &subscription.read);
+        }
+        cursors
+    }
+
+    pub(super) fn cancel_if(&mut self, is_cancelled: impl Fn(&Route, &Read) -> bool) -> Vec<CursorId> {
+        let mut logs = Vec::new();
+        for poller in self.pollers.values() {
+            let reads = poller.logs.iter().filter_map(|log| Some(&self.subscriptions.get(log)?.read));
+            logs.extend(reads.filter(|read| is_cancelled(&poller.route, read)).map(|read| read.log));
+        }
+        logs.into_iter().flat_map(|log| self.cancel(log)).collect()
+    }
+
+    /// Ends a consumer's subscriptions at servers that throttle the node. The consumer then reads within its own quota.
+    pub(super) fn cancel_throttled(&mut self, consumer: ConsumerId, now: Instant) -> Vec<CursorId> {
+        let pollers = self.watched_by(consumer).into_iter().filter_map(|id| self.pollers.get(&id));
+        let throttled = pollers.filter(|poller| self.is_throttled(&poller.route, now));
+        let logs: Vec<Log> = throttled.flat_map(|poller| poller.logs.iter().copied()).collect();
+        logs.into_iter().flat_map(|log| self.cancel(log)).collect()
+    }
+
+    /// Removes the subscriptions that nobody has watched for a while, and closes the sessions of empty pollers.
+    pub(super) fn expire(&mut self, outbox: &mut Outbox, now: Instant) {
+        self.throttles.retain(|_, until| now < *until);
+        let is_unused = |subscription: &&Subscription| {
+            subscription.watchers.is_empty() && now >= subscription.wanted + IDLE_TIMEOUT
+        };
+        let unused = self.subscriptions.values().filter(is_unused);
+        for log in Vec::from_iter(unused.map(|subscription| subscription.read.log)) {
+            self.cancel(log);
+        }
+        let empty =
+            self.pollers.extract_if(.., |_, poller| poller.logs.is_empty() && poller.in_flight.is_none());
+        for (_, Poller { route, session, .. }) in empty {
+            // A peer ends its sessions by itself.
+            if route.role != Role::Peer
+                && let Some(message) = session.close()
+            {
+                let id = outbox.next_request_id();
+                let request = UpstreamRequest { id, server: route.server, view: 0, owner: None, message };
+                outbox.actions.push_back(Action::Send(request));
+            }
+        }
+    }
+
+    fn add_poller(&mut self, route: Route, confirmed: Instant) -> PollerId {
+        self.last_poller += 1;
+        let poller = Poller {
+            route,
+            logs: IndexSet::new(),
+            session: ClientSession::default(),
+            pacing: Pacing::default(),
+            in_flight: None,
+            confirmed,
+            is_idle: false,
+        };
+        self.pollers.insert(PollerId(self.last_poller), poller);
+        PollerId(self.last_poller)
+    }
+
+    fn add_to_poller(&mut self, id: PollerId, read: &Read) {
+        let Some(poller) = self.pollers.get_mut(&id) else { return };
+        poller.logs.insert(read.log);
+        poller.session.set(poller.route.partition_key(read), read.clone());
+    }
+
+    fn remove_from_poller(&mut self, id: PollerId, read: &Read) {
+        let Some(poller) = self.pollers.get_mut(&id) else { return };
+        poller.logs.swap_remove(&read.log);
+        poller.session.remove(poller.route.partition_key(read));
+    }
+}
+
+/// Sending long polls.
+impl Pollers {
+    /// Makes sure that a request on suitable terms is in flight for each subscription that a consumer watches.
+    pub(super) fn poll_for(
+        &mut self,
+        consumer: ConsumerId,
+        mut demand: Demand,
+        outbox: &mut Outbox,
+        now: Instant,
+    ) {
+        self.merge_pollers_of(consumer);
+        let ids = self.watched_by(consumer);
+        if ids.len() > 1 {
+            // No single server can tell when the response has enough records.
+            demand.min_bytes = 1;
+        }
+        for mut id in ids {
+            let Some(poller) = self.pollers.get(&id) else { continue };
+            if poller.in_flight.is_some_and(|poll| !poll.terms.satisfy(demand)) {
+                // A request cannot be withdrawn, so a new poller takes over.
+                let successor = self.add_poller(poller.route.clone(), poller.confirmed);
+                self.merge(id, successor);
+                id = successor;
+            }
+            if let Some(poller) = self.pollers.get_mut(&id) {
+                poller.pacing.note(consumer, demand);
+            }
+            self.send(id, outbox, now);
+        }
+    }
+
+    /// Moves the subscriptions of a consumer's pollers to the oldest one with the same route, if that is between two requests.
+    fn merge_pollers_of(&mut self, consumer: ConsumerId) {
+        let ids = self.watched_by(consumer);
+        for (index, id) in ids.iter().enumerate() {
+            let Some(poller) = self.pollers.get(id) else { continue };
+            let mut older = ids[..index].iter().filter_map(|id| self.pollers.get_key_value(id));
+            let Some((target_id, target)) = older.find(|(_, older)| older.route == poller.route) else {
+                continue;
+            };
+            // The records for a request in flight are fetched twice, so two busy pollers wait until both pause.
+            if target.in_flight.is_none() && (poller.in_flight.is_none() || poller.is_idle || target.is_idle)
+            {
+                self.merge(*id, *target_id);
+            }
+        }
+    }
+
+    /// Moves all subscriptions and demands of one poller to another.
+    fn merge(&mut self, source_id: PollerId, target_id: PollerId) {
+        let Some(source) = self.pollers.get_mut(&source_id) else { return };
+        let logs = source.logs.clone();
+        let mut pacing = std::mem::take(&mut source.pacing);
+        let confirmed = source.confirmed;
+        if let Some(target) = self.pollers.get_mut(&target_id) {
+            target.pacing.absorb(&mut pacing);
+            target.confirmed = target.confirmed.min(confirmed);
+        }
+        for log in logs {
+            let Some(subscription) = self.subscriptions.get_mut(&log) else { continue };
+            subscription.poller = target_id;
+            for ((consumer, _), _) in &subscription.watchers {
+                uncount(&mut self.watched, *consumer, source_id);
+                *self.watched.entry(*consumer).or_default().entry(target_id).or_default() += 1;
+            }
+            let read = subscription.read.clone();
+            self.remove_from_poller(source_id, &read);
+            self.add_to_poller(target_id, &read);
+        }
+    }
+
+    /// Sends the poller's next request, unless one is in flight or the server throttles the node.
+    fn send(&mut self, id: PollerId, outbox: &mut Outbox, now: Instant) {
+        if self
+            .pollers
+            .get(&id)
+            .is_some_and(|poller| poller.in_flight.is_some() || self.is_throttled(&poller.route, now))
+        {
+            return;
+        }
+        let Some(poller) = self.pollers.get_mut(&id) else { return };
+        let is_urgent = now > poller.confirmed + MAX_PAUSE;
+        let terms = if is_urgent {
+            Terms { min_bytes: 1, deadline: now }
+        } else {
+            poller.pacing.terms(poller.is_idle, now)
+        };
+        poller.in_flight = Some(LongPoll { terms, is_urgent });
+        let message = poller
+            .route
+            .address(poller.session.next_request())
+            .with_max_wait_ms(wire_millis(terms.deadline - now))
+            .with_min_bytes(wire_bytes(terms.min_bytes))
+            .with_max_bytes(wire_bytes(MAX_POLL_BYTES));
+        let request = outbox.next_request_id();
+        self.requests.insert(request, id);
+        let Route { server, view, .. } = poller.route.clone();
+        outbox.actions.push_back(Action::Send(UpstreamRequest {
+            id: request,
+            server,
+            view,
+            owner: None,
+            message,
+        }));
+    }
+
+    fn is_throttled(&self, route: &Route, now: Instant) -> bool {
+        self.throttles.get(&route.server).is_some_and(|until| now < *until)
+    }
+
+    /// Returns whether a consumer has to wait for a long poll, although its own response is due.
+    ///
+    /// That is so if its watermarks may be outdated. With a `deadline`, it is also so if the server holds records back until then.
+    pub(super) fn is_awaited_by(&self, consumer: ConsumerId, deadline: Option<Instant>) -> bool {
+        let mut polls =
+            self.watched_by(consumer).into_iter().filter_map(|id| self.pollers.get(&id)?.in_flight);
+        polls.any(|poll| poll.is_urgent || (poll.terms.hold_back() && Some(poll.terms.deadline) <= deadline))
+    }
+
+    /// Ends a request, with its response if it has one. Returns `None` if no poller has sent it.
+    pub(super) fn complete(
+        &mut self,
+        request: RequestId,
+        response: Option<&UpstreamResponse>,
+        now: Instant,
+    ) -> Option<CompletedPoll> {
+        let id = self.requests.remove(&request)?;
+        let poller = self.pollers.get_mut(&id)?;
+        poller.in_flight = None;
+        let listing = response.map_or(Listing::Full, |response| poller.session.handle_response(response));
+        match response {
+            Some(response) if !response.throttle.is_zero() => {
+                self.throttles.insert(poller.route.server.clone(), now + response.throttle);
+            }
+            Some(response) if listing != Listing::Lost => {
+                poller.confirmed = now;
+                poller.is_idle = response.record_bytes == 0;
+            }
+            _ => {}
+        }
+        Some(CompletedPoll {
+            poller: id,
+            route: poller.route.clone(),
+            listing,
+            consumers: poller.pacing.consumers(),
+        })
+    }
+
+    /// Returns the reads of a poller's last request.
+    pub(super) fn sent(&self, id: PollerId) -> Option<&BTreeMap<PartitionKey, Read>> {
+        Some(self.pollers.get(&id)?.session.sent())
+    }
+
+    /// Returns whether a poller still has the subscription of a log.
+    pub(super) fn has_log(&self, id: PollerId, log: Log) -> bool {
+        self.subscriptions.get(&log).is_some_and(|subscription| subscription.poller == id)
+    }
+
+    pub(super) fn brokers_without_sessions(&self) -> BTreeSet<Arc<str>> {
+        let refusing = self.pollers.values().filter(|poller| poller.session.refusals() >= LASTING_REFUSALS);
+        let address = |poller: &Poller| match &poller.route.server {
+            Server::Broker(address) => Some(Arc::clone(address)),
+            Server::Peer(_) => None,
+        };
+        refusing.filter_map(address).collect()
+    }
+}
+
+/// Subtracts one cursor from [`Pollers::watched`].
+fn uncount(
+    watched: &mut HashMap<ConsumerId, BTreeMap<PollerId, usize>>,
+    consumer: ConsumerId,
+    poller: PollerId,
+) {
+    let Some(counts) = watched.get_mut(&consumer) else { return };
+    match counts.get_mut(&poller) {
+        Some(count @ 2..) => *count -= 1,
+        _ => _ = counts.remove(&poller),
+    }
+    if counts.is_empty() {
+        watched.remove(&consumer);
+    }
+}
