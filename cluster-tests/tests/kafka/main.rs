@@ -318,13 +318,16 @@ fn long_a_node_behaves_like_a_broker() {
     let _node = start_node(folder, "node", &format!("[kafka]\nbrokers = [\"{BROKER}\"]\n{views}"));
     reading::a_backlog_starves_no_partition();
     reading::limits_and_ids_count_as_at_the_broker();
+    reading::a_session_lists_what_that_of_a_broker_lists();
+    reading::a_backlog_is_read_with_the_consumers_limits_and_is_kept();
     views::a_group_behind_the_last_match_has_no_lag();
     views::retention_costs_no_later_match();
     views::a_topic_with_records_is_not_hidden();
     views::consumers_wait_for_a_registry_that_is_away();
     operating::forgetful_clients_learn_of_peers(folder, &views);
     operating::rights_hold_after_a_reload_of_the_password(folder);
-    reading::a_quota_is_no_error();
+    reading::a_replay_counts_in_the_quota_of_its_consumer();
+    reading::the_quota_of_the_node_throttles_no_consumer();
     operating::the_broker_is_shown_as(1);
     drop(broker);
     operating::the_broker_is_shown_as(0);

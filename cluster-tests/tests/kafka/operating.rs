@@ -144,10 +144,13 @@ pub(crate) fn responses_are_counted(folder: &Path, broker: Broker) {
     wait::until_true("a client without a broker", PATIENCE, has_failed).unwrap();
 }
 
+/// Returns the metrics of the node at the default address.
+pub(crate) fn metrics() -> String {
+    ureq::get("http://127.0.0.1:9311/metrics").call().unwrap().body_mut().read_to_string().unwrap()
+}
+
 /// Waits until the metrics show whether the broker answers.
 pub(crate) fn the_broker_is_shown_as(alive: u8) {
     let line = format!("smartswitch_kafka_broker_alive{{broker=\"{BROKER}\"}} {alive}");
-    let metrics =
-        || ureq::get("http://127.0.0.1:9311/metrics").call().unwrap().body_mut().read_to_string().unwrap();
     wait::until_true("the state of the broker", PATIENCE, || metrics().contains(&line)).unwrap();
 }

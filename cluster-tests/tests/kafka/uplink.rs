@@ -23,7 +23,7 @@ fn status() -> Value {
     serde_json::from_str(&smartswitch(&["stream", "status", "--json"])).unwrap()
 }
 
-fn fetched_bytes() -> u64 {
+pub(crate) fn fetched_bytes() -> u64 {
     status()["broker_bytes"].as_u64().unwrap()
 }
 

@@ -13,7 +13,10 @@ use socket2::{Domain, Socket, Type};
 
 use crate::PATIENCE;
 
-pub(crate) struct Wire(TcpStream);
+pub(crate) struct Wire {
+    stream: TcpStream,
+    client_id: &'static str,
+}
 
 impl Wire {
     pub(crate) fn to(server: &str) -> Self {
@@ -25,16 +28,20 @@ impl Wire {
         socket.bind(&SocketAddr::new(host.parse().unwrap(), 0).into()).unwrap();
         socket.connect(&server.parse::<SocketAddr>().unwrap().into()).unwrap();
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        Self(socket.into())
+        Self { stream: socket.into(), client_id: "" }
+    }
+
+    pub(crate) fn with_client_id(self, client_id: &'static str) -> Self {
+        Self { client_id, ..self }
     }
 
     /// Sends a message behind its length, and returns the next one.
     pub(crate) fn exchange(&mut self, message: &[u8]) -> Bytes {
-        self.0.write_all(&[&(message.len() as u32).to_be_bytes(), message].concat()).unwrap();
+        self.stream.write_all(&[&(message.len() as u32).to_be_bytes(), message].concat()).unwrap();
         let mut len = [0; 4];
-        self.0.read_exact(&mut len).unwrap();
+        self.stream.read_exact(&mut len).unwrap();
         let mut answer = vec![0; u32::from_be_bytes(len) as usize];
-        self.0.read_exact(&mut answer).unwrap();
+        self.stream.read_exact(&mut answer).unwrap();
         answer.into()
     }
 
@@ -44,41 +51,44 @@ impl Wire {
 
     /// Asks in a version that the crate does not know, and that has the layout of an earlier one.
     pub(crate) fn ask_as<R: Request>(&mut self, version: i16, layout: i16, request: &R) -> R::Response {
-        let mut answer = self.exchange(&encode(version, layout, request));
+        let mut answer = self.exchange(&self.encode(version, layout, request));
         ResponseHeader::decode(&mut answer, R::Response::header_version(version)).unwrap();
         R::Response::decode(&mut answer, layout).unwrap()
     }
 
     /// Sends a request, and closes the connection without waiting for the response.
     pub(crate) fn abandon<R: Request>(mut self, version: i16, request: &R) {
-        let message = encode(version, version, request);
-        self.0.write_all(&[&(message.len() as u32).to_be_bytes()[..], &message].concat()).unwrap();
+        let message = self.encode(version, version, request);
+        self.stream.write_all(&[&(message.len() as u32).to_be_bytes()[..], &message].concat()).unwrap();
     }
 
     /// Sends a request, and reads only the length of the response. Returns 0 if the server closes the connection.
     pub(crate) fn begin<R: Request>(&mut self, version: i16, layout: i16, request: &R) -> u32 {
-        let (message, mut len) = (encode(version, layout, request), [0; 4]);
-        self.0.write_all(&[&(message.len() as u32).to_be_bytes()[..], &message].concat()).unwrap();
-        self.0.read_exact(&mut len).map_or(0, |()| u32::from_be_bytes(len))
+        let (message, mut len) = (self.encode(version, layout, request), [0; 4]);
+        self.stream.write_all(&[&(message.len() as u32).to_be_bytes()[..], &message].concat()).unwrap();
+        self.stream.read_exact(&mut len).map_or(0, |()| u32::from_be_bytes(len))
     }
 
     /// Reads the response that [`Wire::begin`] has left.
     pub(crate) fn rest(&mut self, len: u32) {
-        self.0.read_exact(&mut vec![0; len as usize]).unwrap();
+        self.stream.read_exact(&mut vec![0; len as usize]).unwrap();
     }
 
     /// Returns the answer for each partition of a read.
     pub(crate) fn fetch(&mut self, request: &FetchRequest) -> Vec<PartitionData> {
         self.ask(12, request).responses.remove(0).partitions
     }
-}
 
-fn encode<R: Request>(version: i16, layout: i16, request: &R) -> Vec<u8> {
-    let header = RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
-    let mut message = Vec::new();
-    header.encode(&mut message, R::header_version(version)).unwrap();
-    request.encode(&mut message, layout).unwrap();
-    message
+    fn encode<R: Request>(&self, version: i16, layout: i16, request: &R) -> Vec<u8> {
+        let header = RequestHeader::default()
+            .with_request_api_key(R::KEY)
+            .with_request_api_version(version)
+            .with_client_id(Some(self.client_id.into()));
+        let mut message = Vec::new();
+        header.encode(&mut message, R::header_version(version)).unwrap();
+        request.encode(&mut message, layout).unwrap();
+        message
+    }
 }
 
 pub(crate) fn name(topic: &'static str) -> TopicName {
