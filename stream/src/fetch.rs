@@ -35,6 +35,8 @@ mod response;
 mod rights;
 mod routing;
 mod session;
+#[cfg(test)]
+mod tests;
 mod upstream;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};

@@ -113,6 +113,15 @@ impl Backlog {
         true
     }
 
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+            && self.by_owner.is_empty()
+            && self.filters.is_empty()
+            && self.shared_requests.is_empty()
+            && self.shared_filters.is_empty()
+    }
+
     pub(super) fn add_filter(&mut self, id: RequestId, filter: RunningFilter) {
         self.shared_filters.insert(filter.read.position(), id);
         self.filters.insert(id, filter);

@@ -130,6 +130,11 @@ impl Cache {
         self.ranges.bytes()
     }
 
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes() == 0 && self.watermarks.is_empty()
+    }
+
     pub(super) fn clear(&mut self) {
         self.ranges.retain(|_, _, _| false);
         self.watermarks.clear();

@@ -447,6 +447,15 @@ impl Pollers {
         self.subscriptions.get(&log).is_some_and(|subscription| subscription.poller == id)
     }
 
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.subscriptions.is_empty()
+            && self.pollers.is_empty()
+            && self.watched.is_empty()
+            && self.requests.is_empty()
+            && self.throttles.is_empty()
+    }
+
     pub(super) fn brokers_without_sessions(&self) -> BTreeSet<Arc<str>> {
         let refusing = self.pollers.values().filter(|poller| poller.session.refusals() >= LASTING_REFUSALS);
         let address = |poller: &Poller| match &poller.route.server {

@@ -153,6 +153,11 @@ impl Router {
             .insert(log.partition_only(), ReplicaChoice { broker: None, expires: now + REPLICA_PAUSE });
     }
 
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.replicas.is_empty()
+    }
+
     pub(super) fn expire(&mut self, now: Instant) {
         self.replicas.retain(|_, choice| now < choice.expires);
     }
