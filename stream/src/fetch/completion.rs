@@ -18,7 +18,7 @@ enum ReadOutcome {
     Records {
         /// It may be empty.
         chunk: Chunk,
-        /// The end of the log, as the server has named it.
+        /// The end of the log, as the server has named it, or `i64::MAX`.
         end: i64,
     },
     /// The read has to be sent again, to another server or by another consumer.
@@ -196,6 +196,10 @@ impl Fetcher {
                 self.cache.note_watermarks(read.log, watermarks, now);
                 self.cache.store(read, &chunk, now);
                 ReadOutcome::Records { chunk, end: watermarks.end_of(read.log) }
+            }
+            // A peer leads a view over the offsets before the start of the log even if it knows no watermarks.
+            Some(PartitionReply { error_code: 0, chunk, .. }) if !chunk.batches.is_empty() => {
+                ReadOutcome::Records { chunk, end: i64::MAX }
             }
             None | Some(PartitionReply { error_code: 0, .. }) if replies.retries_missing => {
                 ReadOutcome::Retry

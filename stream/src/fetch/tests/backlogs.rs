@@ -176,3 +176,15 @@ fn a_peer_sends_only_the_matches_of_a_view() {
     world.run_to_end([user], seconds(1));
     assert!(world.fetched_bytes() < world.cluster.partition(TOPIC, 0).bytes() / 15);
 }
+
+#[test]
+fn a_view_skips_the_offsets_that_retention_has_removed() {
+    for uses_peer in [false, true] {
+        let mut world = with_backlog(1);
+        world.peer.set(uses_peer);
+        world.cluster.topics[0][0].log_start = 100;
+        let user = world.add_client(Settings { partitions: vec![(VIEW, 0)], ..replay() });
+        world.run_to_end([user], seconds(1));
+        assert!(world.clients[user].receipts.iter().all(|receipt| receipt.errors.is_empty()));
+    }
+}
