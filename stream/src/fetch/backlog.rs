@@ -16,13 +16,15 @@ pub(super) struct BacklogRequest {
     pub(super) owner: ConsumerId,
     pub(super) route: Route,
     pub(super) reads: IndexMap<PartitionKey, Read>,
-    /// Each cursor has the position whose result it needs. It has `None` if it only waits for its turn to send a request.
+    /// The owner's cursors, each with the position whose result it needs. It has `None` if it only waits for its turn to send a request.
     pub(super) waiters: Vec<(CursorId, Option<Position>)>,
+    /// The cursors that have found the request in flight, each with the position whose result it needs.
+    pub(super) joined: IndexMap<CursorId, Position>,
 }
 
 impl BacklogRequest {
     pub(super) fn new(owner: ConsumerId, route: Route) -> Self {
-        Self { owner, route, reads: IndexMap::new(), waiters: Vec::new() }
+        Self { owner, route, reads: IndexMap::new(), waiters: Vec::new(), joined: IndexMap::new() }
     }
 
     /// Adds the read of a cursor. Returns `false` if the cursor has to wait for the next request.
@@ -61,7 +63,7 @@ impl Backlog {
             if let Some(request) =
                 self.shared_requests.get(&position).and_then(|id| self.requests.get_mut(id))
             {
-                request.waiters.push((cursor.clone(), Some(position)));
+                request.joined.insert(cursor.clone(), position);
                 return true;
             }
         }
@@ -86,13 +88,11 @@ impl Backlog {
         Some(request)
     }
 
-    /// Leaves a request to its owner. Returns the cursors of other consumers that have waited for it.
+    /// Leaves a request to its owner. Returns the cursors that have joined it.
     pub(super) fn mark_stalled(&mut self, id: RequestId) -> Vec<CursorId> {
         self.stop_sharing(id);
-        let Some(BacklogRequest { owner, waiters, .. }) = self.requests.get_mut(&id) else {
-            return Vec::new();
-        };
-        waiters.extract_if(.., |(cursor, _)| cursor.0 != *owner).map(|(cursor, _)| cursor).collect()
+        let Some(request) = self.requests.get_mut(&id) else { return Vec::new() };
+        std::mem::take(&mut request.joined).into_keys().collect()
     }
 
     fn stop_sharing(&mut self, id: RequestId) {

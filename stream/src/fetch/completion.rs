@@ -143,6 +143,11 @@ impl Fetcher {
             let delivery = position.and_then(|position| deliveries.get(&position)?.clone());
             self.wake(cursor, delivery);
         }
+        for (cursor, position) in request.joined {
+            let delivery = deliveries.get(&position).cloned().flatten();
+            // The broker may have refused only the owner, so this cursor sends a request of its own.
+            self.wake(cursor, delivery.filter(|delivery| delivery.result != Err(codes::TOPIC_REFUSED)));
+        }
     }
 
     fn complete_poll(&mut self, poll: CompletedPoll, mut replies: Replies, now: Instant) {

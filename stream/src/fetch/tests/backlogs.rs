@@ -188,3 +188,15 @@ fn a_view_skips_the_offsets_that_retention_has_removed() {
         assert!(world.clients[user].receipts.iter().all(|receipt| receipt.errors.is_empty()));
     }
 }
+
+#[test]
+fn the_refusal_of_one_consumer_does_not_reach_those_that_share_its_request() {
+    let mut world = with_backlog(1);
+    let revoked = world.add_client(replay());
+    let other = world.add_client(Settings { pause: millis(2), ..replay() });
+    world.run_for(5 * ROUND_TRIP);
+    world.cluster.revoked.insert((revoked, TOPIC), world.now);
+    world.run_to_end([other], seconds(1));
+    let mut errors = world.clients[revoked].receipts.iter().flat_map(|receipt| &receipt.errors);
+    assert_eq!(errors.next(), Some(&codes::TOPIC_REFUSED));
+}
