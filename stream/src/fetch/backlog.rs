@@ -1,7 +1,7 @@
 //! The backlog requests and the filter jobs in progress, and the cursors that wait for them.
 //!
 //! A backlog is read only while a consumer asks for it, with that consumer's limits and within its quota. Other consumers that want the
-//! same offset wait for that request, unless it has stalled.
+//! same offset wait for that request, unless it has stalled or has much lower limits.
 
 use std::collections::HashMap;
 
@@ -37,6 +37,11 @@ impl BacklogRequest {
         self.waiters.push((cursor, is_added.then_some(position)));
         is_added
     }
+
+    /// Returns whether the request asks for at least half the bytes of a read. A smaller one would hold the read's consumer to its pace.
+    fn is_large_enough_for(&self, read: &Read) -> bool {
+        self.reads.get(&self.route.partition_key(read)).is_some_and(|own| own.max_bytes >= read.max_bytes / 2)
+    }
 }
 
 pub(super) struct RunningFilter {
@@ -60,8 +65,9 @@ impl Backlog {
     pub(super) fn join_request(&mut self, read: &Read, cursor: &CursorId) -> bool {
         let other_level = Log { committed: !read.log.committed, ..read.log };
         for position in [read.position(), (other_level, read.offset)] {
-            if let Some(request) =
-                self.shared_requests.get(&position).and_then(|id| self.requests.get_mut(id))
+            let id = self.shared_requests.get(&position);
+            if let Some(request) = id.and_then(|id| self.requests.get_mut(id))
+                && request.is_large_enough_for(read)
             {
                 request.joined.insert(cursor.clone(), position);
                 return true;

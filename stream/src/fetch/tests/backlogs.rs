@@ -200,3 +200,13 @@ fn the_refusal_of_one_consumer_does_not_reach_those_that_share_its_request() {
     let mut errors = world.clients[revoked].receipts.iter().flat_map(|receipt| &receipt.errors);
     assert_eq!(errors.next(), Some(&codes::TOPIC_REFUSED));
 }
+
+#[test]
+fn a_consumer_with_small_limits_slows_no_other_one() {
+    let mut world = with_backlog(1);
+    world.add_client(Settings { partition_bytes: 1500, ..replay() });
+    let user = world.add_client(Settings { partition_bytes: 50_000, pause: millis(2), ..replay() });
+    // The replay takes five round trips, after one for the right.
+    world.run_to_end([user], 8 * ROUND_TRIP);
+    assert_one_copy(&world);
+}
