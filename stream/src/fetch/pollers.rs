@@ -28,6 +28,8 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A subscription ends after this many responses in a row that do not reach the end of its log. The rest is a backlog.
 const MAX_BEHIND: u32 = 2;
+/// A poller is busy if its last response had at least this many bytes of records.
+const BUSY_BYTES: usize = 64 << 10;
 /// After this many refusals of a fetch session in a row, the status names the broker.
 const LASTING_REFUSALS: u32 = 10;
 
@@ -65,8 +67,14 @@ struct Poller {
     in_flight: Option<LongPoll>,
     /// The time at which the server last confirmed the watermarks of all subscriptions.
     confirmed: Instant,
-    /// Whether the last response had no records.
-    is_idle: bool,
+    /// The bytes of the records in the last response.
+    last_bytes: Option<usize>,
+}
+
+impl Poller {
+    fn is_busy(&self) -> bool {
+        self.last_bytes.is_none_or(|bytes| bytes >= BUSY_BYTES)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -270,7 +278,7 @@ impl Pollers {
             pacing: Pacing::default(),
             in_flight: None,
             confirmed,
-            is_idle: false,
+            last_bytes: None,
         };
         self.pollers.insert(PollerId(self.last_poller), poller);
         PollerId(self.last_poller)
@@ -330,7 +338,8 @@ impl Pollers {
                 continue;
             };
             // The records for a request in flight are fetched twice, so two busy pollers wait until both pause.
-            if target.in_flight.is_none() && (poller.in_flight.is_none() || poller.is_idle || target.is_idle)
+            if target.in_flight.is_none()
+                && (poller.in_flight.is_none() || !poller.is_busy() || !target.is_busy())
             {
                 self.merge(*id, *target_id);
             }
@@ -374,7 +383,7 @@ impl Pollers {
         let terms = if is_urgent {
             Terms { min_bytes: 1, deadline: now }
         } else {
-            poller.pacing.terms(poller.is_idle, now)
+            poller.pacing.terms(poller.last_bytes == Some(0), now)
         };
         poller.in_flight = Some(LongPoll { terms, is_urgent });
         let message = poller
@@ -425,7 +434,7 @@ impl Pollers {
             }
             Some(response) if listing != Listing::Lost => {
                 poller.confirmed = now;
-                poller.is_idle = response.record_bytes == 0;
+                poller.last_bytes = Some(response.record_bytes);
             }
             _ => {}
         }

@@ -180,3 +180,17 @@ fn a_new_leader_is_followed() {
     world.run_for(seconds(1));
     assert_eq!(world.latency_of(0, 0), LATENCY);
 }
+
+#[test]
+fn a_further_partition_is_read_at_once_and_then_joins_the_long_poll() {
+    let mut world = World::with_partitions(2);
+    let user = world.add_client(Settings::reading(0..2));
+    world.clients[user].positions[1].is_paused = true;
+    world.produce(1, 1, 100);
+    world.run_for(millis(700));
+    world.clients[user].positions[1].is_paused = false;
+    world.run_to_end([user], millis(400));
+    trickle(&mut world, &[0, 1], 10, millis(50));
+    let open = world.exchanges.iter().filter(|exchange| exchange.response.is_none());
+    assert_eq!(open.count(), 1);
+}
