@@ -17,6 +17,7 @@ mod partition;
 mod rights;
 mod sessions;
 mod shell;
+mod simulation;
 mod world;
 
 use std::time::Duration;

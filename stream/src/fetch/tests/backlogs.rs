@@ -3,7 +3,7 @@
 use super::client::Settings;
 use super::cluster::{NEAR_BROKER, TOPIC, Topic};
 use super::shell::STALL_TIMEOUT;
-use super::world::{LATENCY, ROUND_TRIP, World};
+use super::world::{LATENCY, NODE, ROUND_TRIP, World};
 use super::{millis, seconds};
 use crate::codes;
 
@@ -208,5 +208,30 @@ fn a_consumer_with_small_limits_slows_no_other_one() {
     let user = world.add_client(Settings { partition_bytes: 50_000, pause: millis(2), ..replay() });
     // The replay takes five round trips, after one for the right.
     world.run_to_end([user], 8 * ROUND_TRIP);
+    assert_one_copy(&world);
+}
+
+#[test]
+fn a_view_that_keeps_nearly_all_bytes_is_read_from_the_broker() {
+    let mut world = World::with_partitions(1);
+    world.produce(0, 100, 10_000);
+    world.peer.set(true);
+    let partitions = vec![(Topic { view: 1, ..TOPIC }, 0)];
+    let user = world.add_client(Settings { partitions, partition_bytes: 200_000, ..replay() });
+    world.run_to_end([user], seconds(1));
+    let mut of_node = world.exchanges.iter().filter(|exchange| exchange.node == NODE);
+    assert_eq!(of_node.next().unwrap().broker, None);
+    assert_eq!(of_node.next_back().unwrap().broker, Some(0));
+}
+
+#[test]
+fn a_response_joins_more_cached_ranges_than_one_turn_takes() {
+    let mut world = World::with_partitions(1);
+    world.produce(0, 1500, 0);
+    let first = world.add_client(Settings { partition_bytes: 1, ..replay() });
+    world.run_to_end([first], seconds(40));
+    let min_bytes = world.cluster.partition(TOPIC, 0).bytes() as i32;
+    let user = world.add_client(Settings { min_bytes, ..Settings::reading([0]) });
+    world.run_to_end([user], ROUND_TRIP);
     assert_one_copy(&world);
 }
