@@ -252,7 +252,7 @@ impl Pollers {
             subscription.watchers.is_empty() && now >= subscription.wanted + IDLE_TIMEOUT
         };
         let unused = self.subscriptions.values().filter(is_unused);
-        for log in Vec::from_iter(unused.map(|subscription| subscription.read.log)) {
+        for log in BTreeSet::from_iter(unused.map(|subscription| subscription.read.log)) {
             self.cancel(log);
         }
         let empty =
