@@ -14,9 +14,10 @@
 //! | module | contents |
 //! |---|---|
 //! | `consumer` | the cursors of a consumer, and the server's side of its fetch session |
-//! | `progress` | moves cursors on, and decides when a response is complete. Start here |
+//! | `progress` | drives a response, and decides when it leaves. Start here |
+//! | `cursors` | takes the records that the node has, and finds out what each cursor needs next |
 //! | `response`, `gaps` | fills a response within the consumer's limits |
-//! | `backlog` | the requests and filter jobs that cursors wait for |
+//! | `dispatch`, `backlog` | the requests and filter jobs that cursors wait for |
 //! | `pollers`, `pacing`, `session` | the subscriptions, the terms of their long polls, and the client's side of a fetch session |
 //! | `routing` | chooses the leader, a replica, or a peer that filters |
 //! | `upstream`, `completion` | the messages to and from those servers, and the effects of a response |
@@ -27,6 +28,8 @@ mod backlog;
 mod cache;
 mod completion;
 mod consumer;
+mod cursors;
+mod dispatch;
 mod gaps;
 mod pacing;
 mod pollers;

@@ -1,0 +1,194 @@
+//! Moves cursors on over the records that the node has, and finds out what each of them needs next.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::consumer::{Consumer, Cursor};
+use super::progress::TICK;
+use super::response::{Delivery, PartitionBuffer, PendingResponse, Totals};
+use super::routing::Route;
+use super::{Fetcher, PartitionKey, Read, RefreshReason, Subject, TopicKey};
+use crate::codes;
+use crate::metadata::{Leader, Metadata};
+use crate::ranges::{Chunk, Log};
+
+/// Cached records are served only if the server has confirmed the start of their log within this time.
+const WATERMARK_TTL: Duration = Duration::from_secs(4);
+/// Maximum number of cached ranges that a cursor takes before other consumers get their turn.
+const MAX_RANGES_PER_TURN: usize = 1024;
+
+/// The thing that a cursor needs, after it has taken all cached records.
+pub(super) enum Need {
+    /// The cursor is at the end of its log, and watches this subscription.
+    Watch { log: Log, is_guest: bool },
+    /// A view has to be applied to its source. The source is `None` if the offset is outside of its log.
+    Filter { read: Read, source: Option<Chunk> },
+    /// A server has to be read.
+    Request { route: Route, read: Read },
+    /// The cache has further records, which the cursor takes in its next turn.
+    Turn,
+}
+
+impl Fetcher {
+    /// Lets each cursor that is awake take its records. Returns the cursors that need a request or a filter job.
+    pub(super) fn advance_cursors(
+        &mut self,
+        consumer: &mut Consumer,
+        response: &mut PendingResponse,
+        now: Instant,
+    ) -> Vec<(PartitionKey, Need)> {
+        let metadata = Arc::clone(&self.router.metadata);
+        let mut needs = Vec::new();
+        for key in std::mem::take(&mut consumer.awake) {
+            let Some(topic) = consumer.topics.get_mut(&key.0) else { continue };
+            let Some(cursor) = topic.cursors.get_mut(&key.1) else { continue };
+            let buffer = response
+                .buffers
+                .entry(key.clone())
+                .or_insert_with(|| PartitionBuffer::new(cursor.offset, cursor.max_bytes));
+            let totals = &mut response.totals;
+            buffer.set_urgency(None, totals);
+            buffer.clear_refusal();
+            if !buffer.is_open() {
+                continue;
+            }
+            let located = topic.subject.as_ref().map_err(|code| *code).and_then(|subject| {
+                let leader = self.find_leader(&metadata, subject, &key, cursor)?;
+                let view = subject.view.map_or(0, |view| view.id);
+                let read = Read {
+                    topic: subject.topic.clone(),
+                    log: leader.log(key.1, consumer.committed, view),
+                    offset: buffer.next_offset,
+                    max_bytes: cursor.max_bytes,
+                    stops_at_errors: subject.view.is_some_and(|view| view.stops_at_errors),
+                };
+                Ok((read, leader))
+            });
+            let need = match located {
+                Ok((read, leader)) => self.take_records(read, &leader, buffer, totals, now),
+                Err(code) => {
+                    // The response does not leave at once, because some clients would ask again without a pause.
+                    buffer.refuse(code, totals);
+                    response.limit_deadline(response.begun + TICK);
+                    None
+                }
+            };
+            match need {
+                Some(Need::Watch { log, is_guest }) => {
+                    cursor.watched = Some(log);
+                    self.pollers.watch(log, (consumer.id, key), is_guest, now);
+                }
+                Some(Need::Turn) => response.has_yielded = true,
+                Some(need) => needs.push((key, need)),
+                None => {}
+            }
+        }
+        needs
+    }
+
+    /// Returns the leader of a cursor's partition, or the error code for the consumer.
+    fn find_leader<'m>(
+        &mut self,
+        metadata: &'m Metadata,
+        subject: &Subject,
+        (topic, partition): &PartitionKey,
+        cursor: &Cursor,
+    ) -> Result<Leader<'m>, i16> {
+        let Some(leader) = metadata.leader(&subject.topic, *partition) else {
+            let code = metadata.why_no_leader(&subject.topic, *partition);
+            if code == codes::NOT_LEADER {
+                self.outbox.request_refresh(RefreshReason::LeaderFailed);
+            } else if metadata.topics.contains_key(&*subject.topic) {
+                self.outbox.request_refresh(RefreshReason::ConsumerIsAhead);
+            }
+            return Err(code);
+        };
+        // A view has an id and epochs of its own.
+        if subject.view.is_some() {
+            return Ok(leader);
+        }
+        if matches!(topic, TopicKey::Id(id) if id.as_u128() != leader.topic_id) {
+            return Err(codes::UNKNOWN_TOPIC_ID);
+        }
+        if (0..leader.epoch).contains(&cursor.leader_epoch) {
+            return Err(codes::OLD_EPOCH);
+        }
+        if cursor.leader_epoch > leader.epoch {
+            self.outbox.request_refresh(RefreshReason::ConsumerIsAhead);
+        }
+        Ok(leader)
+    }
+
+    /// Fills a buffer with its delivery and with cached records. Returns `None` if it needs no more.
+    fn take_records(
+        &self,
+        mut read: Read,
+        leader: &Leader<'_>,
+        buffer: &mut PartitionBuffer,
+        totals: &mut Totals,
+        now: Instant,
+    ) -> Option<Need> {
+        // A new leader may have other records after those in the buffer.
+        if !buffer.is_empty() && buffer.log != Some(read.log) {
+            buffer.close(totals);
+            return None;
+        }
+        buffer.log = Some(read.log);
+        let (route, mut upstream) = self.router.route(&read, leader, &self.cache);
+        let filters_here = upstream.log != read.log;
+        let mut is_confirmed = false;
+        if let Some(Delivery { position, result }) = buffer.delivery.take() {
+            let is_of_source = filters_here && position == upstream.position();
+            match result {
+                Ok(chunk) if chunk.batches.is_empty() => is_confirmed = position == upstream.position(),
+                Ok(chunk) if position == read.position() => buffer.take(chunk, totals),
+                Ok(chunk) if is_of_source => return Some(Need::Filter { read, source: Some(chunk) }),
+                Err(codes::OUT_OF_RANGE) if is_of_source => return Some(Need::Filter { read, source: None }),
+                // The result for another offset or isolation level says nothing about this one.
+                Ok(_) => {}
+                Err(codes::OUT_OF_RANGE) if position != read.position() => {}
+                Err(code) => buffer.fail(code, totals),
+            }
+        }
+        for _ in 0..MAX_RANGES_PER_TURN {
+            if !buffer.is_open() {
+                return None;
+            }
+            read.offset = buffer.next_offset;
+            upstream.offset = buffer.next_offset;
+            let cached = self.cache.lookup(&read);
+            let cached_source =
+                if filters_here && cached.is_none() { self.cache.lookup(&upstream) } else { None };
+            if cached.is_none() && cached_source.is_none() {
+                return Some(self.handle_miss(route, upstream, is_confirmed));
+            }
+            if let Some(read) = self.revalidation(&upstream, now) {
+                return Some(Need::Request { route, read });
+            }
+            match cached {
+                Some(chunk) => buffer.take(chunk, totals),
+                None => return Some(Need::Filter { read, source: cached_source }),
+            }
+            is_confirmed = false;
+        }
+        Some(Need::Turn)
+    }
+
+    fn handle_miss(&self, route: Route, read: Read, is_confirmed: bool) -> Need {
+        let watermarks = self.cache.watermarks(read.log);
+        match watermarks.and_then(|watermarks| self.pollers.subscription_for(&read, watermarks, is_confirmed))
+        {
+            Some(log) => Need::Watch { log, is_guest: log != read.log },
+            None => Need::Request { route, read },
+        }
+    }
+
+    /// Returns a read that renews the watermarks of a log, if they are too old. It is at the end of the log, and so brings at most one batch.
+    fn revalidation(&self, read: &Read, now: Instant) -> Option<Read> {
+        let confirmed = self.cache.watermarks_received(read.log).max(self.pollers.confirmed_at(read.log))?;
+        if now < confirmed + WATERMARK_TTL {
+            return None;
+        }
+        Some(Read { max_bytes: 1, ..read.at(self.cache.watermarks(read.log)?.end_of(read.log)) })
+    }
+}
