@@ -42,6 +42,7 @@ mod session;
 mod tests;
 mod upstream;
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -223,8 +224,8 @@ impl Fetcher {
         loop {
             self.last_consumer = self.last_consumer.checked_add(1).unwrap_or(1);
             let id = ConsumerId(self.last_consumer);
-            if !self.consumers.contains_key(&id) {
-                self.consumers.insert(id, Consumer::new(id, is_peer));
+            if let Entry::Vacant(entry) = self.consumers.entry(id) {
+                entry.insert(Consumer::new(id, is_peer));
                 return id;
             }
         }

@@ -70,7 +70,8 @@ impl Fetcher {
         let is_due = is_complete || now >= deadline;
         self.start_reads(consumer, response, needs, is_due, now);
         // Even a response that is complete polls, so that cached records of one partition do not starve the others.
-        if now == response.begun || !is_due {
+        let is_first_look = now == response.begun;
+        if is_first_look || !is_due {
             self.pollers.poll_for(consumer.id, response.demand, &mut self.outbox, now);
         }
         if !is_due {

@@ -39,9 +39,10 @@ pub(super) struct Connection {
 pub(super) struct Waiter {
     serial: u64,
     latest: Instant,
-    respond: Box<dyn FnOnce(&mut World, Response)>,
+    respond: Responder,
 }
 
+type Responder = Box<dyn FnOnce(&mut World, Response)>;
 type PeerResponse = (FetchResponse, Vec<PartitionUsage>);
 
 /// Clients.
