@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::client::Settings;
-use super::cluster::{TOPIC, partitions_of};
+use super::cluster::{TOPIC, Topic, partitions_of};
 use super::shell::NODE_CLIENT_ID;
 use super::world::{Exchange, LATENCY, ROUND_TRIP, World};
 use super::{millis, seconds};
@@ -193,4 +193,19 @@ fn a_further_partition_is_read_at_once_and_then_joins_the_long_poll() {
     trickle(&mut world, &[0, 1], 10, millis(50));
     let open = world.exchanges.iter().filter(|exchange| exchange.response.is_none());
     assert_eq!(open.count(), 1);
+}
+
+#[test]
+fn an_idle_long_poll_leaves_a_peer_that_is_no_longer_used() {
+    let mut world = World::with_partitions(2);
+    world.peer.set(true);
+    let view = Topic { view: 2, ..TOPIC };
+    world.add_client(Settings { partitions: vec![(view, 0), (view, 1)], ..Settings::reading([]) });
+    world.run_for(seconds(10));
+    assert!(world.exchanges.iter().any(|exchange| exchange.broker.is_none()));
+    world.peer.set(false);
+    world.run_for(seconds(3));
+    let first = world.exchanges.len();
+    world.run_for(seconds(10));
+    assert!(world.exchanges[first..].iter().all(|exchange| exchange.broker.is_some()));
 }
