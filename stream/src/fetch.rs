@@ -42,8 +42,8 @@ mod session;
 mod tests;
 mod upstream;
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -143,7 +143,7 @@ pub enum RefreshReason {
 ///
 /// After each call, carry out all that [`poll_action`](Self::poll_action) returns. Call [`expire`](Self::expire) every few seconds.
 pub struct Fetcher {
-    consumers: HashMap<ConsumerId, Consumer>,
+    consumers: BTreeMap<ConsumerId, Consumer>,
     last_consumer: i32,
     /// The number of partitions in all fetch sessions.
     session_partitions: usize,
@@ -179,7 +179,7 @@ impl Fetcher {
     /// Creates a fetcher for a node in `rack`. `seed` must be random, so that the ids of fetch sessions differ after a restart.
     pub fn new(cache_bytes: u64, rack: &Rack, peers: Arc<dyn Peers>, seed: u32) -> Self {
         Self {
-            consumers: HashMap::new(),
+            consumers: BTreeMap::new(),
             last_consumer: (seed >> 1).cast_signed(),
             session_partitions: 0,
             runnable: IndexSet::new(),
