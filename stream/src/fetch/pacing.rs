@@ -69,9 +69,13 @@ impl Pacing {
         consumers
     }
 
-    /// Returns the terms of the next request. `is_idle` says whether the last response had no records.
-    pub(super) fn terms(&mut self, is_idle: bool, now: Instant) -> Terms {
+    /// Removes the demands of consumers that have not asked again.
+    pub(super) fn expire(&mut self, now: Instant) {
         self.demands.retain(|_, demand| now < demand.deadline + LINGER);
+    }
+
+    /// Returns the terms of the next request. `is_idle` says whether the last response had no records.
+    pub(super) fn terms(&self, is_idle: bool, now: Instant) -> Terms {
         let mut terms = Terms { min_bytes: MAX_MIN_BYTES, deadline: now + MAX_WAIT };
         for demand in self.demands.values() {
             let deadline = if demand.deadline > now { demand.deadline } else { now + demand.max_wait };

@@ -202,6 +202,7 @@ impl Pollers {
         }
         let Some(poller) = self.pollers.get_mut(&id) else { return };
         let is_urgent = now > poller.confirmed + MAX_PAUSE;
+        poller.pacing.expire(now);
         let terms = if is_urgent {
             Terms { min_bytes: 1, deadline: now }
         } else {
