@@ -13,6 +13,7 @@ use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::SetUsize;
 use node_part::tls::Stream;
 use ring::rand::{SecureRandom as _, SystemRandom};
+use socket2::SockRef;
 use stream::login::{Login, Mechanism};
 use stream::request::layout;
 use tokio::io::{
@@ -30,7 +31,7 @@ const BUFFER: usize = 16 << 10;
 /// The longest answer of a broker. The protocol allows no more.
 pub(crate) const MAX_ANSWER: usize = i32::MAX as usize;
 /// Bytes that are reserved at once for an answer to the node, so that records are not copied while they arrive.
-const RESERVED: usize = 16 << 20;
+const RESERVED: usize = 64 << 20;
 /// Bytes of an answer to the node that the kernel collects before it wakes the reader. Waking up costs more than copying a segment.
 const COLLECTED: usize = 256 << 10;
 /// The client id of the requests in the node's own name.
@@ -188,11 +189,12 @@ impl NodeReceiver {
 async fn read_response(reader: &mut Reader, most: usize) -> io::Result<Bytes> {
     let len = reader.read_u32().await? as usize;
     let mut response = reserve(len, most, RESERVED)?;
+    let max_mark = if len > BUFFER { max_low_water_mark(reader)? } else { 1 };
     let mut current_mark = 1;
     loop {
         // The socket is not readable with fewer bytes than its mark, so the mark must never exceed what is still to come.
         let coming = (len - response.len()).saturating_sub(reader.buffer().len());
-        let mark = if coming > BUFFER { coming.min(COLLECTED) } else { 1 };
+        let mark = if coming > BUFFER { coming.min(max_mark) } else { 1 };
         if let Either::Left(plain) = reader.get_ref()
             && mark != current_mark
         {
@@ -204,6 +206,13 @@ async fn read_response(reader: &mut Reader, most: usize) -> io::Result<Bytes> {
         }
         read_more(reader, &mut response, len).await?;
     }
+}
+
+/// Returns the bytes that the kernel may collect. With a mark near the size of the receive buffer, Linux stops enlarging the window, and a
+/// distant broker then sends only that much in each round trip.
+fn max_low_water_mark(reader: &Reader) -> io::Result<usize> {
+    let Either::Left(plain) = reader.get_ref() else { return Ok(1) };
+    Ok((SockRef::from(plain.as_ref()).recv_buffer_size()? / 8).clamp(1, COLLECTED))
 }
 
 /// Reads the rest of a message of `len` bytes. Memory grows with what arrives, not with what is announced.
@@ -313,6 +322,21 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_long_response_leaves_the_receive_buffer_to_the_kernel() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let tcp = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let socket = SockRef::from(&tcp).try_clone().unwrap();
+        let size = socket.recv_buffer_size().unwrap();
+        let (mut broker, _) = listener.accept().await.unwrap();
+        broker.write_u32(16 << 20).await.unwrap();
+        broker.shutdown().await.unwrap();
+        let mut connection = Connection::from(Stream::Plain(tcp));
+        assert!(read_response(&mut connection.reader, MAX_ANSWER).await.is_err());
+        // Linux has clamped the window to the mark if it has had to enlarge the buffer for it.
+        assert_eq!(socket.recv_buffer_size().unwrap(), size);
+    }
 
     #[tokio::test]
     async fn answers_of_any_length_arrive_in_pieces_of_any_length() {
