@@ -318,6 +318,7 @@ fn long_a_node_behaves_like_a_broker() {
     let _node = start_node(folder, "node", &format!("[kafka]\nbrokers = [\"{BROKER}\"]\n{views}"));
     reading::a_backlog_starves_no_partition();
     reading::limits_and_ids_count_as_at_the_broker();
+    reading::a_topic_that_was_made_again_has_only_its_new_records();
     reading::a_session_lists_what_that_of_a_broker_lists();
     reading::a_backlog_is_read_with_the_consumers_limits_and_is_kept();
     views::a_group_behind_the_last_match_has_no_lag();

@@ -43,6 +43,23 @@ pub(crate) fn limits_and_ids_count_as_at_the_broker() {
     }
 }
 
+pub(crate) fn a_topic_that_was_made_again_has_only_its_new_records() {
+    let id_of_topic = || {
+        let topics = Wire::to(BROKER).ask(12, &MetadataRequest::default().with_topics(None)).topics;
+        topics.iter().find(|topic| topic.name == Some(name("again"))).unwrap().topic_id
+    };
+    // A new connection has no right yet, and its first response must be that of the current topic.
+    for (records, version) in [(3, 12), (2, 13), (1, 12)] {
+        topics(&["--create", "--topic", "again", "--partitions", "1"]);
+        append("again", 0, &"record\n".repeat(records));
+        let mut request = read_at("again", &[0]);
+        request.topics[0].topic_id = id_of_topic();
+        let data = Wire::to(NODE).ask(version, &request).responses.remove(0).partitions.remove(0);
+        assert_eq!((data.error_code, offsets(&data).len()), (0, records), "version {version}");
+        topics(&["--delete", "--topic", "again"]);
+    }
+}
+
 /// A client with a fetch session.
 struct Session {
     wire: Wire,

@@ -12,7 +12,7 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, MetadataRequest, TopicName};
 use kafka_protocol::protocol::{Request, StrBytes};
 use parking_lot::{Mutex, MutexGuard};
-use stream::fetch::{RefreshReason, TopicKey};
+use stream::fetch::RefreshReason;
 use stream::metadata::{Lookup, Metadata, Roster, Step};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
@@ -98,7 +98,7 @@ impl Cluster {
         }
     }
 
-    /// Returns whether one of the topics is not known yet.
+    /// Like [`Self::follow`], but leaves the lookup to the next refresh. Returns whether one of the topics is not known yet.
     pub(crate) fn note_use<'t>(&self, topics: impl IntoIterator<Item = &'t str>) -> bool {
         let known = self.metadata();
         let now = Instant::now();
@@ -112,30 +112,6 @@ impl Cluster {
             has_unknown |= !known.topics.contains_key(topic);
         }
         has_unknown
-    }
-
-    /// Like [`Self::follow`], for topics that may be named by their ids.
-    pub(crate) async fn follow_keys(&self, keys: Vec<&TopicKey>) {
-        let known = self.metadata();
-        let mut names = Vec::new();
-        let mut unknown_ids = Vec::new();
-        for key in keys {
-            match key {
-                TopicKey::Name(name) => names.push(&**name),
-                TopicKey::Id(id) => match known.topic_name(id.as_u128()) {
-                    Some(name) => names.push(name),
-                    None => unknown_ids.push(topic_id(id.as_u128())),
-                },
-            }
-        }
-        let mut found = Vec::new();
-        if !unknown_ids.is_empty() {
-            let request = MetadataRequest::default().with_topics(Some(unknown_ids));
-            found =
-                self.ask_any(METADATA, &request).await.map(|response| response.topics).unwrap_or_default();
-        }
-        names.extend(found.iter().filter_map(|topic| Some(topic.name.as_ref()?.as_str())));
-        self.follow(names).await;
     }
 
     /// Has [`Self::refresh_when_requested`] look the metadata up.
@@ -336,16 +312,16 @@ impl Cluster {
         Ok(name)
     }
 
-    /// Sends a request of the node itself. The broker may wait for `patience` before it answers.
+    /// Sends a request of the node itself. The broker may wait for `max_wait` before it answers.
     pub(crate) async fn ask<R: Request>(
         &self,
         broker: &str,
         version: i16,
         request: &R,
-        patience: Duration,
+        max_wait: Duration,
     ) -> Result<R::Response, BoxError> {
         let message = encode_request(version, request)?;
-        self.exchange::<R>(broker, version, &message, RESPONSE_TIMEOUT + patience, |_| true).await
+        self.exchange::<R>(broker, version, &message, RESPONSE_TIMEOUT + max_wait, |_| true).await
     }
 
     /// Asks the best broker that answers. The request must change nothing, because several brokers may get it.

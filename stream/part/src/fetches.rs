@@ -47,8 +47,14 @@ struct State {
     responders: HashMap<ConsumerId, oneshot::Sender<Response>>,
     /// The queues of requests for the consumers' own connections to their brokers.
     connections: HashMap<ConsumerId, mpsc::UnboundedSender<NodeRequest>>,
-    /// The views that consumers read, by their ids.
-    views: HashMap<u64, Weak<View>>,
+    /// The views that consumers read, by their ids. Views with the same rule share an id, even if their sources differ.
+    views: HashMap<u64, Vec<Weak<View>>>,
+}
+
+impl State {
+    fn views_with_id(&self, id: u64) -> impl Iterator<Item = Arc<View>> {
+        self.views.get(&id).into_iter().flatten().filter_map(Weak::upgrade)
+    }
 }
 
 /// A consumer of the [`Fetcher`], which is removed when this is dropped.
@@ -96,7 +102,7 @@ impl Fetches {
     }
 
     /// Calls the fetcher with the current metadata and time, and starts all its actions.
-    pub(crate) fn update<T>(self: &Arc<Self>, call: impl FnOnce(&mut Fetcher, Instant) -> T) -> T {
+    pub(crate) fn with_fetcher<T>(self: &Arc<Self>, call: impl FnOnce(&mut Fetcher, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let now = Instant::now();
         state.fetcher.set_metadata(&self.cluster.metadata(), now);
@@ -110,13 +116,15 @@ impl Fetches {
     fn start_action(self: &Arc<Self>, action: Action, state: &mut State) {
         match action {
             Action::Send(request) => {
-                let view = state.views.get(&request.view).and_then(Weak::upgrade);
+                let view = state.views_with_id(request.view).next();
                 let owner = request.owner.as_ref().filter(|owner| owner.uses_own_connection);
                 let connection = owner.and_then(|owner| state.connections.get(&owner.consumer));
                 self.start_request(request, view, connection);
             }
             Action::Filter(job) => {
-                let view = state.views.get(&job.read.log.view).and_then(Weak::upgrade);
+                // A failure is reported under the name of the view, so one with the right source is preferred.
+                let view =
+                    state.views_with_id(job.read.log.view).max_by_key(|view| view.source == *job.read.topic);
                 tokio::spawn(Arc::clone(self).run_filter(job, view));
             }
             Action::Respond(consumer, response) => {
@@ -139,7 +147,10 @@ impl Fetches {
     /// Returns the subject for the records of `topic`, or for a view of them. The caller must keep the view while it is read.
     pub(crate) fn subject(&self, topic: &str, view: Option<&Arc<View>>) -> Subject {
         let view = view.map(|view| {
-            self.state.lock().views.insert(view.id, Arc::downgrade(view));
+            let mut state = self.state.lock();
+            if !state.views_with_id(view.id).any(|known| Arc::ptr_eq(&known, view)) {
+                state.views.entry(view.id).or_default().push(Arc::downgrade(view));
+            }
             ViewInfo { id: view.id, stops_at_errors: view.options.on_error == OnError::Stop }
         });
         Subject { topic: topic.into(), view }
@@ -154,7 +165,7 @@ impl Fetches {
     ) -> Option<Response> {
         let (responder, mut response) = oneshot::channel();
         self.state.lock().responders.insert(consumer, responder);
-        let mut next_timeout = self.update(|fetcher, now| {
+        let mut next_timeout = self.with_fetcher(|fetcher, now| {
             fetcher.begin_response(consumer, subjects, limits, now);
             fetcher.next_timeout(consumer, now)
         });
@@ -162,7 +173,7 @@ impl Fetches {
             if let Ok(response) = timeout_at(time.into(), &mut response).await {
                 return response.ok();
             }
-            next_timeout = self.update(|fetcher, now| {
+            next_timeout = self.with_fetcher(|fetcher, now| {
                 fetcher.handle_timeout(consumer, now);
                 fetcher.next_timeout(consumer, now)
             });
@@ -192,15 +203,18 @@ impl Fetches {
     /// Removes old records, and all else that nobody uses.
     pub(crate) fn expire(self: &Arc<Self>) {
         self.registry.iter().for_each(Registry::forget_unknown);
-        self.state.lock().views.retain(|_, view| view.strong_count() > 0);
-        self.update(Fetcher::expire);
+        self.state.lock().views.retain(|_, views| {
+            views.retain(|view| view.strong_count() > 0);
+            !views.is_empty()
+        });
+        self.with_fetcher(Fetcher::expire);
     }
 
     /// Refreshes the metadata whenever the fetcher needs that. Never ends.
     pub(crate) async fn refresh_metadata_on_demand(self: Arc<Self>) {
         loop {
             self.cluster.refresh_when_requested().await;
-            self.update(|_, _| ());
+            self.with_fetcher(|_, _| ());
         }
     }
 

@@ -263,6 +263,8 @@ impl KafkaPart {
     async fn refresh(&self) -> Result<(), BoxError> {
         let Relay { cluster, reads, rules, .. } = &*self.relay;
         let views = reads.views.configured();
+        // The node must recognize the ids of views also after lookups have failed for long.
+        cluster.note_use(views.iter().flat_map(|view| [view.topic.as_str(), &view.source]));
         // Clients get the partitions of a view from the node's metadata, so that must be recent.
         if views.is_empty() {
             cluster.refresh_if_due().await?

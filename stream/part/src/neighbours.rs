@@ -99,7 +99,7 @@ impl Channels {
         while let Some(call) = self.0.recv().await {
             let reads = Arc::clone(&reads);
             tokio::spawn(async move {
-                let answer = find(&reads, call.request().clone()).await.unwrap_or_else(|error| {
+                let answer = respond(&reads, call.request().clone()).await.unwrap_or_else(|error| {
                     tracing::debug!(%error, "another node gets no records");
                     Bytes::new()
                 });
@@ -111,7 +111,7 @@ impl Channels {
 }
 
 /// Reads the Kafka records that another node has asked for. Returns an encoded [`ViewResponse`].
-async fn find(reads: &Arc<Reads>, view_request: Bytes) -> Result<Bytes, BoxError> {
+async fn respond(reads: &Arc<Reads>, view_request: Bytes) -> Result<Bytes, BoxError> {
     let mut view_request = ViewRequest::decode(view_request)?;
     if view_request.cluster != reads.fetches.cluster.id() {
         return Err("it has another Kafka cluster".into());

@@ -25,7 +25,7 @@ pub(crate) struct Reads {
     peer_views: Mutex<HashMap<(String, Options), Arc<View>>>,
     /// Once responses that clients have not taken fill half of it, further ones have one batch. So slow clients hold up nobody.
     budget: Budget,
-    /// A response waits here if the budget has no room even for that.
+    /// A response waits here if the budget has no room even for one batch.
     pub(crate) unsent: Unsent,
 }
 
@@ -106,7 +106,7 @@ impl Reads {
         client: ClientInfo,
     ) -> Result<(FetchResponse, Vec<PartitionUsage>), BoxError> {
         let fetches = &self.fetches;
-        let accepted = fetches.update(|fetcher, now| {
+        let accepted = fetches.with_fetcher(|fetcher, now| {
             let consumer = fetcher.consumer_of_peer(request)?;
             Ok((consumer, fetcher.handle_request(consumer, request, client, now)?))
         });
@@ -120,7 +120,7 @@ impl Reads {
         let subjects = topics.iter().map(|key| (key.clone(), subject(key))).collect();
         let response = fetches.response(consumer, &subjects, self.response_limits()).await;
         let response = response.ok_or("its fetch session has ended")?;
-        fetches.update(|fetcher, _| fetcher.end_request(consumer));
+        fetches.with_fetcher(|fetcher, _| fetcher.end_request(consumer));
         Ok(response.into_message())
     }
 

@@ -64,7 +64,8 @@ pub(crate) async fn run(reads: &Reads, source: &str, text: &str, last: u64) -> R
     let predicate = Predicate::compile(text).map_err(|error| format!("`{text}` is no predicate: {error}"))?;
     let Reads { fetches, views, .. } = reads;
     let cluster = &fetches.cluster;
-    cluster.follow([source]).await;
+    cluster.note_use([source]);
+    cluster.refresh().await?;
     let topic = cluster.topic(source).ok_or_else(|| format!("the node knows no topic `{source}`"))?;
     let each = last.min(MAX_RECORDS).div_ceil(topic.partitions.len().max(1) as u64) as i64;
     let views = views.configured();
@@ -110,6 +111,7 @@ async fn fetch(
     offset: i64,
 ) -> Result<Bytes, BoxError> {
     let fetches = &reads.fetches;
+    fetches.cluster.note_use([topic]);
     let wanted = FetchPartition::default()
         .with_partition(partition)
         .with_fetch_offset(offset)
@@ -120,7 +122,7 @@ async fn fetch(
     let client = ClientInfo { client_id: Some(NODE_CLIENT_ID.into()), ..ClientInfo::default() };
     let failure = |code| format!("partition {partition} gives error {code} of Kafka");
     fetches
-        .update(|fetcher, now| fetcher.handle_request(consumer, &request, client, now))
+        .with_fetcher(|fetcher, now| fetcher.handle_request(consumer, &request, client, now))
         .map_err(failure)?;
     let subjects = [(TopicKey::Name(topic.into()), Ok(fetches.subject(topic, None)))].into();
     let response = fetches.response(consumer, &subjects, reads.response_limits()).await;

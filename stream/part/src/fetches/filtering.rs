@@ -31,7 +31,7 @@ impl Fetches {
             (None, _) => self.skip_to_start(&job.read).await,
             (_, None) => Err(codes::NOT_LEADER),
         };
-        self.update(|fetcher, now| fetcher.handle_filtered(job.id, outcome, now));
+        self.with_fetcher(|fetcher, now| fetcher.handle_filtered(job.id, outcome, now));
     }
 
     /// Leads a consumer whose offset is before the log to its start. Retention passes the last match of a rare view, at which some

@@ -52,7 +52,7 @@ impl Fetches {
                 Some(response) => this.wait_on_client_connection(id, response).await,
                 None => this.send_as_node(&request, view, client_id).await,
             };
-            this.update(|fetcher, now| fetcher.handle_response(id, outcome, now));
+            this.with_fetcher(|fetcher, now| fetcher.handle_response(id, outcome, now));
             drop(reservation);
         });
     }
@@ -73,7 +73,7 @@ impl Fetches {
         let message = match in_time {
             Some(message) => message,
             None => {
-                self.update(|fetcher, now| fetcher.handle_stall(id, now));
+                self.with_fetcher(|fetcher, now| fetcher.handle_stall(id, now));
                 message.await
             }
         };

@@ -10,6 +10,7 @@ use node_budget::{PIECE_BYTES, Permit, guarded};
 use stream::fetch::{GAP_DELAY, Response, ResponseLimits, TopicKey};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::login::Login;
 use super::{Head, Requests, is_closed};
 use crate::reads::ClientTopics;
 use crate::rewrite::answer;
@@ -28,10 +29,9 @@ impl Requests {
             0
         });
         self.in_flight.allow_wait(max_wait);
-        let keys = match reads
-            .fetches
-            .update(|fetcher, now| fetcher.handle_request(consumer, &request, self.client_info.clone(), now))
-        {
+        let keys = match reads.fetches.with_fetcher(|fetcher, now| {
+            fetcher.handle_request(consumer, &request, self.client_info.clone(), now)
+        }) {
             Ok(keys) => keys,
             Err(code) => {
                 return self.reply(encode(head, &FetchResponse::default().with_error_code(code))?).await;
@@ -68,7 +68,7 @@ impl Requests {
             limits =
                 ResponseLimits { max_bytes: len.min(reads.response_limits().max_bytes), may_wait: false };
         };
-        reads.fetches.update(|fetcher, _| fetcher.end_request(consumer));
+        reads.fetches.with_fetcher(|fetcher, _| fetcher.end_request(consumer));
         self.reply_with_permit(message, permit).await
     }
 
@@ -88,7 +88,10 @@ impl Requests {
                 Some(request) = self.consumer.requests.recv() => self.send_for_node(request).await?,
                 () = sleep(RENEWAL_INTERVAL) => {
                     fetches.cluster.note_use(topics.subjects.values().flatten().map(|subject| &*subject.topic));
-                    self.renew_rights(keys).await?;
+                    // A login may expire during the wait, and the broker would then close the connection at the next request.
+                    if matches!(self.login, Login::NotBegun) {
+                        self.renew_rights(keys).await?;
+                    }
                 }
                 is_closed = is_closed(&mut self.client), if may_close => {
                     if is_closed {

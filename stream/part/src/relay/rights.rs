@@ -1,15 +1,18 @@
 //! Finds out which topics a client may read: by checks at its broker, and by the node's rules for hosts.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use kafka_protocol::messages::FetchRequest;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{FetchRequest, MetadataRequest};
 use stream::fetch::{Rights, RightsCheck, TopicKey};
 use stream::hosts::Operation;
 use tokio::sync::oneshot;
 
 use super::Requests;
+use crate::cluster::{METADATA, topic_id, topic_name};
 use crate::connection::{NodeRequest, decode_response};
 use crate::reads::PermittedTopics;
 use crate::{BoxError, codes};
@@ -17,14 +20,14 @@ use crate::{BoxError, codes};
 /// The rights of a connection, and the check that is under way.
 #[derive(Default)]
 pub(super) struct ClientRights {
-    rights: Rights,
+    known: Rights,
     in_flight: Option<(RightsCheck, oneshot::Receiver<Bytes>)>,
 }
 
 impl ClientRights {
     fn handle_response(&mut self, check: RightsCheck, message: Bytes) -> Result<(), BoxError> {
         let response = decode_response::<FetchRequest>(check.version(), message)?;
-        self.rights.handle_response(check, &response);
+        self.known.handle_response(check, &response);
         Ok(())
     }
 
@@ -58,25 +61,58 @@ impl Requests {
             verdicts = self.check_rights(keys, arrived).await?;
         }
         let permitted = keys.iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
-        cluster.follow_keys(permitted.map(|(key, _)| key).collect()).await;
-        let metadata = cluster.metadata();
+        let names = self.follow_topics(permitted.map(|(key, _)| key).collect()).await?;
         let rules = self.relay.rules.current()?;
         let name = |key: &TopicKey, verdict: Result<(), i16>| {
-            let name = match (key, verdict) {
-                (TopicKey::Name(_), Err(codes::UNKNOWN_TOPIC_ID)) => return Err(codes::UNKNOWN_TOPIC),
-                (_, Err(code)) => return Err(code),
-                (TopicKey::Id(id), Ok(())) => {
-                    metadata.topic_name(id.as_u128()).ok_or(codes::UNKNOWN_TOPIC_ID)?
-                }
-                (TopicKey::Name(name), Ok(())) if metadata.knows(name) => name,
-                (TopicKey::Name(_), Ok(())) => return Err(codes::UNKNOWN_TOPIC),
-            };
+            let unknown =
+                if key.as_name().is_some() { codes::UNKNOWN_TOPIC } else { codes::UNKNOWN_TOPIC_ID };
+            verdict.map_err(|code| if code == codes::UNKNOWN_TOPIC_ID { unknown } else { code })?;
+            let name = names.get(key).ok_or(unknown)?;
             if rules.refuse(&self.identity, Operation::Read, name) {
                 return Err(codes::TOPIC_REFUSED);
             }
             Ok(name.to_owned())
         };
         Ok(keys.iter().zip(verdicts).map(|(key, verdict)| (key.clone(), name(key, verdict))).collect())
+    }
+
+    /// Has the node follow topics that the client may read. Returns the names of those that exist.
+    async fn follow_topics(&mut self, keys: Vec<&TopicKey>) -> Result<HashMap<TopicKey, String>, BoxError> {
+        let cluster = Arc::clone(&self.relay.cluster);
+        let known = cluster.metadata();
+        let mut names = HashMap::new();
+        let mut unknown = Vec::new();
+        for key in keys {
+            match key {
+                TopicKey::Name(name) if known.topics.contains_key(&**name) => {
+                    _ = names.insert(key.clone(), name.to_string())
+                }
+                TopicKey::Name(name) => {
+                    unknown.push(MetadataRequestTopic::default().with_name(Some(topic_name(name))))
+                }
+                TopicKey::Id(id) => match known.topic_name(id.as_u128()) {
+                    Some(name) => _ = names.insert(key.clone(), name.to_owned()),
+                    None => unknown.push(topic_id(id.as_u128())),
+                },
+            }
+        }
+        let known_count = names.len();
+        if !unknown.is_empty() {
+            // The client asks, because the node may lack the right to see a name. A topic that does not exist then costs the node no lookup.
+            let request =
+                MetadataRequest::default().with_topics(Some(unknown)).with_allow_auto_topic_creation(false);
+            for topic in self.ask(METADATA, &request).await?.topics {
+                let (Some(name), 0) = (topic.name, topic.error_code) else { continue };
+                names.insert(TopicKey::Id(topic.topic_id), name.to_string());
+                names.insert(TopicKey::Name(name.as_str().into()), name.to_string());
+            }
+        }
+        cluster.note_use(names.values().map(String::as_str));
+        // The node may know the name of a new topic from an earlier one with another id.
+        if names.len() > known_count {
+            _ = cluster.refresh().await;
+        }
+        Ok(names)
     }
 
     /// Returns the broker's verdict on each topic.
@@ -87,13 +123,13 @@ impl Requests {
     ) -> Result<Vec<Result<(), i16>>, BoxError> {
         let checked = self.keys_to_check(keys);
         self.rights.poll()?;
-        while let Some(check) = self.rights.rights.missing_check(&checked, arrived, Instant::now()) {
+        while let Some(check) = self.rights.known.missing_check(&checked, arrived, Instant::now()) {
             if self.rights.in_flight.is_none() {
                 self.send_check(check).await?;
             }
             self.rights.wait().await?;
         }
-        let verdict = |key| self.rights.rights.verdict(key, arrived).unwrap_or(Err(codes::TOPIC_REFUSED));
+        let verdict = |key| self.rights.known.verdict(key, arrived).unwrap_or(Err(codes::TOPIC_REFUSED));
         let verdicts = checked.iter().map(verdict).collect();
         self.renew_rights(keys).await?;
         Ok(verdicts)
@@ -105,7 +141,7 @@ impl Requests {
         if self.rights.in_flight.is_some() {
             return Ok(());
         }
-        match self.rights.rights.renewal(&self.keys_to_check(keys), Instant::now()) {
+        match self.rights.known.renewal(&self.keys_to_check(keys), Instant::now()) {
             Some(check) => self.send_check(check).await,
             None => Ok(()),
         }
