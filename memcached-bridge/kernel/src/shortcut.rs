@@ -10,9 +10,10 @@ use socket2::{SockRef, Socket};
 use crate::machine;
 use crate::path::{KernelPath, Untracked};
 
-/// The score at which a connection is tracked. A request that the kernel could have answered adds one, and any other request subtracts one.
-/// Tracking makes those other requests about a fifth dearer, so a connection gains only if they are the minority.
-const TRACKING_SCORE: u8 = 16;
+/// The score at which a connection is tracked. A request that the kernel could have answered adds [`HIT_SCORE`], and any other subtracts one.
+const TRACKING_SCORE: u8 = 32;
+/// Tracking saves most of the cost of such a request, and makes the others about a fifth dearer. So it pays from about one hit in three.
+const HIT_SCORE: u8 = 2;
 /// Younger connections are not tracked. Clients that connect for each job would gain little, and fill the table.
 const MIN_AGE: Duration = Duration::from_millis(200);
 
@@ -71,7 +72,7 @@ impl Shortcut {
             }
             Phase::Counting { score: TRACKING_SCORE } if self.accepted.elapsed() < MIN_AGE => {}
             Phase::Counting { score: TRACKING_SCORE } => self.phase = self.track(&SockRef::from(socket)),
-            Phase::Counting { score } => *score += 1,
+            Phase::Counting { score } => *score = TRACKING_SCORE.min(*score + HIT_SCORE),
             Phase::Never => {}
         }
         None
