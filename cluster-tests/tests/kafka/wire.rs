@@ -64,7 +64,8 @@ impl Wire {
 
     /// Sends a request, and reads only the length of the response. Returns 0 if the server closes the connection.
     pub(crate) fn begin<R: Request>(&mut self, version: i16, layout: i16, request: &R) -> u32 {
-        let (message, mut len) = (self.encode(version, layout, request), [0; 4]);
+        let message = self.encode(version, layout, request);
+        let mut len = [0; 4];
         self.stream.write_all(&[&(message.len() as u32).to_be_bytes()[..], &message].concat()).unwrap();
         self.stream.read_exact(&mut len).map_or(0, |()| u32::from_be_bytes(len))
     }

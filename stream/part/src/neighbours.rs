@@ -231,7 +231,8 @@ impl Neighbours {
             schema_context: view.options.schema_context.clone(),
             client_id: Some(client_id.unwrap_or_default().to_string()),
         };
-        let (runtime, view_request) = (endpoint.runtime().clone(), view_request.encode_to_vec().into());
+        let runtime = endpoint.runtime().clone();
+        let view_request = view_request.encode_to_vec().into();
         let answer =
             runtime.spawn(async move { endpoint.call(node, &VIEWS, view_request, timeout).await }).await??;
         if answer.is_empty() {

@@ -17,7 +17,8 @@ pub struct Mailbox {
 impl Mailbox {
     /// A mailbox for `capacity` datagrams of at most `len` bytes.
     pub fn new(capacity: usize, len: usize) -> Self {
-        let (free, full) = (ArrayQueue::new(capacity), ArrayQueue::new(capacity));
+        let free = ArrayQueue::new(capacity);
+        let full = ArrayQueue::new(capacity);
         (0..capacity).for_each(|_| _ = free.push(Vec::with_capacity(len)));
         Self { is_closed: AtomicBool::new(false), free, full }
     }

@@ -73,7 +73,8 @@ impl Fetches {
         if let Some(chunk) = end_before(chunk, read.offset, stop) {
             return Ok(chunk);
         }
-        let (partition, reason) = (read.log.partition, notes.failures.reason.unwrap_or_default());
+        let partition = read.log.partition;
+        let reason = notes.failures.reason.unwrap_or_default();
         let error = format!(
             "the view stops at offset {stop} of partition {partition}: {reason}; \
              change `where` or `on_error`, or move the consumers past this record"
@@ -92,7 +93,8 @@ impl Fetches {
     ) -> Result<(Filtered, Notes), BoxError> {
         let scope = Scope { topic: read.topic.to_string(), context: view.options.schema_context.clone() };
         let mut schemas = self.registry.as_ref().map(|registry| registry.schemas(&scope));
-        let (partition, offset) = (read.log.partition, read.offset);
+        let partition = read.log.partition;
+        let offset = read.offset;
         loop {
             let permit = self.filter_permits.acquire().await;
             let (view, data) = (Arc::clone(view), data.clone());

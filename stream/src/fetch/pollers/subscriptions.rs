@@ -159,7 +159,8 @@ impl Pollers {
         }
         if next > subscription.read.offset {
             subscription.read.offset = next;
-            let (poller, read) = (subscription.poller, subscription.read.clone());
+            let poller = subscription.poller;
+            let read = subscription.read.clone();
             self.add_to_poller(poller, &read);
         }
         self.take_watchers(log)

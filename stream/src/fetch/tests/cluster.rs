@@ -309,7 +309,7 @@ impl Cluster {
         let limit = free_bytes.min(wanted.partition_max_bytes as usize);
         let records = if offset < end { partition.read(offset..end, limit, is_first) } else { Bytes::new() };
         let next = batches(&records).last().map(|batch| batch.next_offset());
-        let aborted = next.filter(|_| committed).map(|next| partition.aborted_in(offset..next));
+        let aborted = if committed { next.map(|next| partition.aborted_in(offset..next)) } else { None };
         data.with_aborted_transactions(aborted).with_records(Some(records))
     }
 }

@@ -76,7 +76,8 @@ pub(super) fn check_partition(client: &Client, topic: Topic, data: &PartitionDat
 /// Returns the offsets of the records that a client hands to its application, and the offset after the batches.
 fn consume(data: &PartitionData, from: i64, committed: bool) -> (Vec<i64>, i64) {
     let mut rest = data.records.as_deref().unwrap_or_default();
-    let mut announced = data.aborted_transactions.clone().filter(|_| committed).unwrap_or_default();
+    let mut announced =
+        if committed { data.aborted_transactions.clone().unwrap_or_default() } else { Vec::new() };
     let mut aborting = BTreeSet::new();
     let mut shown = Vec::new();
     let mut next = from;
