@@ -72,7 +72,7 @@ impl Shortcut {
             }
             Phase::Counting { score: TRACKING_SCORE } if self.accepted.elapsed() < MIN_AGE => {}
             Phase::Counting { score: TRACKING_SCORE } => self.phase = self.track(&SockRef::from(socket)),
-            Phase::Counting { score } => *score = TRACKING_SCORE.min(*score + HIT_SCORE),
+            Phase::Counting { score } => *score = next_score(*score, true),
             Phase::Never => {}
         }
         None
@@ -81,7 +81,7 @@ impl Shortcut {
     /// Notes a request that the kernel could not have answered.
     pub fn miss(&mut self) {
         if let Phase::Counting { score } = &mut self.phase {
-            *score = score.saturating_sub(1);
+            *score = next_score(*score, false);
         }
     }
 
@@ -109,5 +109,27 @@ impl Drop for Shortcut {
         if let Phase::Tracked { seat } = self.phase {
             self.path.close(seat);
         }
+    }
+}
+
+/// Returns the score of a connection after a request.
+fn next_score(score: u8, is_hit: bool) -> u8 {
+    if is_hit { TRACKING_SCORE.min(score + HIT_SCORE) } else { score.saturating_sub(1) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_tracked_with_one_hit_in_two_but_not_with_one_in_four() {
+        let is_tracked = |period: u32| {
+            let mut score = 0;
+            (0..1000).any(|request| {
+                score = next_score(score, request % period == 0);
+                score == TRACKING_SCORE
+            })
+        };
+        assert_eq!([1, 2, 4, 10].map(is_tracked), [true, true, false, false]);
     }
 }
