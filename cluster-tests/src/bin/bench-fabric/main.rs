@@ -1,6 +1,6 @@
 //! `bench-fabric`: large files, ranges, small files and an image through nodes, beside nginx as a caching proxy in front of the same
 //! server; files from another node, beside nginx with TLS; the growth of costs with the cache; Interests answered by one core, beside
-//! testpmd; a crowd of racks, beside libtorrent; and the bytes between racks for several ways to choose and to keep copies.
+//! testpmd; and a crowd of racks, beside libtorrent.
 //!
 //! All of it runs on this machine.
 
@@ -20,10 +20,8 @@ mod reader;
 mod report;
 mod segments;
 mod small;
-mod spine;
 #[cfg(test)]
 mod tests;
-mod threads;
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -36,8 +34,7 @@ use cluster_tests::bench::report::Output;
 use cluster_tests::open_files;
 use cluster_tests::scratch::Scratch;
 
-use report::{Report, SpineBytes};
-use spine::Keeping;
+use report::Report;
 
 /// Files that a process may open. nginx keeps each slice open until the reply ends.
 const OPEN_FILES: u64 = 16_384;
@@ -55,7 +52,7 @@ struct Arguments {
     /// Number of objects in the larger caches of `growth`. The smaller ones have a tenth.
     #[arg(long, default_value_t = 200_000, value_parser = RangedU64ValueParser::<usize>::new().range(10..))]
     objects: usize,
-    /// Number of times that each case is measured. `crowd` and `spine` always run once.
+    /// Number of times that each case is measured. `crowd` always runs once.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Only this case; may be repeated.
@@ -73,8 +70,6 @@ struct Arguments {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Case {
-    /// Bytes between racks, in a simulation.
-    Spine,
     /// Interests on one core.
     Interests,
     /// Segments of a large file on one core.
@@ -96,8 +91,6 @@ enum Case {
     Epochs,
     /// A hit, a first read, a pin, a purge and a start, by the number of objects and by capacity.
     Growth,
-    /// CPU time of a hit of 4 KB with 1, 2 and 64 threads.
-    Threads,
     /// 50 clients in three racks pull an image.
     Image,
     /// TCP from, to and through a node that is a switch.
@@ -145,14 +138,6 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
         let files = Scratch::new("bench-fabric-files")?;
         match case {
-            Case::Spine => {
-                report.ablation.spine_bytes = Some(SpineBytes {
-                    lce_any: spine::bytes(Keeping::Lce, false),
-                    lce_nearest: spine::bytes(Keeping::Lce, true),
-                    lcd_any: spine::bytes(Keeping::Lcd, false),
-                    lcd_nearest: spine::bytes(Keeping::Lcd, true),
-                });
-            }
             Case::Interests => report.capacity = Some(interests::measure(rounds)?),
             Case::Segments => {
                 report.first_segments = Some(segments::measure(segments::FIRST_LIFETIME_MS, rounds)?);
@@ -165,7 +150,6 @@ fn main() -> Result<(), Box<dyn Error>> {
             Case::Small => small::measure(files.path(), objects, rounds, &mut report)?,
             Case::Epochs => report.epochs = Some(epochs::measure(files.path(), epochs::FILES, rounds)?),
             Case::Growth => report.growth = Some(growth::measure(files.path(), objects, rounds)?),
-            Case::Threads => report.threads = Some(threads::measure(files.path(), rounds)?),
             Case::Image => image::measure(files.path(), mib, rounds, &mut report)?,
             Case::HostPort => host_port::measure(files.path(), mib, rounds, &mut report)?,
         }

@@ -15,8 +15,6 @@ use crate::growth::Growth;
 use crate::interests::Capacity;
 use crate::reader::Measured;
 use crate::small::FILE_BYTES;
-use crate::spine::READ_BYTES;
-use crate::threads::Scaling;
 
 pub(crate) const NODE: &str = "SmartSwitch";
 /// A node without peers and without a directory.
@@ -42,7 +40,6 @@ pub(crate) struct Report {
     ratio_to_nginx: Ratios,
     /// CPU time for files of 4 KB, relative to nginx in the same round, by case and program.
     small_files_cpu_ratio: BTreeMap<String, BTreeMap<&'static str, Spread>>,
-    pub(crate) ablation: Ablation,
     /// Interests on the packet path.
     pub(crate) capacity: Option<Capacity>,
     /// First Interests for the segments of a large file on the packet path.
@@ -59,8 +56,6 @@ pub(crate) struct Report {
     pub(crate) epochs: Option<Comparison>,
     /// Costs by the number of objects and by capacity.
     pub(crate) growth: Option<Growth>,
-    /// Hits by the number of threads.
-    pub(crate) threads: Option<Scaling>,
     /// TCP from, to and through a switch.
     rows: Vec<Row>,
     /// Ranges of the large file, by pass and program.
@@ -106,20 +101,6 @@ struct Pulls {
     origin_bytes: Vec<u64>,
 }
 
-#[derive(Debug, Default, Serialize)]
-pub(crate) struct Ablation {
-    pub(crate) spine_bytes: Option<SpineBytes>,
-}
-
-/// Bytes between racks, of [`READ_BYTES`] that were read.
-#[derive(Debug, Serialize)]
-pub(crate) struct SpineBytes {
-    pub(crate) lce_any: u64,
-    pub(crate) lce_nearest: u64,
-    pub(crate) lcd_any: u64,
-    pub(crate) lcd_nearest: u64,
-}
-
 /// All rounds of one program in one case.
 #[derive(Debug, Serialize)]
 struct Row {
@@ -132,27 +113,22 @@ struct Row {
 impl Report {
     /// An empty one, for here and now.
     pub(crate) fn begin(rounds: usize) -> Self {
-        let (ratio_to_nginx, ablation, capacity, segments, crowd, costs, rows, ranges, small_files, image) =
-            Default::default();
-        let run = Run::begin(rounds);
         Self {
-            run,
-            ratio_to_nginx,
+            run: Run::begin(rounds),
+            ratio_to_nginx: Ratios::default(),
             small_files_cpu_ratio: BTreeMap::new(),
-            ablation,
-            capacity,
+            capacity: None,
             first_segments: None,
-            segments,
-            crowd,
-            costs,
+            segments: None,
+            crowd: None,
+            costs: None,
             bytes: None,
             epochs: None,
             growth: None,
-            threads: None,
-            rows,
-            ranges,
-            small_files,
-            image,
+            rows: Vec::new(),
+            ranges: BTreeMap::new(),
+            small_files: BTreeMap::new(),
+            image: BTreeMap::new(),
         }
     }
 
@@ -230,21 +206,6 @@ impl Report {
         }
     }
 
-    /// The four ways, and the share of all bytes that passed between racks.
-    fn shares(&self) -> Vec<(&'static str, f64)> {
-        let Some(SpineBytes { lce_any, lce_nearest, lcd_any, lcd_nearest }) = self.ablation.spine_bytes
-        else {
-            return Vec::new();
-        };
-        let ways = [
-            ("both keep, any copy", lce_any),
-            ("both keep, nearest copy", lce_nearest),
-            ("one keeps, any copy", lcd_any),
-            ("one keeps, nearest copy", lcd_nearest),
-        ];
-        ways.map(|(way, bytes)| (way, 100.0 * bytes as f64 / READ_BYTES as f64)).into()
-    }
-
     fn host_port_table(&self) -> Table {
         let mut table = Table::new("A file", &["case", "program", "GB/s", "CPU seconds per GB"]);
         for row in &self.rows {
@@ -253,14 +214,6 @@ impl Report {
             table.row([row.case.to_owned(), row.program.to_owned(), speed, cpu]);
         }
         table
-    }
-
-    fn spine_table(&self) -> Table {
-        let mut spine = Table::new("Bytes between racks", &["way", "share of all bytes that are read"]);
-        self.shares()
-            .into_iter()
-            .for_each(|(way, share)| spine.row([way.to_owned(), format!("{share:.1} %")]));
-        spine
     }
 
     fn interests_table(&self) -> Table {
@@ -394,9 +347,7 @@ impl report::Report for Report {
             Section::new("fabric-small", [self.small_table()]),
             Section::new("fabric-image", [self.image_table()]),
             Section::new("fabric-interests", [self.interests_table()]),
-            Section::new("fabric-spine", [self.spine_table()]),
             Section::new("fabric-growth", self.growth.iter().flat_map(Growth::tables)),
-            Section::new("fabric-threads", self.threads.as_ref().map(Scaling::table)),
             Section::new("fabric-segments", segments),
         ];
         sections.extend(self.crowd.iter().flat_map(Crowds::sections));

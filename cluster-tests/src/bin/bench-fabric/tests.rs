@@ -1,11 +1,11 @@
-//! The cases of small files, threads and growth at a tiny size. They need root, and check no time.
+//! The cases of small files and growth at a tiny size. They need root, and check no time.
 
 use cluster_tests::bench::report::Report as _;
 use cluster_tests::scratch::Scratch;
 use serde_json::json;
 
 use crate::report::{LONE_NODE, NGINX, NODE, Report};
-use crate::{epochs, growth, small, threads};
+use crate::{epochs, growth, small};
 
 const OBJECTS: usize = 100;
 
@@ -31,16 +31,6 @@ fn long_epochs_are_compared_with_nginx() {
     let saved = json!(epochs::measure(files.path(), OBJECTS, 1).unwrap());
     for epoch in 0..3 {
         assert!(saved[epoch]["speed_ratio"]["median"].is_number(), "{epoch}");
-    }
-}
-
-#[test]
-fn long_hits_are_measured_with_each_number_of_threads() {
-    let files = Scratch::new("bench-fabric-files").unwrap();
-    let saved = json!(threads::measure(files.path(), 1).unwrap());
-    for (index, threads) in [1, 2, 64].into_iter().enumerate() {
-        assert_eq!(saved[index]["threads"], threads);
-        assert!(saved[index]["hit_cpu_us"][0].is_number(), "{threads} threads");
     }
 }
 
