@@ -1,12 +1,12 @@
 """The measurements, as a Markdown table and as JSON."""
 
 import json
-import statistics
 from dataclasses import asdict, dataclass
 
 from ..rig.buckets.fleet import SETTINGS
 from ..rig.buckets.readers import DATA_SETS
 from ..rig.buckets.store import Request
+from ..rig.results import show
 from ..rig.web.nodes import CAPACITY_MIB
 
 # The path with which the others are compared.
@@ -44,10 +44,10 @@ def markdown(results: list[Result], runs: int) -> str:
             [
                 f"{reader}: {JOBS[DATA_SETS[reader]]}" if path == DIRECT else "",
                 path,
-                _cell([result.seconds for result in rounds], decimals=2),
-                "" if path == DIRECT else _cell(ratios, decimals=2),
-                _cell([len(result.requests) for result in rounds], decimals=0),
-                _cell([result.megabytes for result in rounds], decimals=1),
+                show([result.seconds for result in rounds], decimals=2),
+                "" if path == DIRECT else show(ratios, decimals=2),
+                show([len(result.requests) for result in rounds], decimals=0),
+                show([result.megabytes for result in rounds], decimals=1),
             ]
         )
     return _caption(runs) + "\n" + "".join(f"| {' | '.join(line)} |\n" for line in lines)
@@ -58,11 +58,6 @@ def as_json(results: list[Result]) -> str:
 
 
 def _caption(runs: int) -> str:
-    figures = "Figures of one round" if runs == 1 else f"Medians of {runs} rounds, and their ranges in parentheses"
+    figures = "Figures of one round" if runs == 1 else f"Figures of {runs} rounds as median (least..greatest)"
     settings = ", ".join(f"`{setting}`" for setting in SETTINGS)
     return f"{figures}. All results were right.\nThe nodes have a disk cache of {CAPACITY_MIB} MiB, and their origin has {settings}.\n"
-
-
-def _cell(values: list[float], decimals: int) -> str:
-    median, lowest, highest = (f"{value:.{decimals}f}" for value in [statistics.median(values), min(values), max(values)])
-    return median if lowest == highest else f"{median} ({lowest} to {highest})"

@@ -5,6 +5,7 @@ import statistics
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
+from ..rig.results import show
 from .peers import CAPACITY_MIB, SETTINGS
 
 
@@ -74,7 +75,7 @@ def _uplink_table(loads: list[UplinkLoad]) -> str:
     for load in loads:
         rows.setdefault((f"{load.job}: {load.workload}", load.column), []).append(load)
     link_bytes = {title: statistics.median(run.link_bytes for run in runs) for title, runs in rows.items()}
-    lines = [["job on a full uplink", "path", "time", "bytes on the link", "times those of direct access"], ["---", "---", *["---:"] * 3]]
+    lines = [["job on a full uplink", "path", "seconds", "bytes on the link", "times those of direct access"], ["---", "---", *["---:"] * 3]]
     for (job, column), runs in rows.items():
         carried = link_bytes[job, column]
         direct = link_bytes[job, "direct"]
@@ -86,7 +87,7 @@ def _page_table(hits: list[PageHit]) -> str:
     rows: dict[tuple[str, str], list[PageHit]] = {}
     for hit in hits:
         rows.setdefault((f"{hit.job}: {hit.workload}", hit.column), []).append(hit)
-    lines = [["one hit on a rewritten page", "cache", "time", "CPU time of the cache", "body"], ["---", "---", "---:", "---:", "---:"]]
+    lines = [["one hit on a rewritten page", "cache", "seconds", "CPU time of the cache", "body"], ["---", "---", "---:", "---:", "---:"]]
     for title, runs in rows.items():
         if any(run.seconds is None for run in runs):
             lines.append([*title, "failed", "", ""])
@@ -106,10 +107,10 @@ def as_json(results: list[Result]) -> str:
 
 
 def _caption(runs: int) -> str:
-    times = "Times of one run" if runs == 1 else f"Median times of {runs} runs"
+    times = "Seconds of one run" if runs == 1 else f"Seconds of {runs} runs as median (least..greatest)"
     settings = " and ".join(f"`{setting}`" for setting in SETTINGS)
     return (
-        f"{times}, and origin requests in parentheses.\n"
+        f"{times}, and origin requests in brackets.\n"
         f"In all jobs, nodes have {settings}, a disk cache of {CAPACITY_MIB} MiB, and the `kind` and `links` of the service.\n"
     )
 
@@ -120,4 +121,5 @@ def _cell(runs: Sequence[Result], decimals: int = 2) -> str:
     times = [run.seconds for run in runs if run.seconds is not None]
     if len(times) < len(runs):
         return "failed"
-    return f"{statistics.median(times):.{decimals}f} s ({statistics.median_high(run.origin_requests for run in runs)})"
+    requests = statistics.median_high(run.origin_requests for run in runs)
+    return f"{show(times, decimals)} [{requests}]"

@@ -4,8 +4,10 @@ import argparse
 import os
 import platform
 import shlex
+import statistics
 import subprocess
 import sys
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -14,6 +16,12 @@ RESULTS = Path(__file__).resolve().parents[1] / "results"
 
 def add_save_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--save", action="store_true", help="overwrite the file in cluster-tests/results, instead of that in results/local")
+
+
+def show(rounds: Sequence[float], decimals: int) -> str:
+    """Returns `median (least..greatest)`, or the only value of a single round."""
+    median, least, greatest = (f"{value:.{decimals}f}" for value in [statistics.median(rounds), min(rounds), max(rounds)])
+    return median if len(rounds) == 1 else f"{median} ({least}..{greatest})"
 
 
 class ResultFile:

@@ -44,16 +44,19 @@ struct Arguments {
     /// Run only the Parquet queries.
     #[arg(long, conflicts_with = "only_job")]
     only_tables: bool,
-    /// Number of times that each read is measured. It does not apply to the Hadoop job.
+    /// Number of times that each read and each job is measured.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
-    let mut report = Report::begin(if arguments.only_job { 1 } else { arguments.rounds });
-    if !arguments.only_tables {
+    let mut report = Report::begin(arguments.rounds);
+    if !arguments.only_job && !arguments.only_tables {
         measure_blocks(&arguments, &mut report)?;
+    }
+    if !arguments.only_tables {
+        measure_jobs(&arguments, &mut report)?;
     }
     if !arguments.only_job {
         let measured = std::thread::spawn(move || tables::measure(arguments.rounds)).join();
@@ -65,15 +68,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Measures the reads of whole blocks, and the job.
+/// Measures the reads of whole blocks.
 fn measure_blocks(arguments: &Arguments, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let bar = Progress.bar("hdfs", arguments.rounds as u64 + 1);
     // Each part has a thread of its own, because it moves to another network namespace.
     std::thread::scope(|scope| {
         let measured = scope.spawn(|| {
-            if arguments.only_job {
-                return Ok(());
-            }
             let mut ground = Ground::build(arguments)?;
             for round in 0..arguments.rounds {
                 ground.measure(round, report)?;
@@ -86,14 +86,24 @@ fn measure_blocks(arguments: &Arguments, report: &mut Report) -> Result<(), Box<
     std::thread::scope(|scope| {
         let measured = scope.spawn(|| {
             let mut racks = HadoopRacks::start("bench-hdfs-racks");
-            if !arguments.only_job {
-                racks::read_files(&mut racks, arguments.far_mib, arguments.rounds, report)?;
-            }
-            report.jobs = racks::run_jobs(&racks, arguments.job_mib);
-            Ok::<_, String>(())
+            racks::read_files(&mut racks, arguments.far_mib, arguments.rounds, report)
         });
-        measured.join().map_err(|_| "a server or a job failed")?
+        measured.join().map_err(|_| "a server or a client failed")?
     })?;
+    bar.finish_and_clear();
+    Ok(())
+}
+
+/// Measures the job. Each round has new racks, so that its first run finds an empty cache.
+fn measure_jobs(arguments: &Arguments, report: &mut Report) -> Result<(), Box<dyn Error>> {
+    let bar = Progress.bar("job", arguments.rounds as u64);
+    let mib = arguments.job_mib;
+    for _ in 0..arguments.rounds {
+        let measured =
+            std::thread::spawn(move || racks::run_jobs(&HadoopRacks::start("bench-hdfs-job"), mib));
+        report.jobs.push(measured.join().map_err(|_| "a server or a job failed")?);
+        bar.inc(1);
+    }
     bar.finish_and_clear();
     Ok(())
 }

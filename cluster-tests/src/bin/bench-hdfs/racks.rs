@@ -7,7 +7,7 @@ use cluster_tests::bench::cpu_time;
 use cluster_tests::fleet::address;
 use cluster_tests::hadoop::{EXAMPLES, HadoopRacks};
 
-use crate::report::{Case, Job, Report, Server};
+use crate::report::{Case, Job, JobRound, Report, Server};
 use crate::sample;
 
 /// The node beside the reader.
@@ -60,22 +60,22 @@ pub(crate) fn read_files(
     Ok(())
 }
 
-/// Runs a job that scans `mib` MiB twice from the DataNode, and twice from the node in its rack. It computes nothing, so the uplink
+/// Runs a job that scans `mib` MiB once from the DataNode, and twice from the node in its rack. It computes nothing, so the uplink
 /// limits it.
-pub(crate) fn run_jobs(racks: &HadoopRacks, mib: u64) -> Vec<Job> {
-    let (size, results) = (format!("{mib}MB"), racks.hadoop.folder().join("scan").display().to_string());
+pub(crate) fn run_jobs(racks: &HadoopRacks, mib: u64) -> JobRound {
+    let size = format!("{mib}MB");
+    let results = racks.hadoop.folder().join("scan").display().to_string();
     let job = |mode| {
         [SCAN, "-Ddfs.blocksize=134217728", mode, "-nrFiles", "1", "-size", &size, "-resFile", &results]
     };
     racks.run_near(&job("-write"));
-    let run = |(from, configuration, run): (&'static str, &str, u32)| {
+    let run = |configuration: &str| {
         let received = || racks.fleet.uplinks()[1].received;
-        let (before, begun) = (received(), Instant::now());
+        let before = received();
+        let begun = Instant::now();
         racks.run_beside(READER, configuration, &job("-read"));
         let seconds = begun.elapsed().as_secs_f64();
-        Job { from, run, seconds, spine_share: (received() - before) as f64 / (mib << 20) as f64 }
+        Job { seconds, uplink_share: (received() - before) as f64 / (mib << 20) as f64 }
     };
-    [("DataNode", "direct", 1), ("node", "node-3", 1), ("node", "node-3", 2), ("DataNode", "direct", 2)]
-        .map(run)
-        .to_vec()
+    JobRound { direct: run("direct"), first: run("node-3"), second: run("node-3") }
 }

@@ -2,7 +2,7 @@
 
 use cluster_tests::bench::report::{self, Section};
 use cluster_tests::bench::results::Run;
-use cluster_tests::bench::spread::Spread;
+use cluster_tests::bench::spread::{self, Spread};
 use cluster_tests::bench::table::Table;
 use serde::Serialize;
 
@@ -37,15 +37,23 @@ pub(crate) struct Sample {
     pub(crate) cpu_s: f64,
 }
 
-/// A job in a rack far from the DataNode.
-#[derive(Clone, Debug, Serialize)]
+/// One run of a job in a rack far from the DataNode.
+#[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Job {
-    /// Where it read from: the `DataNode`, or the `node` in its rack.
-    pub(crate) from: &'static str,
-    pub(crate) run: u32,
     pub(crate) seconds: f64,
-    /// Bytes that came over the uplink of its rack, of those that it read.
-    pub(crate) spine_share: f64,
+    /// The bytes that came over the uplink of the job's rack, divided by its input.
+    pub(crate) uplink_share: f64,
+}
+
+/// The runs of the job in one round.
+#[derive(Debug, Serialize)]
+pub(crate) struct JobRound {
+    /// Reads from the DataNode.
+    pub(crate) direct: Job,
+    /// Reads through the node in the job's rack, whose cache is empty.
+    pub(crate) first: Job,
+    /// Reads through that node again.
+    pub(crate) second: Job,
 }
 
 /// The results of one call of the program.
@@ -58,9 +66,7 @@ pub(crate) struct Report {
     ratio_to_local_datanode: Ratios,
     /// The same for a DataNode in another rack.
     ratio_to_far_datanode: FarRatios,
-    /// Bytes over the uplink in the second job from the node, of those that it read.
-    second_job_spine_share: Option<f64>,
-    pub(crate) jobs: Vec<Job>,
+    pub(crate) jobs: Vec<JobRound>,
     rows: Vec<Row>,
     pub(crate) tables: Vec<tables::Row>,
 }
@@ -115,7 +121,6 @@ impl Report {
             run: Run::begin(rounds),
             ratio_to_local_datanode: Ratios::default(),
             ratio_to_far_datanode: FarRatios::default(),
-            second_job_spine_share: None,
             jobs: Vec::new(),
             rows: Vec::new(),
             tables: Vec::new(),
@@ -149,8 +154,28 @@ impl Report {
             opens: ratio(Case::Opens),
         };
         self.ratio_to_far_datanode = FarRatios { cold: ratio(Case::Far) };
-        let second = self.jobs.iter().find(|job| (job.from, job.run) == ("node", 2));
-        self.second_job_spine_share = second.map(|job| job.spine_share);
+    }
+
+    fn job_table(&self) -> Table {
+        let heads = ["reads from", "run", "seconds", "uplink bytes, % of the input"];
+        let mut table = Table::new("A job in another rack", &heads);
+        if self.jobs.is_empty() {
+            return table;
+        }
+        let mut add_row = |from: &str, run: &str, job_of: fn(&JobRound) -> Job| {
+            let seconds = Spread::of(self.jobs.iter().map(|round| job_of(round).seconds));
+            let percent = Spread::of(self.jobs.iter().map(|round| job_of(round).uplink_share * 100.0));
+            table.row([
+                from.to_owned(),
+                run.to_owned(),
+                spread::show(seconds.as_ref(), 2),
+                spread::show(percent.as_ref(), 1),
+            ]);
+        };
+        add_row("DataNode", "1", |round| round.direct);
+        add_row("node", "1", |round| round.first);
+        add_row("node", "2", |round| round.second);
+        table
     }
 }
 
@@ -193,17 +218,9 @@ impl report::Report for Report {
                 cpu_ratio.map(|ratio| ratio.show(2)).unwrap_or_default(),
             ]);
         }
-        let mut jobs = Table::new(
-            "A job in another rack",
-            &["reads from", "run", "seconds", "of its input over the uplink"],
-        );
-        for Job { from, run, seconds, spine_share } in &self.jobs {
-            let share = format!("{:.1} %", spine_share * 100.0);
-            jobs.row([(*from).to_owned(), run.to_string(), format!("{seconds:.1}"), share]);
-        }
         vec![
             Section::new("hdfs-reads", [reads]),
-            Section::new("hdfs-job", [jobs]),
+            Section::new("hdfs-job", [self.job_table()]),
             Section::new("hdfs-tables", tables::tables(&self.tables)),
         ]
     }
