@@ -54,7 +54,7 @@ impl Bypass {
             Self::ProtectedRpc => "connections with `hadoop.rpc.protection` = integrity or privacy",
             Self::LargeReply => "replies of NameNodes that were too large for the budget",
             Self::Excluded => "blocks that `include` or `exclude` leaves out",
-            Self::Written => "blocks that were still written",
+            Self::Written => "blocks that were still being written",
             Self::Local => "blocks with a replica on the client's host",
             Self::Damaged => "blocks with damaged or missing replicas",
             Self::ErasureCoded => "blocks that `erasure_coded` leaves out, or whose policy is unknown",

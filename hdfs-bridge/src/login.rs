@@ -73,7 +73,7 @@ pub enum LoginError {
     #[error("a message of the login cannot be read")]
     Malformed,
     /// The name is not known. The client gets a new secret from the NameNode.
-    #[error("the NameNode has not given this secret here")]
+    #[error("the NameNode did not issue this secret through this node")]
     Unknown,
     /// The other side does not know the secret.
     #[error("the password is wrong")]

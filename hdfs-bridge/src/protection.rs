@@ -37,7 +37,7 @@ pub enum Side {
 
 /// A message was changed on its way, or is too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a protected message was changed on its way")]
+#[error("a protected message was changed in transit")]
 pub struct Tampered;
 
 /// Protects the bytes that one side sends, or reads them on the other side.

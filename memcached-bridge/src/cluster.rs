@@ -37,9 +37,9 @@ pub struct Node {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum ClusterError {
-    #[error("it does not know the command, so it is no configuration endpoint")]
+    #[error("it does not know the command, so it is not a configuration endpoint")]
     UnknownCommand,
-    #[error("it has no list of servers, so it is no configuration endpoint")]
+    #[error("it has no list of servers, so it is not a configuration endpoint")]
     NoList,
     #[error("it answers `{0}`")]
     Refused(String),

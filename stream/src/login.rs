@@ -88,13 +88,13 @@ impl Scram<'_> {
     pub fn second(&self, answer: &str) -> Result<(String, String), WrongAnswer> {
         let field = |name: &str| answer.split(',').find_map(|field| field.strip_prefix(name));
         let nonce = field("r=").filter(|nonce| nonce.starts_with(&self.nonce));
-        let nonce = nonce.ok_or(WrongAnswer("it has another nonce"))?;
+        let nonce = nonce.ok_or(WrongAnswer("it has the wrong nonce"))?;
         let salt =
             field("s=").and_then(|salt| STANDARD.decode(salt).ok()).ok_or(WrongAnswer("it has no salt"))?;
         let rounds = field("i=")
             .and_then(|rounds| rounds.parse().ok())
             .filter(|rounds: &NonZeroU32| rounds.get() <= MAX_ROUNDS);
-        let rounds = rounds.ok_or(WrongAnswer("it has no number of rounds"))?;
+        let rounds = rounds.ok_or(WrongAnswer("it has no iteration count"))?;
 
         let (kdf, mac, hash) = match self.login.mechanism {
             Mechanism::ScramSha512 => (pbkdf2::PBKDF2_HMAC_SHA512, hmac::HMAC_SHA512, &digest::SHA512),

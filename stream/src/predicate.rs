@@ -247,7 +247,7 @@ mod tests {
         assert!(error("status >= 500").starts_with("`status` is not known; there are `value`, `key`"));
         assert_eq!(error("false && value.path.startWith('/')"), "there is no function `startWith`");
         assert_eq!(error("value.all(item, sise(item) > 1)"), "there is no function `sise`");
-        assert!(error("key.matches('(')").starts_with("`(` is no regular expression"));
+        assert!(error("key.matches('(')").starts_with("`(` is not a valid regular expression"));
     }
 
     #[test]

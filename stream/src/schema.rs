@@ -245,7 +245,7 @@ mod tests {
     fn values_that_cannot_be_decoded_are_explained() {
         let outcome = |schemas, id| outcome("value.status >= 500", schemas, id, b"\xee");
         assert!(outcome(None, 1).2.contains("`schema_registry`"));
-        assert_eq!(outcome(Some(&SCHEMAS), 1).2, "a value does not fit its schema, 1");
+        assert_eq!(outcome(Some(&SCHEMAS), 1).2, "a value does not match its schema, 1");
         assert_eq!(outcome(Some(&SCHEMAS), 4).2, "the registry has no schema 4");
         assert_eq!(outcome(Some(&SCHEMAS), 5).1, [Id::Value(5)]);
     }
@@ -307,7 +307,7 @@ mod tests {
         let (mut editions, mut keyless) = (descriptor(), descriptor());
         editions.syntax = Some("editions".to_owned());
         keyless.message_type[0].nested_type[0].field.remove(0);
-        for (file, reason) in [(editions, "use proto2 or proto3"), (keyless, "no valid entry of a map")] {
+        for (file, reason) in [(editions, "use proto2 or proto3"), (keyless, "not a valid map entry")] {
             assert!(
                 compile_descriptor(&file.encode_to_vec()).is_err_and(|error| error.0.contains(reason)),
                 "{reason}"

@@ -80,7 +80,7 @@ fn prefetch(admin: &Admin, path: &str, user: String) -> Result<(), Box<dyn Error
     let Progress { files, bytes, fetched, listed, failed, error, .. } = last;
     let left_out = listed.saturating_sub(bytes);
     let [bytes, fetched] = [bytes, fetched].map(HumanBytes);
-    say(format_args!("{path}: {files} files are here, {bytes}, of which {fetched} were fetched now"));
+    say(format_args!("{path}: {files} files are cached, {bytes}, of which {fetched} were fetched now"));
     if left_out > 0 && error.is_none() {
         say(format_args!("{} are not cached: `smartswitch hdfs status` says why", HumanBytes(left_out)));
     }
@@ -91,7 +91,7 @@ fn prefetch(admin: &Admin, path: &str, user: String) -> Result<(), Box<dyn Error
 
 fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
     let status: NodeStatus = admin.get("/api/status", &[])?;
-    let status = status.hdfs.ok_or("this node has no bridge for HDFS: add [hdfs] to its configuration")?;
+    let status = status.hdfs.ok_or("this node does not serve HDFS: add [hdfs] to its configuration")?;
     if json {
         say(format_args!("{}", serde_json::to_string(&status)?));
         return Ok(());
@@ -107,7 +107,7 @@ fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
     if status.ahead_bytes > 0 {
         let [fetched, used] =
             [status.ahead_bytes, status.ahead_used_bytes].map(|bytes| HumanBytes(bytes).to_string());
-        say(format_args!("  read ahead       {fetched:>12}  {used} of it was read then"));
+        say(format_args!("  read ahead       {fetched:>12}  {used} of it was read later"));
     }
     for (name, count) in [
         ("refused requests", status.refused_requests),

@@ -178,8 +178,8 @@ fn namenodes(
     let namenode = |(index, given): (usize, &Located<String>)| {
         let (host, port) = address::check(table, &given.value, &given.span, &own)?;
         if HTTP_PORTS.contains(&port) {
-            let message = format!("{port} is usually the port of a NameNode for HTTP, not for calls");
-            table.warn(&given.span, message, "give the port of `dfs.namenode.rpc-address`, mostly 8020");
+            let message = format!("{port} is usually a NameNode's HTTP port, not its RPC port");
+            table.warn(&given.span, message, "give the port of `dfs.namenode.rpc-address`, usually 8020");
         }
         let server = servers.as_ref().and_then(|servers| servers.value.get(index));
         let http = server.map_or_else(|| format!("{host}:{}", HTTP_PORTS[0]), |server| server.value.clone());
@@ -235,8 +235,8 @@ mod tests {
     fn addresses_that_cannot_work_are_reported() {
         for (namenodes, others, expected) in [
             ("'hdfs://nn1:8020'", "", "is a URL"),
-            ("'nn1,nn2:8020'", "", "is no address"),
-            ("'nn1:9870'", "", "for HTTP"),
+            ("'nn1,nn2:8020'", "", "is not a valid NameNode address"),
+            ("'nn1:9870'", "", "HTTP port"),
             ("'127.0.0.1:8020'", "", "this node itself"),
             ("'localhost:8021', '[::2]:8020'", "", "this node itself"),
             ("'127.0.0.1:9000'", "web = '127.0.0.1:9870'", "this node itself"),
@@ -271,7 +271,7 @@ mod tests {
         let expected = [
             "1: [hdfs] needs [content] to cache blocks",
             "1: `cluster` is missing in [hdfs]",
-            "2: `nn1` is no address of a NameNode",
+            "2: `nn1` is not a valid NameNode address",
             "3: clients cannot connect to 0.0.0.0:9866: the NameNode's replies name `data`",
         ];
         assert_eq!(read("[hdfs]\nnamenodes = [\"nn1\"]\ndata = \"0.0.0.0:9866\"\n").1, expected);

@@ -62,7 +62,7 @@ impl Reports {
         tracing::warn!(
             block = block.id,
             ?errors,
-            "no NameNode takes the report of a damaged replica; clients read the block themselves"
+            "no NameNode accepts the report of a damaged replica; clients read the block themselves"
         );
         self.failed.insert(block.id, Instant::now());
         false

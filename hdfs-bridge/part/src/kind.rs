@@ -49,7 +49,7 @@ impl Kind for Hdfs {
         let sampling = wiring.sampling;
         let content = content_part::kind::content(wiring)
             .as_ref()
-            .ok_or("it waits for the part `content`, which keeps its blocks")?;
+            .ok_or("it waits for the part `content`, which stores its blocks")?;
         let part =
             HdfsPart::new(Opened::open(config)?, rack, content.content(), content.store(), interceptor);
         let part = Arc::new(HdfsPart { census: Some(Arc::clone(content)), sampling, ..part });

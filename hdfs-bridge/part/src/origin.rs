@@ -148,7 +148,11 @@ impl RemoteBlock {
             };
             result = read.await;
             let Err(error) = &result else { break };
-            tracing::debug!(replica = %node, %error, "a DataNode does not give a block; trying the next replica");
+            tracing::debug!(
+                replica = %node,
+                %error,
+                "a DataNode does not deliver a block; trying the next replica"
+            );
         }
         if !damaged.is_empty() && !Box::pin(self.report(&damaged)).await && self.has_fallback {
             return Err(OriginError::Unavailable(
@@ -205,7 +209,7 @@ impl RemoteBlock {
         let format = Format::new(checksums.format).ok_or_else(unknown)?;
         let (start, end) = format.align(offset, length, self.length());
         if checksums.offset != start {
-            return Err(lost(invalid("it begins at another offset than it was asked for")));
+            return Err(lost(invalid("it begins at a different offset than requested")));
         }
         Ok(Transfer::new(node, stream, format, start..end))
     }
@@ -340,8 +344,8 @@ impl DataNodes {
         for Replica { address: replica, .. } in replicas {
             match timeout(CHECKSUM, self.ask(*replica, credentials, request)).await {
                 Ok(Ok((_, reply))) => return Some(reply),
-                Ok(Err(error)) => tracing::debug!(%replica, %error, "a DataNode gives no checksum"),
-                Err(_) => tracing::debug!(%replica, "a DataNode gives no checksum in time"),
+                Ok(Err(error)) => tracing::debug!(%replica, %error, "a DataNode does not return a checksum"),
+                Err(_) => tracing::debug!(%replica, "a DataNode does not return a checksum in time"),
             }
         }
         None

@@ -288,5 +288,5 @@ fn joined(first: Fragment, next: Fragment) -> Option<Fragment> {
 }
 
 fn damaged() -> OriginError {
-    OriginError::Unavailable("a chunk of a block has another length, or no checksums".to_owned())
+    OriginError::Unavailable("a chunk of a block has the wrong length, or no checksums".to_owned())
 }

@@ -61,7 +61,9 @@ pub(crate) async fn serve(part: Arc<HdfsPart>, client: TcpStream, mut draining: 
         };
         match version {
             Ok(Ok(VERSION)) if credentials.is_none() && part.data_nodes.need_login() => {
-                return Err(invalid("a client does not log in, as the DataNodes of this cluster demand"));
+                return Err(invalid(
+                    "a client does not log in, although the DataNodes of this cluster require it",
+                ));
             }
             Ok(Ok(VERSION)) => {}
             Ok(Ok(LOGIN)) if credentials.is_none() => {

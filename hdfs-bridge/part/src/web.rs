@@ -176,7 +176,10 @@ fn refusal(request: &Parts) -> Option<Response> {
         (StatusCode::LOOP_DETECTED, "`web_namenodes` leads to a node, not to a NameNode")
     } else if has_parameter(request, "data=true") {
         // HttpFS would write an empty file, because no body goes on.
-        (StatusCode::BAD_REQUEST, "the node takes no data: leave out `data=true`, and follow the redirect")
+        (
+            StatusCode::BAD_REQUEST,
+            "the node does not accept file data: leave out `data=true`, and follow the redirect",
+        )
     } else {
         return None;
     };

@@ -54,7 +54,7 @@ enum Error {
     OtherClock,
     #[error("the sysctl net.ipv4.tcp_rfc1337 is set")]
     Rfc1337,
-    #[error("it is no Ethernet interface")]
+    #[error("it is not an Ethernet interface")]
     NotEthernet,
     #[error("it is a bond")]
     Bond,
@@ -62,21 +62,21 @@ enum Error {
         "conntrack runs on its bridge (br_netfilter or nf_conntrack_bridge), so a firewall would drop translated segments"
     )]
     Conntrack,
-    #[error("its driver offers no XDP")]
+    #[error("its driver does not support XDP")]
     NoXdp,
     #[error("its MTU is too large for XDP")]
     Mtu,
     #[error("it belongs to the packet path")]
     PacketPath,
-    #[error("it has the qdisc `ingress`, which leaves no room for `clsact`")]
+    #[error("it has the qdisc `ingress`, which conflicts with `clsact`")]
     IngressQdisc,
     #[error("too many nodes run in this network namespace")]
     TooManyNodes,
-    #[error("the kernel does not load the programs: {0}")]
+    #[error("the kernel does not load the eBPF programs: {0}")]
     Load(#[from] aya::EbpfError),
-    #[error("the kernel refuses a program: {0}")]
+    #[error("the kernel refuses an eBPF program: {0}")]
     Program(String),
-    #[error("a map cannot be used: {0}")]
+    #[error("a BPF map cannot be used: {0}")]
     Map(#[from] aya::maps::MapError),
     #[error("there is no map or program `{0}`")]
     Missing(&'static str),

@@ -139,7 +139,7 @@ impl Probes {
                 Ok(socket) => self.open.push((record, socket, now + ATTEMPT)),
                 // An outage may also take away the route or the address.
                 Err(error) => {
-                    tracing::debug!(client = %record.client, %error, "cannot tell a client of its reset yet");
+                    tracing::debug!(client = %record.client, %error, "cannot send a reset to a client yet");
                     self.retry_later(record, now);
                 }
             }

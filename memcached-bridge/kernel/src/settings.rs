@@ -35,7 +35,7 @@ impl Settings {
             Ok(()) => {
                 let condition = machine::check_capabilities()
                     .err()
-                    .map(|error| format!(", unless {error}, as this one does"));
+                    .map(|error| format!(", unless {error}, which is the case for this process"));
                 format!(
                     "{}: the kernel answers hot keys over TCP{}",
                     interface.name,

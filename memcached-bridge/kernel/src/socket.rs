@@ -94,7 +94,7 @@ impl Diagnostics {
             ));
         };
         if options & STAMPS_AND_SACK != STAMPS_AND_SACK {
-            return Err(io::Error::other("it has no TCP time stamps, or no selective acknowledgements"));
+            return Err(io::Error::other("it has no TCP timestamps, or no selective acknowledgements"));
         }
         Ok(Facts { cookie: id.cookie, mss, window_scale: scales & 15 })
     }

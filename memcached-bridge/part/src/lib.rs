@@ -239,7 +239,7 @@ impl Part for Memcached {
         starting.retain(|name| waiting.iter().any(|(pool, _)| *pool == name));
         waiting
             .first()
-            .map(|(pool, awaited)| format!("pool {pool} takes no writes yet, and waits for {awaited}"))
+            .map(|(pool, awaited)| format!("pool {pool} does not accept writes yet, and waits for {awaited}"))
     }
 
     fn troubles(&self) -> Vec<String> {
@@ -357,7 +357,7 @@ impl Part for Memcached {
             if let Err(error) = self.embedded.iter().try_for_each(|embedded| embedded.begin()) {
                 drop(opened);
                 self.embedded_failure.get_or_init(|| {
-                    format!("the built-in server has not started: {error}; mend that, and restart the node")
+                    format!("the built-in server has not started: {error}; fix that, and restart the node")
                 });
             } else if let Some(opened) = opened {
                 tasks.spawn(opened.serve(draining.clone(), GRACE));

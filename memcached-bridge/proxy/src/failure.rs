@@ -9,13 +9,13 @@ use crate::in_flight::BinaryTag;
 pub(crate) enum Failure {
     #[error("the server of this key cannot be reached")]
     Unreachable,
-    #[error("the list of the pool's servers has not come yet")]
+    #[error("the list of the pool's servers has not arrived yet")]
     NoServers,
     #[error("the server of this key did not answer in time")]
     TimedOut,
     #[error("the server of this key closed the connection")]
     Closed,
-    #[error("the server of this key sent what is no reply")]
+    #[error("the server of this key sent an invalid reply")]
     Garbled,
     #[error("too many writes in flight")]
     TooManyWrites,
@@ -76,7 +76,7 @@ impl Failure {
         match self {
             Failure::TimedOut => "no answer in time",
             Failure::Closed => "closes its connections",
-            Failure::Garbled => "sends what is no reply of memcached",
+            Failure::Garbled => "sends invalid memcached replies",
             _ => "cannot be reached",
         }
     }

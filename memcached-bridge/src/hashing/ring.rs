@@ -105,7 +105,7 @@ impl Member {
 pub enum RingError {
     #[error("no member is alive")]
     NoMembers,
-    #[error("{0} members were listed, a ring takes {max}", max = u16::MAX)]
+    #[error("{0} members were listed, but a ring can have at most {max}", max = u16::MAX)]
     TooManyMembers(usize),
     #[error("member {0} has weight 0, give it at least 1")]
     ZeroWeight(String),

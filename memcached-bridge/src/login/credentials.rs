@@ -38,13 +38,13 @@ pub enum BadCredentials {
         line: usize,
     },
     /// A user name or password that is too long.
-    #[error("line {line}: a user name or password takes at most {MAX_FIELD_LEN} bytes, none of them NUL")]
+    #[error("line {line}: a user name or password can have at most {MAX_FIELD_LEN} bytes, none of them NUL")]
     Unfit {
         /// From 1.
         line: usize,
     },
     /// There are more than [`MAX_USERS`].
-    #[error("line {line}: there can be {MAX_USERS} users")]
+    #[error("line {line}: there can be at most {MAX_USERS} users")]
     TooMany {
         /// From 1.
         line: usize,

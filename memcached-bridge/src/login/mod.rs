@@ -36,7 +36,9 @@ pub enum BadLogin {
     #[error("write one line `user:password`")]
     Shape,
     /// The login cannot be sent by both protocols.
-    #[error("the user name and password take 1 to {MAX_FIELD_LEN} printable characters each, and no spaces")]
+    #[error(
+        "the user name and password must have 1 to {MAX_FIELD_LEN} printable characters each, and no spaces"
+    )]
     Unfit,
 }
 
@@ -46,7 +48,7 @@ pub enum BadLogin {
 pub enum LoginError {
     #[error("refuses the user name or password")]
     Refused,
-    #[error("does not know SASL, so it takes no login by the binary protocol")]
+    #[error("does not support SASL, so it does not accept a login over the binary protocol")]
     NoSasl,
     #[error("answers a login with `{0}`")]
     Other(String),

@@ -103,7 +103,7 @@ impl ProtocolError {
             TooLarge => "SERVER_ERROR object too large for cache",
             OutOfMemory => "SERVER_ERROR out of memory storing object",
             LineTooLong => "the command line is longer than the protocol allows",
-            BinaryMagic => "a binary request began with another byte than 0x80",
+            BinaryMagic => "a binary request began with a byte other than 0x80",
             BinaryUnknown => "a binary opcode that memcached does not know",
             BinaryLengths => "a binary request whose extras and key are longer than its body",
             BinaryArguments => "a binary request whose lengths do not fit its opcode",

@@ -156,8 +156,8 @@ fn what_is_wrong_with_a_fleet_is_said() {
             "",
             "f:12:1: error: `address` is missing in [[pool.server]]\n  remedy: add `address = \"10.0.0.11:11211\"`",
         ),
-        ("mc2.rack:11212", "mc2.rack", "f:14:11: error: `mc2.rack` is no address of a server"),
-        ("mc2.rack:11212", "mc2.rack:0", "f:14:11: error: `mc2.rack:0` is no address of a server"),
+        ("mc2.rack:11212", "mc2.rack", "f:14:11: error: `mc2.rack` is not a valid server address"),
+        ("mc2.rack:11212", "mc2.rack:0", "f:14:11: error: `mc2.rack:0` is not a valid server address"),
         ("threads = 2", "threads = 0", "f:3:11: error: `threads` in [proxy]: 0 is out of range"),
         (
             "listen = \"127.0.0.1:11211\"",
@@ -235,7 +235,7 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
             "cores = [1, 2]",
             "cores = [1, 2]\nmtu = 1427",
             "f:8:7: warning: over an `mtu` of 1427, memcached's full replies come in fragments, each of \
-             which closes the pool's cache for a lease\n  remedy: use at least 1428",
+             which disables the pool's cache for one lease period\n  remedy: use at least 1428",
         ),
         (
             "cores = [1, 2]",
@@ -271,7 +271,7 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
         (
             "port = \"sw2\"",
             "port = \"sw3\"",
-            "f:27:8: error: `sw3` is no port of [dataplane]\n  remedy: ports are: sw1, sw2",
+            "f:27:8: error: `sw3` is not a port of [dataplane]\n  remedy: ports are: sw1, sw2",
         ),
         ("weight = 3", "weight = 0", "f:32:10: error: `weight` in [[pool.server]]: 0 is out of range"),
         ("[\"10.0.0.0/24\"]", "[\"0.0.0.0/0\"]", "f:22:12: warning: `clients` is open to all addresses"),
@@ -282,7 +282,7 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
             "distribution = \"ketma\"\nhash_tag",
             "f:21:16: error: `distribution` in [[pool]]: `ketma` is not known; did you mean `ketama`?",
         ),
-        ("hash_tag = \"{}\"", "hash_tag = \"{\"", "f:21:12: error: `{` is no pair of characters"),
+        ("hash_tag = \"{}\"", "hash_tag = \"{\"", "f:21:12: error: `{` is not a pair of characters"),
         ("name = \"sw2\"", "name = \"sw1\"", "f:15:8: error: two ports are called `sw1`"),
         (
             "net_af_xdp1,iface=sw2",
@@ -366,7 +366,7 @@ fn passwords_and_datagrams_exclude_one_another() {
     assert_eq!((embedded.password_file, embedded.udp), (Some("users".into()), false));
     assert_eq!(read("udp = false\n").problems, []);
     let problems = read("udp = true\n").problems;
-    let message = "f:3:7: error: `udp` and `password_file` exclude one another";
+    let message = "f:3:7: error: `udp` and `password_file` are mutually exclusive";
     assert!(problems.len() == 1 && problems[0].to_string().starts_with(message), "{problems:#?}");
 }
 
@@ -442,13 +442,13 @@ fn frontends_and_limits_that_do_not_fit_are_named_with_a_remedy() {
         (
             "listen = ",
             "clients = [\"10.0.0.0/8\"]\nvip = \"10.0.0.100\"\nlisten = ",
-            "f:5:7: error: `vip` and `password_file` exclude one another: UDP has no login and no TLS, so clients could bypass this setting",
+            "f:5:7: error: `vip` and `password_file` are mutually exclusive: UDP has no login and no TLS, so clients could bypass this setting",
         ),
     ] {
         assert_problem(&TCP_POOL.replacen(original, replaced, 1), expected);
     }
     let text = "[embedded]\nudp = true\n[embedded.tls]\ncertificate = \"a\"\nkey = \"b\"\n";
-    assert_problem(text, "f:2:7: error: `udp` and [embedded.tls] exclude one another");
+    assert_problem(text, "f:2:7: error: `udp` and [embedded.tls] are mutually exclusive");
 }
 
 #[test]
@@ -615,7 +615,7 @@ fn pools_to_fail_over_to_are_read_and_checked() {
     for (keys, expected) in [
         (
             "failover_ttl_s = 5",
-            "f:19:18: error: `failover_ttl_s` without `failover` means nothing\n  remedy: add `failover = [\"spare\"]`, or remove `failover_ttl_s`",
+            "f:19:18: error: `failover_ttl_s` without `failover` has no effect\n  remedy: add `failover = [\"spare\"]`, or remove `failover_ttl_s`",
         ),
         (
             "failover = [\"users\"]",
@@ -647,7 +647,7 @@ fn replicas_are_read_and_checked() {
         ("cache = 0", "remove `cache = 0`: the route needs the cache to detect concurrent writes"),
         (
             "auto_eject = true",
-            "remove `auto_eject`: an ejected server returns with old values, and replicas stand in for each other",
+            "remove `auto_eject`: an ejected server returns with old values, and replicas already provide failover",
         ),
     ] {
         let text = with_prefix(refilled).replace("name = \"web\"", &format!("name = \"web\"\n{key}"));
@@ -659,15 +659,15 @@ fn replicas_are_read_and_checked() {
     for (keys, expected) in [
         (
             "reads = \"fastest\"",
-            "f:19:9: error: `reads` without `replicas` means nothing\n  remedy: add `replicas = [\"copy\"]`, or remove `reads`",
+            "f:19:9: error: `reads` without `replicas` has no effect\n  remedy: add `replicas = [\"copy\"]`, or remove `reads`",
         ),
         (
             "require_all_copies = true",
-            "f:19:22: error: `require_all_copies` without `replicas` means nothing\n  remedy: add `replicas = [\"copy\"]`, or remove `require_all_copies`",
+            "f:19:22: error: `require_all_copies` without `replicas` has no effect\n  remedy: add `replicas = [\"copy\"]`, or remove `require_all_copies`",
         ),
         (
             "replicas = [\"web\"]\nfailover = [\"web\"]",
-            "f:20:13: error: `failover` and `replicas` exclude one another\n  remedy: remove one of them: replicas stand in for each other",
+            "f:20:13: error: `failover` and `replicas` are mutually exclusive\n  remedy: remove one of them: replicas already provide failover",
         ),
     ] {
         assert_whole_problem(&with_prefix(keys), expected);
@@ -711,9 +711,12 @@ fn a_wrong_or_ambiguous_deciding_order_is_reported() {
     assert_eq!(found("deciding_order = [\"far\"]"), "");
     for (keys, expected) in [
         ("", "warning: a replica has a local address"),
-        ("deciding_order = [\"other\"]", "error: pool `other` is no replica"),
+        ("deciding_order = [\"other\"]", "error: pool `other` is not a replica"),
         ("deciding_order = [\"far\", \"far\"]", "error: `deciding_order` names pool `far` twice"),
-        ("deciding_order = [\"far\"]\nreads = \"fastest\"", "error: `deciding_order` goes with neither"),
+        (
+            "deciding_order = [\"far\"]\nreads = \"fastest\"",
+            "error: `deciding_order` cannot be combined with",
+        ),
     ] {
         assert!(found(keys).contains(expected), "{keys}: {}", found(keys));
     }
@@ -727,7 +730,7 @@ fn a_pool_to_warm_up_from_is_read_and_checked() {
     assert!(parse(&warm.replace("name = \"users\"", "name = \"users\"\ncache = 0")).config.is_some());
     assert_whole_problem(
         &with_prefix("warm_from = \"web\"\nreplicas = [\"web\"]"),
-        "f:19:13: error: `warm_from` goes with neither `replicas` nor `failover`\n  remedy: warm the pool up first, and add the others then",
+        "f:19:13: error: `warm_from` cannot be combined with `replicas` or `failover`\n  remedy: warm up the pool first, then add the others",
     );
 }
 
@@ -737,7 +740,7 @@ fn a_pool_that_adds_no_server_to_a_route_is_warned_about() {
     assert_eq!(parse(&text).problems, []);
     let text = text.replace("10.0.0.11:", "LocalHost:").replace("10.0.0.12:", "127.0.0.1:");
     let found = problems(&text);
-    let expected = "f:19:13: warning: pool `web` has the same servers as `users`: it holds no second copy\n  remedy: name a pool with other servers";
+    let expected = "f:19:13: warning: pool `web` has the same servers as `users`: it is not a separate replica\n  remedy: name a pool with other servers";
     assert_eq!(found, [expected]);
 }
 
@@ -770,7 +773,7 @@ fn a_shadow_is_read_and_checked() {
         ),
         (
             "shadow_share = 0.5",
-            "f:19:16: error: `shadow_share` without `shadow` means nothing\n  remedy: add `shadow = \"test\"`, or remove `shadow_share`",
+            "f:19:16: error: `shadow_share` without `shadow` has no effect\n  remedy: add `shadow = \"test\"`, or remove `shadow_share`",
         ),
         ("shadow = \"wep\"", "f:19:10: error: there is no pool `wep`\n  remedy: did you mean `web`?"),
     ] {

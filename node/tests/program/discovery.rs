@@ -150,7 +150,7 @@ fn a_pool_follows_the_addresses_of_a_name() {
     let node = start("discovery-dns", &format!("servers = \"{source}\"\ndns = \"127.0.0.1:{}\"", dns.port));
     assert_eq!(
         ask(node.memcached, "get a\r\n"),
-        "SERVER_ERROR the list of the pool's servers has not come yet\r\n"
+        "SERVER_ERROR the list of the pool's servers has not arrived yet\r\n"
     );
     wait("the cause", || {
         pool(&node)["servers"][0]["down"].as_str().filter(|why| why.contains("DNS")).map(drop)
@@ -275,7 +275,7 @@ fn a_memcached_is_no_configuration_endpoint() {
     let servers = Servers::start(1);
     let node =
         start("discovery-memcached", &format!("servers = \"elasticache://127.0.0.1:{}\"", servers.port));
-    wait("the cause", || problem(&node).filter(|problem| problem.contains("no configuration endpoint")));
+    wait("the cause", || problem(&node).filter(|problem| problem.contains("not a configuration endpoint")));
 }
 
 #[test]

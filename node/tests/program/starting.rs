@@ -74,7 +74,7 @@ fn a_strict_pool_needs_the_directory_only_to_pass_for_the_first_time() {
     assert_has(&node.ask(SET), &["SERVER_ERROR"]);
     let (code, reason) = node.http(HEALTH);
     assert_eq!(code, 503);
-    assert_has(&reason, &["pool web takes no writes yet"]);
+    assert_has(&reason, &["pool web does not accept writes yet"]);
     assert_eq!(node.http("/healthz").0, 200);
 
     // Nobody asks for the health check while the node takes writes.

@@ -102,10 +102,10 @@ impl Run<'_> {
         let select = instance.get_typed_func::<(i32, i32), i64>(&mut store, "select")?;
         let length = input.len() as i32;
         let place = allocate.call(&mut store, length)?;
-        let outside = || Failure("`allocate` returned a place outside its memory".to_owned());
+        let outside = || Failure("`allocate` returned an address outside its memory".to_owned());
         memory.write(&mut store, place.cast_unsigned() as usize, &input).map_err(|_| outside())?;
         let answer = select.call(&mut store, (place, length))?.cast_unsigned();
-        let wrong = || Failure("`select` returned no answer that can be read".to_owned());
+        let wrong = || Failure("`select` returned an unreadable result".to_owned());
         self.fuel = store.get_fuel()?;
         let answer =
             read(&memory, &store, (answer >> 32) as usize, answer as u32 as usize).ok_or_else(wrong)?;
@@ -192,7 +192,7 @@ mod tests {
         let error = |select: &str| run(select, &["a"]).unwrap_err().to_string();
         assert!(error("(unreachable)").contains("unreachable"));
         assert!(error("(drop (memory.grow (i32.const 2000))) (i64.const 0)").contains("grow"));
-        assert!(error("(i64.const -1)").contains("no answer"));
+        assert!(error("(i64.const -1)").contains("unreadable result"));
         let load = |text: &str| Operator::load(&wat::parse_str(text).unwrap()).err().unwrap().to_string();
         assert_eq!(load("(module)"), "it exports no `memory`");
         let import = load("(module (import \"wasi\" \"open\" (func)))");

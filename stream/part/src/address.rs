@@ -30,13 +30,13 @@ impl FromStr for Address {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (host, port) = text.rsplit_once(':').ok_or("the port is missing")?;
         let port =
-            port.parse().ok().filter(|port| *port > 0).ok_or("the port is no number from 1 to 65535")?;
+            port.parse().ok().filter(|port| *port > 0).ok_or("the port is not a number from 1 to 65535")?;
         let is_name = (1..=253).contains(&host.len())
             && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
         let address = match text.parse::<SocketAddr>() {
             Ok(address) => address.into(),
             Err(_) if is_name => Self { host: host.to_owned(), port },
-            Err(_) => return Err("the host is no name and no IP address"),
+            Err(_) => return Err("the host is not a valid name or IP address"),
         };
         if address.host.parse().is_ok_and(|host: IpAddr| host.is_unspecified()) {
             return Err("clients cannot connect to this host");

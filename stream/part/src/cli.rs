@@ -80,7 +80,7 @@ pub fn stream(options: &StreamOptions) -> Result<(), Box<dyn Error>> {
             return Ok(());
         }
     }
-    let status = kafka.ok_or("this node has no Kafka: add [kafka] to its configuration")?;
+    let status = kafka.ok_or("this node does not serve Kafka: add [kafka] to its configuration")?;
     match &options.command {
         Command::Status if options.json => say(format_args!("{}", serde_json::to_string(&status)?)),
         Command::Status => show_status(&status),

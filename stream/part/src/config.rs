@@ -98,7 +98,7 @@ impl ViewConfig {
     pub(crate) fn open(&self) -> Result<Arc<View>, BoxError> {
         let (text, rule) = match &self.shows {
             Shows::Where(text) => {
-                let broken = |error| Rule::Broken(format!("`where` is no predicate: {error}"));
+                let broken = |error| Rule::Broken(format!("`where` is not a valid predicate: {error}"));
                 (text.clone(), Rule::predicate(text).unwrap_or_else(broken))
             }
             Shows::Module(path) => {
@@ -198,7 +198,9 @@ fn check_brokers(brokers: &[String]) -> Result<(), String> {
         if broker.contains("://") {
             return Err(format!("the broker `{broker}` begins with a protocol; {remedy}"));
         }
-        broker.parse::<Address>().map_err(|error| format!("`{broker}` is no broker: {error}; {remedy}"))?;
+        broker
+            .parse::<Address>()
+            .map_err(|error| format!("`{broker}` is not a valid broker address: {error}; {remedy}"))?;
     }
     Ok(())
 }
@@ -247,11 +249,11 @@ fn view(mut table: Reader<'_, '_>) -> Option<Located<ViewConfig>> {
     let shows = match (text, module) {
         (Some(text), None) => {
             if let Err(error) = Predicate::compile(&text.value) {
-                let message = format!("`where` is no predicate: {error}");
+                let message = format!("`where` is not a valid predicate: {error}");
                 match error {
                     // A wrong call stops only its own view.
                     NoPredicate::Call(_) => {
-                        table.probe("where", move || Err::<(), _>(format!("{message}; mend the call")))
+                        table.probe("where", move || Err::<(), _>(format!("{message}; correct the call")))
                     }
                     _ => table.error(&text.span, message, "give an expression such as 'value.status >= 500'"),
                 }
@@ -286,7 +288,7 @@ fn options(table: &mut Reader<'_, '_>) -> Options {
     {
         table.error(
             &context.span,
-            "`schema_context` is no name of a context",
+            "`schema_context` is not a valid context name",
             "give a name such as \".team\"",
         );
     }
@@ -313,7 +315,7 @@ pub(crate) fn topic_name(table: &Reader<'_, '_>, name: Located<String>) -> Optio
         && name.value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
     if !fits {
         let remedy = "give 1 to 249 letters, digits, `.`, `_` or `-`";
-        table.error(&name.span, format!("`{}` is no name of a topic", name.value), remedy);
+        table.error(&name.span, format!("`{}` is not a valid topic name", name.value), remedy);
     }
     fits.then_some(name.value)
 }
@@ -335,7 +337,7 @@ mod tests {
             ("", Some("is empty")),
             ("'k1:9092', 'k2'", Some("the port is missing")),
             ("'PLAINTEXT://k1:9092'", Some("begins with a protocol")),
-            ("'k1:9092,k2:9092'", Some("the host is no name")),
+            ("'k1:9092,k2:9092'", Some("the host is not a valid name")),
             ("'k_1:9092', '[fd00::1]:9092'", None),
         ] {
             let text = format!("[kafka]\nbrokers = [{brokers}]\n");
@@ -360,7 +362,7 @@ mod tests {
         assert_eq!(problems(&(head.to_owned() + &view("a", "b", "value.x"))), [""; 0]);
         assert_eq!(
             problems(&(head.to_owned() + &view("a b", "b", "true"))),
-            ["4: `a b` is no name of a topic"]
+            ["4: `a b` is not a valid topic name"]
         );
         let twice = head.to_owned() + &view("a", "b", "true") + &view("a", "a", "true");
         assert_eq!(problems(&twice), ["7: two views are named `a`", "7: the `source` of view `a` is a view"]);
@@ -368,14 +370,17 @@ mod tests {
         assert_eq!(
             unknown,
             [
-                "6: `where` is no predicate: `status` is not known; there are `value`, `key`, `headers`, `timestamp`, `partition` and `offset`"
+                "6: `where` is not a valid predicate: `status` is not known; there are `value`, `key`, `headers`, `timestamp`, `partition` and `offset`"
             ]
         );
         let misspelled = head.to_owned() + &view("a", "b", "key.startWith(value)");
         let document = Document::parse("node.toml", &misspelled);
         Config::read(&document);
         document.check_machine();
-        assert_eq!(document.finish()[0].message, "`where` is no predicate: there is no function `startWith`");
+        assert_eq!(
+            document.finish()[0].message,
+            "`where` is not a valid predicate: there is no function `startWith`"
+        );
         let tls = "[kafka.server_tls]\nca = \"/ca\"\ncertificate = \"/c\"\nkey = \"/k\"\n";
         let certificate = "1: brokers would authenticate all clients as the node, because of the `certificate` in [kafka.server_tls]";
         assert_eq!(problems(&(head.to_owned() + tls)), [certificate]);

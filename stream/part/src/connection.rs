@@ -178,7 +178,7 @@ impl NodeReceiver {
         _ = self.has_begun.send(());
         let message = read_response(broker, MAX_ANSWER).await?;
         if !message.starts_with(&self.correlation_id.to_be_bytes()) {
-            return Err("the broker has answered another request than the node's".into());
+            return Err("the broker sent a response that does not match the node's request".into());
         }
         _ = self.message.send(message);
         Ok(())

@@ -100,7 +100,7 @@ impl Channels {
             let reads = Arc::clone(&reads);
             tokio::spawn(async move {
                 let answer = respond(&reads, call.request().clone()).await.unwrap_or_else(|error| {
-                    tracing::debug!(%error, "another node gets no records");
+                    tracing::debug!(%error, "a peer's request for records failed");
                     Bytes::new()
                 });
                 // The other node may have gone.
@@ -114,14 +114,14 @@ impl Channels {
 async fn respond(reads: &Arc<Reads>, view_request: Bytes) -> Result<Bytes, BoxError> {
     let mut view_request = ViewRequest::decode(view_request)?;
     if view_request.cluster != reads.fetches.cluster.id() {
-        return Err("it has another Kafka cluster".into());
+        return Err("it uses a different Kafka cluster".into());
     }
     if !is_whole(ApiKey::Fetch, VERSION, &view_request.fetch) {
         return Err("its request is damaged".into());
     }
     let fetch = FetchRequest::decode(&mut view_request.fetch, VERSION)?;
     let predicate = without_dialect(&view_request.predicate, reads.fetches.neighbours.dialect)
-        .ok_or("it evaluates predicates in another way")?;
+        .ok_or("it evaluates predicates differently")?;
     let options = Options {
         on_error: *ON_ERROR.get(view_request.on_error as usize).ok_or("its `on_error` is not known")?,
         tombstones: Some(view_request.tombstones),
@@ -246,7 +246,7 @@ impl Neighbours {
         let mut errors =
             answer.responses.iter().flat_map(|topic| &topic.partitions).map(|data| data.error_code);
         if let Some(error) = errors.find(|error| ![0, OUT_OF_RANGE].contains(error)) {
-            return Err(format!("it cannot read the source: Kafka's error {error}").into());
+            return Err(format!("it cannot read the source: Kafka error {error}").into());
         }
         Ok(UpstreamResponse::new(answer, amounts.collect()))
     }

@@ -126,7 +126,7 @@ impl Peers {
                 Ok(codes::UNKNOWN_MEMBER) => member.id = StrBytes::new(),
                 Ok(0 | codes::REBALANCE | codes::MEMBER_ID_REQUIRED) => pause = BEAT,
                 failure => {
-                    tracing::debug!(?failure, "the node cannot meet its peers in Kafka");
+                    tracing::debug!(?failure, "the node cannot discover its peers through Kafka");
                     sleep(pause).await;
                     pause = MAX_PAUSE.min(pause + pause / 8);
                 }

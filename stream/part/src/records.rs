@@ -96,23 +96,31 @@ async fn write(cluster: Arc<Cluster>, topic: String, mailbox: Arc<Mailbox>, retr
                     continue;
                 }
                 Ok(Ok(TOO_LARGE)) => {
-                    tracing::error!(topic, "a datagram is lost: the topic does not take records of its size");
+                    tracing::error!(
+                        topic,
+                        "a datagram is lost: the topic does not accept records of its size"
+                    );
                     continue;
                 }
-                Ok(Ok(code)) => format!("the leader of a partition answers with Kafka's error {code}").into(),
+                Ok(Ok(code)) => format!("the leader of a partition answers with Kafka error {code}").into(),
                 Ok(Err(error)) => error,
                 Err(_) => "no answer in time".into(),
             };
             if mailbox.is_closed() {
                 let count = records.len();
-                tracing::error!(%error, topic, count, "datagrams are lost: Kafka does not take them, and their filter has ended");
+                tracing::error!(
+                    %error,
+                    topic,
+                    count,
+                    "datagrams are lost: Kafka does not accept them, and their filter has ended"
+                );
                 // The fault ends with the filter.
                 retries.succeed(&task);
                 return;
             }
             let remedy = "check that the topic exists, and allow the node `Write` on it";
             retries
-                .fail(&task, format!("Kafka does not take datagrams yet for `{topic}`: {error}; {remedy}"));
+                .fail(&task, format!("Kafka does not accept datagrams yet for `{topic}`: {error}; {remedy}"));
             waiting.push(records);
             sleep(RETRY).await;
             _ = cluster.refresh().await;

@@ -222,7 +222,7 @@ async fn pass_replies(
                     client.write_all(&reply).await?;
                     client.flush().await
                 };
-                timeout(TAKE, written).await.map_err(|_| "the client takes no answer")??;
+                timeout(TAKE, written).await.map_err(|_| "the client does not read its response")??;
                 _ = taken.send(());
                 continue;
             }

@@ -14,7 +14,9 @@ const DESCRIBE_ACLS: i16 = 2;
 /// Numbers of Kafka in a filter of rules.
 const ANY: i8 = 1;
 const TOPIC: i8 = 2;
-pub(crate) const HIDDEN: &str = "the brokers do not tell their access rules, so the node cannot apply those for hosts; it needs `Describe` on the cluster, and an authorizer that lists rules";
+pub(crate) const HIDDEN: &str = "the brokers do not report their access rules, \
+     so the node cannot apply those for hosts; it needs `Describe` on the cluster, \
+     and an authorizer that lists rules";
 
 /// The last rules that a broker has told.
 #[derive(Default)]

@@ -82,7 +82,7 @@ async fn read_policies(cluster: &Cluster, sources: BTreeSet<String>, views: &Vie
             }
             (0 | TOPIC_REFUSED, _) => Policy::Hidden,
             (UNKNOWN_TOPIC, _) => continue,
-            (error, _) => Policy::Failed(format!("Kafka's error {error}"), 1),
+            (error, _) => Policy::Failed(format!("Kafka error {error}"), 1),
         };
         views.note_policy(&result.resource_name, policy);
     }
@@ -93,7 +93,8 @@ pub(crate) async fn make(cluster: &Cluster, view: &View) -> Result<(), String> {
     cluster.follow([view.source.as_str(), &view.topic]).await;
     let Some(source) = cluster.topic(&view.source) else {
         return Err(format!(
-            "`{}`, the source of view `{}`, is no topic yet, or the node may not read it; create it, or allow the node `Describe` and `Read` on it",
+            "`{}`, the source of view `{}`, does not exist yet, or the node may not read it; \
+             create it, or allow the node `Describe` and `Read` on it",
             view.source, view.topic
         ));
     };
@@ -129,7 +130,8 @@ pub(crate) async fn make(cluster: &Cluster, view: &View) -> Result<(), String> {
     });
     if let Err(error) = refused {
         return Err(format!(
-            "cannot make the topic of view `{}`: {error}; allow the node `Create` and `Alter` on it, or make it yourself: empty, with {count} partitions",
+            "cannot create the topic of view `{}`: {error}; allow the node `Create` and `Alter` on it, or \
+             create it yourself: empty, with {count} partitions",
             view.topic
         ));
     }

@@ -61,7 +61,8 @@ pub(crate) struct Match {
 /// # Errors
 /// If the text is no predicate, or the topic cannot be read.
 pub(crate) async fn run(reads: &Reads, source: &str, text: &str, last: u64) -> Result<Trial, BoxError> {
-    let predicate = Predicate::compile(text).map_err(|error| format!("`{text}` is no predicate: {error}"))?;
+    let predicate =
+        Predicate::compile(text).map_err(|error| format!("`{text}` is not a valid predicate: {error}"))?;
     let Reads { fetches, views, .. } = reads;
     let cluster = &fetches.cluster;
     cluster.note_use([source]);
@@ -120,7 +121,7 @@ async fn fetch(
     let request =
         FetchRequest::default().with_min_bytes(1).with_max_wait_ms(FETCH_WAIT_MS).with_topics(topics);
     let client = ClientInfo { client_id: Some(NODE_CLIENT_ID.into()), ..ClientInfo::default() };
-    let failure = |code| format!("partition {partition} gives error {code} of Kafka");
+    let failure = |code| format!("partition {partition} returns Kafka error {code}");
     fetches
         .with_fetcher(|fetcher, now| fetcher.handle_request(consumer, &request, client, now))
         .map_err(failure)?;

@@ -40,7 +40,7 @@ pub(super) fn complete(context: &mut Context<'_, '_>, calls: &[&CallExpr]) -> Re
 }
 
 fn compile(pattern: &str) -> Result<Regex, String> {
-    Regex::new(pattern).map_err(|error| format!("`{pattern}` is no regular expression: {error}"))
+    Regex::new(pattern).map_err(|error| format!("`{pattern}` is not a valid regular expression: {error}"))
 }
 
 /// Returns whether a function exists. The crate does not list its functions, so this calls it without arguments.

@@ -144,7 +144,7 @@ impl<'p> Matcher<'p> {
             // A predicate such as `value.contains("a")` works on any bytes.
             (Some(Framed { id, data, .. }), None) => {
                 json(data).or_else(|| named.is_none().then(as_text)).ok_or_else(|| {
-                    format!("a value has schema {id} and is no JSON; set `schema_registry` in [kafka]")
+                    format!("a value has schema {id} and is not JSON; set `schema_registry` in [kafka]")
                 })
             }
         }
@@ -155,7 +155,7 @@ impl<'p> Matcher<'p> {
         match schemas.get(&id) {
             Some(Some(schema)) => schema
                 .decode(&framed.body(), &self.predicate.usage)
-                .ok_or_else(|| format!("a {side} does not fit its schema, {id}")),
+                .ok_or_else(|| format!("a {side} does not match its schema, {id}")),
             Some(None) => Err(format!("the registry has no schema {id}")),
             None => {
                 self.notes.borrow_mut().missing.insert(id);

@@ -49,8 +49,9 @@ impl Reader {
     pub(super) fn new(text: &str, references: &[Reference]) -> Result<Self, String> {
         let mut names = Names::default();
         let mut compile = |text: &str| {
-            let json = serde_json::from_str(text).map_err(|error| format!("it is no JSON: {error}"))?;
-            names.compile(&json, "").ok_or_else(|| "it is no schema of Avro".to_owned())
+            let json =
+                serde_json::from_str(text).map_err(|error| format!("it is not valid JSON: {error}"))?;
+            names.compile(&json, "").ok_or_else(|| "it is not a valid Avro schema".to_owned())
         };
         references.iter().try_for_each(|reference| compile(&reference.text).map(drop))?;
         let root = compile(text)?;

@@ -66,7 +66,7 @@ fn check_maps(messages: &[DescriptorProto]) -> Result<(), protox::Error> {
             options.map_entry() || names.any(|name| name.name_part == "map_entry")
         });
         if is_entry && !is_pair(message) {
-            return Err(protox::Error::new(format!("`{}` is no valid entry of a map", message.name())));
+            return Err(protox::Error::new(format!("`{}` is not a valid map entry", message.name())));
         }
         check_maps(&message.nested_type)?;
     }

@@ -19,7 +19,7 @@ pub(super) fn check<'a>(
         }
         Some(address) => return Some(address),
         None if text.contains("://") => ("is a URL, not an address", format!("give only {NAMENODE}")),
-        None => ("is no address of a NameNode", format!("give {NAMENODE}")),
+        None => ("is not a valid NameNode address", format!("give {NAMENODE}")),
     };
     table.error(span, format!("`{text}` {message}"), remedy);
     None

@@ -36,7 +36,7 @@ fn patterns(table: &mut Reader<'_, '_>, key: &'static str) -> Option<Vec<Pattern
         let problem = match Pattern::new(&format!("/{}", value.trim_matches('/'))) {
             Ok(pattern) if value.starts_with('/') => return Some(pattern),
             Ok(_) => format!("`{value}` does not begin with /"),
-            Err(error) => format!("`{value}` is no pattern: {}", error.msg),
+            Err(error) => format!("`{value}` is not a valid pattern: {}", error.msg),
         };
         table.error(&span, problem, format!("give {EXAMPLE}"));
         None

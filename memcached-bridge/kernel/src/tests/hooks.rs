@@ -107,7 +107,7 @@ fn xdp_on(kind: &str) -> Result<(), Error> {
 
 #[test]
 fn root_a_bridge_has_no_xdp() {
-    assert_eq!(xdp_on("bridge").unwrap_err().to_string(), "its driver offers no XDP");
+    assert_eq!(xdp_on("bridge").unwrap_err().to_string(), "its driver does not support XDP");
 }
 
 #[test]

@@ -105,8 +105,8 @@ fn packet_path(
     {
         let mtu = switch.mtu;
         let message = format!(
-            "over an `mtu` of {mtu}, memcached's full replies come in fragments, \
-             each of which closes the pool's cache for a lease"
+            "over an `mtu` of {mtu}, memcached's full replies come in fragments, each of which disables \
+             the pool's cache for one lease period"
         );
         let remedy = format!("use at least {REPLY_PACKET_BYTES}, on the servers' links, too");
         document.warn(place, message, remedy);
@@ -156,7 +156,7 @@ fn pool(
     }
     if pool.lease > LONG_LEASE {
         let message = format!("a lease of {} ms is long", pool.lease.as_millis());
-        let remedy = "use 1000 ms: after a lost reply, a key is not cached for a lease";
+        let remedy = "use 1000 ms: after a lost reply, a key is not cached for one lease period";
         document.warn(&spans.name, message, remedy);
     }
     servers(pool, earlier, spans, document);

@@ -16,16 +16,17 @@ pub(super) fn checked(table: &Reader<'_, '_>, named: Vec<Located<String>>, to: &
     for Located { value: name, span } in named {
         if to.replicas.is_empty() {
             let remedy = "add `replicas = [\"copy\"]`, or remove `deciding_order`";
-            table.error(&span, "`deciding_order` without `replicas` means nothing", remedy);
+            table.error(&span, "`deciding_order` without `replicas` has no effect", remedy);
             break;
         }
         if has_one_writer(to) {
-            let message = "`deciding_order` goes with neither `failover_on_miss` nor `reads = \"fastest\"`";
+            let message =
+                "`deciding_order` cannot be combined with `failover_on_miss` or `reads = \"fastest\"`";
             table.error(&span, message, "remove it: `pool` decides, and then the `replicas` in their order");
             break;
         }
         if !replicas(to).any(|replica| *replica == name) {
-            let message = format!("pool `{name}` is no replica of these keys");
+            let message = format!("pool `{name}` is not a replica of these keys");
             table.error(&span, message, "name only pools of `pool` and `replicas`");
         } else if order.contains(&name) {
             table.error(&span, format!("`deciding_order` names pool `{name}` twice"), "name each pool once");

@@ -142,7 +142,8 @@ fn secrets(embedded: &Embedded, pool: &EmbeddedPool, spans: &EmbeddedPoolPlaces,
     {
         if is_there {
             let message = format!(
-                "pool `{}` and `{key}` in [embedded] exclude one another: UDP has no login and no TLS, so clients could bypass this setting",
+                "pool `{}` and `{key}` in [embedded] are mutually exclusive: \
+                 UDP has no login and no TLS, so clients could bypass this setting",
                 pool.name
             );
             document.error(&spans.vip, message, "remove one of them");
@@ -175,7 +176,7 @@ fn host_path(
     }
     let listen = embedded.listen;
     if listen.port() != port || (listen.ip() != vip && !listen.ip().is_unspecified()) {
-        let message = format!("nobody listens on {found} over TCP: [embedded] listens on {listen}");
+        let message = format!("nothing listens on {found} over TCP: [embedded] listens on {listen}");
         document.warn(&spans.vip, message, format!("use `listen = \"{found}\"` in [embedded]"));
     }
     let is_let_in = |client: &IpNet| embedded.clients.iter().any(|network| network.contains(client));

@@ -53,7 +53,7 @@ pub(super) fn exclude_keys(table: &Reader<'_, '_>, span: &Span) {
         let remedy = format!(
             "remove `{key}`: an intercepted pool lists plain servers, and clients use their addresses"
         );
-        table.error(span, format!("`intercept` and `{key}` exclude one another"), remedy);
+        table.error(span, format!("`intercept` and `{key}` are mutually exclusive"), remedy);
     }
 }
 

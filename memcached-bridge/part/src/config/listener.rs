@@ -99,7 +99,7 @@ pub(super) fn unix_socket(frontend: &Frontend, clients: &[IpNet], place: &Span, 
         ("client_requests_per_s", frontend.per_client.rate.is_some()),
     ] {
         if is_unix && is_given {
-            let message = format!("`{key}` means nothing for a Unix socket: its clients have no addresses");
+            let message = format!("`{key}` has no effect on a Unix socket: its clients have no addresses");
             document.error(place, message, "remove it; `socket_mode` says who may connect");
         }
     }
@@ -114,7 +114,8 @@ pub(super) fn is_nowhere_open(
     for key in NOT_ON_PATH.iter().filter(|key| table.has(key)) {
         if let Some(vip) = vip {
             let message = format!(
-                "`vip` and `{key}` exclude one another: UDP has no login and no TLS, so clients could bypass this setting"
+                "`vip` and `{key}` are mutually exclusive: UDP has no login and no TLS, so clients could \
+                 bypass this setting"
             );
             table.error(
                 &vip.span,
@@ -174,11 +175,11 @@ pub(super) fn embedded(table: &mut Reader<'_, '_>, embedded: &mut Embedded) {
     if let Some(Located { value: true, span }) = &udp {
         if embedded.password_file.is_some() {
             let message =
-                "`udp` and `password_file` exclude one another: a datagram cannot authenticate its sender";
+                "`udp` and `password_file` are mutually exclusive: a datagram cannot authenticate its sender";
             table.error(span, message, "remove one of them");
         }
         if table.has("tls") {
-            let message = "`udp` and [embedded.tls] exclude one another: datagrams are not encrypted";
+            let message = "`udp` and [embedded.tls] are mutually exclusive: datagrams are not encrypted";
             table.error(span, message, "remove one of them");
         }
     }

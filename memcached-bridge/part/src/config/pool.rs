@@ -140,7 +140,7 @@ pub(crate) fn vip(table: &mut Reader<'_, '_>) -> Option<Located<Ipv4Addr>> {
 pub(super) fn vlan(table: &mut Reader<'_, '_>, switch: Option<&fabric_switch::Config>) -> Option<u16> {
     let Some(vlan) = table.integer("vlan", 1..=4094) else { return switch?.vlan };
     if let Some(beside) = switch.and_then(|switch| switch.beside.as_ref()) {
-        let message = format!("`{}` and `vlan` in [[pool]] exclude one another", beside.key());
+        let message = format!("`{}` and `vlan` in [[pool]] are mutually exclusive", beside.key());
         table.error(&vlan.span, message, beside.vlan_remedy());
         return None;
     }
@@ -153,7 +153,7 @@ fn hash_tag(table: &mut Reader<'_, '_>) -> Option<[u8; 2]> {
     if pair.is_none() {
         table.error(
             &tag.span,
-            format!("`{}` is no pair of characters", tag.value),
+            format!("`{}` is not a pair of characters", tag.value),
             "give two, such as \"{}\"",
         );
     }

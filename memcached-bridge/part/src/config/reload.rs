@@ -31,7 +31,9 @@ impl Config {
         let attached = BTreeSet::from_iter(self.kernel_settings().listens);
         if self.uses_kernel_path() && !attached.iter().any(IpAddr::is_unspecified) {
             for address in BTreeSet::from_iter(new.kernel_settings().listens).difference(&attached) {
-                notes.push(format!("the kernel path needs a restart if {address} is on a further interface"));
+                notes.push(format!(
+                    "the kernel path needs a restart if {address} is on an additional interface"
+                ));
             }
         }
         notes

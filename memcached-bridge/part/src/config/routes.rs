@@ -92,37 +92,37 @@ fn destination(
     let reads = table.word("reads", &[("nearest", Reads::Nearest), ("fastest", Reads::Fastest)]);
     if let (Some(reads), true) = (&reads, replicas.is_empty()) {
         let remedy = "add `replicas = [\"copy\"]`, or remove `reads`";
-        table.error(&reads.span, "`reads` without `replicas` means nothing", remedy);
+        table.error(&reads.span, "`reads` without `replicas` has no effect", remedy);
     }
     let all = table.boolean("require_all_copies");
     if let (Some(all), true) = (&all, replicas.is_empty()) {
         let remedy = "add `replicas = [\"copy\"]`, or remove `require_all_copies`";
-        table.error(&all.span, "`require_all_copies` without `replicas` means nothing", remedy);
+        table.error(&all.span, "`require_all_copies` without `replicas` has no effect", remedy);
     }
     let failover = pools(table, "failover");
     if let (Some(first), false) = (failover.first(), replicas.is_empty()) {
-        let remedy = "remove one of them: replicas stand in for each other";
-        table.error(&first.span, "`failover` and `replicas` exclude one another", remedy);
+        let remedy = "remove one of them: replicas already provide failover";
+        table.error(&first.span, "`failover` and `replicas` are mutually exclusive", remedy);
     }
     let ttl = table.integer("failover_ttl_s", 0..=MAX_TTL_SECONDS.into());
     let on_miss = table.boolean("failover_on_miss");
     if let (Some(ttl), true) = (&ttl, failover.is_empty()) {
         let remedy = "add `failover = [\"spare\"]`, or remove `failover_ttl_s`";
-        table.error(&ttl.span, "`failover_ttl_s` without `failover` means nothing", remedy);
+        table.error(&ttl.span, "`failover_ttl_s` without `failover` has no effect", remedy);
     }
     if let (Some(on_miss), true) = (&on_miss, failover.is_empty() && replicas.is_empty()) {
         let remedy = "add one of them, or remove `failover_on_miss`";
         table.error(
             &on_miss.span,
-            "`failover_on_miss` without `failover` or `replicas` means nothing",
+            "`failover_on_miss` without `failover` or `replicas` has no effect",
             remedy,
         );
     }
     let seconds = ttl.map_or(FAILOVER_TTL_S, |ttl| ttl.value as u32);
     let warm_from = table.text("warm_from");
     if let (Some(warm), false) = (&warm_from, replicas.is_empty() && failover.is_empty()) {
-        let message = "`warm_from` goes with neither `replicas` nor `failover`";
-        table.error(&warm.span, message, "warm the pool up first, and add the others then");
+        let message = "`warm_from` cannot be combined with `replicas` or `failover`";
+        table.error(&warm.span, message, "warm up the pool first, then add the others");
     }
     let shadow = table.text("shadow");
     let share = shadow_share(table, shadow.is_some());
@@ -152,7 +152,7 @@ fn shadow_share(table: &mut Reader<'_, '_>, has_shadow: bool) -> f64 {
     let Some(share) = table.float("shadow_share", 0.0) else { return SHADOW_SHARE };
     if !has_shadow {
         let remedy = "add `shadow = \"test\"`, or remove `shadow_share`";
-        table.error(&share.span, "`shadow_share` without `shadow` means nothing", remedy);
+        table.error(&share.span, "`shadow_share` without `shadow` has no effect", remedy);
     } else if share.value > 1.0 {
         let message = format!("a `shadow_share` of {} is greater than 1", share.value);
         table.error(&share.span, message, "give a share from 0 to 1, such as 0.01");
@@ -167,7 +167,7 @@ pub(super) fn same_servers(
     places: &DestinationPlaces,
     document: &Document<'_>,
 ) {
-    let copies = to.replicas.iter().map(|pool| (pool, "it holds no second copy"));
+    let copies = to.replicas.iter().map(|pool| (pool, "it is not a separate replica"));
     let spares = to.failover.iter().map(|pool| (pool, "it fails with them"));
     let older = to.warm_from.iter().map(|pool| (pool, "there is nothing to fetch"));
     let shadows = to.shadow.iter().map(|(pool, _)| (pool, "they would get each mirrored write twice"));
@@ -216,7 +216,8 @@ pub(super) fn tracked_copies(
             document.error(place, message, remedy);
         } else if refills && pool.auto_eject {
             let message = format!("pool `{name}` has `auto_eject = true`, and `{setting}` leads to it");
-            let remedy = "remove `auto_eject`: an ejected server returns with old values, and replicas stand in for each other";
+            let remedy = "remove `auto_eject`: an ejected server returns with old values, \
+                 and replicas already provide failover";
             document.error(place, message, remedy);
         }
     }

@@ -39,7 +39,7 @@ pub(super) fn read(
         let index = ports.iter().position(|other| other.name == port.value);
         if index.is_none() && switch.is_some() {
             let names: Vec<&str> = ports.iter().map(|port| port.name.as_str()).collect();
-            let message = format!("`{}` is no port of [dataplane]", port.value);
+            let message = format!("`{}` is not a port of [dataplane]", port.value);
             table.error(&port.span, message, format!("ports are: {}", names.join(", ")));
         }
         index
@@ -60,7 +60,7 @@ fn address(table: &mut Reader<'_, '_>, pool: &Pool, name: Option<&Located<String
         Some(given) => {
             let address = is_address(&given.value).then(|| given.value.clone());
             if address.is_none() {
-                let message = format!("`{}` is no address of a server", given.value);
+                let message = format!("`{}` is not a valid server address", given.value);
                 let remedy = "give a host and a port, such as \"10.0.0.11:11211\", or a socket such as \"unix:/run/memcached.sock\"";
                 table.error(&given.span, message, remedy);
             }

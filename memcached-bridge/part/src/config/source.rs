@@ -52,13 +52,13 @@ pub struct Source {
 pub enum PlaceError {
     #[error("`{0}` does not begin with `dns://`, `srv://` or `elasticache://`")]
     Scheme(String),
-    #[error("`{0}` is no name of a host")]
+    #[error("`{0}` is not a valid host name")]
     Host(String),
-    #[error("`{0}` is no port")]
+    #[error("`{0}` is not a valid port")]
     Port(String),
     #[error("`{0}` is an address, but a DNS name is needed")]
     Address(String),
-    #[error("SRV records have the ports of the servers, so `srv://` takes none")]
+    #[error("SRV records contain the servers' ports, so `srv://` does not take a port")]
     PortOfRecords,
 }
 
@@ -144,16 +144,16 @@ pub(super) fn read(table: &mut Reader<'_, '_>) -> Option<Source> {
         table.parsed::<SocketAddr>("dns", "the address and port of a DNS server, such as \"127.0.0.1:8600\"");
     if let (Some(dns), false) = (&dns, table.has("servers")) {
         let remedy = "add `servers = \"dns://memcached.example:11211\"`, or remove `dns`";
-        table.error(&dns.span, "`dns` without `servers` means nothing", remedy);
+        table.error(&dns.span, "`dns` without `servers` has no effect", remedy);
     }
     let place = place?;
     if table.has("server") {
-        let message = "`servers` and [[pool.server]] exclude one another: a pool has one list";
+        let message = "`servers` and [[pool.server]] are mutually exclusive: a pool has one list";
         table.error(&place.span, message, "remove one of them");
     }
     if table.has("vip") {
-        let message =
-            "`vip` and `servers` exclude one another: the packet path needs the MAC address of each server";
+        let message = "`vip` and `servers` are mutually exclusive: \
+             the packet path needs the MAC address of each server";
         table.error(
             &place.span,
             message,

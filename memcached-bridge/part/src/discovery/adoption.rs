@@ -70,7 +70,11 @@ impl Memcached {
         let refused = |found: &Found| match self.adopt(std::slice::from_ref(found)) {
             Ok(()) => false,
             Err(error) => {
-                tracing::error!(pool = found.pool, %error, "a new list of servers cannot be used: the pool keeps those that it has");
+                tracing::error!(
+                    pool = found.pool,
+                    %error,
+                    "a new list of servers cannot be used: the pool keeps its current servers"
+                );
                 self.discovery.note_adoption(&found.pool, Some(error.to_string()));
                 true
             }

@@ -60,7 +60,7 @@ impl Dns {
         let (records, _) = records_of(found, host)?;
         let addresses: Vec<IpAddr> = records.iter().filter_map(|record| record.data.ip_addr()).collect();
         if addresses.is_empty() {
-            return Err(format!("DNS has no address of `{host}`"));
+            return Err(format!("DNS has no address for `{host}`"));
         }
         Ok((addresses, valid(&records)))
     }
@@ -94,7 +94,7 @@ impl Dns {
             })
             .collect();
         let Some(first) = services.iter().map(|service| service.priority).min() else {
-            return Err(format!("DNS has no SRV record of `{name}`"));
+            return Err(format!("DNS has no SRV record for `{name}`"));
         };
         let services: Vec<&SRV> = services.into_iter().filter(|service| service.priority == first).collect();
         // Most DNS servers send the addresses along.
@@ -123,7 +123,7 @@ impl Dns {
 
 /// Parses a name. Unlike the resolver's own parser, this one takes underscores (RFC 2181, section 11).
 fn parse(name: &str) -> Result<Name, String> {
-    Name::from_str_relaxed(name).map_err(|error| format!("`{name}` is no name in DNS: {error}"))
+    Name::from_str_relaxed(name).map_err(|error| format!("`{name}` is not a valid DNS name: {error}"))
 }
 
 /// Returns the records that a lookup of `name` has found, and those that came along. Both lists may be empty.

@@ -137,8 +137,8 @@ impl Discovery {
             let problem = followed.problems.lock().first()?;
             let source = &followed.question.source.place;
             Some(format!(
-                "pool {pool} gets no new list of servers from {source}, and keeps the servers that it has: {problem}; \
-                 check its `servers`, and the service that has the list"
+                "pool {pool} gets no new list of servers from {source}, and keeps its current servers: \
+                 {problem}; check its `servers`, and the service that provides the list"
             ))
         };
         let mut faults = Vec::from_iter(self.followed.lock().iter().filter_map(fault));
@@ -153,7 +153,7 @@ impl Discovery {
         let source = followed.question.source.place.to_string();
         let problem = followed.problems.lock().first();
         if let Some(awaited) = pool.servers.iter_mut().find(|server| server.address == source) {
-            let why = problem.clone().unwrap_or_else(|| "the list of servers has not come yet".to_owned());
+            let why = problem.clone().unwrap_or_else(|| "the list of servers has not arrived yet".to_owned());
             (awaited.alive, awaited.down) = (false, Some(why));
         }
         pool.list = Some(ListStatus { source, problem });
@@ -175,7 +175,7 @@ impl Question {
         }?;
         match answer.servers.len() {
             ..=MAX_SERVERS => Ok(answer),
-            len => Err(format!("the list has {len} servers, and a pool takes {MAX_SERVERS}")),
+            len => Err(format!("the list has {len} servers, but a pool can have at most {MAX_SERVERS}")),
         }
     }
 }
@@ -229,7 +229,12 @@ fn note(pool: &str, source: &Source, problems: &Mutex<Problems>, problem: Option
     let mut problems = problems.lock();
     match problem {
         Some(problem) if problems.lookup.as_ref() != Some(problem) => {
-            tracing::warn!(pool, %source, problem, "no new list of servers: the pool keeps those that it has");
+            tracing::warn!(
+                pool,
+                %source,
+                problem,
+                "no new list of servers: the pool keeps its current servers"
+            );
         }
         None if problems.lookup.is_some() => {
             tracing::info!(pool, %source, "the list of servers is available again")

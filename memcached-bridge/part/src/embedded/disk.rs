@@ -114,7 +114,7 @@ impl Disk {
         };
         let mut store = store.with_disk(length);
         if let Err(error) = restore(&mut store, &folder) {
-            tracing::warn!("{}: {error}; the disk begins empty", folder.join(INDEX).display());
+            tracing::warn!("{}: {error}; the disk cache starts empty", folder.join(INDEX).display());
         }
         let (slow_until, threads) = (AtomicU64::new(0), Mutex::default());
         let (reads, waiting) = (Arc::new(Semaphore::new(MAX_READS)), Semaphore::new(MAX_WAITING));

@@ -247,7 +247,7 @@ impl Opened {
         background.spawn(sweep(Arc::clone(&shared)));
         let connections = tcp::accept(tcp, &shared, draining).await;
         if tokio::time::timeout(grace, connections.join_all()).await.is_err() {
-            tracing::warn!(?grace, "some connections did not end in time and were cut");
+            tracing::warn!(?grace, "some connections did not finish in time and were disconnected");
         }
         background.abort_all();
         if let Some(disk) = shared.disk.clone() {

@@ -134,7 +134,7 @@ async fn serve(tcp: TcpStream, seat: Seat, mut draining: watch::Receiver<bool>) 
                     stream
                 }
                 Err(error) => {
-                    tracing::debug!(client = %seat.client, %error, "no TLS with a client");
+                    tracing::debug!(client = %seat.client, %error, "the TLS handshake with a client failed");
                     return add(&shared.counters.handshakes_failed, 1);
                 }
             },

@@ -15,15 +15,17 @@ use super::Neighbours;
 const NEEDS_RESTART: &str =
     "does not see the writes of other nodes, because it started without [fabric]; restart the node";
 /// The fault of a pool whose servers have a marker that this node has not stored.
-const FOREIGN_MARKER: &str = "caches no hot keys, because its servers have the marker of a node that is no member; \
-    `get smartswitch:writer` on a server names that node (before release 0.6.0 the value is 1): connect it to the directory, \
-    or stop it. If no node stores the item, delete it on each server";
+const FOREIGN_MARKER: &str = "caches no hot keys, because its servers have the marker of a node \
+     that is not a member; `get smartswitch:writer` on a server names that node \
+     (before release 0.6.0 the value is 1): connect it to the directory, or stop it. \
+     If no node stores the item, delete it on each server";
 /// The note about a directory that has refused this node's names.
-const DIRECTORY_IS_FULL: &str = "the directory is too full for the names of this node's pools: the node is no home of hot keys, \
-    and is asked about all pools; let the nodes publish fewer names";
+const DIRECTORY_IS_FULL: &str = "the directory is too full for the names of this node's pools: \
+     the node is not the home node of any hot key, and gets requests about all pools; \
+     let the nodes publish fewer names";
 /// The problem with another node whose messages are of no use.
-const INCOMPATIBLE: &str = "sends damaged messages about pools, or its version does not fit this node's: \
-    no hot keys of their common pools are cached; install the same release on both";
+const INCOMPATIBLE: &str = "sends damaged messages about pools, or its version is incompatible \
+     with this node's: no hot keys of their common pools are cached; install the same release on both";
 /// Time for which `status` reports such a message.
 const REPORT_INCOMPATIBLE_FOR: Duration = Duration::from_secs(30);
 

@@ -249,7 +249,8 @@ impl Neighbours {
             || !timeout(FAREWELL, told()).await.is_ok_and(|told| told.unwrap_or(false))
         {
             tracing::info!(
-                "the directory is not told that this node stops: other nodes of its pools cache again when its registration has lapsed"
+                "the directory is not told that this node stops: \
+                 other nodes of its pools cache again when its registration has expired"
             );
         }
     }

@@ -69,7 +69,7 @@ async fn serve(shell: Rc<Shell>, id: BackendId, pool: u16, server: Server) {
 /// A connection to a server, with TLS if the pool has it. Or why there is none.
 async fn reach(shell: &Shell, id: BackendId, pool: u16, server: &Server) -> Result<Stream, String> {
     if server.is_awaited() {
-        return Err("the list of servers has not come yet".to_owned());
+        return Err("the list of servers has not arrived yet".to_owned());
     }
     let pool = shell.pool(pool);
     let address = server.address.as_deref().unwrap_or_default();
@@ -88,7 +88,7 @@ async fn reach(shell: &Shell, id: BackendId, pool: u16, server: &Server) -> Resu
     let named = if pool.config.source.is_some() { &server.name } else { address };
     connector.connect(tcp, named).await.map_err(|error| {
         pool.server_handshakes_failed.fetch_add(1, Ordering::Relaxed);
-        format!("no TLS with it: {error}; see [pool.server_tls]")
+        format!("the TLS handshake failed: {error}; see [pool.server_tls]")
     })
 }
 
@@ -114,7 +114,10 @@ async fn log_in(shell: &Shell, id: BackendId, pool: u16, stream: &mut Stream) ->
         Some(Err(error)) => plain(&error),
         None => "no answer in time".to_owned(),
     };
-    Err(LoginRefusal { why: format!("takes no login by the {name} protocol: {why}"), is_of_protocol: true })
+    Err(LoginRefusal {
+        why: format!("does not accept a login over the {name} protocol: {why}"),
+        is_of_protocol: true,
+    })
 }
 
 /// Returns the timeout for one step of connecting. It is shorter than the proxy's `connect_timeout`, so that the error can name the step.

@@ -75,7 +75,7 @@ async fn secure(shell: Rc<Shell>, index: u16, tcp: TcpStream, seat: Seat, in_use
     let stream = match acceptor.accept(tcp).await {
         Ok(stream) => stream,
         Err(error) => {
-            tracing::debug!(client = %seat.client, %error, "no TLS with a client");
+            tracing::debug!(client = %seat.client, %error, "the TLS handshake with a client failed");
             frontend.counters.handshakes_failed.fetch_add(1, Ordering::Relaxed);
             return;
         }

@@ -156,7 +156,7 @@ async fn serve(
         }
     };
     if tokio::time::timeout(GRACE, all_ended).await.is_err() {
-        tracing::warn!(grace = ?GRACE, "some clients of pools did not end in time and were cut");
+        tracing::warn!(grace = ?GRACE, "some clients of pools did not finish in time and were disconnected");
     }
 }
 
@@ -313,7 +313,7 @@ impl Shell {
             let left = self.sockets.borrow().clients.len();
             tracing::warn!(
                 clients = left,
-                "clients that did not finish their requests were cut after a reload"
+                "clients that did not finish their requests were disconnected after a reload"
             );
         }
         tokio::time::sleep(GRACE).await;

@@ -200,7 +200,7 @@ impl Proxy {
                 Timeout::None => self.servers.hold_long_writes(id),
                 Timeout::Unreachable => {
                     let (server, probes) = (backend.server, backend.role == Role::Probe);
-                    self.servers.probe_refused(id, "takes no connection in time");
+                    self.servers.probe_refused(id, "does not accept a connection in time");
                     self.fail_connection(id, Failure::Unreachable, sink);
                     if probes {
                         self.servers.pools[pool].shared.health().probe_lost(usize::from(server.server), true);

@@ -73,7 +73,7 @@ pub struct Piece {
 
 /// The stream holds no reply to the command: nothing behind this can be told apart any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the server sent what is no reply to the request")]
+#[error("the server sent an invalid reply to the request")]
 pub struct Garbled;
 
 /// How far into a reply its stream has been read.

@@ -37,7 +37,7 @@ fn check_conflicts(key: &str) {
         (good.replace(&place, "bridge = \"a\"\ninterface = \"b\"\n"), "`bridge` and `interface` exclude"),
         (good.replace(&place, &format!("{port}\nmanage_vips = true\n")), "`manage_vips` needs `interface`"),
         (after(ADDRESS, "vlan = 7"), "`KEY` and `vlan` in [node] exclude"),
-        (after(VIP, "vlan = 7"), "`KEY` and `vlan` in [[pool]] exclude"),
+        (after(VIP, "vlan = 7"), "`KEY` and `vlan` in [[pool]] are mutually exclusive"),
         (
             format!("{good}[[function]]\nname = \"f\"\nsocket = \"/f\"\nmatch = [{{}}]\n"),
             "`KEY` and [[function]] exclude",

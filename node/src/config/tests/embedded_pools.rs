@@ -62,12 +62,12 @@ fn what_does_not_fit_is_said_with_a_remedy() {
         (
             "[embedded]\n",
             "[embedded]\npassword_file = \"users\"\n",
-            "error: pool `web` and `password_file` in [embedded] exclude",
+            "error: pool `web` and `password_file` in [embedded] are mutually exclusive",
         ),
         (
             "[embedded]\n",
             "[embedded]\ntls = { certificate = \"c\", key = \"k\" }\n",
-            "error: pool `web` and `tls` in [embedded] exclude",
+            "error: pool `web` and `tls` in [embedded] are mutually exclusive",
         ),
         (
             "cores = [1]",
@@ -84,7 +84,7 @@ fn what_does_not_fit_is_said_with_a_remedy() {
             "vlan = 7\nstore =",
             "remedy: TCP and fragments go to `host_interface`, which needs `vlan = 7` in [node]",
         ),
-        ("10.0.0.100:11211", "127.0.0.1:11211", "warning: nobody listens on 10.0.0.100:11211 over TCP"),
+        ("10.0.0.100:11211", "127.0.0.1:11211", "warning: nothing listens on 10.0.0.100:11211 over TCP"),
         (
             "listen = \"10.0.0.100:11211\"\nclients = [\"10.0.0.0/24\"]",
             "listen = \"0.0.0.0:11211\"",

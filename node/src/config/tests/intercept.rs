@@ -30,7 +30,7 @@ fn what_cannot_be_intercepted_is_reported() {
         (POOL.replace(CLIENTS, ""), "intercepts nobody"),
         (ORIGIN.replace(CLIENTS, ""), "intercepts nobody"),
         (POOL.replace(CLIENTS, "").replace("true", "false"), "has no address for clients"),
-        (format!("{POOL}listen = \"127.0.0.1:1\"\n"), "`intercept` and `listen` exclude one another"),
+        (format!("{POOL}listen = \"127.0.0.1:1\"\n"), "`intercept` and `listen` are mutually exclusive"),
         (
             format!("{POOL}[[route]]\nname = \"r\"\nlisten = \"127.0.0.1:1\"\npool = \"web\"\n"),
             "a route cannot use it",

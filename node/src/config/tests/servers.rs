@@ -31,23 +31,15 @@ fn what_is_wrong_with_a_list_or_a_socket_is_said() {
         (
             tcp,
             &format!("servers = \"dns://a\"\n{SERVER}"),
-            "`servers` and [[pool.server]] exclude one another",
+            "`servers` and [[pool.server]] are mutually exclusive",
         ),
-        (tcp, &format!("dns = \"127.0.0.1:53\"\n{SERVER}"), "`dns` without `servers` means nothing"),
-        (tcp, "server = [{ name = \"a\", address = \"unix:a\" }]", "`unix:a` is no address of a server"),
+        (tcp, &format!("dns = \"127.0.0.1:53\"\n{SERVER}"), "`dns` without `servers` has no effect"),
+        (tcp, "server = [{ name = \"a\", address = \"unix:a\" }]", "`unix:a` is not a valid server address"),
         (tcp, &format!("socket_mode = \"0660\"\n{SERVER}"), "`socket_mode` is for a Unix socket"),
         ("unix:web.sock", SERVER, "a Unix socket needs a path that begins with `/`"),
         (unix, &format!("socket_mode = \"0990\"\n{SERVER}"), "`0990` is not a valid file mode"),
-        (
-            unix,
-            &format!("clients = [\"10.0.0.0/24\"]\n{SERVER}"),
-            "`clients` means nothing for a Unix socket",
-        ),
-        (
-            unix,
-            &format!("client_requests_per_s = 9\n{SERVER}"),
-            "`client_requests_per_s` means nothing for a",
-        ),
+        (unix, &format!("clients = [\"10.0.0.0/24\"]\n{SERVER}"), "`clients` has no effect on a Unix socket"),
+        (unix, &format!("client_requests_per_s = 9\n{SERVER}"), "`client_requests_per_s` has no effect on a"),
         (
             unix,
             &format!("{SERVER}\n{}", pool(unix, SERVER).replace("web\"", "b\"")),

@@ -74,7 +74,7 @@ fn a_pool_that_a_node_cannot_serve_is_left_out() {
         ("timeout: 400", "redis: true", "Redis"),
         ("hash: fnv1a_64", "hash: sha", "`hash: sha` is not known"),
         ("127.0.0.1:22121", "127.0.0.1:22122", "both listen on 127.0.0.1:22122"),
-        ("hash_tag: \"{}\"", "hash_tag: \"{\"", "no pair of characters"),
+        ("hash_tag: \"{}\"", "hash_tag: \"{\"", "not a pair of characters"),
     ] {
         let second = ALPHA.replace("alpha", "beta").replace(from, to);
         let first = ALPHA.replace("22121", "22122");

@@ -99,7 +99,7 @@ impl Fetches {
                 let response =
                     self.cluster.fetch(broker, message, client_id, wait + RESPONSE_TIMEOUT * timeouts).await;
                 let response = response.map_err(|error| {
-                    tracing::warn!(%error, broker = &**broker, "a broker gives no records");
+                    tracing::warn!(%error, broker = &**broker, "a broker does not return records");
                     UpstreamFailure::Unreachable
                 })?;
                 Ok(self.count_broker_response(response))

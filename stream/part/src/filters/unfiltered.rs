@@ -29,7 +29,7 @@ const CAUSES: [Cause; 3] = [
     },
     Cause {
         counter: "bypassed",
-        description: "the worker cannot take",
+        description: "the worker cannot keep up with",
         remedy: "keep other programs off the worker's core, and see the limits in docs/interface.md",
     },
 ];

@@ -35,7 +35,8 @@ impl Requests {
         let mechanism = request.mechanism.as_str();
         if mechanism == "GSSAPI" || version == 0 && tokens(mechanism) == 0 {
             tracing::warn!(
-                "a client's login does not pass a node; use SCRAM, PLAIN or OAUTHBEARER in place of Kerberos"
+                "a client's login cannot be relayed by a node; use SCRAM, PLAIN or OAUTHBEARER in place \
+                 of Kerberos"
             );
             return Ok(SaslHandshakeResponse::default().with_error_code(codes::UNSUPPORTED_MECHANISM));
         }

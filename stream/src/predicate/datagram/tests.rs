@@ -126,7 +126,7 @@ fn mistakes_are_explained() {
         ),
         ("text.hasText('a')", "`hasText` is a method of `payload`"),
         ("payload.hasTextAt('a')", "`hasTextAt` is a method of `payload`"),
-        ("text.matches('(')", "`(` is no regular expression"),
+        ("text.matches('(')", "`(` is not a valid regular expression"),
         ("text.contain('a')", "there is no function `contain`"),
     ] {
         assert!(refusal(text).starts_with(reason), "{text}: {}", refusal(text));
