@@ -40,13 +40,13 @@ def main() -> int:
     if not options.folder:
         return isolate("buckets", RUN_TIMEOUT_S * options.runs)
 
-    file = ResultFile("buckets", parser.prog, options.binary)
+    file = ResultFile("buckets", parser.prog, options.binary, options.runs)
     names = [name for name in DATA_SETS if not options.only or name in options.only]
     results: list[table.Result] = []
     for result in measure_all(options.folder, options.binary.resolve(), names, options.runs):
         print(result, file=sys.stderr)
         results.append(result)
-    markdown = table.markdown(results, options.runs)
+    markdown = table.markdown(results)
     print(markdown)
     if options.json:
         options.json.write_text(table.as_json(results))

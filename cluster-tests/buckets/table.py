@@ -30,7 +30,7 @@ class Result:
         return f"{self.reader}, {self.path}: {self.seconds:.2f} s, {len(self.requests)} requests, {self.megabytes:.2f} MB"
 
 
-def markdown(results: list[Result], runs: int) -> str:
+def markdown(results: list[Result]) -> str:
     rows: dict[tuple[str, str], list[Result]] = {}
     for result in results:
         rows.setdefault((result.reader, result.path), []).append(result)
@@ -50,14 +50,13 @@ def markdown(results: list[Result], runs: int) -> str:
                 show([result.megabytes for result in rounds], decimals=1),
             ]
         )
-    return _caption(runs) + "\n" + "".join(f"| {' | '.join(line)} |\n" for line in lines)
+    return _caption() + "\n" + "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
 def as_json(results: list[Result]) -> str:
     return json.dumps([asdict(result) for result in results], indent=2) + "\n"
 
 
-def _caption(runs: int) -> str:
-    figures = "Figures of one round" if runs == 1 else f"Figures of {runs} rounds as median (least..greatest)"
+def _caption() -> str:
     settings = ", ".join(f"`{setting}`" for setting in SETTINGS)
-    return f"{figures}. All results were right.\nThe nodes have a disk cache of {CAPACITY_MIB} MiB, and their origin has {settings}.\n"
+    return f"All results were right.\nThe nodes have a disk cache of {CAPACITY_MIB} MiB, and their origin has {settings}.\n"

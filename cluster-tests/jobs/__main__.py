@@ -40,7 +40,7 @@ def main() -> int:
     if not options.folder:
         return isolate("jobs", RUN_TIMEOUT_S * options.runs)
 
-    file = ResultFile("jobs", parser.prog, options.binary)
+    file = ResultFile("jobs", parser.prog, options.binary, options.runs)
     jobs = [job for job in JOBS if not options.only or job.name in options.only]
     results: list[table.Result] = []
     try:
@@ -48,11 +48,11 @@ def main() -> int:
             print(result, file=sys.stderr)
             results.append(result)
     finally:
-        print(table.markdown(results, options.runs))
+        print(table.markdown(results))
         if options.json:
             options.json.write_text(table.as_json(results))
     failed = any(result.seconds is None for result in results)
-    file.write(table.markdown(results, options.runs), save=options.save and not failed)
+    file.write(table.markdown(results), save=options.save and not failed)
     return int(failed)
 
 

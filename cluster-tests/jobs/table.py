@@ -45,11 +45,11 @@ class UplinkLoad(Result):
     link_bytes: int = 0
 
 
-def markdown(results: list[Result], runs: int) -> str:
+def markdown(results: list[Result]) -> str:
     jobs = [result for result in results if not isinstance(result, PageHit | UplinkLoad)]
     loads = [result for result in results if isinstance(result, UplinkLoad)]
     hits = [result for result in results if isinstance(result, PageHit)]
-    parts = [_caption(runs)]
+    parts = [_caption()]
     if jobs:
         parts.append(_job_table(jobs))
     if loads:
@@ -106,11 +106,10 @@ def as_json(results: list[Result]) -> str:
     return json.dumps([asdict(result) for result in results], indent=2) + "\n"
 
 
-def _caption(runs: int) -> str:
-    times = "Seconds of one run" if runs == 1 else f"Seconds of {runs} runs as median (least..greatest)"
+def _caption() -> str:
     settings = " and ".join(f"`{setting}`" for setting in SETTINGS)
     return (
-        f"{times}, and origin requests in brackets.\n"
+        "Seconds, and origin requests in brackets.\n"
         f"In all jobs, nodes have {settings}, a disk cache of {CAPACITY_MIB} MiB, and the `kind` and `links` of the service.\n"
     )
 

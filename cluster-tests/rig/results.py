@@ -19,15 +19,14 @@ def add_save_option(parser: argparse.ArgumentParser) -> None:
 
 
 def show(rounds: Sequence[float], decimals: int) -> str:
-    """Returns `median (least..greatest)`, or the only value of a single round."""
-    median, least, greatest = (f"{value:.{decimals}f}" for value in [statistics.median(rounds), min(rounds), max(rounds)])
-    return median if len(rounds) == 1 else f"{median} ({least}..{greatest})"
+    """Returns `median (least..greatest)`."""
+    return f"{statistics.median(rounds):.{decimals}f} ({min(rounds):.{decimals}f}..{max(rounds):.{decimals}f})"
 
 
 class ResultFile:
     """The file of one run. Create it before the first measurement, because it records the machine's load."""
 
-    def __init__(self, name: str, program: str, binary: Path) -> None:
+    def __init__(self, name: str, program: str, binary: Path, rounds: int | None = None) -> None:
         self.name = name
         self.facts = {
             "Binary": subprocess.check_output([binary.resolve(), "--version"], text=True).strip(),
@@ -35,6 +34,8 @@ class ResultFile:
             "Machine": _machine(),
             "Date": datetime.now(UTC).date().isoformat(),
         }
+        if rounds:
+            self.facts["Rounds"] = f"{rounds}, shown as median (least..greatest)"
         if note := os.environ.get("BENCH_NOTE"):
             self.facts["Note"] = note
 

@@ -154,7 +154,7 @@ impl report::Report for Report {
             let numbers = [show(&row.mrps, 2), show(&megabytes, 1), show(&row.cpu_s_per_million, 2)];
             speeds.row([row.case, row.way].map(str::to_owned).into_iter().chain(numbers));
         }
-        let mut compared = Table::new("Relative to direct access", &["", ""]);
+        let mut compared = Table::new("Relative to direct access", &["figure", "ratio"]);
         for (name, spread, digits) in [
             ("speed of producers", &self.ratio_to_direct.produce, 2),
             ("speed of 1 consumer", &self.ratio_to_direct.catch_up_1, 2),
