@@ -179,7 +179,7 @@ class Bridge(unittest.TestCase):
 
     def test_wrong_settings_are_named(self) -> None:
         for port, node, message in (
-            ("eth1 eth2", {}, "no name of an interface"),
+            ("eth1 eth2", {}, "not a valid interface name"),
             ("eth1", {"address": "10.0.1.254"}, "prefix length"),
             ("eth1", {"address": "${ADDRESS}/24"}, "IPv4 addresses"),
             ("eth1", {"gateway": "10.0.2.253"}, "not in the bridge's network"),
@@ -252,7 +252,7 @@ class Interface(unittest.TestCase):
         for sections, host, message in (
             (at_interface(interface="eth9"), links("10.0.1.7"), "no interface eth9"),
             (at_interface(), links("fd00::1", "10.0.1.100"), "eth0 has no IPv4 address"),
-            (at_interface() | {"node": {"address": "10.0.1.70/24"}}, links("10.0.1.7"), "10.0.1.70/24 is no address of eth0"),
+            (at_interface() | {"node": {"address": "10.0.1.70/24"}}, links("10.0.1.7"), "10.0.1.70/24 is not a permanent address of eth0"),
         ):
             with self.assertRaisesRegex(inventory.InventoryError, message):
                 inventory.interface_address(sections, host, "")

@@ -223,7 +223,7 @@ def interface_address(sections: Sections, links: Sequence[Mapping[str, Any]], vi
     address = str(sections.get("node", {}).get("address", f"{entries[0]['local']}/{entries[0]['prefixlen']}"))
     # Only the node can resolve a variable.
     if "${" not in address and all(entry["local"] != without_prefix_length(address) for entry in entries):
-        raise InventoryError(f"{address} is no address of {name} that stays with the host. Correct node.address, or remove it.")
+        raise InventoryError(f"{address} is not a permanent address of {name}. Correct node.address, or remove it.")
     return address
 
 
@@ -265,7 +265,7 @@ def bridge_settings(sections: Sections, ports: Sequence[str] | None, gateway: st
         return {}
     for name in bridge, *ports:
         if not re.fullmatch(r"\w[\w.-]{0,14}", str(name), re.ASCII):
-            raise InventoryError(f"`{name}` is no name of an interface. Correct dataplane.bridge or smartswitch_bridge_ports.")
+            raise InventoryError(f"`{name}` is not a valid interface name. Correct dataplane.bridge or smartswitch_bridge_ports.")
     node = sections.get("node", {})
     gateway = node.get("gateway", gateway)
     address = bridge_address(str(node.get("address", "")), gateway)
