@@ -25,13 +25,13 @@ pub enum NameError {
     EmptyComponent(String),
     #[error("component `{0}` is relative; periods alone are written with three more of them")]
     Relative(String),
-    #[error("component `{0}` has a `%` without two hexadecimal digits behind it")]
+    #[error("component `{0}` has a `%` without two hexadecimal digits after it")]
     BadEscape(String),
     #[error("component `{0}` has a character that must be written as `%XX`")]
     BadCharacter(String),
-    #[error("component `{0}` needs a decimal number of at most 64 bits behind `=`")]
+    #[error("component `{0}` needs a decimal number of at most 64 bits after `=`")]
     BadNumber(String),
-    #[error("component `{0}` needs 64 hexadecimal digits behind `=`")]
+    #[error("component `{0}` needs 64 hexadecimal digits after `=`")]
     BadDigest(String),
     #[error(
         "component `{0}` has an unknown type before `=`; give a number, seg, off, v, t, seq, sha256digest or params-sha256, or write `=` as %3D"

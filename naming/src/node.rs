@@ -11,7 +11,7 @@ pub struct NodeId(NonZeroU64);
 
 /// The text is no node id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no node id: up to 16 hexadecimal digits, not all of them 0")]
+#[error("`{0}` is not a valid node id: use up to 16 hexadecimal digits, not all of them 0")]
 pub struct NoNodeId(String);
 
 impl NodeId {
@@ -60,7 +60,7 @@ pub const MAX_RACK_LEN: usize = 64;
 
 /// The text is no rack.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no rack: 1 to {MAX_RACK_LEN} letters, digits, `-`, `_`, `.` or `/`")]
+#[error("`{0}` is not a valid rack name: use 1 to {MAX_RACK_LEN} letters, digits, `-`, `_`, `.` or `/`")]
 pub struct NoRack(String);
 
 impl Default for Rack {

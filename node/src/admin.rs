@@ -203,7 +203,7 @@ async fn nothing_here(uri: Uri) -> Response {
         Some(part) if !part.is_empty() => {
             format!("this node has no part in a {part}: add [{part}] to its configuration\n")
         }
-        _ => "nothing is here; / is the page for people, /metrics is for Prometheus\n".to_owned(),
+        _ => "not found; / is the web page, /metrics is for Prometheus\n".to_owned(),
     };
     (StatusCode::NOT_FOUND, reason).into_response()
 }

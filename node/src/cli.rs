@@ -171,14 +171,14 @@ fn memory(text: &str) -> Result<ByteSize, String> {
     let size: ByteSize = text.parse().map_err(|error: NotASize| error.to_string())?;
     let least = ByteSize(MIN_MEMORY_BYTES as u64);
     if size < least {
-        Err(format!("{size} is too little; give at least {least}, such as 64MiB"))
+        Err(format!("{size} is too small; give at least {least}, such as 64MiB"))
     } else {
         Ok(size)
     }
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
-    let seconds: f64 = text.parse().map_err(|_| format!("`{text}` is no number of seconds"))?;
+    let seconds: f64 = text.parse().map_err(|_| format!("`{text}` is not a valid number of seconds"))?;
     if (0.05..=3600.0).contains(&seconds) { Ok(seconds) } else { Err("give 0.05 to 3600 seconds".to_owned()) }
 }
 

@@ -149,13 +149,13 @@ fn telemetry(mut table: Reader<'_, '_>) -> Telemetry {
     if let Some(otlp) = &otlp
         && otlp.value.expose().scheme() != "http"
     {
-        let message = format!("`{}` is no address of a collector", otlp.value);
+        let message = format!("`{}` is not a valid collector address", otlp.value);
         table.error(&otlp.span, message, format!("give {collector}"));
     }
     let sample = table.float("sample", 0.0);
     if let Some(sample) = sample.as_ref().filter(|sample| sample.value > 1.0) {
         let message = format!("a `sample` of {} is greater than 1", sample.value);
-        table.error(&sample.span, message, "give a share from 0 to 1, such as 0.001");
+        table.error(&sample.span, message, "give a fraction from 0 to 1, such as 0.001");
     }
     let keys = table.word("keys", &[("hash", TracedKeys::Hash), ("plain", TracedKeys::Plain)]);
     table.finish();

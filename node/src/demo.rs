@@ -152,7 +152,7 @@ async fn read_through_each(client: &Client, origin: &Origin, nodes: &[Node]) -> 
         let response = response.and_then(Response::error_for_status).map_err(failed)?;
         let source = source(&response);
         if response.bytes().await.map_err(failed)? != content {
-            return Err(format!("node {id} gave other bytes than the origin has"));
+            return Err(format!("node {id} returned data that differs from the origin's"));
         }
         say(format_args!("  {id:<4}  {rack:<11}  {source:<15}  {:.1} MiB", mib(origin.bytes_sent(MODEL))));
     }

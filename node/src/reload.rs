@@ -70,13 +70,13 @@ pub enum ReloadError {
     NoFile,
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
-    #[error("{0}; the node goes on with the configuration that it had")]
+    #[error("{0}; the node keeps its previous configuration")]
     Part(BoxError),
-    #[error("{0}; some other changes may be in force, so reload again once this is mended")]
+    #[error("{0}; some other changes may be in force, so reload again once this is fixed")]
     Incomplete(BoxError),
     #[error("an upgrade or a stop is under way, so nothing has changed; reload again after it")]
     Ending,
-    #[error("the reload ended in a panic")]
+    #[error("the reload panicked")]
     Panicked,
 }
 
@@ -290,7 +290,7 @@ impl Reloader {
             Ok(report) => {
                 report.problems.iter().for_each(|problem| tracing::warn!("{problem:#}"));
                 if !report.applied {
-                    tracing::error!("the configuration has errors; the node goes on with the one it has");
+                    tracing::error!("the configuration has errors; the node keeps its current one");
                 }
             }
             Err(error) => tracing::error!(%error, "the configuration is not reloaded"),

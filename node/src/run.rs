@@ -284,11 +284,11 @@ async fn drain(
 ) -> Result<(), BoxError> {
     let outcome = match end {
         End::Signal => {
-            tracing::info!("told to stop: requests in flight are finished");
+            tracing::info!("told to stop: finishing requests in flight");
             Ok(())
         }
         End::Regression(error) => {
-            tracing::error!(%error, "this process gives the node back: requests in flight are finished");
+            tracing::error!(%error, "this process hands the node back: finishing requests in flight");
             Err(error)
         }
         End::Upgrade(prepared) => match prepared.complete(&running).await {
@@ -297,7 +297,7 @@ async fn drain(
                 kill(Pid::from_raw(new.pid.cast_signed()), SIGTERM).map_err(Into::into)
             }
             Ok(new) => {
-                tracing::info!(pid = new.pid, "the new process serves: requests in flight are finished");
+                tracing::info!(pid = new.pid, "the new process serves: finishing requests in flight");
                 tokio::select! {
                     () = running.stop(node.upgrade_drain) => return Ok(()),
                     () = stop.recv() => Ok(()),

@@ -167,7 +167,7 @@ impl Registry {
 
     /// Notes that a part has ended by itself.
     pub(crate) fn set_ended(&self, part: &'static str, error: &BoxError) {
-        tracing::error!(part, %error, "a part has ended; the others go on");
+        tracing::error!(part, %error, "a part has ended; the others continue");
         self.change(part, |entry| entry.end = Some(format!("it has ended: {error}; restart the node")));
     }
 
@@ -184,7 +184,7 @@ impl Registry {
         }
         let has_recovered = troubles.is_empty() && !before.is_empty();
         if has_recovered {
-            tracing::info!(part, "a part waits no more");
+            tracing::info!(part, "a part is no longer waiting");
         }
         has_recovered
     }

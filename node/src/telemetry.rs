@@ -60,9 +60,9 @@ impl FromStr for Filter {
         let is_module = |word: &str| word == env!("CARGO_CRATE_NAME") || word.contains(['=', '_', ':', '[']);
         let has_level = text.split(',').any(|word| word.parse::<LevelFilter>().is_ok());
         if !has_level && let Some(word) = text.split(',').find(|word| !is_module(word)) {
-            return Err(format!("`{word}` is no log level: there are error, warn, info, debug and trace"));
+            return Err(format!("`{word}` is not a valid log level: use error, warn, info, debug or trace"));
         }
-        EnvFilter::try_new(text).map_err(|error| format!("`{text}` is no log filter: {error}"))?;
+        EnvFilter::try_new(text).map_err(|error| format!("`{text}` is not a valid log filter: {error}"))?;
         Ok(Self(text.to_owned()))
     }
 }
@@ -84,7 +84,7 @@ impl FromStr for Format {
         match text {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
-            _ => Err(format!("`{text}` is no log format: there are text and json")),
+            _ => Err(format!("`{text}` is not a valid log format: use text or json")),
         }
     }
 }

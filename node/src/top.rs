@@ -55,7 +55,7 @@ pub fn top(options: &TopOptions) -> Result<(), Box<dyn Error>> {
         return print_once(options, &before, &status(&node)?);
     }
     if !std::io::stdout().is_terminal() {
-        return Err("standard output is no terminal; use `smartswitch top --once`".into());
+        return Err("standard output is not a terminal; use `smartswitch top --once`".into());
     }
     let mut terminal = ratatui::try_init()?;
     let outcome = watch(&mut terminal, &node, before, interval);

@@ -156,7 +156,7 @@ fn assert_runs_installed_binary(lab: &Lab, host: usize) {
 fn a_broken_configuration_reaches_nobody(lab: &Lab) {
     let broken = r#"{"smartswitch_config_rack": {"embedded": {"memory": "much"}}}"#;
     let message = lab.play("site.yml", &["-e", broken]).unwrap_err();
-    assert!(message.contains("`much` is no size"), "{message}");
+    assert!(message.contains("`much` is not a valid size"), "{message}");
 }
 
 fn a_broken_package_stops_at_the_first_node(lab: &Lab) {

@@ -172,7 +172,7 @@ fn a_directory_grows_from_one_to_three_and_replaces_a_member_while_it_serves() {
     fleet.catch_up();
 
     let said = fleet.said(2, &["remove-node", "4"]);
-    assert!(said.contains("is a member of no shard"), "{said}");
+    assert!(said.contains("is not a member of any shard"), "{said}");
     assert_eq!(fleet.voters(2), [2, 3]);
     let failed = load.check();
     assert_eq!(failed, [""; 0], "growing needs no downtime");

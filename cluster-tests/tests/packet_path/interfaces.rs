@@ -319,7 +319,7 @@ fn a_port_that_does_not_open_again_says_what_to_do() {
     let client = rack.client(0);
     rack.remove_link(client).unwrap();
     add_refused_link(&rack);
-    wait_trouble(&rack, "To try again, create sw1 anew");
+    wait_trouble(&rack, "To try again, recreate sw1");
     rack.remove_link(client).unwrap();
     rack.add_link(client).unwrap();
     wait_ping(client, rack.client(1).address);

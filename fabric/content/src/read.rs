@@ -179,7 +179,7 @@ pub enum ReadError {
     #[error(transparent)]
     Origin(#[from] OriginError),
     /// Several runs in a row have ended early.
-    #[error("the responses of the origin break off")]
+    #[error("the origin's responses are truncated")]
     Broken,
     /// The [`Verifier`] has found a mismatch.
     #[error("the body does not have the digest that the origin gives for it")]

@@ -70,7 +70,7 @@ pub enum Learned {
 
 /// All four ways of the bucket are taken by pinned stations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no room to pin station {mac} in VLAN {vlan}; raise the capacity of the station table")]
+#[error("no capacity to pin station {mac} in VLAN {vlan}; raise the capacity of the station table")]
 pub struct NoRoomToPin {
     /// The VLAN asked for.
     pub vlan: u16,

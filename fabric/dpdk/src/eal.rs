@@ -123,7 +123,7 @@ pub enum EalError {
     /// `rte_eal_init` failed.
     #[error(
         "DPDK does not start: {errno} (command line: {command_line}). It says more on standard error; \
-         it wants root or access to huge pages and devices"
+         it needs root or access to huge pages and devices"
     )]
     Init {
         /// Its reason.

@@ -58,7 +58,8 @@ pub enum KernelError {
     #[error("interface {interface} keeps its program: {reason}")]
     Attached { interface: String, reason: String },
     #[error(
-        "interface {interface} gets no packets, because it does not take the program: {reason}; set `kernel_path = \"never\"`, and restart the node"
+        "interface {interface} gets no packets, because the program cannot be attached: {reason}; set \
+         `kernel_path = \"never\"`, and restart the node"
     )]
     NoProgram { interface: String, reason: String },
 }

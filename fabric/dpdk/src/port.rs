@@ -120,7 +120,7 @@ pub enum PortProblem {
     )]
     NoBuffers,
     /// The driver has refused the new interface of a port.
-    #[error("{problem}. To try again, create {interface} anew, or restart the node")]
+    #[error("{problem}. To try again, recreate {interface}, or restart the node")]
     NotReopened {
         /// The name of the interface.
         interface: String,
@@ -133,7 +133,7 @@ pub enum PortProblem {
     )]
     NoTap(String),
     /// No card has the PCI address.
-    #[error("this machine has no card at this address; name one that `lspci -D` lists")]
+    #[error("this machine has no NIC at this address; name one that `lspci -D` lists")]
     NoCard,
     /// The device has fewer queues than there are workers.
     #[error("it has {offered} {direction} queues, {workers} workers need one each; {hint}")]

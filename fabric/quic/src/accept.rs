@@ -81,7 +81,7 @@ async fn admit(shared: &Arc<Shared>, incoming: Incoming, handshake: OwnedSemapho
             }
             let why = other.map_or_else(|why| why, |_| "it is this node's own".to_owned());
             one(&shared.counters.connections_misnamed);
-            tracing::warn!(%address, "a certificate is no peer's: {why}");
+            tracing::warn!(%address, "a certificate is not a valid peer certificate: {why}");
             return Farewell::Misnamed.say(&quic);
         }
     };
@@ -100,7 +100,7 @@ async fn admit(shared: &Arc<Shared>, incoming: Incoming, handshake: OwnedSemapho
     match timeout(HANDSHAKE, connection::tell(&quic, Control::Welcome)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return failed(&error),
-        Err(_) => return failed(&"it takes no word of welcome"),
+        Err(_) => return failed(&"it does not accept the greeting"),
     }
     shared.establish(&peer, Introduced { quic, origin: Origin::Accepted, chain, expires, slot });
 }

@@ -23,13 +23,13 @@ use crate::transport;
 pub(crate) enum DialError {
     #[error("no answer within {0} ms")]
     Timeout(u64),
-    #[error("this node has as many connections as it may")]
+    #[error("this node has reached its connection limit")]
     Full,
     #[error("the address cannot be dialed: {0}")]
     Address(#[from] quinn::ConnectError),
     #[error("{}", in_words(.0))]
     Connection(#[from] ConnectionError),
-    #[error("the peer is not who it should be: {0}")]
+    #[error("the peer has an unexpected identity: {0}")]
     Identity(String),
     #[error("the peer speaks another protocol")]
     Protocol,
@@ -42,14 +42,14 @@ fn in_words(error: &ConnectionError) -> String {
     let ConnectionError::ConnectionClosed(close) = error else { return error.to_string() };
     let why = match u64::from(close.error_code).checked_sub(0x100) {
         Some(44) => "it has been revoked",
-        Some(45) => "it has expired there",
-        Some(48) => "it does not know the authority",
+        Some(45) => "it has expired by the peer's clock",
+        Some(48) => "it does not know the CA",
         Some(116) => "none was shown",
         Some(120) => return "the peer speaks another version of the protocol".to_owned(),
         Some(40 | 42 | 43 | 46 | 49 | 51) => "it is not acceptable",
         _ => return error.to_string(),
     };
-    format!("the peer does not believe this node's certificate: {why}")
+    format!("the peer does not trust this node's certificate: {why}")
 }
 
 /// Dials the peer's addresses one after the other, and tells its link how it went.

@@ -292,7 +292,8 @@ impl Endpoint {
         for connection in shared.connections() {
             if let Err(why) = identity.verify(&connection.chain) {
                 one(&shared.counters.connections_expired);
-                tracing::info!(node = %connection.peer, "closed, as its certificate is not believed any more: {why}");
+                tracing::info!(node = %connection.peer, "closed, because its certificate is no longer \
+                     trusted: {why}");
                 connection.close(Farewell::Expired);
             }
         }

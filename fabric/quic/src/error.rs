@@ -10,22 +10,22 @@ use quinn::VarInt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The other end gave up: a call was dropped, or a stream.
-    #[error("it was given up at the other end")]
+    #[error("the peer cancelled it")]
     Cancelled,
     /// Nobody there serves the channel.
-    #[error("nobody there serves this channel; is the peer of another version?")]
+    #[error("the peer does not serve this channel; does it run another version?")]
     Channel,
     /// As many as allowed are being served.
-    #[error("the peer is busy; try again later, or another")]
+    #[error("the peer is busy; try again later, or try another peer")]
     Busy,
     /// A message was too large, or no message at all.
-    #[error("the peer does not take what was sent; is it too large, or the peer of another version?")]
+    #[error("the peer rejects the data; is it too large, or does the peer run another version?")]
     Malformed,
     /// It stood still for too long.
     #[error("the peer waited too long for the rest")]
     Stalled,
     /// A code of a later version.
-    #[error("for a reason unknown here (code {0})")]
+    #[error("for an unknown reason (code {0})")]
     Other(u64),
 }
 
@@ -82,11 +82,11 @@ impl Farewell {
     fn on_the_wire(self) -> (u32, &'static str) {
         match self {
             Farewell::Shutdown => (0, "the node shuts down"),
-            Farewell::Full => (1, "the node has as many connections as it may"),
+            Farewell::Full => (1, "the node has reached its connection limit"),
             Farewell::Misnamed => (2, "the certificate names no other node"),
-            Farewell::Retired => (3, "a newer connection took its place"),
-            Farewell::Unused => (4, "nobody used the connection"),
-            Farewell::Expired => (5, "the certificate has ended or is not believed any more"),
+            Farewell::Retired => (3, "a newer connection replaced it"),
+            Farewell::Unused => (4, "the connection was idle"),
+            Farewell::Expired => (5, "the certificate has expired or is no longer trusted"),
             Farewell::Revoked => (6, "this node was revoked"),
             Farewell::Upgrade => (7, "a new process takes the node over"),
             Farewell::TooOld => (8, "this node is too old for its peer; install release 0.6.0 first"),
@@ -98,7 +98,7 @@ impl Farewell {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreachable {
     /// Neither an address nor a connection.
-    #[error("nothing is known of node {0}; set its addresses first")]
+    #[error("node {0} is unknown; set its addresses first")]
     UnknownPeer(NodeId),
     /// The last dial failed, and the next is not due yet.
     #[error("node {node} cannot be reached: {why}; the next try is due in {} ms", left.as_millis())]
@@ -133,7 +133,7 @@ pub enum SendError {
         node: NodeId,
     },
     /// The peer serves no such channel; it is asked again after a while.
-    #[error("node {node} does not take channel {channel}")]
+    #[error("node {node} does not accept channel {channel}")]
     Refused {
         /// The channel's name.
         channel: &'static str,

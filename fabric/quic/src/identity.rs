@@ -43,15 +43,17 @@ pub struct Files {
 pub enum IdentityError {
     #[error("cannot read {}: {source}; check the path and who may read it", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
-    #[error("{} holds no {wanted}; give a PEM file with one, `-----BEGIN ...-----` and on", path.display())]
+    #[error("{} holds no {wanted}; give a PEM file with one, starting with \
+         `-----BEGIN ...-----`", path.display())]
     Empty { path: PathBuf, wanted: &'static str },
     #[error("cannot use {}: {reason}; `smartswitch pki show FILE` says what is in a certificate", path.display())]
     Unfit { path: PathBuf, reason: String },
     #[error("the certificate in {} expired at {}; if this machine's clock is right, renew it: `smartswitch pki node DIR --id {node} --renew`", path.display(), crate::pki::date(*at))]
     Expired { path: PathBuf, node: NodeId, at: SystemTime },
-    #[error("the certificate in {} only begins at {}; correct this machine's clock, or renew the certificate if it was signed with a wrong one", path.display(), crate::pki::date(*at))]
+    #[error("the certificate in {} is not valid before {}; correct this machine's clock, or renew the \
+         certificate if it was signed with a wrong one", path.display(), crate::pki::date(*at))]
     NotValidYet { path: PathBuf, at: SystemTime },
-    #[error("the certificate in {} is no node's: {reason}", path.display())]
+    #[error("the certificate in {} is not a node certificate: {reason}", path.display())]
     NoNode { path: PathBuf, reason: NoNode },
     #[error(
         "the certificate in {} is for node {found}, but this is node {own}; use the files that `smartswitch pki node DIR --id {own}` makes, or run this node as {found}", path.display()
@@ -59,7 +61,8 @@ pub enum IdentityError {
     OtherNode { path: PathBuf, found: NodeId, own: NodeId },
     #[error(transparent)]
     Signing(#[from] PkiError),
-    #[error("{} does not vouch for the certificates that the CA in {} signs: {reason}; give a valid CA with its chain, and add its root to `ca`", ca.display(), signer.display())]
+    #[error("{} does not validate the certificates that the CA in {} signs: {reason}; give a valid CA with \
+         its chain, and add its root to `ca`", ca.display(), signer.display())]
     UntrustedSigner { ca: PathBuf, signer: PathBuf, reason: String },
 }
 
@@ -73,8 +76,8 @@ impl IdentityError {
                 crate::pki::date(*at)
             ),
             Self::NotValidYet { path, at } => format!(
-                "the certificate in {} only begins at {}; correct this machine's clock, and if it is right, the node renews the \
-                 certificate by itself",
+                "the certificate in {} is not valid before {}; correct this machine's clock, and if it is \
+                 right, the node renews the certificate by itself",
                 path.display(),
                 crate::pki::date(*at)
             ),

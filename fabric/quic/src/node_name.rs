@@ -17,7 +17,7 @@ pub enum NoNode {
     Unnamed,
     #[error("it names several nodes, {0} and {1}; give each node a certificate of its own")]
     Several(NodeId, NodeId),
-    #[error("it is no certificate that can be read: {0}")]
+    #[error("it is not a readable certificate: {0}")]
     Unreadable(String),
 }
 

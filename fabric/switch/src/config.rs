@@ -303,7 +303,7 @@ fn gateway(document: &Document<'_>, host: Option<Ipv4Net>, beside: Option<&Besid
     // A /31 has no addresses for the network and for broadcasts (RFC 3021).
     let is_reserved = host.prefix_len() < 31 && [host.network(), host.broadcast()].contains(&gateway);
     if !host.contains(&gateway) || is_reserved || gateway == host.addr() {
-        let message = format!("the gateway {gateway} is no other host of the network {}", host.trunc());
+        let message = format!("the gateway {gateway} is not another host in the network {}", host.trunc());
         table.error(
             &span,
             message,
@@ -363,7 +363,7 @@ fn interface(table: &mut Reader<'_, '_>, key: &'static str, example: &str) -> Op
     let fits = (1..=15).contains(&name.value.len())
         && name.value.bytes().all(|byte| byte.is_ascii_graphic() && !matches!(byte, b'/' | b':' | b','));
     if !fits {
-        let message = format!("`{}` is no name for an interface", name.value);
+        let message = format!("`{}` is not a valid interface name", name.value);
         table.error(&name.span, message, format!("give 1 to 15 letters or digits, such as \"{example}\""));
         return None;
     }

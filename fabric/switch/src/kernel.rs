@@ -37,7 +37,8 @@ pub(crate) fn chain(
         Ok(()) => tracing::info!("the kernel handles gets itself"),
         Err(error) if config.kernel_path == KernelPath::Require => return Err(error.into()),
         Err(error) => {
-            tracing::warn!(%error, "the worker handles all gets: the kernel does not run the program for them")
+            tracing::warn!(%error, "the worker handles all gets: the kernel does not run the eBPF program \
+                 for them")
         }
     }
     Ok(())
@@ -53,7 +54,8 @@ pub(crate) fn attach(
 ) -> Result<Option<Kernel>, StartError> {
     let mut kernel = match Kernel::new(program, names, pins, config) {
         Err(error) if config.kernel_path != KernelPath::Require => {
-            tracing::warn!(%error, "workers handle all packets: the kernel does not run the program for them");
+            tracing::warn!(%error, "workers handle all packets: the kernel does not run the eBPF program \
+                 for them");
             return Ok(None);
         }
         kernel => kernel?,
@@ -115,7 +117,8 @@ impl Kernel {
                 if self.is_required || matches!(error, KernelError::NoProgram { .. }) {
                     return Err(error.into());
                 }
-                tracing::warn!(%error, port = name, "workers handle all packets of a port: the kernel does not run the program for it");
+                tracing::warn!(%error, port = name, "workers handle all packets of a port: the kernel does \
+                     not run the eBPF program for it");
                 Ok(false)
             }
         }
@@ -177,8 +180,8 @@ impl Kernel {
                 (false, None) => {
                     tracing::warn!(
                         interface,
-                        "workers send all packets to this port: it takes none from the kernel's program; if it is virtual, switch GRO on at \
-                         its other end (ethtool -K INTERFACE gro on)"
+                        "workers send all packets to this port: it accepts none from the XDP program; if it \
+                         is virtual, switch GRO on at its other end (ethtool -K INTERFACE gro on)"
                     );
                     self.refused.push(interface.to_owned());
                 }

@@ -190,7 +190,8 @@ pub struct Station {
 #[cfg(not(feature = "dpdk"))]
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "[dataplane] needs a program that was built with the feature `dpdk`; build it so, or remove [dataplane]"
+    "[dataplane] needs a binary that was built with the feature `dpdk`; use such a binary, or remove \
+     [dataplane]"
 )]
 pub struct StartError;
 

@@ -81,7 +81,8 @@ pub enum StartError {
     #[error("`kernel_path`: {0}")]
     Kernel(#[from] KernelError),
     #[error(
-        "`kernel_path = \"require\"`: port {0} cannot run a program in the kernel; use a device of `net_af_xdp` without `xdp_prog` or `start_queue`"
+        "`kernel_path = \"require\"`: port {0} cannot run an XDP program; use a device of `net_af_xdp` \
+         without `xdp_prog` or `start_queue`"
     )]
     NotInKernel(String),
 }
@@ -252,7 +253,7 @@ impl Switch {
         self.stop.store(true, Ordering::Release);
         for worker in self.workers.lock().drain(..) {
             if worker.thread.join().is_err() {
-                tracing::error!(core = worker.core, "a worker ended in a panic");
+                tracing::error!(core = worker.core, "a worker panicked");
             }
         }
     }

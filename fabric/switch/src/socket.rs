@@ -23,7 +23,7 @@ pub(crate) fn read(
         let remedy = format!(
             "give a path of at most {MAX_PATH} bytes that begins with `/`, without `,`, `=` and brackets"
         );
-        table.error(&path.span, format!("`{}` cannot be the socket of a guest", path.value), remedy);
+        table.error(&path.span, format!("`{}` is not a valid socket path for a guest", path.value), remedy);
     } else if taken.contains(&path.value) {
         let remedy = "give each virtual machine and each function its own socket";
         table.error(&path.span, format!("the socket `{}` is named twice", path.value), remedy);
@@ -42,7 +42,7 @@ pub(crate) fn probe_folder(table: &Reader<'_, '_>, key: &str, socket: &str, acce
         Err(Errno::ENOENT) if folder == Path::new("/run/smartswitch") => Ok(()),
         tried => tried.map_err(|error| {
             format!(
-                "cannot use {}: {}; make the folder, and let the node's user in",
+                "cannot use {}: {}; create the folder, and give the node's user access to it",
                 folder.display(),
                 error.desc()
             )

@@ -201,7 +201,8 @@ impl Watched {
         let fault = |(_, (name, device)): (PortId, &(String, PortSpec))| {
             let interface = device.interface().unwrap_or_default();
             format!(
-                "port `{name}` gets its frames without their VLAN tags, which joins the VLANs; run `ethtool -K {interface} rxvlan off`, or use net_af_packet"
+                "port `{name}` gets its frames without their VLAN tags, which merges the VLANs; run \
+                 `ethtool -K {interface} rxvlan off`, or use net_af_packet"
             )
         };
         stripping.map(fault).collect()

@@ -120,7 +120,7 @@ pub(crate) fn run(
     activity: &Activity,
 ) {
     if let Err(error) = prctl::set_timerslack(TIMER_SLACK_NS) {
-        tracing::warn!(%error, "the timer slack stays as it is; an idle worker wakes up to 50 µs late");
+        tracing::warn!(%error, "setting the timer slack failed; an idle worker wakes up to 50 µs late");
     }
     let (mut busy, mut rounds) = (0, 0);
     let mut now = clock.now();

@@ -27,7 +27,7 @@ const HANDLE_MAJOR: u16 = 0x5357;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum AttachError {
-    #[error("it has the qdisc `ingress`, which leaves no room for `clsact`")]
+    #[error("it has the qdisc `ingress`, which conflicts with `clsact`")]
     IngressQdisc,
     #[error(transparent)]
     Refused(#[from] ProgramError),

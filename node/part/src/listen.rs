@@ -75,10 +75,14 @@ impl ListenError {
         let remedy = match source.kind() {
             std::io::ErrorKind::AddrInUse => {
                 let port = address.port();
-                let owner = ports::owner(protocol, port).map(|owner| format!("{owner} has it: stop that"));
+                let owner = ports::owner(protocol, port)
+                    .map(|owner| format!("{owner} is using it: stop that process"));
                 let owner = owner.unwrap_or_else(|| {
                     let flag = if protocol == "tcp" { "-ltnp" } else { "-lunp" };
-                    format!("another user's process has it: `sudo ss {flag} 'sport = :{port}'` shows which; stop that")
+                    format!(
+                        "another user's process is using it: `sudo ss {flag} 'sport = :{port}'` shows \
+                         which; stop that process"
+                    )
                 });
                 format!("{owner}, or choose another address with {option}")
             }
@@ -100,7 +104,7 @@ impl ListenError {
         let folder = path.parent().unwrap_or(path).display();
         let remedy = match source.kind() {
             std::io::ErrorKind::AddrInUse => {
-                "another process serves it: stop that, or choose another path".to_owned()
+                "another process serves it: stop that process, or choose another path".to_owned()
             }
             std::io::ErrorKind::AlreadyExists => "remove the file, or choose another path".to_owned(),
             std::io::ErrorKind::NotFound => format!("make the folder {folder}, or choose another path"),

@@ -94,7 +94,7 @@ impl Metrics {
         (suffix, labels): (&'static str, &[(&str, &str)]),
         value: f64,
     ) {
-        debug_assert!(is_name(name), "{name} is no name of a metric");
+        debug_assert!(is_name(name), "{name} is not a valid metric name");
         debug_assert!(
             kind != Kind::Counter || name.ends_with("_total"),
             "{name} is a counter without _total"

@@ -80,7 +80,7 @@ pub fn release_all() {
 /// Reports the state of the service, such as `READY=1`.
 pub fn notify(state: &str) {
     if let Err(error) = send(state, &[]) {
-        tracing::warn!(%error, "systemd does not learn the state of the node");
+        tracing::warn!(%error, "systemd cannot be notified of the node's state");
     }
 }
 

@@ -116,7 +116,7 @@ function versionsOf(members) {
 const zoneRow = (zone, members, isOpen, rates) => {
   const button = node("button", { id: `zone-${zone.name}`, class: "fold", "aria-expanded": `${isOpen}` }, clipped(zone.name || "No zone"));
   const dots = members.slice(0, MAX_DOTS).map(member => node("i", { class: member.health, title: `${member.name}: ${member.health}` }));
-  const state = node("span", { class: zone.unwell ? "bad" : "soft" }, zone.unwell ? `${zone.unwell} of ${zone.nodes} unwell` : plural(zone.nodes, "node"));
+  const state = node("span", { class: zone.unwell ? "bad" : "soft" }, zone.unwell ? `${zone.unwell} of ${zone.nodes} unhealthy` : plural(zone.nodes, "node"));
   const requests = sum(members.map(member => rates.requests.get(member.id) ?? 0));
   return [button, state, clipped(versionsOf(members)), node("span", { class: "dots", "aria-hidden": "true" }, ...dots), "", ...trafficCells(zone.traffic, requests)];
 };
@@ -159,7 +159,7 @@ const fleetView = (fleet, rates) => {
   const block = (/** @type {string} */ id, /** @type {Node[]} */ children) => node("div", { id, class: "column" }, ...children);
   return [
     node("div", { id: "fleet-tiles", class: "tiles" },
-      tile("Nodes well", `${fleet.nodes.length - unwell.length} of ${fleet.nodes.length}`, note, { alarm: unwell.length > 0 }), ...trafficTiles(fleet.traffic, rates)),
+      tile("Healthy nodes", `${fleet.nodes.length - unwell.length} of ${fleet.nodes.length}`, note, { alarm: unwell.length > 0 }), ...trafficTiles(fleet.traffic, rates)),
     block("unwell", unwell.length ? [unwellCard(unwell)] : []),
     block("notes", fleet.notes.length ? [card("Differences between nodes", null, ...fleet.notes.map(text => node("p", { class: "wrap" }, text)))] : []),
     block("fleet-traffic", trafficSections(fleet.traffic, rates)),

@@ -225,7 +225,7 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
             "",
             "f:6:1: error: `cores` is missing in [dataplane]\n  remedy: add `cores = [1]`",
         ),
-        ("cores = [1, 2]", "cores = \"1\"", "f:7:9: error: `cores` in [dataplane]: it is no list"),
+        ("cores = [1, 2]", "cores = \"1\"", "f:7:9: error: `cores` in [dataplane]: it is not a list"),
         (
             "cores = [1, 2]",
             "cores = [1, 2]\nmtu = 90000",
@@ -289,11 +289,11 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
             "net_af_xdp0,iface=sw1",
             "f:16:10: error: port `sw1` already has the device",
         ),
-        ("name = \"tor-1\"", "name = \"tor 1\"", "f:3:8: error: `tor 1` is no name"),
+        ("name = \"tor-1\"", "name = \"tor 1\"", "f:3:8: error: `tor 1` is not a valid name"),
         (
             "\"ss0\"",
             "\"a-name-that-is-too-long\"",
-            "f:8:18: error: `a-name-that-is-too-long` is no name for an interface",
+            "f:8:18: error: `a-name-that-is-too-long` is not a valid interface name",
         ),
         (
             "[node]",
@@ -320,7 +320,7 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
         (
             "[node]",
             "[admin]\nhosts = [\"node1.example:9311\"]\n[node]",
-            "f:3:10: error: `node1.example:9311` in `hosts` is no name of a host\n  \
+            "f:3:10: error: `node1.example:9311` in `hosts` is not a valid host name\n  \
              remedy: give names without scheme and port, such as \"node1.example\"",
         ),
         (
@@ -332,7 +332,7 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
         (
             "[\"10.0.0.0/24\"]",
             "[\"10.0.7\"]",
-            "f:22:12: error: `clients` in [[pool]]: `10.0.7` is no network and no IP address\n  \
+            "f:22:12: error: `clients` in [[pool]]: `10.0.7` is not a valid network or IP address\n  \
              remedy: give networks such as \"10.0.0.0/24\", or addresses such as \"10.0.0.1\"",
         ),
         ("address = \"10.0.0.254/24\"", "", "f:6:1: error: `host_interface` needs the node's own address"),
@@ -351,7 +351,7 @@ fn the_gateway_is_another_host_of_the_nodes_network() {
     for wrong in ["10.0.1.253", "10.0.0.254", "10.0.0.0", "10.0.0.255"] {
         assert_problem(
             &with(wrong),
-            &format!("f:3:11: error: the gateway {wrong} is no other host of the network 10.0.0.0/24"),
+            &format!("f:3:11: error: the gateway {wrong} is not another host in the network 10.0.0.0/24"),
         );
     }
     let unused = "f:3:11: warning: `gateway` has no effect without a host interface";
@@ -425,10 +425,10 @@ fn frontends_and_limits_that_do_not_fit_are_named_with_a_remedy() {
         (
             "ca = \"servers.crt\"",
             "ca = \"servers.crt\"\nkey = \"x\"",
-            "f:21:7: error: `certificate` and `key` in [pool.server_tls] belong together\n  remedy: give both, or neither",
+            "f:21:7: error: `certificate` and `key` in [pool.server_tls] must be set together\n  remedy: give both, or neither",
         ),
-        ("mc.example", "mc example", "f:21:15: error: `mc example` is no name of a server"),
-        ("requests_per_s = 50000", "", "f:7:9: error: `burst` without `requests_per_s` limits nothing"),
+        ("mc.example", "mc example", "f:21:15: error: `mc example` is not a valid server name"),
+        ("requests_per_s = 50000", "", "f:7:9: error: `burst` without `requests_per_s` has no effect"),
         (
             "max_ttl_s = 86400",
             "max_ttl_s = 2592001",
@@ -850,7 +850,7 @@ fn how_the_directory_spreads_is_read() {
 #[test]
 fn what_is_wrong_with_a_member_is_said() {
     for (original, replaced, expected) in [
-        ("id = \"2a\"", "id = \"0\"", "f:3:6: error: `id` in [node]: `0` is no node id"),
+        ("id = \"2a\"", "id = \"0\"", "f:3:6: error: `id` in [node]: `0` is not a valid node id"),
         ("/var/lib/smartswitch", "data", "f:5:8: error: `data` depends on where the node is started"),
         (
             "address = \"10.0.1.254:6364\"",
@@ -858,18 +858,18 @@ fn what_is_wrong_with_a_member_is_said() {
             "f:8:10: error: others cannot reach 0.0.0.0:6364\n  remedy: add `address",
         ),
         ("key = \"2a.key\"", "", "f:7:1: error: `key` is missing in [fabric]"),
-        ("id = \"3\"\n", "id = \"2\"\n", "f:19:6: error: node 0000000000000002 is there twice"),
+        ("id = \"3\"\n", "id = \"2\"\n", "f:19:6: error: node 0000000000000002 is listed twice"),
         ("id = \"3\"\n", "id = \"2a\"\n", "f:19:6: error: node 000000000000002a is this node"),
         ("\"2\"]", "\"2\", \"7\"]", "f:23:12: warning: 4 founders tolerate no more failures than 3"),
         ("\"2\"]", "\"7\"]", "f:23:12: error: founder 0000000000000007 has no address"),
-        ("\"2\"]", "\"3\"]", "f:23:24: error: node 0000000000000003 is there twice"),
+        ("\"2\"]", "\"3\"]", "f:23:24: error: node 0000000000000003 is listed twice"),
         ("\"2\"]", "\"2\"]\nreplicas = 4", "f:24:12: error: 4 replicas tolerate no more failures than 3"),
     ] {
         assert_problem(&MEMBER.replacen(original, replaced, 1), expected);
     }
     let fabric = "[fabric]\nlisten = \"10.0.0.1:1\"\nca = \"a\"\ncertificate = \"b\"\nkey = \"c\"\n";
     for (other, expected) in [
-        ("[embedded]\n", "f:1:1: warning: [fabric] connects nothing"),
+        ("[embedded]\n", "f:1:1: warning: [fabric] has no effect"),
         ("[directory]\n", "f:1:1: warning: without [[fabric.peer]] this node cannot find"),
     ] {
         let found = parse(&format!("{fabric}{other}")).problems;

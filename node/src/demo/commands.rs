@@ -12,7 +12,7 @@ pub(super) fn list(origin: SocketAddr, nodes: &[Node]) -> Vec<String> {
     let (smartswitch, admin, files) = (own_command(), &nodes[0].admin, &nodes[nodes.len() - 1].files);
     let mut lines = Vec::new();
     if ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"].iter().any(|name| env::var_os(name).is_some()) {
-        lines.push("# Keep your proxy out of it.".to_owned());
+        lines.push("# Bypass your proxy.".to_owned());
         lines.push("export no_proxy=127.0.0.1 NO_PROXY=127.0.0.1".to_owned());
     }
     lines.extend([

@@ -112,7 +112,7 @@ impl Writer<'_> {
         self.line("[[pool]]");
         self.value("name", pool_name(self.name));
         for key in &pool.unknown {
-            self.note(&format!("`{key}` is no key of twemproxy, and is ignored"));
+            self.note(&format!("`{key}` is not a twemproxy key, and is ignored"));
         }
         self.listen(pool.listen.as_deref().ok_or("it has no `listen`")?)?;
         self.distribution(pool)?;
@@ -223,7 +223,7 @@ impl Writer<'_> {
     /// Returns `number`, or `most` with a note.
     fn at_most(&mut self, key: &str, number: u64, most: u64) -> Result<i64, String> {
         if number > most {
-            self.note(&format!("`{key}: {number}` is more than a node takes, which is {most}"));
+            self.note(&format!("`{key}: {number}` exceeds the node's maximum of {most}"));
         }
         integer(number.min(most))
     }
@@ -252,7 +252,7 @@ fn pool_name(name: &str) -> String {
 
 /// Finds the address that twemproxy listens on. Names are resolved here, as twemproxy does when it starts.
 fn listen(text: &str) -> Result<SocketAddr, String> {
-    let shape = || format!("`listen: {text}` is no address and port, such as 0.0.0.0:11211");
+    let shape = || format!("`listen: {text}` is not an address and port, such as 0.0.0.0:11211");
     let (host, port) = text.rsplit_once(':').ok_or_else(shape)?;
     let port: u16 = port.parse().map_err(|_| shape())?;
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);

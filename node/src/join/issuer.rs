@@ -116,7 +116,7 @@ impl Issuer {
         }
         let remedy = "correct it, unless the CA was made with a wrong clock";
         Some(format!(
-            "the issuer's clock is behind, because its CA only begins at {}; {remedy}",
+            "the issuer's clock is behind, because its CA is not valid before {}; {remedy}",
             date(begins)
         ))
     }

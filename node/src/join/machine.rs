@@ -219,7 +219,7 @@ fn choose(interfaces: &[(String, IpNet)], routes: &str) -> Result<IpAddr, String
     match (usable.iter().find(|(name, address)| Some(*name) == default && address.is_ipv4()), &usable[..]) {
         (Some((_, address)), _) | (None, [(_, address)]) => Ok(*address),
         (None, []) => {
-            Err("this machine has no address that others can reach; --address 127.0.0.1 serves for a trial"
+            Err("this machine has no address that others can reach; --address 127.0.0.1 works for a trial"
                 .into())
         }
         (None, several) => {

@@ -161,7 +161,8 @@ impl Renewal {
         let error = renewed.and(applied).err();
         let is_cut_off =
             !old.is_valid_at(now) || error.as_ref().is_some_and(|error| error.is::<ClockMismatch>());
-        let (verb, time) = if is_early { ("only begins", old.not_before) } else { ("ends", old.not_after) };
+        let (verb, time) =
+            if is_early { ("only becomes valid", old.not_before) } else { ("expires", old.not_after) };
         self.report(error.map(|error| Failure {
             text: format!("the certificate {verb} at {}, and renewing it failed: {error}", date(time)),
             is_urgent: is_cut_off || now + life / 3 >= old.not_after,

@@ -57,7 +57,7 @@ pub fn reload(options: &ReloadOptions) -> Result<(), Box<dyn Error>> {
     }
     match report.applied || options.dry_run && report.is_good() {
         true => Ok(()),
-        false => Err("the configuration has errors; the node goes on with the one it has".into()),
+        false => Err("the configuration has errors; the node keeps its current one".into()),
     }
 }
 

@@ -166,7 +166,9 @@ fn explain(error: RecordError) -> String {
             "another change came first; look at `smartswitch config show`, and try again".to_owned()
         }
         RecordError::Unavailable(_) => {
-            format!("{error}. The change may still take effect; `smartswitch config show` tells")
+            format!(
+                "{error}. The change may still take effect; `smartswitch config show` shows whether it did"
+            )
         }
         error => error.to_string(),
     }

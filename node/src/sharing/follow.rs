@@ -47,7 +47,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn unapplied(version: u64, reason: impl Display) -> Self {
-        let remedy = "Mend that and run `smartswitch reload`, or run `smartswitch config rollback`";
+        let remedy = "Fix that and run `smartswitch reload`, or run `smartswitch config rollback`";
         let fault =
             format!("cannot apply shared version {version}, and keeps its configuration: {reason}. {remedy}");
         Self { version: Some(version), fault, may_retry: true }

@@ -56,7 +56,7 @@ fn url_in_environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Opti
         match text.parse::<SecretUrl>() {
             Ok(url) if url.expose().scheme() == "http" => Ok(Some(url)),
             _ => Err(format!(
-                "{name} is no `http://` URL; give that of a collector nearby, such as http://HOST:4318"
+                "{name} is not an `http://` URL; give the URL of a nearby collector, such as http://HOST:4318"
             )),
         }
     };
@@ -89,7 +89,8 @@ fn sampling_in_environment(variable: &impl Fn(&str) -> Option<String>) -> Result
         _ => None,
     };
     let share = share.filter(|share| (0.0..=1.0).contains(share)).ok_or_else(|| {
-        "OTEL_TRACES_SAMPLER is no sampler with a share from 0 to 1; set `sample` in [telemetry]".to_owned()
+        "OTEL_TRACES_SAMPLER is not a sampler with a ratio from 0 to 1; set `sample` in [telemetry]"
+            .to_owned()
     })?;
     Ok(if root_sampler.is_some() { Sampling::parent_based(share) } else { Sampling::of_share(share) })
 }

@@ -36,7 +36,7 @@ impl TraceProblem {
 
     fn clear(&self) {
         if self.0.lock().take().is_some() {
-            tracing::info!("the collector takes traces again");
+            tracing::info!("the collector accepts traces again");
         }
     }
 
@@ -87,7 +87,7 @@ impl SpanExporter for Exporter {
         match &result {
             Ok(()) => self.problem.clear(),
             Err(error) => self.problem.set(&redact(&format!(
-                "the collector at {} does not take them: {error}; check it, and `otlp` in [telemetry]",
+                "the collector at {} does not accept them: {error}; check it, and `otlp` in [telemetry]",
                 self.collector
             ))),
         }

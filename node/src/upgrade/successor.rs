@@ -81,7 +81,7 @@ impl Successor {
         }
         match progress {
             Ok(Progress::Failed(error)) => error,
-            _ => UpgradeError::Failed(format!("the new process has not got ready within {STEP:?}")),
+            _ => UpgradeError::Failed(format!("the new process has not become ready within {STEP:?}")),
         }
     }
 }

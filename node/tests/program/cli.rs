@@ -241,7 +241,7 @@ fn check_finds_what_the_packet_path_would_refuse() {
     for (cores, devices, cause) in [
         ("1023", &["net_null0"][..], "cannot run on core 1023"),
         ("0", &["net_af_xdp0,iface=nowhere"], "no interface nowhere"),
-        ("0", &["ffff:ff:1f.7"], "no card at this address"),
+        ("0", &["ffff:ff:1f.7"], "no NIC at this address"),
         ("0, 1", &["net_af_packet0,iface=lo"], "set qpairs="),
         ("0", &copied, "already has the device `net_af_packet0`"),
     ] {

@@ -96,7 +96,7 @@ fn a_backup_becomes_the_data_of_another_node() {
     let file = file.to_str().unwrap();
     let backup = json(&node, &["backup", file]);
     assert_eq!((&backup["shards"], backup["bytes"].as_u64().unwrap() > 100), (&1.into(), true));
-    assert_has(&directory(&node, &["backup", file], 1), &["give a file that is not there yet"]);
+    assert_has(&directory(&node, &["backup", file], 1), &["give a file that does not exist yet"]);
 
     let restore = |data: &Path, code| {
         smartswitch(&["directory", "restore", file, "--data", data.to_str().unwrap()], code)
@@ -131,7 +131,7 @@ fn data_that_cannot_be_used_is_told_with_a_remedy() {
     assert!(!other.ready.contains("directory"));
 
     drop(node);
-    assert_waits("2", "give each node a place of its own");
+    assert_waits("2", "give each node its own folder");
     let identity = data.join("directory/IDENTITY");
     std::fs::write(&identity, "smartswitch directory\nformat 9\nnode 0000000000000001\n").unwrap();
     assert_waits("1", "upgrade this node");

@@ -71,7 +71,10 @@ fn assert_serves(node: &Node) {
 fn a_capacity_that_is_no_share_or_too_small_is_refused() {
     let place = Place::new();
     let report = check(&place.configure("101%", "1MiB"), 1);
-    assert_has(&report, &["`101%` is no whole share", "1MiB is too small", "at least 1GiB, or a share"]);
+    assert_has(
+        &report,
+        &["`101%` is not a whole percentage", "1MiB is too small", "at least 1GiB, or a share"],
+    );
 }
 
 #[test]

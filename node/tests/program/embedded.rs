@@ -136,7 +136,7 @@ fn a_taken_port_is_named_with_a_remedy() {
     };
     let message = run(&["--listen", &taken, "--admin", "127.0.0.1:0"]);
     assert!(message.contains(&format!("cannot listen on {taken} (tcp) for memcached")), "{message}");
-    let owner = format!("smartswitch (process {}) has it", node.pid());
+    let owner = format!("smartswitch (process {}) is using it", node.pid());
     assert!(message.contains(&owner) && message.contains("with --listen"), "{message}");
     let message = run(&["--listen", "127.0.0.1:0", "--admin", &node.admin.to_string()]);
     assert!(message.contains("for the admin server") && message.contains("--admin"), "{message}");

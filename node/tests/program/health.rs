@@ -142,7 +142,7 @@ fn long_a_lost_quorum_is_reported_with_the_missing_voter() {
     wait_for(&first, "status --all", 0, "healthy (2)");
     first.run("directory add-node 2", 0);
     first.stop(Signal::SIGKILL);
-    wait_for_fault(&second, "no_quorum", &format!("misses 0000000000000001 ({})", site.founder));
+    wait_for_fault(&second, "no_quorum", &format!("gets no answer from 0000000000000001 ({})", site.founder));
     let _first = site.start(1);
     wait_for(&second, "status --all", 0, "healthy (2)");
 }

@@ -115,7 +115,7 @@ fn an_unusable_ca_is_refused_with_the_reason() {
     Authority::create(&cluster.home.join("old"), "old", Validity { from: past(20), until: past(10) })
         .unwrap();
     for (script, words) in [
-        ("cp old/ca.crt .", "does not vouch for"),
+        ("cp old/ca.crt .", "does not validate"),
         ("cp old/ca.key tls.key", "it is not the key of"),
         ("cp old/ca.crt tls.crt", "replace its certificate"),
         ("openssl pkcs8 -topk8 -in old/ca.key -passout pass:secret >tls.key", "without a passphrase"),

@@ -56,10 +56,10 @@ fn what_is_there_is_kept_and_what_is_wrong_is_said() {
     let dir = fresh_directory().join("pki");
     let at = dir.to_str().unwrap();
     let none = pki(&["node", at, "--id", "1"], 1);
-    assert!(none.contains("there is no authority in") && none.contains("smartswitch pki init"), "{none}");
+    assert!(none.contains("there is no CA in") && none.contains("smartswitch pki init"), "{none}");
     pki(&["init", at, "--days", "10"], 0);
     let key = std::fs::read(dir.join("ca.key")).unwrap();
-    assert!(pki(&["init", at], 1).contains("ca.crt is there already, and is kept"));
+    assert!(pki(&["init", at], 1).contains("ca.crt already exists, and is left unchanged"));
     assert_eq!(std::fs::read(dir.join("ca.key")).unwrap(), key);
     let long = pki(&["node", at, "--id", "1", "--days", "11"], 1);
     assert!(long.contains("before the certificate would; give fewer days"), "{long}");

@@ -219,7 +219,7 @@ fn a_reload_that_fails_in_one_part_changes_no_other() {
     let any = "127.0.0.1:0";
     let proxy = Proxy::start("reload-undone", &text(1, any, any));
     for (pool, origin) in [(any, taken.as_str()), (taken.as_str(), any)] {
-        assert_has(&proxy.reload(&text(2, pool, origin), 1), &[&taken, "the configuration that it had"]);
+        assert_has(&proxy.reload(&text(2, pool, origin), 1), &[&taken, "keeps its previous configuration"]);
         let status = proxy.node.http("/api/status").1;
         assert!(
             status.contains("web-1") && !status.contains("web-2") && !status.contains("\"mc1\""),
@@ -261,7 +261,7 @@ fn a_second_node_does_not_share_the_address_of_a_pool_or_route() {
     for (listens, taken, key) in
         [([pool, free], pool, "`listen` in [[pool]]"), ([free, front], front, "`listen` in [[route]]")]
     {
-        let owner = format!("smartswitch (process {}) has it: stop that", first.node.pid());
+        let owner = format!("smartswitch (process {}) is using it: stop that process", first.node.pid());
         assert_has(&run(listens), &[&taken.to_string(), &owner, key]);
     }
 }

@@ -108,7 +108,7 @@ fn the_log_names_refused_clients_in_json_from_the_reload_that_sets_its_level() {
     );
     assert_has(
         &said(node.command("status").env("SMARTSWITCH_LOG", "verbose"), 2),
-        &["`verbose` is no log level"],
+        &["`verbose` is not a valid log level"],
     );
 }
 

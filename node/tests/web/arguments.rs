@@ -77,7 +77,7 @@ fn a_purge_of_something_unknown_fails_and_is_not_logged() {
         ("wbe/typo", "no node has an origin `wbe`"),
         ("Web/typo", "no node has an origin `Web`"),
         ("typo", "no node has an origin `typo`"),
-        ("'web/typo*'", "`*` is no wildcard"),
+        ("'web/typo*'", "`*` is not a wildcard"),
         ("https://other.example/web/typo", "give ORIGIN/PATH"),
         (&nodes.url(0, "typo"), "no node has an origin `typo`"),
         ("web/typo --nodes 1,77", "does not know node 0000000000000077"),

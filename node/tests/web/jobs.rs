@@ -34,7 +34,7 @@ fn a_folder_comes_to_a_zone_with_all_below_it() {
     nodes.shell.run(&nodes.command(0, "forget folder-0"));
     assert_eq!(paths.map(|path| is_cached(&nodes, 1, path)), [false; 3]);
     nodes.shell.run("ln -s . folder-0/set/loop");
-    nodes.shell.assert_fails(&bring("folder-0 --nodes all"), "does a symbolic link lead back?");
+    nodes.shell.assert_fails(&bring("folder-0 --nodes all"), "check for a symbolic link loop");
 }
 
 #[test]

@@ -192,7 +192,7 @@ fn credentials_reach_the_origin_and_are_never_printed() {
             "--mirror number 2: the URL is not valid: invalid port",
         ),
         ("--mirror http://alice:1/secret@127.0.0.1", 1, "%2F"),
-        ("--mirror pip=http://127.0.0.1/?secret", 1, "there are registry, "),
+        ("--mirror pip=http://127.0.0.1/?secret", 1, "the presets are registry, "),
         ("--mirror 127.0.0.1 http://alice:secret@127.0.0.1", 2, "unexpected argument 'http://...'"),
         ("--mirror http://alice:secret@127.0.0.1 --config node.toml", 2, "cannot be used with"),
         ("--mirror http://alice:secret@127.0.0.1 --memory 1MiB", 1, "give at least 64MiB"),

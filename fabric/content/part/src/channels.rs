@@ -171,7 +171,7 @@ async fn ask(files: &Files, lane: &Lane, question: Bytes) -> Result<Bytes, Failu
         .ok_or_else(|| Failure::unavailable("the node does not have this origin any more"))?;
     let _place = own.questions.try_acquire().map_err(|_| {
         Failure::unavailable(format!(
-            "{MAX_QUESTIONS} reads of this origin wait already: it is slow, or hangs"
+            "{MAX_QUESTIONS} reads of this origin are already waiting: it is slow, or hangs"
         ))
     })?;
     let answer = async {

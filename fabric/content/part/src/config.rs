@@ -206,7 +206,7 @@ fn origin(
         let name = name?;
         if origins.contains_key(&name.value) || registries.contains_key(&name.value) {
             let message = format!("there are two origins `{}`", name.value);
-            table.error(&name.span, message, "give each a name of its own");
+            table.error(&name.span, message, "give each a unique name");
         }
         if policy != DiskPolicy::default() {
             policies.insert(name.value.clone(), policy);

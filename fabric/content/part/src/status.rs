@@ -251,7 +251,7 @@ impl ContentPart {
                     return Err(format!("the origin answers {} for {name}", response.status()));
                 }
                 let Some(ContentLength(length)) = response.headers().typed_get::<ContentLength>() else {
-                    return Err(format!("the origin does not tell the length of {name}"));
+                    return Err(format!("the origin does not report the length of {name}"));
                 };
                 file_version::describe(response.headers(), length)
             }
@@ -278,10 +278,10 @@ impl ContentPart {
     async fn whereabouts(&self, Asked { name, query }: &Asked) -> Result<Whereabouts, String> {
         let slash = if name.ends_with('/') { "/" } else { "" };
         let suffix = query.as_ref().map_or_else(|| slash.to_owned(), |query| format!("{slash}?{query}"));
-        let name: Name = name.parse().map_err(|error| format!("`{name}` is no name: {error}"))?;
+        let name: Name = name.parse().map_err(|error| format!("`{name}` is not a valid name: {error}"))?;
         let name = name.as_name();
         if !name.starts_with(self.files.root().as_name()) {
-            return Err(format!("{name} is no file: names of files begin with {}", self.files.root()));
+            return Err(format!("{name} is not a file: file names begin with {}", self.files.root()));
         }
         let object = self.object_of(name, &suffix).await?;
         let Holders { copies, in_memory } = self.holders(&object.name).await;

@@ -11,7 +11,7 @@ pub const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, appli
 
 /// A response that is not the expected list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the origin's response is no {0}")]
+#[error("the origin's response is not a valid {0}")]
 pub struct Malformed(&'static str);
 
 /// A file of a collection.
@@ -27,7 +27,7 @@ pub struct Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadLine {
     /// It is no UTF-8, or has the zero bytes of UTF-16.
-    #[error("it is no text in UTF-8: save the list in that encoding, with one path on each line")]
+    #[error("it is not UTF-8 text: save the list in that encoding, with one path on each line")]
     NoText,
     /// It has a control character, such as the tab between two columns.
     #[error("it has the control character {0:?}: give only a path on each line")]

@@ -39,7 +39,7 @@ pub struct Mirror {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum BadMirror {
-    #[error("the word before `=` is no preset; there are {}", Preset::ALL.map(Preset::word).join(", "))]
+    #[error("the word before `=` is not a preset; the presets are {}", Preset::ALL.map(Preset::word).join(", "))]
     Preset,
     #[error("the URL is not valid: {0}; give one such as https://pypi.org")]
     Syntax(#[from] url::ParseError),

@@ -27,7 +27,7 @@ pub struct Place {
 
 /// An address that cannot be an origin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no address of an HTTP server")]
+#[error("this is not a valid HTTP server address")]
 pub struct NoPlace;
 
 /// A request that the origin must not get.

@@ -35,13 +35,15 @@ use naming::NodeId;
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum PkiError {
-    #[error("{} is there already, and is kept; choose another directory, or move it away", .0.display())]
+    #[error("{} already exists, and is left unchanged; choose another directory, or \
+         move it away", .0.display())]
     Exists(PathBuf),
-    #[error("{} is there already, and is kept; `--renew` gives node {node} a new certificate", path.display())]
+    #[error("{} already exists, and is left unchanged; `--renew` gives node {node} a new \
+         certificate", path.display())]
     NodeExists { path: PathBuf, node: NodeId },
-    #[error("{} is not there: node {node} has no certificate yet; leave `--renew` out", path.display())]
+    #[error("{} does not exist: node {node} has no certificate yet; leave `--renew` out", path.display())]
     NothingToRenew { path: PathBuf, node: NodeId },
-    #[error("there is no authority in {}; `smartswitch pki init {}` makes one", .0.display(), .0.display())]
+    #[error("there is no CA in {}; `smartswitch pki init {}` makes one", .0.display(), .0.display())]
     NoAuthority(PathBuf),
     #[error("cannot read {}: {source}; check the path and who may read it", path.display())]
     Unreadable { path: PathBuf, source: std::io::Error },
@@ -49,9 +51,10 @@ pub enum PkiError {
     Unwritable { path: PathBuf, source: std::io::Error },
     #[error("cannot use {}: {reason}", path.display())]
     Unfit { path: PathBuf, reason: String },
-    #[error("`{0}` is no host name or IP address that a certificate can hold")]
+    #[error("`{0}` is not a valid host name or IP address for a certificate")]
     Name(String),
-    #[error("the authority in {} ends on {}, before the certificate would; give fewer days, or make a new authority", dir.display(), date(*.ends))]
+    #[error("the CA in {} expires on {}, before the certificate would; give fewer days, or create \
+         a new CA", dir.display(), date(*.ends))]
     Outlives { dir: PathBuf, ends: SystemTime },
     #[error("the CA in {} expired at {}; replace its certificate", dir.display(), date(*.at))]
     CaExpired { dir: PathBuf, at: SystemTime },
@@ -69,10 +72,7 @@ pub enum PkiError {
 pub fn date(time: SystemTime) -> String {
     let whole = time::OffsetDateTime::from(time).replace_nanosecond(0);
     let format = &time::format_description::well_known::Rfc3339;
-    whole
-        .ok()
-        .and_then(|time| time.format(format).ok())
-        .unwrap_or_else(|| "a date beyond the calendar".to_owned())
+    whole.ok().and_then(|time| time.format(format).ok()).unwrap_or_else(|| "a date out of range".to_owned())
 }
 
 #[cfg(test)]

@@ -87,9 +87,9 @@ async fn connections_are_bounded_on_both_sides() {
     full.knows(&other);
     a.call(&full, "").await.unwrap();
     let refused = other.call(&full, "").await.unwrap_err().to_string();
-    assert!(refused.contains("the node has as many connections as it may"), "{refused}");
+    assert!(refused.contains("the node has reached its connection limit"), "{refused}");
     let refused = full.call(&other, "").await.unwrap_err().to_string();
-    assert!(refused.contains("this node has as many connections as it may"), "{refused}");
+    assert!(refused.contains("this node has reached its connection limit"), "{refused}");
     assert_eq!(full.count("connections_full"), 2);
     // A place that is free again is given again.
     a.endpoint.close().await;

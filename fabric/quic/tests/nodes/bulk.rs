@@ -89,7 +89,7 @@ async fn quic_tells_the_reason_for_a_refusal() {
     let (a, mut b) = pair(&Ca::new(), config());
     b.serve_tcp().await;
     let refused = a.endpoint.download(b.id(), &NOBODY, Bytes::new(), |len| vec![0; len]).await;
-    assert!(refused.unwrap_err().to_string().contains("nobody there serves"));
+    assert!(refused.unwrap_err().to_string().contains("the peer does not serve this channel"));
     assert!(a.endpoint.tcp_fallbacks().is_empty());
 }
 

@@ -101,7 +101,7 @@ async fn calls_that_fail_say_why() {
         async move { endpoint.call(id(2), channel, Bytes::from(vec![0; len]), time).await.unwrap_err() }
     };
     let unknown = call_within(&ASK, 0, PATIENCE).await;
-    assert!(unknown.to_string().contains("nothing is known of node 0000000000000002"), "{unknown}");
+    assert!(unknown.to_string().contains("node 0000000000000002 is unknown"), "{unknown}");
 
     a.knows(&b);
     let nobody = call_within(&NOBODY, 0, PATIENCE).await;

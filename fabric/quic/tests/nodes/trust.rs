@@ -68,7 +68,7 @@ async fn a_node_that_is_not_believed_is_told_so() {
     let b = theirs.node(2);
     a.knows(&b);
     let why = failure(&a, 2).await;
-    let expected = "does not believe this node's certificate: it does not know the authority";
+    let expected = "does not trust this node's certificate: it does not know the CA";
     assert!(why.contains(expected), "{why}");
     assert_eq!((a.connections(), b.connections()), (0, 0));
     until("the count", || b.count("handshakes_failed") == 1).await;

@@ -124,7 +124,7 @@ impl Disk {
         match (file::read_id(device, self.tuning.region)?, self.index.id()?) {
             (None, None) => self.clear(device),
             (file, index) if file == index => Ok(()),
-            _ => Err(io::Error::other("index and content do not belong together")),
+            _ => Err(io::Error::other("the index does not match the content")),
         }
     }
 

@@ -157,8 +157,9 @@ pub(super) fn probe(device: &dyn Device) -> io::Result<()> {
     device.read_at(read.as_mut_slice(), BLOCK as u64)?;
     match read.as_slice() == written.as_slice() {
         true => Ok(()),
-        false => {
-            Err(io::Error::new(ErrorKind::InvalidData, "the disk returns other bytes than were written"))
-        }
+        false => Err(io::Error::new(
+            ErrorKind::InvalidData,
+            "the disk returns data that differs from what was written",
+        )),
     }
 }

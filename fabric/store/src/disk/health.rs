@@ -140,7 +140,7 @@ impl Health {
     pub(crate) fn recover(&self) {
         let mut state = self.state();
         if state.overdue().is_none() && state.bypassed.take().is_some() {
-            tracing::info!(path = %state.path.display(), "the store's disk is well, and used again");
+            tracing::info!(path = %state.path.display(), "the store's disk is healthy, and in use again");
         }
         drop(state);
         self.changed.notify_all();

@@ -224,7 +224,7 @@ impl Running {
 
     fn release(&self) {
         if self.threads.receiver_count() > 0 {
-            tracing::warn!("the store's disk hangs: what was to be written is lost");
+            tracing::warn!("the store's disk hangs: pending writes are lost");
             return;
         }
         self.disk.index.close();

@@ -269,7 +269,8 @@ impl Diversion {
                 Ok(()) if *role == Role::Veth => self.veth_index = Some(interface.index),
                 Ok(()) => {}
                 Err(error) => troubles.push(format!(
-                    "{} does not take the node's TC program: {error}; the node needs the modules sch_ingress and cls_bpf",
+                    "{} rejects the node's TC program: {error}; the node needs the modules sch_ingress \
+                     and cls_bpf",
                     interface.name
                 )),
             }

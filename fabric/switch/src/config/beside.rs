@@ -50,7 +50,7 @@ pub(super) fn read(table: &mut Reader<'_, '_>) -> Option<Located<Beside>> {
         && is_bridge
     {
         let remedy = "keep `bridge` if this host switches the rack, and otherwise `interface`";
-        table.error(&plain.span, "`bridge` and `interface` exclude one another", remedy);
+        table.error(&plain.span, "`bridge` and `interface` are mutually exclusive", remedy);
     }
     let Some(name) = bridge.or(plain) else {
         if let Some(key) = manages_vips {
@@ -72,7 +72,7 @@ pub(super) fn port(
 ) -> Port {
     let key = beside.key();
     let refuse = |other: &str, remedy: &str| {
-        table.error(span, format!("`{key}` and {other} exclude one another"), remedy);
+        table.error(span, format!("`{key}` and {other} are mutually exclusive"), remedy);
     };
     if table.has("port") {
         refuse(

@@ -139,7 +139,7 @@ fn bond(table: &mut Reader<'_, '_>, number: usize) -> Option<Located<String>> {
     let problem = match PortSpec::bond(number, members.iter().map(|member| member.value.trim())) {
         Ok(_) if members.is_empty() => "`bond` is empty".to_owned(),
         Ok(bond) => return Some(Located { value: bond.to_string(), span }),
-        Err(member) => format!("`{member}` in `bond` is no PCI address"),
+        Err(member) => format!("`{member}` in `bond` is not a PCI address"),
     };
     table.error(&span, problem, "list its NICs, such as [\"0000:03:00.0\", \"0000:03:00.1\"]");
     None

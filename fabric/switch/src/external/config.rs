@@ -34,17 +34,17 @@ pub(crate) fn read(document: &Document<'_>, mut sockets: Vec<String>) -> Vec<Fun
         } else if is_alone && !table.has("socket") {
             table.error(
                 &table.span,
-                "the function runs nowhere",
+                "no node runs the function",
                 "add `socket`, or [fabric] if another node runs it",
             );
         } else if rules.is_empty() && (is_alone || socket.is_none()) {
-            table.warn(&table.span, "no packet visits the function", "add [[function.match]]");
+            table.warn(&table.span, "no packets are sent to the function", "add [[function.match]]");
         }
         if functions.len() == MAX_FUNCTIONS {
             table.error(
                 &table.span,
                 format!("a node has at most {MAX_FUNCTIONS} functions"),
-                "join some in one program",
+                "combine some of them in one program",
             );
         }
         if let Some(name) = name {

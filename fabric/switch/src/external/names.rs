@@ -52,7 +52,7 @@ pub(super) async fn keep(part: &ExternalFunctions, directory: &Directory) {
     let mut cache = None;
     loop {
         if let Err(error) = compare(part, directory, &mut cache).await {
-            tracing::debug!(%error, "the directory does not tell where functions run");
+            tracing::debug!(%error, "the directory does not report where functions run");
         }
         tokio::time::sleep(PAUSE).await;
     }

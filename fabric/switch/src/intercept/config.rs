@@ -27,7 +27,8 @@ pub fn check<'s>(
     clients: &[IpNet],
 ) {
     if !clients.iter().any(|network| network.addr().is_ipv4() && !network.addr().is_loopback()) {
-        let message = format!("{owner} intercepts nobody: `clients` has no IPv4 network of other machines");
+        let message =
+            format!("{owner} intercepts no clients: `clients` has no IPv4 network of other machines");
         document.error(span, message, "name the rack's network, such as clients = [\"10.0.1.0/24\"]");
     }
     if crate::Config::read(document).is_some_and(|switch| !switch.host_has_address())

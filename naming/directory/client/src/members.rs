@@ -124,7 +124,7 @@ impl Members<'_> {
             self.client.refresh_in_background();
             if Instant::now() > deadline {
                 let (members, waited) = (known.members.clone(), self.client.0.settings.timeout);
-                let last = "no member leads".to_owned();
+                let last = "no member is the leader".to_owned();
                 return Err(Error::NoQuorum { shard: self.shard, members, waited, last });
             }
             sleep(LOOK).await;

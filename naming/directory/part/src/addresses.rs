@@ -63,7 +63,7 @@ impl Addresses {
         for (name, error) in lookups.iter().filter_map(|(name, last)| Some((name, last.error.as_ref()?))) {
             let text = format!("cannot resolve {name} in [fabric]: {error}; check DNS and /etc/hosts");
             if *name == fabric.address && addresses.own.is_empty() {
-                addresses.fault = Some(format!("other nodes have no address of this one: {text}"));
+                addresses.fault = Some(format!("other nodes have no address for this node: {text}"));
             } else {
                 addresses.notes.push(text);
             }
@@ -144,7 +144,7 @@ fn usable(found: BTreeSet<SocketAddr>, listen: SocketAddr) -> Result<Vec<SocketA
     let usable: Vec<_> = found.iter().copied().filter(suits).take(MAX_ADDRESSES).collect();
     match found.first() {
         Some(first) if usable.is_empty() => {
-            Err(format!("its address {} does not suit a node that listens at {listen}", first.ip()))
+            Err(format!("its address {} is not usable for a node that listens at {listen}", first.ip()))
         }
         _ => Ok(usable),
     }

@@ -57,7 +57,7 @@ async fn ask(directory: &Directory) {
         }
         let is_founding = directory.health.is_founder && !waiting.joins;
         if is_founding && !waiting.text.is_empty() && said.as_ref() != Some(&waiting.text) {
-            tracing::warn!("the node has no part in the directory yet: {}", waiting.text);
+            tracing::warn!("the node has not joined the directory yet: {}", waiting.text);
             said = Some(waiting.text);
         }
         directory.looked_up().await;

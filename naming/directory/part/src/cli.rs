@@ -253,7 +253,7 @@ fn remove(admin: &Admin, node: &str, force: bool, json: bool) -> Result<(), Box<
     if json {
         return print(&json!({ "node": node.to_string(), "shards": shards }));
     }
-    say(format_args!("node {node} is a member of no shard, of {}", shards.len()));
+    say(format_args!("node {node} is not a member of any shard, out of {}", shards.len()));
     Ok(())
 }
 

@@ -79,7 +79,7 @@ impl Config {
         let fabric = document.table("fabric").and_then(|table| fabric(document, table, node));
         let Some(table) = document.table("directory") else {
             if let Some(section) = section {
-                document.warn(&section, "[fabric] connects nothing without [directory]", "add [directory]");
+                document.warn(&section, "[fabric] has no effect without [directory]", "add [directory]");
             }
             return None;
         };
@@ -229,7 +229,7 @@ fn peer(mut table: Reader<'_, '_>, own: NodeId, known: &mut BTreeMap<NodeId, Hos
         let problem = match id.value {
             id if id == own => Some((format!("node {id} is this node"), "name other nodes only")),
             id if known.contains_key(&id) => {
-                Some((format!("node {id} is there twice"), "remove one of them"))
+                Some((format!("node {id} is listed twice"), "remove one of them"))
             }
             _ => None,
         };
@@ -274,7 +274,7 @@ fn check_founders(table: &Reader<'_, '_>, founders: &Located<Vec<Located<NodeId>
         if founders.value[..place].iter().any(|other| other.value == founder.value) {
             table.error(
                 &founder.span,
-                format!("node {} is there twice", founder.value),
+                format!("node {} is listed twice", founder.value),
                 "remove one of them",
             );
         }

@@ -68,7 +68,7 @@ pub(super) async fn keep(directory: Arc<Directory>, after: Duration) {
                 continue;
             }
             if let Err(error) = members::remove(&directory.client, node).await {
-                let remedy = format!("mend that, or try `smartswitch directory remove-node {node}`");
+                let remedy = format!("fix that, or try `smartswitch directory remove-node {node}`");
                 directory
                     .retries
                     .fail("expiry", format!("cannot remove the expired node {node}: {error}; {remedy}"));

@@ -112,7 +112,8 @@ struct Asked {
 
 impl Asked {
     fn name(&self) -> Result<Name, Failed> {
-        let wrong = |error| Failed(StatusCode::BAD_REQUEST, format!("`{}` is no name: {error}", self.name));
+        let wrong =
+            |error| Failed(StatusCode::BAD_REQUEST, format!("`{}` is not a valid name: {error}", self.name));
         self.name.parse().map_err(wrong)
     }
 

@@ -80,7 +80,7 @@ impl Kind for Names {
         let opening = Directory::open(config, &wiring.node, channels, !wiring.is_default);
         let part = match Handle::current().block_on(opening) {
             Err(error) if wiring.is_default => {
-                tracing::warn!(%error, "the node goes on without a directory");
+                tracing::warn!(%error, "the node continues without a directory");
                 return Ok(None);
             }
             opened => Arc::new(opened?),

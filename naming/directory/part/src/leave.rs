@@ -177,7 +177,8 @@ fn warnings(voters: usize, replicas: usize, ca_key: Option<&Path>) -> Vec<String
     let mut warnings = Vec::new();
     if voters < replicas.min(3) {
         warnings.push(
-            "the directory has fewer than three voters, and survives the loss of none; add a node".to_owned(),
+            "the directory has fewer than three voters, and cannot survive the loss of a voter; add a node"
+                .to_owned(),
         );
     }
     if let Some(ca_key) = ca_key.filter(|path| path.exists()) {

@@ -115,7 +115,7 @@ pub enum OpenError {
     Store(#[from] StoreError),
     #[error("no thread for the network of the directory: {0}")]
     Thread(std::io::Error),
-    #[error("opening the directory ended in a panic")]
+    #[error("opening the directory panicked")]
     Panicked,
 }
 

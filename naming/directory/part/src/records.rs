@@ -71,7 +71,10 @@ impl Records {
         let path = mirror_path(data);
         let mirror = file::read(&path);
         let fault = mirror.as_ref().err().map(|error| {
-            format!("{error}; revocations do not hold at this node until it reaches the directory, which replaces the file")
+            format!(
+                "{error}; revocations are not enforced on this node until it reaches the directory, \
+                 which replaces the file"
+            )
         });
         let mirror = mirror.unwrap_or_default();
         Self {

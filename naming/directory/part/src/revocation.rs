@@ -135,7 +135,7 @@ impl Directory {
             let source = peer.map_or_else(|| "the directory".to_owned(), |peer| format!("node {peer}"));
             let remedy =
                 "to use this machine again, remove its configuration and data, and add it with a new id";
-            faults.insert(0, format!("this node was revoked, says {source}; {remedy}"));
+            faults.insert(0, format!("this node was revoked, according to {source}; {remedy}"));
         }
         faults
     }

@@ -40,8 +40,8 @@ pub enum SplitError {
     )]
     DividesNodes(Name),
     #[error(
-        "{at} was split off as shard {shard}, which has no leader after {PATIENCE:?}: see that a majority of its members runs and that \
-         they reach one another ({error})"
+        "{at} was split off as shard {shard}, which has no leader after {PATIENCE:?}: check that a majority \
+         of its members runs and that they reach one another ({error})"
     )]
     Headless { at: Name, shard: ShardId, error: Error },
     #[error(transparent)]

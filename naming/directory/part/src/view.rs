@@ -227,7 +227,8 @@ impl Overview {
         }
         let Shard { id, .. } = self.shards.iter().find(|shard| shard.leader.is_none())?;
         Some(format!(
-            "shard {id} has no leader: see that a majority of its members runs and that they reach one another"
+            "shard {id} has no leader: check that a majority of its members runs and that they reach \
+             one another"
         ))
     }
 }

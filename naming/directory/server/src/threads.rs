@@ -21,7 +21,7 @@ use crate::driver::Shared;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the thread `{thread}` of the name directory panicked: {message}; what was acknowledged is on the disk: start the node again, \
-     and if it ends so every time, remove it from its groups and add another node in its place"
+     and if it panics every time, remove it from its groups and add another node in its place"
 )]
 pub struct Panicked {
     /// The name of the thread.

@@ -9,8 +9,9 @@ use crate::Position;
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum OpenError {
     #[error(
-        "the snapshot of the state is at entry {snapshot}, the log has entries {first} to {last}: they do not belong to the same member's \
-         directory; restore both from one backup, or remove the member from its group and add it anew with an empty directory"
+        "the snapshot of the state is at entry {snapshot}, the log has entries {first} to {last}: they do \
+         not belong to the same member's directory; restore both from one backup, or remove the member from \
+         its group and add it again with an empty directory"
     )]
     NotTogether { snapshot: Position, first: u64, last: u64 },
     #[error("invalid settings: {0}")]
@@ -98,7 +99,7 @@ pub enum StepError {
     Misdelivered { to: NodeId, id: NodeId },
     #[error(
         "leader {leader} says that this member acknowledged entries up to {acknowledged}, but its log ends at {last}: it lost part \
-         of its log, and with it its vote; remove it from the group and add it anew with an empty directory"
+         of its log, and with it its vote; remove it from the group and add it again with an empty directory"
     )]
     LostLog { leader: NodeId, acknowledged: u64, last: u64 },
     #[error("node {from} acknowledges entry {index}, but the log ends at {last}")]

@@ -51,7 +51,7 @@ impl NodeNames {
             )),
             (several, _) => {
                 let ids: Vec<String> = several.iter().map(NodeId::to_string).collect();
-                Err(format!("`{text}` fits several nodes; give one of these ids: {}", ids.join(", ")))
+                Err(format!("`{text}` matches several nodes; give one of these ids: {}", ids.join(", ")))
             }
         }
     }

@@ -23,7 +23,9 @@ impl FromStr for Capacity {
             return text.parse().map(Self::Size).map_err(|error| error.to_string());
         };
         let percent = number.trim_end().parse().ok().filter(|percent| (1..=100).contains(percent));
-        percent.map(Self::Percent).ok_or_else(|| format!("`{text}` is no whole share from 1% to 100%"))
+        percent
+            .map(Self::Percent)
+            .ok_or_else(|| format!("`{text}` is not a whole percentage from 1% to 100%"))
     }
 }
 

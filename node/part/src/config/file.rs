@@ -34,7 +34,7 @@ pub struct Overlay {
 pub enum Unreadable {
     #[error("cannot read {name}: {source}; check the path and its permissions")]
     File { name: String, source: io::Error },
-    #[error("cannot read {name}: it is no text; a configuration is TOML in UTF-8")]
+    #[error("cannot read {name}: it is not a text file; a configuration is TOML in UTF-8")]
     NoText { name: String },
     #[error(
         "cannot read {name}: a configuration has at most {}, with the files in conf.d; check the path",

@@ -57,7 +57,7 @@ pub(super) fn check(problems: &mut Problems<'_>) {
     for Probe { span, run, .. } in probes {
         if let Err(error) = run() {
             let (message, remedy) =
-                error.rsplit_once("; ").unwrap_or((&error, "mend the file, or name another one"));
+                error.rsplit_once("; ").unwrap_or((&error, "fix the file, or name another one"));
             problems.error(&span, message, remedy);
         }
     }

@@ -63,7 +63,8 @@ fn explain(doubt: &Doubt<'_>) -> (String, String) {
         Doubt::Unset(name) => (
             format!("the environment variable `{name}` is not set, so `${{{name}}}` stays"),
             format!(
-                "set it, give a default as in `${{{name}:-value}}`, or write `$${{{name}}}` if the text is meant"
+                "set it, give a default as in `${{{name}:-value}}`, or write `$${{{name}}}` for the \
+                 literal text"
             ),
         ),
         Doubt::Encoded(name) => (

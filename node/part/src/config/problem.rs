@@ -103,7 +103,8 @@ impl<'a> Problems<'a> {
         }
         let column = self.split(span.start).1.rsplit('\n').next().map_or(0, str::len);
         self.name_pasted(&(span.start - column..usize::MAX));
-        let remedy = "mend the syntax: `key = value`, once for each key; texts stand in quotes, lists in [ ]";
+        let remedy =
+            "fix the syntax: `key = value`, once for each key; put strings in quotes, and lists in [ ]";
         self.add(Severity::Error, span, format!("not TOML: {message}"), remedy.to_owned());
     }
 
@@ -116,7 +117,7 @@ impl<'a> Problems<'a> {
             characters.find_map(|(at, character)| Some((span.start + at, character, pasted(character)?)))
         {
             let message =
-                format!("here is {name} (U+{:04X}), as in text from a web page", u32::from(character));
+                format!("found {name} (U+{:04X}), as in text from a web page", u32::from(character));
             self.add(Severity::Error, &(at..at), message, remedy.to_owned());
         }
     }
@@ -178,7 +179,7 @@ fn pasted(character: char) -> Option<(&'static str, &'static str)> {
         '\u{a0}' | '\u{202f}' => ("a no-break space", "type a plain space in its place"),
         '\u{2000}'..='\u{200a}' | '\u{3000}' => ("a special space", "type a plain space in its place"),
         '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' => {
-            ("an invisible character", "delete it, or type the line anew")
+            ("an invisible character", "delete it, or retype the line")
         }
         '\u{2018}'..='\u{201f}' | '«' | '»' => ("a curly quote", "type straight quotes: \""),
         '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a typographic dash", "type `-` in its place"),

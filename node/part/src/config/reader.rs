@@ -257,8 +257,12 @@ impl<'a, 't> Reader<'a, 't> {
     pub fn float(&mut self, key: &'static str, least: f64) -> Option<Located<f64>> {
         self.read(key, &format!("a number of at least {least}"), |value| {
             let number: f64 = match value {
-                DeValue::Float(number) => number.as_str().parse().map_err(|_| "no number".to_owned())?,
-                DeValue::Integer(number) => number.as_str().parse().map_err(|_| "no number".to_owned())?,
+                DeValue::Float(number) => {
+                    number.as_str().parse().map_err(|_| "it is not a number".to_owned())?
+                }
+                DeValue::Integer(number) => {
+                    number.as_str().parse().map_err(|_| "it is not a number".to_owned())?
+                }
                 other => return Err(not("a number", other)),
             };
             if number >= least && number.is_finite() {
@@ -312,7 +316,7 @@ impl<'a, 't> Reader<'a, 't> {
         let DeValue::Array(array) = value.into_inner() else {
             self.error(
                 &span,
-                format!("`{key}` in {}: it is no list", self.title),
+                format!("`{key}` in {}: it is not a list", self.title),
                 format!("give {expected} in [ ]"),
             );
             return None;
@@ -362,7 +366,7 @@ impl<'a, 't> Reader<'a, 't> {
         let span = value.span();
         let remedy = format!("write {title} and its keys below, once for each");
         let DeValue::Array(array) = value.into_inner() else {
-            self.error(&span, format!("`{key}` in {} is no list of tables", self.title), remedy);
+            self.error(&span, format!("`{key}` in {} is not a list of tables", self.title), remedy);
             return Vec::new();
         };
         let mut tables = Vec::new();
@@ -426,7 +430,7 @@ fn not(expected: &str, value: &DeValue<'_>) -> String {
     let kind = match value {
         DeValue::String(_) => "a text",
         DeValue::Integer(_) => "a whole number",
-        DeValue::Float(_) => "a number with a point",
+        DeValue::Float(_) => "a decimal number",
         DeValue::Boolean(_) => "a boolean",
         DeValue::Datetime(_) => "a date",
         DeValue::Array(_) => "a list",

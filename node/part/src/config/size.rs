@@ -27,7 +27,7 @@ const UNITS: [(&str, u64); 14] = [
 
 /// A text that is no byte size.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no size; write a whole number and a unit, such as `64MiB`, `512KiB` or `1GiB`")]
+#[error("`{0}` is not a valid size; write a whole number and a unit, such as `64MiB`, `512KiB` or `1GiB`")]
 pub struct NotASize(String);
 
 impl FromStr for ByteSize {

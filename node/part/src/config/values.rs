@@ -36,7 +36,7 @@ pub fn name_with(table: &mut Reader<'_, '_>, signs: &str, most: usize) -> Option
         && name.value.bytes().all(|byte| byte.is_ascii_alphanumeric() || is_sign(byte));
     if !fits {
         let remedy = format!("give a name of letters, digits, {signs}, at most {most}");
-        table.error(&name.span, format!("`{}` is no name", name.value), remedy);
+        table.error(&name.span, format!("`{}` is not a valid name", name.value), remedy);
         return None;
     }
     Some(name)
@@ -91,7 +91,9 @@ impl FromStr for Network {
                 Err(format!("no client has the address {text}; all addresses are `{text}/0`"))
             }
             Ok(address) => Ok(Self(address.into())),
-            Err(_) => text.parse().map(Self).map_err(|_| format!("`{text}` is no network and no IP address")),
+            Err(_) => {
+                text.parse().map(Self).map_err(|_| format!("`{text}` is not a valid network or IP address"))
+            }
         }
     }
 }
@@ -116,7 +118,7 @@ pub fn networks(table: &mut Reader<'_, '_>, key: &'static str) -> Option<Located
     if networks.value.is_empty() && table.errors() == errors {
         table.warn(
             &networks.span,
-            format!("`{key} = []` lets nobody connect"),
+            format!("`{key} = []` allows no client to connect"),
             "name the networks that may connect, such as \"10.0.0.0/24\"",
         );
     }
@@ -128,7 +130,7 @@ pub fn networks(table: &mut Reader<'_, '_>, key: &'static str) -> Option<Located
 pub fn hosts(table: &mut Reader<'_, '_>, key: &'static str) -> Vec<String> {
     let names = table.parsed_list::<String>(key, HOSTS).map_or(Vec::new(), |names| names.value);
     for name in names.iter().filter(|name| ServerName::try_from(name.value.as_str()).is_err()) {
-        let message = format!("`{}` in `{key}` is no name of a host", name.value);
+        let message = format!("`{}` in `{key}` is not a valid host name", name.value);
         table.error(&name.span, message, format!("give {HOSTS}"));
     }
     names.into_iter().map(|name| name.value).collect()
@@ -216,7 +218,8 @@ fn with_capacity(
                 let (share, least) = (ByteSize(share.unwrap_or(0)), ByteSize(least_share));
                 if share < least {
                     let warning = format!(
-                        "{percent}% of the filesystem is less than {least}, which the cache takes at least; raise `capacity`"
+                        "{percent}% of the filesystem is less than {least}, the minimum for the cache; \
+                         raise `capacity`"
                     );
                     table.advise("capacity", || Err(warning));
                 }
@@ -248,7 +251,7 @@ pub fn rate(table: &mut Reader<'_, '_>, key: &'static str, burst_key: &'static s
     let per_second = table.integer(key, 1..=MAX_PER_SECOND.into());
     let burst = table.integer(burst_key, 1..=MAX_PER_SECOND.into());
     if let (Some(burst), false) = (&burst, table.has(key)) {
-        let message = format!("`{burst_key}` without `{key}` limits nothing");
+        let message = format!("`{burst_key}` without `{key}` has no effect");
         table.error(&burst.span, message, format!("add `{key} = 10000`, or remove `{burst_key}`"));
     }
     let per_second = per_second?.value as u32;
@@ -281,14 +284,14 @@ pub fn server_tls(table: &mut Reader<'_, '_>, owner: &str) -> Option<ServerTls> 
     let certificate = table.file("certificate");
     let key = table.file("key");
     if let (Some(alone), None) | (None, Some(alone)) = (&certificate, &key) {
-        let message = format!("`certificate` and `key` in [{owner}server_tls] belong together");
+        let message = format!("`certificate` and `key` in [{owner}server_tls] must be set together");
         table.error(&alone.span, message, "give both, or neither");
     }
     let identity = certificate.zip(key).map(|(certificate, key)| (certificate.value, key.value));
     let server_name = table.text("server_name").and_then(|name| {
         let parsed = ServerName::try_from(name.value.clone()).ok();
         if parsed.is_none() {
-            let message = format!("`{}` is no name of a server", name.value);
+            let message = format!("`{}` is not a valid server name", name.value);
             table.error(&name.span, message, "give a DNS name such as \"mc.example\", or an IP address");
         }
         parsed

@@ -39,7 +39,7 @@ pub(super) async fn detect(tcp: &mut TcpStream) -> io::Result<Option<Vec<u8>>> {
     tcp.read_exact(&mut start).await?;
     let len = start[PREFACE.len()..][..3].iter().fold(0, |len, byte| len << 8 | usize::from(*byte));
     if !start.starts_with(PREFACE) || len > MAX_FRAME_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not go on with HTTP/2"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not continue with HTTP/2"));
     }
     let mut settings = vec![0; len];
     tcp.read_exact(&mut settings).await?;

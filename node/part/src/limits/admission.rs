@@ -116,7 +116,7 @@ impl Admission {
         let limited =
             socket.set_tcp_keepalive(&keepalive).and_then(|()| socket.set_tcp_user_timeout(Some(stall)));
         if let Err(error) = limited {
-            tracing::debug!(%error, "a connection has no limit for stalls");
+            tracing::debug!(%error, "a connection has no stall timeout");
         }
     }
 

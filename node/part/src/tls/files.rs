@@ -12,7 +12,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 pub enum TlsError {
     #[error("cannot read {}, the `{key}` in {section}: {source}; check the path and who may read it", path.display())]
     Unreadable { section: String, key: &'static str, path: PathBuf, source: std::io::Error },
-    #[error("{}, the `{key}` in {section}, holds no {wanted}; give a PEM file with one, `-----BEGIN ...-----` and on", path.display())]
+    #[error("{}, the `{key}` in {section}, holds no {wanted}; give a PEM file with one, starting with \
+         `-----BEGIN ...-----`", path.display())]
     Empty { section: String, key: &'static str, path: PathBuf, wanted: &'static str },
     #[error("cannot use {}, the `{key}` in {section}: {reason}; `openssl x509 -in FILE -text` shows a certificate, and `openssl pkey -in FILE -pubout` whose key it is", path.display())]
     Unfit { section: String, key: &'static str, path: PathBuf, reason: String },

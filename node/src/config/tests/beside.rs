@@ -32,19 +32,22 @@ fn check_conflicts(key: &str) {
     assert_eq!(problems(&after(&place, "manage_vips = false")), [""; 0]);
     let port = "port = [{ name = \"a\", device = \"net_null0\" }]";
     for (text, expected) in [
-        (after(&place, port), "`KEY` and [[dataplane.port]] exclude"),
-        (after(&place, "host_interface = \"ss0\""), "`KEY` and `host_interface` exclude"),
-        (good.replace(&place, "bridge = \"a\"\ninterface = \"b\"\n"), "`bridge` and `interface` exclude"),
+        (after(&place, port), "`KEY` and [[dataplane.port]] are mutually exclusive"),
+        (after(&place, "host_interface = \"ss0\""), "`KEY` and `host_interface` are mutually exclusive"),
+        (
+            good.replace(&place, "bridge = \"a\"\ninterface = \"b\"\n"),
+            "`bridge` and `interface` are mutually exclusive",
+        ),
         (good.replace(&place, &format!("{port}\nmanage_vips = true\n")), "`manage_vips` needs `interface`"),
-        (after(ADDRESS, "vlan = 7"), "`KEY` and `vlan` in [node] exclude"),
+        (after(ADDRESS, "vlan = 7"), "`KEY` and `vlan` in [node] are mutually exclusive"),
         (after(VIP, "vlan = 7"), "`KEY` and `vlan` in [[pool]] are mutually exclusive"),
         (
             format!("{good}[[function]]\nname = \"f\"\nsocket = \"/f\"\nmatch = [{{}}]\n"),
-            "`KEY` and [[function]] exclude",
+            "`KEY` and [[function]] are mutually exclusive",
         ),
         (format!("{good}port = \"sw1\"\n"), "a server has no `port` on a node with `KEY`"),
         (good.replace("[1]", "[0, 1]"), "has only one worker"),
-        (good.replace("br0", "br 0"), "is no name for an interface"),
+        (good.replace("br0", "br 0"), "is not a valid interface name"),
         (idle.replace(ADDRESS, "") + FILTER, "`KEY` needs the node's own address"),
         (after(ADDRESS, "gateway = \"10.0.0.1\""), "warning: `gateway` has no effect with `KEY`"),
         (after(ADDRESS, "mac = \"02:00:00:00:00:fe\""), "warning: `mac` has no effect with `KEY`"),

@@ -115,7 +115,7 @@ fn an_empty_list_of_clients_is_warned_about() {
     assert_eq!(
         found,
         [
-            "f:2:11: warning: `clients = []` lets nobody connect\n  remedy: name the networks that may connect, such as \"10.0.0.0/24\""
+            "f:2:11: warning: `clients = []` allows no client to connect\n  remedy: name the networks that may connect, such as \"10.0.0.0/24\""
         ]
     );
 }

@@ -9,12 +9,12 @@ fn mistakes_with_guests_are_named() {
     let (vm, good) = (port("vm = \"/a\""), function("socket = \"/b\"\nmatch = [{}]"));
     assert_eq!(problems(&(vm.clone() + &good)), [""; 0]);
     let mut cases = vec![
-        (port("vm = \"a\""), "cannot be the socket"),
-        (port("vm = \"/a,tso=1\""), "cannot be the socket"),
+        (port("vm = \"a\""), "is not a valid socket path"),
+        (port("vm = \"/a,tso=1\""), "is not a valid socket path"),
         (port("vm = \"/a\"\ndevice = \"net_null0\""), "both `device` and `vm`"),
         (port("vm = \"/b\"") + &good, "named twice"),
-        (vm.clone() + &function(""), "runs nowhere"),
-        (vm.clone() + &function("socket = \"/b\""), "no packet visits"),
+        (vm.clone() + &function(""), "no node runs the function"),
+        (vm.clone() + &function("socket = \"/b\""), "no packets are sent to"),
         (vm.clone() + &function("match = [{ protocol = \"icmp\", port = 1 }]"), "ICMP has no ports"),
         (vm.clone() + &good.repeat(2), "two functions are called"),
         (vm + &good.repeat(17), "at most 16 functions"),

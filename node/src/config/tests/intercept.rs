@@ -27,8 +27,8 @@ fn what_cannot_be_intercepted_is_reported() {
         assert_eq!(problems(text), [""; 0]);
     }
     for (text, expected) in [
-        (POOL.replace(CLIENTS, ""), "intercepts nobody"),
-        (ORIGIN.replace(CLIENTS, ""), "intercepts nobody"),
+        (POOL.replace(CLIENTS, ""), "intercepts no clients"),
+        (ORIGIN.replace(CLIENTS, ""), "intercepts no clients"),
         (POOL.replace(CLIENTS, "").replace("true", "false"), "has no address for clients"),
         (format!("{POOL}listen = \"127.0.0.1:1\"\n"), "`intercept` and `listen` are mutually exclusive"),
         (

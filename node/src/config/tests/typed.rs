@@ -37,12 +37,12 @@ fn a_text_that_only_looks_like_a_variable_stays() {
 #[test]
 fn the_cause_of_a_mistake_is_named() {
     for (line, cause) in [
-        ("memory =\u{a0}\"1GiB\"", "2:9: error: here is a no-break space (U+00A0)"),
-        ("memory = “1GiB”", "2:10: error: here is a curly quote"),
-        ("clients = [\"10.0.0.5\u{200b}\"]", "2:21: error: here is an invisible character"),
+        ("memory =\u{a0}\"1GiB\"", "2:9: error: found a no-break space (U+00A0)"),
+        ("memory = “1GiB”", "2:10: error: found a curly quote"),
+        ("clients = [\"10.0.0.5\u{200b}\"]", "2:21: error: found an invisible character"),
         ("clients = [\"0.0.0.0\"]", "all addresses are `0.0.0.0/0`"),
         ("memory = \"${NO_SUCH_SIZE}\"", "`NO_SUCH_SIZE` is not set"),
-        ("[telemetry]\nlog = \"verbose\"", "`verbose` is no log level"),
+        ("[telemetry]\nlog = \"verbose\"", "`verbose` is not a valid log level"),
         ("[content]\nlisten = \"0.0.0.0:11211\"", "both listen on 127.0.0.1:11211"),
     ] {
         let found = problems(&format!("[embedded]\n{line}\n")).join("\n");

@@ -65,7 +65,7 @@ pub(super) fn read(yaml: &str) -> Result<BTreeMap<String, Pool>, serde_saphyr::E
 pub(super) fn number(key: &str, text: &str) -> Result<u64, String> {
     let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let number = is_number.then(|| text.parse().ok()).flatten();
-    number.ok_or_else(|| format!("`{key}: {text}` is no whole number"))
+    number.ok_or_else(|| format!("`{key}: {text}` is not a whole number"))
 }
 
 /// Reads `true` or `false`. The other spellings of YAML count as well, which twemproxy refuses.

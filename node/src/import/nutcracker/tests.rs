@@ -95,11 +95,11 @@ fn a_file_without_a_pool_that_a_node_can_serve_is_refused() {
         ("distribution: ketama", "distribution: best", "`distribution: best` is not known"),
         ("hash: fnv1a_64", "hash: sha", "`hash: sha` is not known"),
         ("timeout: 400", "redis: true", "Redis"),
-        ("timeout: 400", "timeout: 4e2", "`timeout: 4e2` is no whole number"),
+        ("timeout: 400", "timeout: 4e2", "`timeout: 4e2` is not a whole number"),
         ("auto_eject_hosts: true", "auto_eject_hosts: 1", "neither `true` nor `false`"),
         ("127.0.0.1:22121", "no such host:22121", "this machine does not know `no such host`"),
         ("listen: 127.0.0.1:22121", "backlog: 512", "it has no `listen`"),
-        ("127.0.0.1:22121", "nowhere", "no address and port"),
+        ("127.0.0.1:22121", "nowhere", "not an address and port"),
         ("127.0.0.1:11212:1", "127.0.0.1:11212", "give `host:port:weight`"),
     ] {
         let error = with(from, to);
@@ -119,9 +119,9 @@ fn keys_without_a_meaning_here_are_accepted() {
 #[test]
 fn unknown_keys_and_limits_are_noted() {
     for (key, note) in [
-        ("read_prefer: slave", "`read_prefer` is no key of twemproxy, and is ignored"),
+        ("read_prefer: slave", "`read_prefer` is not a twemproxy key, and is ignored"),
         ("client_connections: 100", "`client_connections: 100` has no effect in twemproxy"),
-        ("server_connections: 100", "`server_connections: 100` is more than a node takes, which is 64"),
+        ("server_connections: 100", "`server_connections: 100` exceeds the node's maximum of 64"),
     ] {
         let imported = convert(&ALPHA.replace("timeout: 400", &format!("timeout: 400\n  {key}"))).unwrap();
         assert_eq!(imported.notes.len(), 1, "{key}: {:?}", imported.notes);

@@ -46,8 +46,9 @@ pub(super) fn compare(answers: &mut [(NodeId, Rack, Answer)]) -> Vec<String> {
                 }
             };
             problems.push(format!(
-                "{kind} `{name}` differs from that of {others} in: {aspects}. Clients may read overwritten values. Configure \
-                 it alike on all nodes, and reload them; if it belongs to one rack, {separate}"
+                "{kind} `{name}` differs from that of {others} in: {aspects}. Clients may read overwritten \
+                 values. Configure it identically on all nodes, and reload them; if it belongs to one rack, \
+                 {separate}"
             ));
         }
         report.problems.extend(abridge(problems.into_iter()));

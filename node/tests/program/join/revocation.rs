@@ -74,6 +74,6 @@ fn long_a_revocation_waits_for_the_quorum_and_holds_without_a_directory() {
     for peer in [second, third] {
         let only_peer = serde_json::json!({ peer.id(): format!("{}:6364", peer.address) });
         fs::write(stolen.pki("peers.json"), only_peer.to_string()).unwrap();
-        wait_status(&stolen.start(), &format!("{REVOKED}, says node {}", peer.id()));
+        wait_status(&stolen.start(), &format!("{REVOKED}, according to node {}", peer.id()));
     }
 }

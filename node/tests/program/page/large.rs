@@ -114,7 +114,7 @@ fn the_page_stays_short_with_1000_nodes_and_works_by_keyboard() {
         "main",
         &["992 of 1000", "11 too old to report", "HDFS", "Kafka", "982 readers", "Show all 40 zones"],
     );
-    browser.wait_for_text("#nodes tbody tr", &["sin/row6", "6 of 25 unwell"]);
+    browser.wait_for_text("#nodes tbody tr", &["sin/row6", "6 of 25 unhealthy"]);
     assert!(browser.count("tbody tr") < 60);
 
     browser.press(&["/", TAB, ENTER].concat());

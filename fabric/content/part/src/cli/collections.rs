@@ -269,7 +269,8 @@ pub(super) fn prefixes(whole: &str, description: Option<Description>) -> Result<
     };
     if server.url.is_empty() {
         say_error(
-            "warning: no node tells the kind of this origin, so the path is not read as an image or a model",
+            "warning: no node reports the kind of this origin, so the path is not read as an image \
+             or a model",
         );
     }
     let more = match server.kind.as_str() {

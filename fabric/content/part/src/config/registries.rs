@@ -36,7 +36,7 @@ impl Registries {
         }
         for key in REFUSED_KEYS.into_iter().filter(|key| table.has(key)) {
             let remedy = format!("remove `{key}`, or give that registry an [[origin]] of its own");
-            table.error(&table.span, format!("`{key}` does not go with `registries`"), remedy);
+            table.error(&table.span, format!("`{key}` cannot be combined with `registries`"), remedy);
         }
         _ = table.text("url");
         let template = WebOrigin::read_at(address("registry.invalid"), table, document, &[])?;

@@ -215,7 +215,7 @@ impl WebOrigin {
 fn url(table: &mut Reader<'_, '_>) -> Option<(SecretUrl, Place)> {
     let url = table.parsed::<SecretUrl>("url", "`http://HOST/PATH/`")?;
     let Ok(place) = url.value.expose().as_str().parse() else {
-        table.error(&url.span, "`url` is no address of an HTTP server", "give `http://HOST/PATH/`");
+        table.error(&url.span, "`url` is not a valid HTTP server address", "give `http://HOST/PATH/`");
         return None;
     };
     Some((url.value.into_folder(), place))
@@ -247,7 +247,7 @@ fn proxy(table: &mut Reader<'_, '_>) -> Proxy {
         Err(_) if text.value == "none" => {}
         Err(error) => table.error(
             &text.span,
-            format!("`proxy` is no address of an HTTP proxy: {error}"),
+            format!("`proxy` is not a valid HTTP proxy address: {error}"),
             "give `http://HOST:PORT`, or `none`",
         ),
     }
@@ -299,7 +299,7 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.harmless_headers.extend(list(
         table,
         "harmless_headers",
-        "headers that are no credentials, such as \"x-trace-id\"",
+        "headers that are not credentials, such as \"x-trace-id\"",
         is_no_login,
     ));
     let links = list::<String>(
@@ -321,7 +321,7 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.drop_headers.extend(list(
         table,
         "drop_headers",
-        "fields such as \"alt-svc\" or \"link: text\"",
+        "headers such as \"alt-svc\" or \"link: text\"",
         is_field,
     ));
     rules.digest_paths.extend(list(
@@ -333,7 +333,7 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     rules.digest_headers.extend(list::<HeaderName>(
         table,
         "digest_headers",
-        "fields such as \"x-checksum-sha256\"",
+        "headers such as \"x-checksum-sha256\"",
         |_| true,
     ));
     rules

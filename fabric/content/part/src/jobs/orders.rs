@@ -155,7 +155,7 @@ impl Dispatcher {
         }
         if name.components().any(|part| part.value().contains(&b'*')) {
             return Some(
-                "no cached file has this path, and `*` is no wildcard: give a file or a folder".to_owned(),
+                "no cached file has this path, and `*` is not a wildcard: give a file or a folder".to_owned(),
             );
         }
         None

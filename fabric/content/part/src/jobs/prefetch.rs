@@ -26,7 +26,7 @@ use crate::reply::is_copy;
 use crate::server::frontend::{Frontend, THIS_NODE};
 
 /// Begins the error for a file that the cache does not store, in all releases.
-pub(crate) const UNCACHEABLE: &str = "it cannot be kept";
+pub(crate) const UNCACHEABLE: &str = "it cannot be cached";
 /// Pause between two reports of a node.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Redirects within the node that an order follows.

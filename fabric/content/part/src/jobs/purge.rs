@@ -19,7 +19,7 @@ pub(super) struct RecentPurges(Mutex<VecDeque<(u64, u64)>>);
 pub(super) fn name_of(path: &str) -> Result<Name, BoxError> {
     let file = origin::name(path)?;
     if file.as_name().len() < 2 {
-        return Err("give an origin, and perhaps a path: models/llama/weights.bin".into());
+        return Err("give an origin, and optionally a path: models/llama/weights.bin".into());
     }
     Ok(file)
 }

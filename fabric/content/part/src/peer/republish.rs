@@ -45,7 +45,7 @@ pub(crate) async fn keep(directory: Arc<Directory>, content: Content, store: Sto
                 _ = timeout(CHECK, registrations.changed()).await;
             }
             Err(error) => {
-                tracing::debug!(%error, "the directory does not tell whether it has this node's copies");
+                tracing::debug!(%error, "the directory does not report whether it has this node's copies");
                 sleep(MIN_DELAY + jitter).await;
             }
         }

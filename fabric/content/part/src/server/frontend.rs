@@ -270,7 +270,7 @@ async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure>
         }
         if resumes_blindly(&request.headers) && files.was_cut(&name) {
             let text =
-                "the file has changed while it was read: remove the part that you have, and begin anew\n";
+                "the file has changed while it was read: remove the part that you have, and start again\n";
             return Ok((StatusCode::CONFLICT, text).into_response());
         }
         match reply::reply(files, name.as_name(), file, request).await {
@@ -279,7 +279,7 @@ async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure>
             replied => return replied,
         }
     }
-    Err(Failure::unavailable("the file changes all the time"))
+    Err(Failure::unavailable("the file keeps changing"))
 }
 
 /// Whether a request asks for the rest of a file without naming the version of its beginning, as `wget` and `curl -C` do.

@@ -9,7 +9,7 @@ use crate::pools::PoolStatus;
 pub(crate) fn faults(store: &Status) -> impl Iterator<Item = String> {
     let effect = match store.drives.iter().all(|drive| drive.bypassed.is_some()) {
         true => "files are cached in memory only",
-        false => "the other drives take its share",
+        false => "the other drives are used instead",
     };
     store.drives.iter().filter(|drive| !drive.is_loading).filter_map(move |DiskStatus { path, bypassed, .. }| {
         let (path, reason) = (path.display(), bypassed.as_ref()?);

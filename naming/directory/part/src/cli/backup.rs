@@ -16,7 +16,7 @@ use super::{print, show};
 pub(super) fn take(admin: &Admin, path: &Path, json: bool) -> Result<(), Box<dyn Error>> {
     let (part, shown) = (part_of(path), path.display());
     if path.try_exists()? {
-        return Err(format!("{shown} exists; give a file that is not there yet").into());
+        return Err(format!("{shown} exists; give a file that does not exist yet").into());
     }
     let failed = |error: io::Error| match error.kind() {
         io::ErrorKind::AlreadyExists => format!(
@@ -54,7 +54,7 @@ fn fetch(admin: &Admin, path: &Path, mut file: File) -> Result<(u64, u32), Box<d
         // The node knows why better than the connection that it cut.
         (_, Err(failed @ BackupError::Failed(_))) => Err(failed.into()),
         (Err(error), _) => {
-            Err(format!("the backup ended early: {error}; see that there is room for it, and the node's log")
+            Err(format!("the backup ended early: {error}; check the free disk space and the node's log")
                 .into())
         }
         (Ok(_), Err(error)) => Err(error.into()),
@@ -68,20 +68,24 @@ fn name(part: &Path, path: &Path) -> Result<(), String> {
     fs::hard_link(part, path).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             format!(
-                "{to} was made by somebody else meanwhile; the backup is whole and stays in {from}: rename it"
+                "{to} was made by somebody else meanwhile; the backup is complete and stays in {from}: \
+                 rename it"
             )
         }
         _ => format!(
-            "the backup is whole and stays in {from}: it cannot be linked to {to}: {error}; rename it"
+            "the backup is complete and stays in {from}: it cannot be linked to {to}: {error}; rename it"
         ),
     })?;
-    fs::remove_file(part)
-        .map_err(|error| format!("{to} is whole, but {from}, the same file, cannot be removed: {error}"))?;
+    fs::remove_file(part).map_err(|error| {
+        format!("{to} is complete, but {from}, the same file, cannot be removed: {error}")
+    })?;
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
     let directory = directory.unwrap_or(Path::new("."));
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(|error| {
         let directory = directory.display();
-        format!("{to} is whole, but may be gone after a power failure: {directory} cannot be synced: {error}")
+        format!(
+            "{to} is complete, but may be gone after a power failure: {directory} cannot be synced: {error}"
+        )
     })
 }
 

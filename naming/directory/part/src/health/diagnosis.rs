@@ -104,7 +104,8 @@ impl Evidence {
         } else {
             let (voters, missing) = (self.voters.len(), self.name_missing());
             format!(
-                "of its {voters} voters, this node misses {missing}; start them, or repair the network to them; {RECOVER}"
+                "of its {voters} voters, this node gets no answer from {missing}; start them, or repair the \
+                 network to them; {RECOVER}"
             )
         };
         Cause::NoQuorum.fault(format!("shard {shard} of the directory has no quorum: {reason}"))

@@ -14,12 +14,13 @@ pub enum StoreError {
     #[error("{path}: {problem}; check that it is a directory that this process may write to, and that its disk is not full", path = path.display())]
     Io { path: PathBuf, problem: std::io::Error },
     #[error(
-        "{path} contains `{file}` and is not a directory store: give the directory a place of its own",
+        "{path} contains `{file}` and is not a directory store: give the directory its own folder",
         path = path.display(), file = file.display()
     )]
     NotEmpty { path: PathBuf, file: PathBuf },
     #[error(
-        "{path} belongs to node {owner}, this is node {node}: give each node a place of its own, or start this one as node {owner}",
+        "{path} belongs to node {owner}, this is node {node}: give each node its own folder, or start this \
+         one as node {owner}",
         path = path.display()
     )]
     OtherNode { path: PathBuf, owner: NodeId, node: NodeId },

@@ -177,7 +177,7 @@ fn retired_of(value: &[u8]) -> Option<Retired> {
 fn record(shard: ShardId, value: &[u8]) -> Result<Record, StoreError> {
     match Record::read(value) {
         Ok((record, [])) => Ok(record),
-        Ok(_) => Err(damaged(shard, "unexpected bytes behind a record")),
+        Ok(_) => Err(damaged(shard, "unexpected bytes after a record")),
         Err(problem) => Err(damaged(shard, problem)),
     }
 }

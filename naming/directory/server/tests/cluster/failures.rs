@@ -236,7 +236,7 @@ async fn a_node_that_lost_its_disk_says_so_and_has_no_say() {
     cluster.lose_disk(lost);
     cluster.start(lost);
     let failure = || cluster.shard(lost, ShardId::FIRST).map(|shard| shard.failure).unwrap_or_default();
-    until("it says so", || failure().contains("add it anew")).await;
+    until("it says so", || failure().contains("add it again")).await;
     publish(&client, "/p").await.unwrap();
 }
 

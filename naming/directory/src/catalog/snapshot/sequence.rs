@@ -96,11 +96,11 @@ impl Sequence {
             frame::read(bytes).map_err(|problem| SnapshotError::Damaged { chunk, problem })?;
         let misplaced = |problem| SnapshotError::Misplaced { chunk, problem };
         if !rest.is_empty() {
-            return Err(misplaced("bytes behind the chunk"));
+            return Err(misplaced("bytes after the chunk"));
         }
         let kind = Chunk::of_kind(kind).ok_or_else(|| misplaced("unknown kind"))?;
         if self.end.is_some() {
-            return Err(misplaced("a chunk behind the end"));
+            return Err(misplaced("a chunk after the end"));
         }
         let table = match (&self.header, kind) {
             (None, Chunk::Header) => {

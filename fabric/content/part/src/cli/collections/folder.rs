@@ -30,7 +30,7 @@ fn list(origin: &OriginClient, folder: &Folder, unlisted: &mut Vec<Folder>) -> R
     let Folder { path: parent, depth } = folder;
     if *depth > MAX_DEPTH {
         return Err(format!(
-            "{parent} is more than {MAX_DEPTH} folders deep: does a symbolic link lead back?"
+            "{parent} is more than {MAX_DEPTH} folders deep: check for a symbolic link loop"
         )
         .into());
     }

@@ -15,7 +15,7 @@ use crate::reply::with_causes;
 pub(crate) enum UpstreamError {
     #[error("the origin does not answer: {}", with_causes(.0.as_ref()))]
     Transport(BoxError),
-    #[error("the origin does not answer: nothing came within {0:?}")]
+    #[error("the origin does not answer: no response within {0:?}")]
     Timeout(Duration),
     #[error("the origin does not answer: the nodes with this origin are down")]
     NoNode,

@@ -109,7 +109,8 @@ impl Server {
         body: Body,
     ) -> Result<Response, UpstreamError> {
         let Ok(_waiting) = self.waiting.try_acquire() else {
-            let text = format!("{MAX_WAITING} requests wait for this origin already: it is slow, or hangs\n");
+            let text =
+                format!("{MAX_WAITING} requests are already waiting for this origin: it is slow, or hangs\n");
             return Ok((StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], text).into_response());
         };
         if fields::is_circling(&headers) {

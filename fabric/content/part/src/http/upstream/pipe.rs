@@ -72,7 +72,7 @@ impl Pipe {
     pub(crate) fn new(sender: ChunkSender, receiver: ChunkReceiver) -> (Self, Body) {
         let ((incoming, chunks), (lengths, read)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
         let body = stream::try_unfold((chunks, lengths), async |(mut chunks, lengths)| {
-            let data: Option<Bytes> = chunks.recv().await.ok_or("the other node has broken off")?;
+            let data: Option<Bytes> = chunks.recv().await.ok_or("the other node has aborted the transfer")?;
             // Sending fails once the pipe has ended. The other node needs no more credit then.
             _ = lengths.send(data.as_ref().map_or(0, Bytes::len));
             Ok::<_, BoxError>(data.map(|data| (data, (chunks, lengths))))

@@ -180,7 +180,7 @@ impl Record {
                     self.outcome.and_then(Outcome::reason).map(|reason| format!(" ({})", reason.name()));
                 format!("the last one got {}{}", self.status.unwrap_or_default(), reason.unwrap_or_default())
             }),
-            Ending::Cut => responses.note_failure(|| "the body of the last one broke off".to_owned()),
+            Ending::Cut => responses.note_failure(|| "the body of the last one was truncated".to_owned()),
             Ending::GaveUp if duration >= GIVE_UP_WAIT && self.upload.is_none() => {
                 responses.note_failure(|| {
                     format!("the client of the last one gave up after {} s", duration.as_secs())
@@ -233,7 +233,7 @@ impl Record {
             span.set_attribute(KeyValue::new("http.response.body.size", self.bytes as i64));
         }
         if ending == Ending::Cut {
-            trace::note_error(&details.context, ending.name(), "the body broke off");
+            trace::note_error(&details.context, ending.name(), "the body was truncated");
         }
         trace::end(&details.context, ending);
     }
