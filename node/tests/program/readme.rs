@@ -1,4 +1,4 @@
-//! Runs the commands of `README.md` as they are written, from top to bottom.
+//! Runs the commands of `README.md` as they are written, from top to bottom, and the demo of `docs/packet-path.md`.
 //!
 //! **Which blocks.** Each fenced block without a language, or with `sh`, `bash` or `console`, is run. To leave one out, give it another
 //! language such as `text`, or write `<!-- not run: REASON -->` on the line before it. A `toml` block becomes the file `node.toml`.
@@ -154,7 +154,7 @@ fn prepare(home: &Path) {
     }
 }
 
-fn follow(steps: &[Step], home: &Path) {
+fn run_steps(steps: &[Step], home: &Path) {
     let mut server: Option<Job> = None;
     for (number, step) in steps.iter().enumerate() {
         let (command, expected) = match step {
@@ -164,9 +164,6 @@ fn follow(steps: &[Step], home: &Path) {
             }
             Step::Run { command, expected } => (command, expected),
         };
-        if command == "make demo-switch" && !cfg!(feature = "dpdk") {
-            continue;
-        }
         println!("$ {command}");
         server.take_if(|_| is_server(command)).into_iter().for_each(Job::interrupt);
         let (job, output) = Job::start(command, home, number);
@@ -184,6 +181,19 @@ fn follow(steps: &[Step], home: &Path) {
     server.into_iter().for_each(Job::interrupt);
 }
 
+/// Runs the steps in namespaces of their own.
+fn follow(steps: &[Step]) {
+    // The disk cache of `--mirror` is too large to keep after a failure.
+    let home = Scratch::new("readme").unwrap();
+    let run = || {
+        prepare(home.path());
+        run_steps(steps, home.path());
+    };
+    let outcome = std::thread::scope(|scope| scope.spawn(run).join());
+    drop(home);
+    assert!(outcome.is_ok());
+}
+
 #[test]
 fn root_the_commands_of_the_readme_work() {
     let steps = steps(&fs::read_to_string(format!("{CLONE}/README.md")).unwrap());
@@ -191,15 +201,16 @@ fn root_the_commands_of_the_readme_work() {
         let has_them = |step: &Step| matches!(step, Step::Run { command, .. } if command.starts_with(words));
         assert!(steps.iter().any(has_them), "no block of the README runs `{words}`");
     }
-    // The disk cache of `--mirror` is too large to keep after a failure.
-    let home = Scratch::new("readme").unwrap();
-    let run = || {
-        prepare(home.path());
-        follow(&steps, home.path());
-    };
-    let outcome = std::thread::scope(|scope| scope.spawn(run).join());
-    drop(home);
-    assert!(outcome.is_ok());
+    follow(&steps);
+}
+
+#[test]
+#[cfg(feature = "dpdk")]
+fn root_the_demo_of_the_switch_prints_what_its_guide_shows() {
+    let mut steps = steps(&fs::read_to_string(format!("{CLONE}/docs/packet-path.md")).unwrap());
+    steps.retain(|step| matches!(step, Step::Run { command, .. } if command == "make demo-switch"));
+    assert!(matches!(&steps[..], [Step::Run { expected, .. }] if !expected.is_empty()), "{steps:?}");
+    follow(&steps);
 }
 
 #[test]
