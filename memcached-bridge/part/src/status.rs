@@ -248,8 +248,14 @@ impl PoolStatus {
         let mut down = self.servers.iter().filter(|server| !server.alive && Some(&server.address) != source);
         let first = down.next()?;
         let why = first.down.as_deref().unwrap_or("does not answer probes");
+        // Only the servers of the packet path have a MAC address.
+        let remedy = if first.mac.is_empty() {
+            "start them, or check the network to them"
+        } else {
+            "start them with UDP, check their `mac`, and check that they have the pool's `vip`"
+        };
         Some(format!(
-            "pool {} has {} of {} servers down, such as {} ({why}); start them, or check the network to them",
+            "pool {} has {} of {} servers down, such as {} ({why}); {remedy}",
             self.name,
             1 + down.count(),
             self.servers.len(),
@@ -332,6 +338,19 @@ mod tests {
         assert_eq!(shown, [HotKey { hits: 10, server_share: 0.875, ..hot("both", 20) }, hot("one", 15)]);
         let many = merge_hot_keys((1..100).map(|number| hot(&number.to_string(), number)));
         assert_eq!((many.len(), &many[0]), (SHOWN_HOT_KEYS, &hot("99", 99)));
+    }
+
+    #[test]
+    fn the_note_on_a_server_of_the_packet_path_names_its_mac_and_the_vip() {
+        let note = |mac: &str| {
+            let server = ServerStatus { mac: mac.to_owned(), alive: false, ..ServerStatus::default() };
+            PoolStatus { servers: vec![server], ..PoolStatus::default() }.note().unwrap()
+        };
+        assert!(note("").ends_with("start them, or check the network to them"));
+        assert!(
+            note("02:00:00:00:01:01")
+                .ends_with("check their `mac`, and check that they have the pool's `vip`")
+        );
     }
 
     #[test]
