@@ -78,7 +78,7 @@ fn long_erasure_coded_files_are_cached() {
     client.write("-put", &new, "/new");
     client.write("-put", &lost, "/lost");
     let printed = site.command(&["prefetch", "/new"]);
-    assert!(printed.contains("/new: 1 files are cached"), "{printed}");
+    assert!(printed.contains("/new: 1 file cached"), "{printed}");
     let origin = site.count("origin_bytes");
     assert_eq!(origin, (file.len() + new.len()) as u64);
     assert!(client.read("/new") == new);

@@ -155,7 +155,7 @@ fn long_a_standby_takes_over_during_a_job() {
     assert!(client.read("/other") == other);
     assert_eq!(site.count("origin_bytes"), origin + other.len() as u64, "the bridge serves both");
     let printed = site.command(&["prefetch", "/file"]);
-    assert!(printed.contains("1 files are cached"), "{printed}");
+    assert!(printed.contains("1 file cached"), "{printed}");
 
     // WebHDFS finds the active NameNode behind a standby.
     start(&mut site, "first", namenodes[0]);

@@ -102,7 +102,7 @@ fn clients_get_the_same_bytes_from_the_bridge() {
         let holders = site.smartswitch("where", &[path]);
         assert!(holders.contains("in memory") && holders.contains(": 100 %"), "{holders}");
     }
-    assert!(printed.contains("/new: 2 files are cached"), "{printed}");
+    assert!(printed.contains("/new: 2 files cached"), "{printed}");
     let origin = site.count("origin_bytes");
     assert!(client.read("/new/a") == second);
     assert_eq!(site.count("origin_bytes"), origin);
@@ -163,7 +163,7 @@ fn long_encrypted_transfers_stay_encrypted() {
     site.hadoop.process("datanode").wait_ready("its blocks", PATIENCE, reported).unwrap();
     client.write("-put", &file, "/new");
     let printed = site.command(&["prefetch", "/new"]);
-    assert!(printed.contains("/new: 1 files are cached"), "{printed}");
+    assert!(printed.contains("/new: 1 file cached"), "{printed}");
     assert!(with_aes.read("/new") == file);
     assert_eq!(site.count("origin_bytes"), 2 * file.len() as u64);
 }

@@ -8,7 +8,7 @@ use hdfs_bridge::bypass::Bypass;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use node_part::admin::{Admin, AdminOption, say};
 use node_part::report::Traffic;
-use node_part::terminal::Escaped;
+use node_part::terminal::{Escaped, counted};
 use serde::Deserialize;
 
 use crate::prefetch::Progress;
@@ -80,7 +80,8 @@ fn prefetch(admin: &Admin, path: &str, user: String) -> Result<(), Box<dyn Error
     let Progress { files, bytes, fetched, listed, failed, error, .. } = last;
     let left_out = listed.saturating_sub(bytes);
     let [bytes, fetched] = [bytes, fetched].map(HumanBytes);
-    say(format_args!("{path}: {files} files are cached, {bytes}, of which {fetched} were fetched now"));
+    let files = counted(files, "file");
+    say(format_args!("{path}: {files} cached, {bytes}, of which {fetched} were fetched now"));
     if left_out > 0 && error.is_none() {
         say(format_args!("{} are not cached: `smartswitch hdfs status` says why", HumanBytes(left_out)));
     }
@@ -98,7 +99,7 @@ fn status(admin: &Admin, json: bool) -> Result<(), Box<dyn Error>> {
     }
     let HdfsStatus { served_bytes, origin_bytes, peer_bytes, .. } = status;
     let traffic = Traffic { served_bytes, origin_bytes, peer_bytes, ..Traffic::default() };
-    say(format_args!("cluster {}: {} connections", status.cluster, status.connections));
+    say(format_args!("cluster {}: {}", status.cluster, counted(status.connections, "connection")));
     say(format_args!("  read here        {:>12}", HumanBytes(status.served_bytes).to_string()));
     say(format_args!("  from DataNodes   {:>12}", HumanBytes(status.origin_bytes).to_string()));
     say(format_args!("  from other nodes {:>12}", HumanBytes(status.peer_bytes).to_string()));

@@ -34,6 +34,13 @@ pub fn say_lines(text: impl Display) {
     text.to_string().lines().for_each(|line| say(format_args!("{line}")));
 }
 
+/// Returns a number with a noun whose plural ends in `s`, such as `1 file` or `2 files`.
+pub fn counted(number: impl Display, noun: &str) -> String {
+    let number = number.to_string();
+    let ending = if number == "1" { "" } else { "s" };
+    format!("{number} {noun}{ending}")
+}
+
 /// Writes an error or a remark to standard error.
 pub fn say_error(message: impl Display) {
     _ = writeln!(io::stderr(), "{}", Indented(message));

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand};
 use indicatif::HumanBytes;
 use node_part::admin::{AdminOption, say};
+use node_part::terminal::counted;
 use serde::Deserialize;
 
 use crate::filters::FilterStatus;
@@ -100,10 +101,9 @@ pub fn stream(options: &StreamOptions) -> Result<(), Box<dyn Error>> {
 
 fn show_status(status: &KafkaStatus) {
     let bytes = |bytes: u64| HumanBytes(bytes).to_string();
-    say(format_args!(
-        "Kafka on {}: {} brokers, {} connections",
-        status.listen, status.brokers, status.connections
-    ));
+    let brokers = counted(status.brokers, "broker");
+    let connections = counted(status.connections, "connection");
+    say(format_args!("Kafka on {}: {brokers}, {connections}", status.listen));
     say(format_args!(
         "  from brokers {}, from other nodes {}",
         bytes(status.broker_bytes),

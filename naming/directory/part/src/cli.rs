@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueHint};
 use naming::Name;
 use node_part::admin::{Admin, AdminOption, NodeNames, say};
-use node_part::terminal::output_error;
+use node_part::terminal::{counted, output_error};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -242,7 +242,7 @@ fn add(admin: &Admin, node: &str, replace: Option<&str>, json: bool) -> Result<(
         return print(&json!({ "node": node.to_string(), "shards": shards }));
     }
     let place = replace.map(|replaced| format!(", in place of {replaced}")).unwrap_or_default();
-    say(format_args!("node {node} is a member of {}{place}", show::count(shards.len(), "shard")));
+    say(format_args!("node {node} is a member of {}{place}", counted(shards.len(), "shard")));
     Ok(())
 }
 

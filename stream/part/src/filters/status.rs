@@ -2,6 +2,7 @@
 
 use fabric_dataplane::counters::CounterSet;
 use node_part::admin::say;
+use node_part::terminal::counted;
 use serde::{Deserialize, Serialize};
 
 use super::FilterConfig;
@@ -64,7 +65,8 @@ impl FilterStatus {
             Some(topic) => format!(", {lost} lost on the way to topic {topic}"),
             None => String::new(),
         };
-        say(format_args!("filter {name}: {matched} datagrams matched, {unmatched} did not{effect}"));
+        let matched = counted(matched, "datagram");
+        say(format_args!("filter {name}: {matched} matched, {unmatched} did not{effect}"));
         if fragmented + ipv6 + bypassed > 0 {
             say(format_args!(
                 "  passed unfiltered: {fragmented} in fragments, {ipv6} over IPv6, {bypassed} others"

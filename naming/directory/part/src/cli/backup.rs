@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 
 use naming_directory_server::backup::{self, BackupError};
 use node_part::admin::{Admin, say};
+use node_part::terminal::counted;
 use serde_json::json;
 
-use super::{print, show};
+use super::print;
 
 /// Written aside and then given its name: what is under that is whole, whenever this ends.
 pub(super) fn take(admin: &Admin, path: &Path, json: bool) -> Result<(), Box<dyn Error>> {
@@ -34,7 +35,7 @@ pub(super) fn take(admin: &Admin, path: &Path, json: bool) -> Result<(), Box<dyn
     if json {
         return print(&json!({ "file": path, "bytes": bytes, "shards": shards }));
     }
-    say(format_args!("{shown}: {bytes} bytes, {}", show::count(shards as usize, "shard")));
+    say(format_args!("{shown}: {bytes} bytes, {}", counted(shards, "shard")));
     Ok(())
 }
 

@@ -13,10 +13,10 @@ use naming_directory_server::recovery::{self, Recovered};
 use node_part::admin::say;
 use node_part::config;
 use node_part::node::{ID_FILE, Node};
-use node_part::terminal::say_error;
+use node_part::terminal::{counted, say_error};
 use serde_json::json;
 
-use super::{RecoverOptions, RestoreOptions, StoreOptions, print, show};
+use super::{RecoverOptions, RestoreOptions, StoreOptions, print};
 use crate::{OpenError, left_marker, store};
 
 /// The configuration of the package's service.
@@ -40,7 +40,7 @@ pub(super) fn restore(options: &RestoreOptions, json: bool) -> Result<(), Box<dy
     if json {
         return print(&json!({ "data": data, "node": node.to_string(), "shards": shards }));
     }
-    say(format_args!("{}: node {node}, {}", data.display(), show::count(shards as usize, "shard")));
+    say(format_args!("{}: node {node}, {}", data.display(), counted(shards, "shard")));
     Ok(())
 }
 
@@ -62,7 +62,7 @@ pub(super) fn recover(options: &RecoverOptions, json: bool) -> Result<(), Box<dy
     if options.empty {
         say(format_args!("node {node} is the only voter of the empty directory {directory}"));
     } else {
-        let shards = show::count(shards, "recovered shard");
+        let shards = counted(shards, "recovered shard");
         say(format_args!("node {node} is the only voter of directory {directory}, with {shards}"));
         for range in missing {
             say(format_args!("it had no replica of the names {range}: the nodes will publish them again"));

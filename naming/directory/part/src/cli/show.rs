@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use node_part::admin::say;
+use node_part::terminal::counted;
 use serde::Serialize;
 
 use crate::registry::{Registered, age};
@@ -24,10 +25,6 @@ pub(super) struct MemberOfShards {
     learns: Vec<String>,
 }
 
-pub(super) fn count(number: usize, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
-}
-
 pub(super) fn status(overview: &Overview) {
     for shard in &overview.shards {
         let until =
@@ -36,7 +33,7 @@ pub(super) fn status(overview: &Overview) {
             shard.leader.as_ref().map_or_else(|| "no leader".to_owned(), |leader| format!("led by {leader}"));
         let Shard { id, from, term, committed, .. } = shard;
         let moving = if shard.moving { ", members change" } else { "" };
-        let names = count(shard.names as usize, "name");
+        let names = counted(shard.names, "name");
         say(format_args!(
             "shard {id}  {from} to {until}  {names}  {leader}  term {term}, entry {committed}{moving}"
         ));
@@ -85,7 +82,7 @@ pub(super) fn members(members: &[MemberOfShards]) {
             [("leads", &member.leads), ("votes in", &member.votes), ("catches up with", &member.learns)];
         let part = part.iter().filter(|(_, shards)| !shards.is_empty());
         let part: Vec<String> =
-            part.map(|(verb, shards)| format!("{verb} {}", count(shards.len(), "shard"))).collect();
+            part.map(|(verb, shards)| format!("{verb} {}", counted(shards.len(), "shard"))).collect();
         let part = if part.is_empty() { "has no vote".to_owned() } else { part.join(", ") };
         let place = member
             .node
