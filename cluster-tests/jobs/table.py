@@ -75,7 +75,10 @@ def _uplink_table(loads: list[UplinkLoad]) -> str:
     for load in loads:
         rows.setdefault((f"{load.job}: {load.workload}", load.column), []).append(load)
     link_bytes = {title: statistics.median(run.link_bytes for run in runs) for title, runs in rows.items()}
-    lines = [["job on a full uplink", "path", "seconds", "bytes on the link", "times those of direct access"], ["---", "---", *["---:"] * 3]]
+    lines = [
+        ["job on a full uplink", "path", "seconds", "bytes on the link", "times those of direct access"],
+        ["---", "---", *["---:"] * 3],
+    ]
     for (job, column), runs in rows.items():
         carried = link_bytes[job, column]
         direct = link_bytes[job, "direct"]
