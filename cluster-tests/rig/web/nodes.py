@@ -71,8 +71,8 @@ class Node(Shell):
     def presets(self) -> set[str]:
         """Returns all presets of the binary, which it lists when it gets an unknown one."""
         message = self.run(f"! '{self.binary}' run --mirror unknown=files.example")
-        expect("there are " in message, f"the binary lists no presets: {message}")
-        return set(message.partition("there are ")[2].strip().split(", "))
+        expect("the presets are " in message, f"the binary lists no presets: {message}")
+        return set(message.partition("the presets are ")[2].strip().split(", "))
 
     def get(self, path: str) -> tuple[int, bytes]:
         with contextlib.closing(http.client.HTTPConnection(self.address, SHARED_PORT, timeout=TIMEOUT_S)) as connection:

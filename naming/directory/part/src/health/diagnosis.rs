@@ -220,7 +220,7 @@ mod tests {
                 &[1, 2, 3],
                 "csst",
                 Cause::NoQuorum,
-                "misses 0000000000000002 (10.0.0.1:7000), 0000000000000003",
+                "no answer from 0000000000000002 (10.0.0.1:7000), 0000000000000003",
             ),
             (&[1, 9], "s", Cause::NoQuorum, "of its 2 voters"),
             (&[1, 2, 3], "cee", Cause::NoQuorum, "has no replica"),
