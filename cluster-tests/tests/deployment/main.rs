@@ -44,12 +44,15 @@ smartswitch:
             clients: [10.77.0.0/24]
             view: [{topic: clicks.errors, source: clicks, where: value.status >= 500}]
 "#;
-/// Lets the second and the third host share the address 10.77.0.100. The second one has the packet path at its only interface.
+/// Lets the second and the third host share the address 10.77.0.100. The second one has the packet path and a filter at its only interface.
 const VIRTUAL_ADDRESS: &str = r#"
 pair:
   hosts:
     host2:
-      smartswitch_config_host: {content: {listen: "0.0.0.0:9340"}, dataplane: {cores: [0], interface: host0}}
+      smartswitch_config_host:
+        content: {listen: "0.0.0.0:9340"}
+        dataplane: {cores: [0], interface: host0}
+        filter: [{name: syslog, port: 514, where: severity <= 4}]
     host3:
       smartswitch_config_host: {content: {listen: "0.0.0.0:9340"}}
   vars:
