@@ -41,8 +41,14 @@ PLAIN_RACK = {
         ],
     },
 }
-# Maximum share of the log's size that headers, RPCs, the directory and the other clients add to a link during a job.
-OVERHEAD = 0.15
+# Maximum bytes that headers, retransmissions, RPCs, the directory and the other clients add to a link during a job.
+OVERHEAD_BYTES = LOG_BYTES // 10
+# Three of the four map tasks also open the next block, and disconnect after one line. Each can cancel a chunk of 1 MiB that is under way.
+CANCELLED_BYTES = 3 << 20
+
+
+def is_size_of_copies(size: int, copies: int) -> bool:
+    return copies * LOG_BYTES <= size < copies * (LOG_BYTES + CANCELLED_BYTES) + OVERHEAD_BYTES
 
 
 def job_moves(hadoop: Hadoop, rack: int, *, into_rack: int, from_hdfs: int) -> None:
@@ -53,8 +59,8 @@ def job_moves(hadoop: Hadoop, rack: int, *, into_rack: int, from_hdfs: int) -> N
     uplink = network.bytes_to(f"rack{rack}") - uplink_before
     hdfs = network.bytes_from("hadoop") - hdfs_before
     print(f"job in rack {rack}: {uplink / 2**20:.2f} MiB into the rack, {hdfs / 2**20:.2f} MiB from HDFS", flush=True)
-    expect(0 <= uplink / LOG_BYTES - into_rack < OVERHEAD, f"{into_rack} copies should have entered the rack")
-    expect(0 <= hdfs / LOG_BYTES - from_hdfs < OVERHEAD, f"HDFS should have sent {from_hdfs} copies")
+    expect(is_size_of_copies(uplink, into_rack), f"{into_rack} copies should have entered the rack")
+    expect(is_size_of_copies(hdfs, from_hdfs), f"HDFS should have sent {from_hdfs} copies")
 
 
 def a_dry_run_shows_the_new_configurations() -> None:
