@@ -103,7 +103,8 @@ impl Rest<'_> {
         self.fields(fields)?;
         if self.is_flexible {
             for _ in 0..self.varint()? {
-                self.varint()?;
+                // A tag has 31 bits. `kafka-protocol` would count the field of a longer one, but not encode it.
+                i32::try_from(self.varint()?).ok()?;
                 let len = self.varint()?;
                 self.skip(len)?;
             }

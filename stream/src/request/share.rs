@@ -153,6 +153,20 @@ mod tests {
     }
 
     #[test]
+    fn a_tag_has_at_most_31_bits() {
+        let with_tag = |last_byte: u8| {
+            let (_, mut body) = fetch(SHARE_LAYOUT, "member", 1);
+            // The request ends with its number of tagged fields. It gets one empty field, with a tag of five bytes.
+            body.pop();
+            body.extend([1, 0xff, 0xff, 0xff, 0xff, last_byte, 0]);
+            body
+        };
+        let greatest = with_tag(0x07);
+        assert_eq!(ShareFetch::decode(SHARE_LAYOUT, &greatest).unwrap().encode(), Some(greatest));
+        assert_eq!(ShareFetch::decode(SHARE_LAYOUT, &with_tag(0x08)), None);
+    }
+
+    #[test]
     fn a_heartbeat_must_have_the_topics_that_it_announces() {
         let topics = vec![TopicName("topic".into()); 2];
         let heartbeat = ShareGroupHeartbeatRequest::default().with_subscribed_topic_names(Some(topics));
