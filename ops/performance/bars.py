@@ -4,16 +4,25 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from .figure import Figure
 from .results import Table
 
 PAPER_GAIN = 8
-FORMS = ["at an interface", "beside a bridge", "on one port", "as the switch"]
+# The forms of the packet path, and what each needs in the configuration.
+FORMS = {
+    "at an interface": "vip, interface",
+    "beside a bridge": "vip, bridge",
+    "on one port": "vip, one port of DPDK",
+    "as the switch": "vip, ports of DPDK",
+}
 
 
 @dataclass
 class Bar:
     label: str
-    ratio: float
+    ratio: Figure
+    # The settings of the measurement beyond the defaults, except for addresses.
+    settings: str = ""
     is_paper: bool = False
 
 
@@ -24,76 +33,98 @@ class Group:
 
 
 def groups() -> list[Group]:
-    return [memcached_over_udp(), memcached_over_tcp(), hot_keys(), hadoop(), kafka(), files()]
+    return [memcached_over_tcp(), hadoop(), private_bucket(), kafka(), files(), memcached_over_udp()]
 
 
-def memcached_over_udp() -> Group:
-    cold = Table("memswitch-box-cpu", "cold key over UDP")
-    bars = [
-        Bar("the paper's switch, as throughput", PAPER_GAIN, is_paper=True),
-        *gains(cold),
-        Bar("beside a bridge, if twemproxy's clients pipeline", cold.figure("gain with pipelining", "the node beside a bridge")),
-    ]
-    return Group("Cold memcached keys over UDP: gets for the same CPU time, against twemproxy", bars)
+def summary(label: str, unit: str, workloads: list[Figure], settings: str = "") -> Bar:
+    """Returns one bar for several workloads, which its label counts."""
+    return Bar(f"{label} ({len(workloads)} {unit})", Figure.median_of(workloads), settings)
 
 
 def memcached_over_tcp() -> Group:
-    cold = Table("memswitch-box-cpu", "cold key over TCP")
-    return Group("Cold memcached keys over TCP: gets for the same CPU time, against twemproxy", gains(cold))
-
-
-def gains(table: Table) -> list[Bar]:
-    return [Bar(f"a node {form}", table.figure("gain without pipelining", f"the node {form}")) for form in FORMS]
-
-
-def hot_keys() -> Group:
-    flood = Table("memswitch-flood")
-    proxy = Table("memcached-proxy", "over all points")
+    proxy = Table("memcached-proxy", "Requests per CPU-second of the middle box")
+    hot = [row.figure("hit", offset=1) for row in proxy.rows]
+    cold = [row.figure("miss", offset=1) for row in proxy.rows]
+    dpdk = Table("memswitch-box-cpu", "cold key over TCP").row("the node on one port")
     bars = [
-        Bar("UDP, answered by XDP, against pipelined gets", flood.figure("of twemproxy for each core", "hit, 32 B values")),
-        Bar("TCP, the median of all workloads", proxy.figure("median", "SmartSwitch, hit")),
-        Bar("TCP without the cache, the worst workload", proxy.figure("least", "SmartSwitch, miss")),
+        summary("hot keys", "workloads", hot, "hash, cache, hot_threshold = 2"),
+        summary("cold keys", "workloads", cold, "hash, cache = 0"),
+        Bar("cold keys through a port of DPDK", dpdk.figure("gain without pipelining"), FORMS["on one port"]),
     ]
-    return Group("Hot memcached keys: gets for the same CPU time, against twemproxy", bars)
+    return Group("memcached over TCP: requests for the same CPU time, against twemproxy", bars)
 
 
 def hadoop() -> Group:
     job = Table("hdfs-job")
-    parquet = Table("hdfs-tables", "Seconds")
-    columns = "2 of 16 columns, 2 files of 105 MB"
+    direct = job.row("DataNode").figure("seconds")
+    queries = Table("hdfs-tables", "Seconds").rows
     bars = [
-        Bar("a job that the uplink limits, second run", job.figure("seconds", "DataNode", "2") / job.figure("seconds", "node", "2")),
-        Bar("its first run", job.figure("seconds", "DataNode", "1") / job.figure("seconds", "node", "1")),
-        Bar("two columns of large Parquet files, second read", 1 / parquet.figure("second / direct", columns)),
-        Bar("their first read", 1 / parquet.figure("first / direct", columns)),
+        Bar("a job that the uplink limits, second run", direct / job.row("node", "2").figure("seconds"), "disk"),
+        Bar("its first run", direct / job.row("node", "1").figure("seconds"), "disk"),
+        summary("Parquet, second read", "queries", [query.figure("second / direct").inverse() for query in queries], "memory"),
+        summary("Parquet, first read", "queries", [query.figure("first / direct").inverse() for query in queries], "memory"),
     ]
     return Group("Hadoop: speed, against direct access to another rack", bars)
 
 
+def private_bucket() -> Group:
+    table = Table("buckets")
+    settings = "disk, kind, honor_max_age, immutable_paths, permission_folders, remember_s"
+
+    def speeds(path: str) -> list[Figure]:
+        return [row.figure("times the direct time").inverse() for row in table.rows if row.cells[1] == path]
+
+    bars = [
+        summary("second run", "readers", speeds("second run"), settings),
+        summary("then in another rack", "readers", speeds("then at the other node"), "the same"),
+        summary("first run", "readers", speeds("first run"), "the same"),
+    ]
+    return Group("A private bucket 25 ms away: speed, against direct access", bars)
+
+
 def kafka() -> Group:
     relative = Table("stream-kafka", "Relative to direct access")
+    replay = Table("stream-loads").row("a replay from a broker 70 ms away, MB/s")
     bars = [
-        Bar("ten consumers behind one uplink", relative.figure(1, "speed of 10 consumers")),
-        Bar("one consumer", relative.figure(1, "speed of 1 consumer")),
+        Bar("ten consumers behind one uplink", relative.row("speed of 10 consumers").figure("ratio")),
+        Bar("one consumer", relative.row("speed of 1 consumer").figure("ratio")),
+        Bar("one consumer replays from a broker 70 ms away", replay.figure("of direct")),
     ]
     return Group("Kafka: speed, against direct access to another rack", bars)
 
 
 def files() -> Group:
-    jobs = Table("jobs")
-    download = ("curl: a file of 256 MiB", "10 MB/s")
-    image = Table("fabric-image")
+    # Only this link has all jobs.
+    jobs = [row for row in Table("jobs").rows if row.cells[1] == "10 MB/s"]
+    job_settings = "disk, kind, links, honor_max_age, remember_s"
+    image = Table("fabric-image").row("1 Gbit/s, 20 ms", "SmartSwitch")
     large = Table("fabric-bytes")
-    large_speed = large.index_after("GB/s", 2)
     small = Table("fabric-small")
     speed = "speed relative to nginx"
-    lone = "SmartSwitch, lone node"
+    fleet = "SmartSwitch, sum of three nodes"
+    settings = "memory, disk, honor_max_age"
+
+    def job_speeds(nginx: str, node: str) -> list[Figure]:
+        return [job.figure(nginx) / job.figure(node) for job in jobs]
+
     bars = [
-        Bar("a first download, at 10 MB/s for each connection", jobs.figure("nginx cold", *download) / jobs.figure("node cold", *download)),
-        Bar("three racks pull an image over 1 Gbit/s", image.figure(speed, "1 Gbit/s, 20 ms", "SmartSwitch")),
-        Bar("900 KiB from memory", large.figure(large_speed, "hit of 900 KiB")),
-        Bar("4 KB from memory", small.figure(speed, "hit", lone)),
-        Bar("a large file from disk", large.figure(large_speed, "large file from disk")),
-        Bar("a first read of 4 KB from a near origin", small.figure(speed, "first read", lone)),
+        summary("a download that another rack has", "clients", job_speeds("nginx cold", "node from a peer"), job_settings),
+        summary("the fleet's first download", "clients", job_speeds("nginx cold", "node cold"), "the same"),
+        summary("a repeated download", "clients", job_speeds("nginx warm", "node warm"), "the same"),
+        Bar("three racks pull an image over 1 Gbit/s", image.figure(speed), "memory, disk, kind"),
+        Bar("900 KiB from memory", large.row("hit of 900 KiB").figure("GB/s", offset=2), settings),
+        Bar("a large file from disk", large.row("large file from disk").figure("GB/s", offset=2), "the same"),
+        Bar("4 KB from memory, in a fleet", small.row("hit", fleet).figure(speed), "the same"),
+        Bar("a first read of 4 KB from a near origin, in a fleet", small.row("first read", fleet).figure(speed), "the same"),
     ]
-    return Group("Files over HTTP: speed, against an nginx cache", bars)
+    return Group("Files over HTTP: speed, against an nginx cache in each rack", bars)
+
+
+def memcached_over_udp() -> Group:
+    cold = Table("memswitch-box-cpu", "cold key over UDP")
+    bars = [Bar("the paper's switch, as throughput", Figure.exact(PAPER_GAIN), is_paper=True)]
+    for form, settings in FORMS.items():
+        bars.append(Bar(f"a node {form}", cold.row(f"the node {form}").figure("gain without pipelining"), settings))
+    pipelined = cold.row("the node beside a bridge").figure("gain with pipelining")
+    bars.append(Bar("beside a bridge, if twemproxy's clients pipeline", pipelined, FORMS["beside a bridge"]))
+    return Group("The paper's comparison, which needs UDP clients: cold gets for the same CPU time, against twemproxy over TCP", bars)

@@ -6,17 +6,21 @@ import math
 from html import escape
 
 from .bars import Bar, Group
+from .figure import Figure
 
-WIDTH = 820
+WIDTH = 930
 MARGIN = 16
-LABEL_RIGHT = 350
-AXIS_LEFT = 400
-AXIS_RIGHT = 790
+LABEL_RIGHT = 416
+AXIS_LEFT = 450
+AXIS_RIGHT = 776
+VALUE_RIGHT = 818
 TICKS = [0.25, 0.5, 1, 2, 4, 8, 16]
 HEADER_HEIGHT = 48
-TITLE_HEIGHT = 32
-ROW_HEIGHT = 21
+TITLE_HEIGHT = 30
+ROW_HEIGHT = 27
 BAR_HEIGHT = 13
+# Half the height of the mark at each end of a range.
+CAP_HEIGHT = 3
 
 # The background is opaque, because the page around the picture can have another theme than the reader's system.
 STYLE = """
@@ -26,9 +30,11 @@ svg { --paper: #ffffff; --ink: #1f2328; --faint: #59636e; --grid: #d1d9e0; --win
 }
 text { font: 13px system-ui, sans-serif; fill: var(--ink); }
 .title { font-weight: 600; }
+.note { font-size: 10px; fill: var(--faint); }
 .background { fill: var(--paper); }
 .grid { stroke: var(--grid); }
 .even { stroke: var(--faint); }
+.range { stroke: var(--ink); }
 .win { fill: var(--win); }
 .loss { fill: var(--loss); }
 .faint { fill: var(--faint); }
@@ -58,8 +64,14 @@ def draw(groups: list[Group]) -> str:
 
 
 def header() -> list[str]:
-    parts = [text(position(1) - 12, 22, "← worse", "end", "loss"), text(position(1) + 12, 22, "better with a node →", "start", "win")]
-    return parts + [text(position(tick), HEADER_HEIGHT - 4, f"{tick}×", "middle", "faint") for tick in TICKS]
+    baseline = HEADER_HEIGHT - 4
+    return [
+        text(position(1) - 12, 22, "← worse", "end", "loss"),
+        text(position(1) + 12, 22, "better with a node →", "start", "win"),
+        text(LABEL_RIGHT, baseline, "small print: the settings beyond the defaults", "end", "note"),
+        *(text(position(tick), baseline, f"{tick}×", "middle", "faint") for tick in TICKS),
+        text(VALUE_RIGHT + 8, baseline, "range", "start", "faint"),
+    ]
 
 
 def grid(top: int, bottom: int) -> list[str]:
@@ -67,23 +79,52 @@ def grid(top: int, bottom: int) -> list[str]:
 
 
 def row(bar: Bar, top: int) -> list[str]:
-    left, right = sorted([position(1), position(bar.ratio)])
-    baseline = top + ROW_HEIGHT - 6
-    if bar.ratio < 1:
-        color = "loss"
-        value = text(left - 5, baseline, f"{bar.ratio:.2f}", "end", color)
-    else:
-        color = "faint" if bar.is_paper else "win"
-        value = text(right + 5, baseline, f"{bar.ratio:.1f}", "start", color)
-    bar_top = top + (ROW_HEIGHT - BAR_HEIGHT) // 2
-    shape = f'<rect class="{color}" x="{left:.1f}" y="{bar_top}" width="{right - left:.1f}" height="{BAR_HEIGHT}"/>'
-    return [text(LABEL_RIGHT, baseline, bar.label, "end", "label"), shape, value]
+    ratio = bar.ratio
+    if not TICKS[0] <= ratio.median <= TICKS[-1]:
+        raise ValueError(f"the ratio {ratio.median:.2f} is outside of the axis; extend TICKS")
+    middle = top + ROW_HEIGHT // 2
+    baseline = middle + 5
+    left, right = sorted([position(1), position(ratio.median)])
+    parts = [
+        *label(bar, baseline),
+        f'<rect class="{color(bar)}" x="{left:.1f}" y="{middle - BAR_HEIGHT / 2}" width="{right - left:.1f}" height="{BAR_HEIGHT}"/>',
+        text(VALUE_RIGHT, baseline, number(ratio.median), "end", color(bar)),
+    ]
+    if not bar.is_paper:
+        parts.append(range_line(ratio, middle))
+        parts.append(text(VALUE_RIGHT + 8, baseline, f"{number(ratio.least)} to {number(ratio.greatest)}", "start", "faint"))
+    return parts
+
+
+def label(bar: Bar, baseline: int) -> list[str]:
+    if not bar.settings:
+        return [text(LABEL_RIGHT, baseline, bar.label, "end", "label")]
+    return [text(LABEL_RIGHT, baseline - 5, bar.label, "end", "label"), text(LABEL_RIGHT, baseline + 6, bar.settings, "end", "note")]
+
+
+def color(bar: Bar) -> str:
+    if bar.is_paper:
+        return "faint"
+    return "loss" if bar.ratio.median < 1 else "win"
+
+
+def range_line(ratio: Figure, y: int) -> str:
+    """Returns a line from the least to the greatest ratio. An end beyond the axis gets no mark."""
+    path = f"M{position(max(ratio.least, TICKS[0])):.1f} {y}H{position(min(ratio.greatest, TICKS[-1])):.1f}"
+    for end in [ratio.least, ratio.greatest]:
+        if TICKS[0] <= end <= TICKS[-1]:
+            path += f"M{position(end):.1f} {y - CAP_HEIGHT}v{2 * CAP_HEIGHT}"
+    return f'<path class="range" d="{path}"/>'
+
+
+def number(ratio: float) -> str:
+    if ratio >= 10:
+        return f"{ratio:.0f}"
+    return f"{ratio:.1f}" if ratio >= 2 else f"{ratio:.2f}"
 
 
 def position(ratio: float) -> float:
     """Returns the x coordinate of a ratio."""
-    if not TICKS[0] <= ratio <= TICKS[-1]:
-        raise ValueError(f"the ratio {ratio:.2f} is outside of the axis; extend TICKS")
     share = math.log(ratio / TICKS[0]) / math.log(TICKS[-1] / TICKS[0])
     return AXIS_LEFT + share * (AXIS_RIGHT - AXIS_LEFT)
 

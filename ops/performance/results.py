@@ -2,36 +2,59 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from .figure import Figure
+
 FOLDER = Path(__file__).resolve().parents[2] / "cluster-tests/results"
+MIN_ROUNDS = 3
+# A cell begins with `median (least..greatest)`.
+FIGURE = re.compile(r"([\d.]+) \((\d+(?:\.\d+)?)\.\.([\d.]+)\)")
+
+
+class Row:
+    """A row of a table in a result file."""
+
+    def __init__(self, file: str, heads: list[str], cells: list[str]) -> None:
+        self.file = file
+        self.heads = heads
+        self.cells = cells
+
+    def figure(self, head: str, offset: int = 0) -> Figure:
+        """Returns the figure in the column with this head. A column whose head is not unique is given by its `offset` from another."""
+        if self.heads.count(head) != 1:
+            raise LookupError(f"{self.file} has {self.heads.count(head)} columns with the head {head!r}")
+        cell = self.cells[self.heads.index(head) + offset]
+        match = FIGURE.match(cell)
+        if not match:
+            raise ValueError(f"{self.file} has {cell!r} where the chart needs a median with its range")
+        return Figure(*map(float, match.groups()))
 
 
 class Table:
     """The first table of a result file whose heading contains `heading`."""
 
     def __init__(self, name: str, heading: str = "") -> None:
-        self.name = name
-        for title, lines in _tables((FOLDER / f"{name}.md").read_text()):
+        self.file = f"{name}.md"
+        text = (FOLDER / self.file).read_text(encoding="utf-8")
+        rounds = re.search(r"^- Rounds: (\d+)", text, re.MULTILINE)
+        if not rounds or int(rounds[1]) < MIN_ROUNDS:
+            raise ValueError(f"the chart needs at least {MIN_ROUNDS} rounds in {self.file}")
+        for title, lines in _tables(text):
             if heading in title:
-                self.heads, _, *self.rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in lines]
+                heads, _, *rows = [[cell.strip() for cell in line[1:-1].split("|")] for line in lines]
+                self.rows = [Row(self.file, heads, cells) for cells in rows]
                 return
-        raise LookupError(f"{name}.md has no table with {heading!r} in its heading")
+        raise LookupError(f"{self.file} has no table with {heading!r} in its heading")
 
-    def figure(self, column: str | int, *row: str) -> float:
-        """Returns the median in a column of the row that begins with these cells. A column is given by its head or its index."""
-        matches = [cells for cells in self.rows if tuple(cells[: len(row)]) == row]
+    def row(self, *start: str) -> Row:
+        """Returns the row that begins with these cells."""
+        matches = [row for row in self.rows if tuple(row.cells[: len(start)]) == start]
         if len(matches) != 1:
-            raise LookupError(f"{self.name}.md has {len(matches)} rows that begin with {row}")
-        if isinstance(column, str) and self.heads.count(column) != 1:
-            raise LookupError(f"{self.name}.md has {self.heads.count(column)} columns with the head {column!r}")
-        index = self.heads.index(column) if isinstance(column, str) else column
-        return float(matches[0][index].split()[0])
-
-    def index_after(self, head: str, distance: int) -> int:
-        """Returns the index of a column whose own head is not unique."""
-        return self.heads.index(head) + distance
+            raise LookupError(f"{self.file} has {len(matches)} rows that begin with {start}")
+        return matches[0]
 
 
 def _tables(text: str) -> Iterator[tuple[str, list[str]]]:
