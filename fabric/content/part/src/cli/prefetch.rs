@@ -126,6 +126,10 @@ impl Job {
         for page in pages {
             let Page { files, lists } = page?;
             all_lists.extend(lists);
+            // The workers take files in no fixed order, so they cannot tell which is the first.
+            if let Some(first) = files.first() {
+                self.credentials.probe(&first.path);
+            }
             self.progress.lock().add_files(&files);
             if !self.queue.push(files) {
                 break;

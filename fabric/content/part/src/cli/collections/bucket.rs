@@ -90,19 +90,20 @@ impl Credentials for ManyObjects {
         self.account.headers(method, target)
     }
 
-    fn public_headers(&self, target: &str) -> Option<Headers> {
-        self.account.signer.as_ref()?;
-        let origin = self.origin.as_ref()?;
-        let anonymous = self.account.anonymous();
-        let is_public = || {
+    fn probe(&self, target: &str) {
+        let (Some(_), Some(origin)) = (&self.account.signer, &self.origin) else { return };
+        self.is_first_public.get_or_init(|| {
             origin
-                .send(Method::HEAD, target, &anonymous)
+                .send(Method::HEAD, target, &self.account.anonymous())
                 .is_ok_and(|response| response.status == StatusCode::OK)
-        };
-        if !*self.is_first_public.get_or_init(is_public) {
+        });
+    }
+
+    fn public_headers(&self, target: &str) -> Option<Headers> {
+        if self.is_first_public.get() != Some(&true) {
             return None;
         }
-        anonymous.headers("GET", target).ok()
+        self.account.anonymous().headers("GET", target).ok()
     }
 
     fn expire(&self) -> bool {
