@@ -97,13 +97,14 @@ impl Counts {
         }
     }
 
-    /// Counts a frame of so many `bytes`.
-    pub(crate) fn framed(&self, object: &Object, fragment: &Fragment, bytes: usize) {
+    /// Counts a frame of so many `bytes`. The fleet's sums count a folder's bytes once, at the node that has the folder.
+    pub(crate) fn framed(&self, object: &Object, fragment: &Fragment, bytes: usize, is_origin_at_peer: bool) {
         self.count(fragment.from, bytes);
         let Some(space) = object.name.as_name().components().next() else { return };
         let mut spaces = self.by_space.lock();
         let FetchedBytes { nodes, origin } = spaces.entry(space.value().to_vec()).or_default();
-        *(if fragment.from == FetchedFrom::Origin { origin } else { nodes }) += fragment.data.len() as u64;
+        let is_from_origin = fragment.from == FetchedFrom::Origin && !is_origin_at_peer;
+        *(if is_from_origin { origin } else { nodes }) += fragment.data.len() as u64;
     }
 
     pub(crate) fn in_space(&self, space: &str) -> FetchedBytes {

@@ -109,6 +109,10 @@ pub trait Upstream: Send + Sync {
     fn seek(&self) -> Option<Seek> {
         None
     }
+    /// Whether the origin is a folder of another node.
+    fn is_origin_at_peer(&self) -> bool {
+        false
+    }
     /// Whether a transfer goes on to its end after its readers have left.
     fn outlives_readers(&self) -> bool {
         false

@@ -36,8 +36,8 @@ fn any_node_counts_the_traffic_of_all() {
         let (files, memcached) = (&fleet["traffic"]["files"], &fleet["traffic"]["memcached"]);
         let mib =
             ["served_bytes", "peer_bytes", "origin_bytes"].map(|key| files[key].as_u64().unwrap() / MIB);
-        // The HTTP origin sends the file once. The folder's node reads it once itself, and sends it to each reader that has no nearer copy.
-        assert!(matches!(mib, [18, 8, 4] | [18, 6, 6] | [18, 4, 8]), "{mib:?} in {fleet}");
+        // The HTTP origin and the folder each send their file once. To the other nodes, the folder's node is a peer.
+        assert_eq!(mib, [18, 8, 4], "{fleet}");
         assert_eq!(files["bypasses"], json!({ "status": 3 }));
         assert_eq!([&memcached["hits"], &memcached["lookups"]], [1, 2]);
         assert_eq!(health(&fleet), ["healthy"; 3]);

@@ -131,6 +131,10 @@ impl Upstream for NamedUpstream {
         self.placement.as_ref().map_or(u64::MAX, |placement| placement.slice_end(position))
     }
 
+    fn is_origin_at_peer(&self) -> bool {
+        matches!(self.origin.at(), OriginAt::Node(_))
+    }
+
     fn retention(&self) -> Retention {
         self.retention
     }
@@ -176,7 +180,7 @@ impl Content {
     pub async fn store_fetched(&self, object: &Object, fragment: Fragment) {
         let range = fragment.range();
         let len = fragment.entry.as_ref().map_or(0, |entry| entry.bytes.len());
-        self.counts().framed(object, &fragment, len);
+        self.counts().framed(object, &fragment, len, false);
         let objects = self.objects();
         let ends_with_page = range.end == object.length || range.end.is_multiple_of(MIN_PAGE);
         if !ends_with_page || objects.cached_until(object, range.clone()).await == range.end {

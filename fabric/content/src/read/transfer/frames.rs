@@ -13,7 +13,7 @@ use super::Transfer;
 use crate::counters::add;
 use crate::extents::chunk_around;
 use crate::read::plan::REACH;
-use crate::read::{Body, FRAME_TIMEOUT, Fragment, Frame, MIN_PAGE, Run, RunError, late};
+use crate::read::{Body, FRAME_TIMEOUT, Fragment, Frame, MIN_PAGE, Run, RunError, Upstream, late};
 use crate::{Fault, FetchedFrom, OriginError, chunk};
 
 impl Transfer {
@@ -29,7 +29,8 @@ impl Transfer {
         let len = frame.bytes.len();
         let fragment = self.checked(frame, run.from, range.start).map_err(RunError::Broken)?;
         run.rest.start = fragment.range().end;
-        content.counts().framed(object, &fragment, len);
+        let is_origin_at_peer = self.read.upstream().is_ok_and(Upstream::is_origin_at_peer);
+        content.counts().framed(object, &fragment, len, is_origin_at_peer);
         self.note_received(run, fragment.start, fragment.data.len());
         Ok((fragment, permit))
     }
