@@ -120,13 +120,25 @@ async fn calls_that_fail_say_why() {
     drop(taken);
     assert_eq!(b.count("calls_refused_busy"), 1);
 
+    // A place becomes free shortly after its call has ended, so the caller's next call may still be refused.
+    let call_once_admitted = || {
+        let endpoint = a.endpoint.clone();
+        async move {
+            loop {
+                let error = endpoint.call(id(2), &ONE, Bytes::new(), PATIENCE).await.unwrap_err();
+                if error.reason != CallFailure::Stream(StreamError::Refused(Refusal::Busy)) {
+                    return error;
+                }
+            }
+        }
+    };
     // Dropped without a reply.
-    let dropped = tokio::spawn(call_within(&ONE, 0, PATIENCE));
+    let dropped = tokio::spawn(call_once_admitted());
     drop(soon("the call", b.one.recv()).await);
     let dropped = dropped.await.unwrap();
     assert_eq!(dropped.reason, CallFailure::Stream(StreamError::Refused(Refusal::Cancelled)));
 
-    let too_long = tokio::spawn(call_within(&ONE, 0, PATIENCE));
+    let too_long = tokio::spawn(call_once_admitted());
     let taken = soon("the call", b.one.recv()).await.unwrap();
     taken.reply(Bytes::from(vec![0; (1 << 20) + 1])).unwrap_err();
     too_long.await.unwrap();
