@@ -97,7 +97,8 @@ impl Counts {
         }
     }
 
-    /// Counts a frame of so many `bytes`. The fleet's sums count a folder's bytes once, at the node that has the folder.
+    /// Counts a received frame of `bytes` bytes. In the traffic report, a frame from another node's folder counts as peer traffic,
+    /// because that node already counts it as origin traffic.
     pub(crate) fn framed(&self, object: &Object, fragment: &Fragment, bytes: usize, is_origin_at_peer: bool) {
         self.count(fragment.from, bytes);
         let Some(space) = object.name.as_name().components().next() else { return };

@@ -109,7 +109,7 @@ pub trait Upstream: Send + Sync {
     fn seek(&self) -> Option<Seek> {
         None
     }
-    /// Whether the origin is a folder of another node.
+    /// Whether the origin is a folder that another node serves.
     fn is_origin_at_peer(&self) -> bool {
         false
     }

@@ -36,7 +36,7 @@ fn any_node_counts_the_traffic_of_all() {
         let (files, memcached) = (&fleet["traffic"]["files"], &fleet["traffic"]["memcached"]);
         let mib =
             ["served_bytes", "peer_bytes", "origin_bytes"].map(|key| files[key].as_u64().unwrap() / MIB);
-        // The HTTP origin and the folder each send their file once. To the other nodes, the folder's node is a peer.
+        // The 2 MiB file of each origin (HTTP and folder) is read once. The other two nodes count their copies as peer traffic.
         assert_eq!(mib, [18, 8, 4], "{fleet}");
         assert_eq!(files["bypasses"], json!({ "status": 3 }));
         assert_eq!([&memcached["hits"], &memcached["lookups"]], [1, 2]);

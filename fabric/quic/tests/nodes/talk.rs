@@ -120,7 +120,7 @@ async fn calls_that_fail_say_why() {
     drop(taken);
     assert_eq!(b.count("calls_refused_busy"), 1);
 
-    // A place becomes free shortly after its call has ended, so the caller's next call may still be refused.
+    // The channel allows one call at a time, and may release its permit only after that call has ended. So retry while it is busy.
     let call_once_admitted = || {
         let endpoint = a.endpoint.clone();
         async move {

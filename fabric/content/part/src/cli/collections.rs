@@ -97,7 +97,7 @@ pub(super) trait Credentials: Sync {
     /// wait for the end of a rate limit, but fails with [`Limited`].
     fn headers(&self, method: &str, target: &str) -> Result<Headers, BoxError>;
 
-    /// Finds out if the files are probably public. Only the first `target` of a job counts.
+    /// Checks whether `target` is readable without credentials. If so, all files are assumed to be public. Later calls do nothing.
     fn probe(&self, _target: &str) {}
 
     /// Returns the headers for a `GET` without credentials, if `target` is probably public.

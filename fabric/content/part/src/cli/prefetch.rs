@@ -126,7 +126,7 @@ impl Job {
         for page in pages {
             let Page { files, lists } = page?;
             all_lists.extend(lists);
-            // The workers take files in no fixed order, so they cannot tell which is the first.
+            // The first listed file decides whether the files are public. Probe it here, because the workers run in no fixed order.
             if let Some(first) = files.first() {
                 self.credentials.probe(&first.path);
             }
