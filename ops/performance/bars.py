@@ -49,9 +49,22 @@ def memcached_over_tcp() -> Group:
     bars = [
         summary("hot keys", "workloads", hot, "hash, cache, hot_threshold = 2"),
         summary("cold keys", "workloads", cold, "hash, cache = 0"),
+        summary("four racks share a pool, with writes", "workloads", four_racks(), "threads = 1"),
         Bar("cold keys through a port of DPDK", dpdk.figure("gain without pipelining"), FORMS["on one port"]),
     ]
     return Group("memcached over TCP: requests for the same CPU time, against twemproxy", bars)
+
+
+def four_racks() -> list[Figure]:
+    """Returns the gain of four nodes in the default mode over four twemproxies, for each workload."""
+    racks = Table("memcached-racks")
+    nodes = "4 nodes"
+    loads = [row.cells[0].removesuffix(nodes) for row in racks.rows if row.cells[0].endswith(nodes)]
+
+    def cpu_time(load: str, proxies: str) -> Figure:
+        return racks.row(load + proxies).figure("CPU us/request, all proxies")
+
+    return [cpu_time(load, "4 twemproxies") / cpu_time(load, nodes) for load in loads]
 
 
 def hadoop() -> Group:
