@@ -24,6 +24,7 @@
 //!
 //! The archives since 0.4.0 have all of this, and the nodes that [`super::fleets`] describes.
 //! Since 0.6.0, `joined/2` also has a range of a file whose ETag has no quotes, and a record with a header from a `HEAD`.
+//! No archive has the optional fields that 0.8.0 added to a record: the confirmations of a folder, and the mark of `ignore_no_store`.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -82,6 +83,11 @@ fn the_data_of_0_7_0_opens() {
 }
 
 #[test]
+fn the_data_of_0_8_0_opens() {
+    assert_caches_and_directories("0.8.0");
+}
+
+#[test]
 fn the_shared_range_and_the_completed_record_of_0_6_0_open() {
     assert_shared_range_and_completed_record("0.6.0");
 }
@@ -89,6 +95,11 @@ fn the_shared_range_and_the_completed_record_of_0_6_0_open() {
 #[test]
 fn the_shared_range_and_the_completed_record_of_0_7_0_open() {
     assert_shared_range_and_completed_record("0.7.0");
+}
+
+#[test]
+fn the_shared_range_and_the_completed_record_of_0_8_0_open() {
+    assert_shared_range_and_completed_record("0.8.0");
 }
 
 fn assert_shared_range_and_completed_record(release: &str) {
@@ -111,7 +122,7 @@ fn assert_shared_range_and_completed_record(release: &str) {
 
 #[test]
 fn ranges_pins_and_ledgers_open() {
-    for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"] {
+    for release in ["0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"] {
         println!("release {release}");
         let data = Data::unpack(release);
         assert_ranges_and_pin(&data);

@@ -39,6 +39,11 @@ fn root_the_records_and_pooled_disks_of_0_7_0_open() {
 }
 
 #[test]
+fn root_the_records_and_pooled_disks_of_0_8_0_open() {
+    assert_mounted_nodes("0.8.0");
+}
+
+#[test]
 fn root_the_pages_and_certificates_of_0_5_0_open() {
     assert_kept_nodes("0.5.0");
 }
@@ -51,6 +56,11 @@ fn root_the_pages_and_certificates_of_0_6_0_open() {
 #[test]
 fn root_the_pages_and_certificates_of_0_7_0_open() {
     assert_kept_nodes("0.7.0");
+}
+
+#[test]
+fn root_the_pages_and_certificates_of_0_8_0_open() {
+    assert_kept_nodes("0.8.0");
 }
 
 /// Checks the replaced certificate, the cached pages and the rolled-back configuration.

@@ -22,7 +22,7 @@ use std::fs;
 
 use super::released;
 
-const RELEASES: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
+const RELEASES: [&str; 8] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 
 /// Returns the lines of all releases that apply to this build.
 fn listed() -> BTreeSet<String> {
