@@ -129,7 +129,7 @@ test-all: check setup-test-all ## `check`, and all tests at full size, with the 
 	@ops/step 'Run clippy without DPDK' ops/cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
 	@RUSTDOCFLAGS="-D warnings" ops/step 'Check the API documentation' ops/cargo doc $(LINTS) --quiet --no-deps
 	@ops/step 'Run its examples' ops/cargo test $(LINTS) --quiet --doc
-	@ops/step 'Build the last release' ops/releases 0b1c4bfa
+	@ops/step 'Build the last release' ops/releases
 	@FULL_SIZE=1 ops/step 'Run all tests' $(NEXTEST) --tests --features cluster-tests/bench --ignore-default-filter
 	@ops/step 'Test the oracle of the differential test' python3 -B -m cluster-tests.differential.test_oracle
 	@ops/step 'Run a short differential test' $(DIFFERENTIAL) $(FAST) --requests 2000
@@ -146,7 +146,7 @@ test-debian-13: setup-test-debian-13 ## Build and test in a root of Debian 13, a
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	ops/debian-13/test $(or $(SMARTSWITCH_BIN),$(FAST))
 
-test-releases: setup-test ## Run this code beside the releases since 0.5.0, and see it refuse 0.4.0. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root. (*)
+test-releases: setup-test ## Run this code beside the last release. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	released=$$(ops/releases $(RELEASES)) && \
 	  python3 -B -m cluster-tests.releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(FAST)) $$released

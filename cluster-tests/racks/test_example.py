@@ -141,9 +141,11 @@ def a_bridge_and_a_switch_are_rolled_back(hadoop: Hadoop, release: Path) -> None
 
 
 def both_are_upgraded_from_the_last_release(hadoop: Hadoop, binary: Path) -> None:
-    """In that release no node with a packet path can hand over, so the playbook restarts them."""
+    """tor1 has a bridge, so it hands over. The playbook restarts the switch tor3."""
+    invocation = upgrades.service_property("tor1", "InvocationID")
     with outages.during_job(hadoop):
         play("--limit", "tor1,tor3")
+    expect(upgrades.service_property("tor1", "InvocationID") == invocation, "tor1 was restarted")
     for host in "tor1", "tor3":
         expect_version(host, binary)
     job_moves(hadoop, 3, into_rack=0, from_hdfs=0)

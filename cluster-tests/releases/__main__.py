@@ -15,7 +15,7 @@ from pathlib import Path
 
 from ..rig.isolation import isolate
 from . import commands, directory, folders, hdfs, pools, refusal, web
-from .fleet import FAILURES, NEW, OLDEST_PEER, Fleet, Member, Release
+from .fleet import FAILURES, NEW, OLDEST_PEER, Fleet, Member, NotApplicableError, Release
 from .upgrade import upgrade_under_load
 
 Check = Callable[[Fleet, Member, Member], None]
@@ -55,10 +55,14 @@ def name_of(check: Check) -> str:
     return f"{module}.{check.__name__}"
 
 
-def passes(title: str, step: Callable[[], None]) -> bool:
+def passes(title: str, step: Callable[[], None]) -> bool | None:
+    """Runs a step, and prints its result. Returns None if the step does not apply."""
     began = time.monotonic()
     try:
         step()
+    except NotApplicableError as reason:
+        print(f"skipped {title}: {reason}")
+        return None
     except FAILURES:
         print(f"FAILED  {title}\n{traceback.format_exc()}")
         return False
@@ -71,14 +75,14 @@ def run_check(check: Check, fleet: Fleet, source: Member, reader: Member) -> Non
         check(fleet, source, reader)
 
 
-def test_refusal(fleet: Fleet, binary: Path) -> list[bool]:
+def test_refusal(fleet: Fleet, binary: Path) -> list[bool | None]:
     return [
         passes("refusal of the release", partial(refusal.old_peers_are_refused, fleet, binary)),
         passes("upgrade of the refused nodes", partial(refusal.fault_ends_with_upgrade, fleet, binary)),
     ]
 
 
-def test_rolling_upgrade(fleet: Fleet, binary: Path, only: list[str]) -> list[bool]:
+def test_rolling_upgrade(fleet: Fleet, binary: Path, only: list[str]) -> list[bool | None]:
     old, new, far = fleet.nodes
     results = [passes(f"upgrade of {new}", partial(upgrade_under_load, fleet, new, binary))]
     if new.version != NEW:
@@ -103,8 +107,8 @@ def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
         results = test_rolling_upgrade(fleet, binary, only)
     if all(node.process for node in fleet.nodes):
         results.append(passes("clean stop", fleet.stop))
-    print(f"{results.count(True)} passed, {results.count(False)} failed")
-    return all(results)
+    print(f"{results.count(True)} passed, {results.count(False)} failed, {results.count(None)} skipped")
+    return False not in results
 
 
 def main() -> int:

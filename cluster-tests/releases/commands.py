@@ -4,7 +4,7 @@ import json
 import subprocess
 from random import randbytes
 
-from .fleet import DEADLINE_S, LENGTH, V0_8, Fleet, Member, wait
+from .fleet import DEADLINE_S, LENGTH, V0_8, Fleet, Member, NotApplicableError, wait
 from .server import URL, File
 from .web import assert_sent_once
 
@@ -29,8 +29,8 @@ def fleet_status(_: Fleet, source: Member, reader: Member) -> None:
 
 def new_kind_is_refused(fleet: Fleet, source: Member, reader: Member) -> None:
     """The reader tries to share a kind that the source does not know."""
-    if not source.version < V0_8 <= reader.version:
-        return
+    if source.version >= V0_8:
+        raise NotApplicableError(f"{source} knows all kinds")
     fleet_status(fleet, source, reader)
     with reader.file.open("a") as file:
         file.write(f'[[origin]]\nname = "shared"\nurl = "{URL}/shared/"\nkind = "pypi"\nfleet = true\n')

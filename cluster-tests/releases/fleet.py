@@ -32,6 +32,10 @@ FAILURES = (*UNAVAILABLE, AssertionError, WrongAnswer, LookupError, ValueError)
 wait = partial(expectations.wait, timeout_s=DEADLINE_S, interval_s=0.05, tolerated=UNAVAILABLE)
 
 
+class NotApplicableError(Exception):
+    """A check has nothing to test between these two releases. The message says why."""
+
+
 class Release(NamedTuple):
     version: Version
     binary: Path
@@ -72,7 +76,7 @@ class Member(Node):
         if self.version >= V0_2:
             # A fleet that is being upgraded knows one origin by two kinds.
             sections.append(f'[[origin]]\nname = "python"\nurl = "{URL}/python/"')
-            sections.append('kind = "pypi"' if self.version >= V0_8 else 'kind = "packages"')
+            sections.append('kind = "pypi"' if self.version == NEW else 'kind = "packages"')
         self.file.write_text("\n".join(sections) + "\n")
 
     def start_upgraded(self, binary: Path) -> None:

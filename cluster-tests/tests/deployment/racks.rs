@@ -8,8 +8,6 @@ use crate::lab::{ops, run};
 
 /// Debian's Python, which has the clients that apt installs.
 const PYTHON: &str = "/usr/bin/python3";
-/// The last release.
-const RELEASE: &str = "0b1c4bfa";
 
 /// Returns a command that starts `hosts` lab hosts, and then runs the Python module `cluster-tests.racks.PROGRAM`.
 fn in_lab(hosts: usize, program: &str) -> Command {
@@ -26,9 +24,9 @@ fn passes(hosts: usize, program: &str, arguments: &[&str]) {
 
 #[test]
 fn long_switches_serve_hadoop_memcached_and_a_stream_through_changes() {
-    let built = run(Command::new(ops().join("releases")).arg(RELEASE));
-    let (_, release) = built.trim().split_once('=').unwrap();
-    passes(4, "test_example", &[release]);
+    let built = run(&mut Command::new(ops().join("releases")));
+    let (_, last_release) = built.trim().split_once('=').unwrap();
+    passes(4, "test_example", &[last_release]);
 }
 
 #[test]
