@@ -175,7 +175,8 @@ impl Bridge<'_> {
         };
         let (mut blocks, mut reasons) = (Vec::new(), Vec::new());
         for (index, block) in striping.data_blocks(&group.block) {
-            let holds = |(at, node)| Some((at, replica(node)?)).filter(|_| group.indices()[at] == index);
+            let holds =
+                |(at, node)| if group.indices()[at] == index { Some((at, replica(node)?)) } else { None };
             let (at, replica) = group.locations.iter().enumerate().find_map(holds).ok_or(Bypass::Damaged)?;
             if self.is_local(&group.locations[at]) {
                 reasons.push(Bypass::Local);

@@ -13,7 +13,6 @@
 //! | [`hosts`] | Kafka's access rules for hosts |
 //! | [`metadata`] | which broker is asked, and whose metadata is believed |
 //! | [`ranges`] | ranges of logs in memory |
-//! | [`request`] | checks of requests before they are decoded |
 //! | [`datagram`] | filters of datagrams on the packet path |
 //! | [`syslog`] | the header of a syslog message |
 //! | [`capture`] | captures and lines of text, on which a filter is tried |
@@ -34,7 +33,6 @@ pub mod login;
 pub mod metadata;
 pub mod predicate;
 pub mod ranges;
-pub mod request;
 pub mod schema;
 pub mod shares;
 pub mod syslog;

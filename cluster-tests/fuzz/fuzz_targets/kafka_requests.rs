@@ -1,13 +1,12 @@
-//! Requests of any bytes: what passes the check can be decoded without a panic or much memory.
+//! Requests of any bytes: each is decoded or refused without a panic or much memory.
 #![no_main]
 
 use kafka_protocol::messages::{
     ApiKey, FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetForLeaderEpochRequest,
-    ShareGroupHeartbeatRequest, TxnOffsetCommitRequest, WriteTxnMarkersRequest,
+    ShareFetchRequest, ShareGroupHeartbeatRequest, TxnOffsetCommitRequest, WriteTxnMarkersRequest,
 };
 use kafka_protocol::protocol::Decodable as _;
 use libfuzzer_sys::fuzz_target;
-use stream::request::{ShareFetch, is_whole};
 
 fuzz_target!(|data: &[u8]| {
     drop(["PLAIN", "SCRAM-SHA-256"].map(|mechanism| stream::hosts::user(mechanism, data)));
@@ -16,10 +15,6 @@ fuzz_target!(|data: &[u8]| {
         assert_eq!(stream::committed::unpack(0, &packed), Some((7, &*metadata)));
     }
     let [kind, version, body @ ..] = data else { return };
-    if let Some(fetch) = ShareFetch::decode(i16::from(*version % 4), body) {
-        let encoded = fetch.encode().unwrap();
-        assert_eq!(ShareFetch::decode(i16::from(*version % 4), &encoded), Some(fetch));
-    }
     let keys = [
         ApiKey::Fetch,
         ApiKey::ListOffsets,
@@ -28,20 +23,20 @@ fuzz_target!(|data: &[u8]| {
         ApiKey::TxnOffsetCommit,
         ApiKey::WriteTxnMarkers,
         ApiKey::ShareGroupHeartbeat,
+        ApiKey::ShareFetch,
     ];
     let key = keys[usize::from(*kind) % keys.len()];
     let versions = key.valid_versions();
     let version = versions.min + i16::from(*version) % (versions.max - versions.min + 1);
-    if is_whole(key, version, body) {
-        let body = &mut bytes::Bytes::copy_from_slice(body);
-        match key {
-            ApiKey::Fetch => drop(FetchRequest::decode(body, version)),
-            ApiKey::ListOffsets => drop(ListOffsetsRequest::decode(body, version)),
-            ApiKey::OffsetCommit => drop(OffsetCommitRequest::decode(body, version)),
-            ApiKey::TxnOffsetCommit => drop(TxnOffsetCommitRequest::decode(body, version)),
-            ApiKey::WriteTxnMarkers => drop(WriteTxnMarkersRequest::decode(body, version)),
-            ApiKey::ShareGroupHeartbeat => drop(ShareGroupHeartbeatRequest::decode(body, version)),
-            _ => drop(OffsetForLeaderEpochRequest::decode(body, version)),
-        }
+    let body = &mut bytes::Bytes::copy_from_slice(body);
+    match key {
+        ApiKey::Fetch => drop(FetchRequest::decode(body, version)),
+        ApiKey::ListOffsets => drop(ListOffsetsRequest::decode(body, version)),
+        ApiKey::OffsetCommit => drop(OffsetCommitRequest::decode(body, version)),
+        ApiKey::TxnOffsetCommit => drop(TxnOffsetCommitRequest::decode(body, version)),
+        ApiKey::WriteTxnMarkers => drop(WriteTxnMarkersRequest::decode(body, version)),
+        ApiKey::ShareGroupHeartbeat => drop(ShareGroupHeartbeatRequest::decode(body, version)),
+        ApiKey::ShareFetch => drop(ShareFetchRequest::decode(body, version)),
+        _ => drop(OffsetForLeaderEpochRequest::decode(body, version)),
     }
 });

@@ -68,14 +68,12 @@ pub fn smartswitch_binary() -> Result<PathBuf, RackError> {
     path.canonicalize().map_err(|_| RackError::NoSwitch { path })
 }
 
-/// Tests run from `target/<profile>/deps`, programs from `target/<profile>`.
+/// Tests run from `target/PROFILE/build/PACKAGE/HASH/out`, and programs from `target/PROFILE`.
 fn beside_this_program() -> PathBuf {
-    let mut path = std::env::current_exe().unwrap_or_default();
-    path.pop();
-    if path.ends_with("deps") {
-        path.pop();
-    }
-    path.join("smartswitch")
+    let program = std::env::current_exe().unwrap_or_default();
+    let is_test = program.parent().is_some_and(|folder| folder.ends_with("out"));
+    let profile = program.ancestors().nth(if is_test { 5 } else { 1 });
+    profile.unwrap_or(&program).join("smartswitch")
 }
 
 fn start_smartswitch(host: &Host, config: &NodeConfig) -> Result<Process, RackError> {

@@ -68,12 +68,12 @@ fn no_request_fails_while_copies_die_one_after_another() {
     let pools = [("a", 1, BARE), ("b", 1, BARE), ("c", 1, BARE)];
     let mut routed = Proxied::routed("copies", &pools, route).unwrap();
     under_load(routed.address(), |load| {
-        for dead in 0..3 {
-            routed.servers[dead].kill();
+        for dead in &mut routed.servers {
+            dead.kill();
             load.go_on();
-            routed.servers[dead].restart().unwrap();
+            dead.restart().unwrap();
             wait::until_true("the copy to be written again", IN_TIME, || {
-                items(&routed.servers[dead]) == (CLIENTS * KEYS) as u64
+                items(dead) == (CLIENTS * KEYS) as u64
             })
             .unwrap();
             load.go_on();

@@ -8,6 +8,7 @@
 
 mod arena;
 mod heap;
+mod loan;
 mod pool;
 
 use std::collections::BTreeMap;
@@ -174,11 +175,6 @@ impl Lender {
     pub fn is_hot(&self) -> bool {
         // A short last write is not counted, nor are the length and the appendix of a chunk.
         self.0.copied.load(Ordering::Relaxed) + MIN_LENT_BYTES > self.0.addresses.len()
-    }
-
-    /// Notes that a socket may refer to the pages, which then keep their bytes for ever. The caller must still hold the chunk.
-    pub fn lend(&self) {
-        self.0.is_lent.store(true, Ordering::Relaxed);
     }
 
     /// Counts bytes of the chunk that were copied to a socket.

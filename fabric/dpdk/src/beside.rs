@@ -235,7 +235,7 @@ impl DiversionPrograms {
         let key = flow_key(flow);
         match map.get(&key, 0) {
             Ok(_) if !is_diverted => Ok(map.remove(&key)?),
-            Err(MapError::KeyNotFound) if is_diverted => Ok(map.insert(key, 1, 0)?),
+            Err(MapError::KeyNotFound) if is_diverted => Ok(map.insert(&key, &1, 0)?),
             Ok(_) | Err(MapError::KeyNotFound) => Ok(()),
             Err(error) => Err(error.into()),
         }

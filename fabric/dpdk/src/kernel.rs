@@ -101,7 +101,7 @@ pub struct TrafficCounters(pub(crate) &'static [AtomicU64]);
 impl TrafficCounters {
     /// Returns what the program has handled at a port since it was loaded.
     pub fn of(&self, port: PortId) -> Traffic {
-        let of_port = self.0.chunks_exact(4).skip(port.0.into()).step_by(MAX_PORTS);
+        let of_port = self.0.as_chunks::<4>().0.iter().skip(port.0.into()).step_by(MAX_PORTS);
         let sum = |index: usize| of_port.clone().map(|words| words[index].load(Ordering::Relaxed)).sum();
         let [rx_packets, rx_bytes, tx_packets, tx_bytes] = [0, 1, 2, 3].map(sum);
         Traffic { rx_packets, rx_bytes, tx_packets, tx_bytes }
@@ -170,7 +170,7 @@ impl KernelProgram {
         value: [u8; V],
     ) -> Result<(), KernelError> {
         let map = self.ebpf.map_mut(map).ok_or(KernelError::Missing(map))?;
-        Ok(HashMap::<_, [u8; K], [u8; V]>::try_from(map)?.insert(key, value, 0)?)
+        Ok(HashMap::<_, [u8; K], [u8; V]>::try_from(map)?.insert(&key, &value, 0)?)
     }
 
     /// Returns the counters of packets that the program handles.
@@ -223,7 +223,7 @@ impl KernelProgram {
         self.describe(self.ports.len() - 1)?;
         // The kernel refuses to put a program that ends with its process in the place of another one.
         interface.remove_xdp_program().map_err(failed)?;
-        let link = program::<Xdp>(&mut self.ebpf)?.attach_to_if_index(index, XdpMode::default());
+        let link = program::<Xdp>(&mut self.ebpf)?.attach(index, XdpMode::default());
         let link = link.map_err(|error| KernelError::NoProgram {
             interface: name.to_owned(),
             reason: error.to_string(),
@@ -336,7 +336,7 @@ pub(crate) fn map_memory(ebpf: &Ebpf, map: &'static str) -> Result<&'static [Ato
 
 /// Returns the largest number of processors that the machine can have. A program has counters for each of them.
 pub fn processors() -> usize {
-    aya::util::nr_cpus().unwrap_or(1)
+    aya::util::nr_cpus().map_or(1, |count| count.get() as usize)
 }
 
 fn station_key(vlan: u16, mac: MacAddr) -> [u8; 8] {

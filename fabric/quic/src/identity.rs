@@ -269,6 +269,7 @@ fn client(
 }
 
 /// Prefers AES-128-GCM, as browsers do. It has ten rounds, and AES-256 fourteen.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; Cargo.toml says why it stays")]
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring_provider::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);

@@ -135,7 +135,7 @@ async fn fill(store: &Store, first: usize) {
         }
     };
     let keep = async {
-        for number in first.. {
+        for number in first..usize::MAX {
             keep(store, number).await;
             println!("kept: {number}");
         }

@@ -27,16 +27,16 @@ const RTM_GETCHAIN: u16 = 102;
 /// The number of the chain that marks a qdisc of the node.
 const MARK_CHAIN: [u8; 4] = (HANDLE_MAJOR as u32).to_ne_bytes();
 
-/// Adds the qdisc, unless the interface has one. A failure shows when a filter is added.
-pub(crate) fn add(interface: &str) {
+/// Adds the qdisc, unless the interface with this index has one. A failure shows when a filter is added.
+pub(crate) fn add(interface: u32) {
     if tc::qdisc_add_clsact(interface).is_ok() {
         // Without its mark, the qdisc just stays.
         _ = mark(interface);
     }
 }
 
-fn mark(interface: &str) -> io::Result<()> {
-    let request = request(if_nametoindex(interface)?, INGRESS, &[(TCA_CHAIN, &MARK_CHAIN)]);
+fn mark(interface: u32) -> io::Result<()> {
+    let request = request(interface, INGRESS, &[(TCA_CHAIN, &MARK_CHAIN)]);
     Netlink::open(NETLINK_ROUTE)?.replace(RTM_NEWCHAIN, &request)
 }
 

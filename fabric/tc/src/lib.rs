@@ -11,10 +11,11 @@ mod removals;
 
 use std::mem;
 
-use aya::programs::tc::{NlOptions, SchedClassifierLink, TcAttachOptions, TcError, TcHandle};
+use aya::programs::tc::{NlOptions, SchedClassifierLink, TcAttach, TcError, TcHandle};
 use aya::programs::{Link as _, LinkOrder, ProgramError, SchedClassifier, TcAttachType};
 use aya::util::KernelVersion;
 use nix::libc::EEXIST;
+use nix::net::if_::if_nametoindex;
 
 use clsact::Clsact;
 pub use listing::{Program, ingress_programs};
@@ -65,7 +66,8 @@ impl Filter {
 
     /// Like [`remove`](Self::remove), but keeps the qdisc.
     pub fn detach(self, interface: &str, hook: TcAttachType) -> bool {
-        SchedClassifierLink::attached(interface, hook, self.priority, self.handle(), None)
+        let Ok(index) = if_nametoindex(interface) else { return false };
+        SchedClassifierLink::attached(index, hook.into(), self.priority, self.handle(), None)
             .is_ok_and(|filter| filter.detach().is_ok())
     }
 
@@ -136,16 +138,17 @@ fn attach(
     hook: TcAttachType,
     method: Method,
 ) -> Result<SchedClassifierLink, AttachError> {
-    let options = match method {
-        Method::FirstLink => TcAttachOptions::TcxOrder(LinkOrder::first()),
-        Method::LastLink => TcAttachOptions::TcxOrder(LinkOrder::last()),
+    let index = if_nametoindex(interface).map_err(|errno| ProgramError::IOError(errno.into()))?;
+    let target = match method {
+        Method::FirstLink => TcAttach::Tcx { attach_type: hook, order: LinkOrder::first() },
+        Method::LastLink => TcAttach::Tcx { attach_type: hook, order: LinkOrder::last() },
         Method::Filter(filter) => {
-            clsact::add(interface);
+            clsact::add(index);
             let options = NlOptions { priority: filter.priority, handle: filter.handle(), classid: None };
-            TcAttachOptions::Netlink(options)
+            TcAttach::Netlink { parent: hook.into(), options }
         }
     };
-    let id = program.attach_with_options(interface, hook, options)?;
+    let id = program.attach(index, target)?;
     let link = program.take_link(id)?;
     // The qdisc `ingress` accepts an egress filter, but puts it on the ingress hook.
     if let Method::Filter(filter) = method

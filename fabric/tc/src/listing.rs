@@ -31,14 +31,15 @@ pub struct Program {
 /// # Errors
 /// If the interface is missing, or if it has links and the process lacks `CAP_SYS_ADMIN`.
 pub fn ingress_programs(interface: &str) -> io::Result<Vec<Program>> {
+    let index = if_nametoindex(interface)?;
     let mut programs = Vec::new();
     if has_links() {
         let (_, links) =
-            SchedClassifier::query_tcx(interface, TcAttachType::Ingress).map_err(io::Error::other)?;
+            SchedClassifier::query_tcx(index, TcAttachType::Ingress).map_err(io::Error::other)?;
         programs.extend(links.iter().map(|link| Program { name: text(link.name()), priority: None }));
     }
     // Other chains run only if a filter of chain 0 jumps there.
-    let request = request(if_nametoindex(interface)?, INGRESS, &[(TCA_CHAIN, &0u32.to_ne_bytes())]);
+    let request = request(index, INGRESS, &[(TCA_CHAIN, &0u32.to_ne_bytes())]);
     Netlink::open(NETLINK_ROUTE)?
         .dump(RTM_GETTFILTER, &request, |reply| programs.extend(parse_filter(reply)))?;
     // A filter such as `u32` has many entries.

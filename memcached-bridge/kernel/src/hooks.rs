@@ -100,7 +100,7 @@ pub(crate) fn attach_xdp(programs: &mut Programs, interface: &Interface) -> Resu
     if interface.is_bond {
         return Err(Error::Bond);
     }
-    match programs.xdp()?.attach(&interface.name, XdpMode::Driver) {
+    match programs.xdp()?.attach(interface.index, XdpMode::Driver) {
         Ok(_) => Ok(()),
         Err(ProgramError::SyscallError(call)) if call.io_error.raw_os_error() == Some(EOPNOTSUPP) => {
             Err(Error::NoXdp)

@@ -62,7 +62,7 @@ impl Words for Mapped {
 impl Programs {
     /// Makes the maps and loads the programs.
     pub(crate) fn load() -> Result<(Self, Memory, Table), Error> {
-        let processors = aya::util::nr_cpus().map_err(|(_, error)| error)?;
+        let processors = aya::util::nr_cpus().map_err(|(_, error)| error)?.get() as usize;
         let mut loader = EbpfLoader::new();
         for (map, entries) in [
             ("slots", SLOTS),

@@ -40,7 +40,7 @@ impl Table {
     /// Adds or replaces an entry.
     pub(crate) fn insert(&mut self, flow: Flow, entry: [u32; ENTRY]) -> Result<(), MapError> {
         self.mark(client_port(&flow), true)?;
-        self.connections.insert(flow, entry, 0)?;
+        self.connections.insert(&flow, &entry, 0)?;
         self.seats.insert((client_port(&flow), flow), entry[SEAT] as usize);
         Ok(())
     }
@@ -55,7 +55,7 @@ impl Table {
     fn mark(&mut self, port: u16, is_used: bool) -> Result<(), MapError> {
         let (index, bit) = (u32::from(port / 64), port % 64);
         let others = self.ports.get(&index, 0)? & !(1 << bit);
-        self.ports.set(index, others | u64::from(is_used) << bit, 0)
+        self.ports.set(index, &(others | u64::from(is_used) << bit), 0)
     }
 }
 

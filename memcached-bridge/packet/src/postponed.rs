@@ -79,7 +79,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         // Only a request that has been read without an error is postponed.
         _ = read_all(payload, &mut commands);
         let reservations = self.written(&commands).filter_map(|hash| coherence.reserve(hash, now)).collect();
-        let (payload, packets) = (payload.to_vec(), self.packets.drain(..).collect());
+        let payload = payload.to_vec();
+        #[expect(clippy::drain_collect, reason = "the next request reuses the capacity of `self.packets`")]
+        let packets = self.packets.drain(..).collect();
         self.postponed.push_back(Postponed { client, payload, packets, since: now, reservations });
     }
 

@@ -267,7 +267,7 @@ fn jenkins(key: &[u8]) -> u32 {
     // The last block, full or not, is finished differently.
     let split = key.len().saturating_sub(1) / 12 * 12;
     let (body, tail) = key.split_at(split);
-    for block in body.chunks_exact(12) {
+    for block in body.as_chunks::<12>().0 {
         (a, b, c) = add_block(a, b, c, block);
         (a, b, c) = mix(a, b, c);
     }

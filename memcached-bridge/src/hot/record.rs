@@ -156,16 +156,16 @@ impl Header {
             self.stamp.bucket_epoch,
             self.stamp.pool_epoch,
         ];
-        for (at, word) in bytes.chunks_exact_mut(8).zip(words) {
-            at.copy_from_slice(&word.to_le_bytes());
+        for (at, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+            *at = word.to_le_bytes();
         }
         bytes[ABSENT_AT] = self.is_absent.into();
         bytes[60..64].copy_from_slice(&self.flags.to_le_bytes());
         bytes[64..66].copy_from_slice(&self.units.to_le_bytes());
         bytes[66..70].copy_from_slice(&self.reply_len.to_le_bytes());
         let halves = [self.line_len, self.get_sum, self.line_sum, self.value_sum];
-        for (at, half) in bytes[70..78].chunks_exact_mut(2).zip(halves) {
-            at.copy_from_slice(&half.to_le_bytes());
+        for (at, half) in bytes[70..78].as_chunks_mut().0.iter_mut().zip(halves) {
+            *at = half.to_le_bytes();
         }
         bytes[78] = self.key_len;
         bytes[FREQUENCY_AT] = self.frequency;

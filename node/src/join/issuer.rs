@@ -63,7 +63,8 @@ impl Ca {
             acceptor: tls::acceptor(own)?,
             pem: std::fs::read_to_string(folder.join("ca.crt"))?,
             authority,
-            verifier: WebPkiClientVerifier::builder_with_provider(roots.into(), tls::provider()).build()?,
+            verifier: WebPkiClientVerifier::builder_with_provider(roots.into(), node_part::tls::provider())
+                .build()?,
         }))
     }
 
@@ -172,7 +173,10 @@ impl Issuer {
     /// Makes a token for an issuer at `server`.
     pub(super) fn create_token(&self, server: HostPort, ttl: Duration) -> Result<Token, BoxError> {
         let (mut secret, now) = ([0; 16], unix(SystemTime::now()));
-        tls::provider().secure_random.fill(&mut secret).map_err(|_| "the system has no random numbers")?;
+        node_part::tls::provider()
+            .secure_random
+            .fill(&mut secret)
+            .map_err(|_| "the system has no random numbers")?;
         let token = Token { secret, pin: self.signer()?.pin, server };
         self.change(|ledger| ledger.add_token(&token, now, now + ttl.as_secs()))?;
         Ok(token)

@@ -13,11 +13,12 @@ use naming::HostPort;
 use node_join::message::{ALPN, Malformed, Message, Reply, Request, decode, encode};
 use node_join::{Sha256, sha256};
 use node_part::BoxError;
+use node_part::tls::provider;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
+use tokio_rustls::rustls::crypto::verify_tls13_signature;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::NoServerSessionStorage;
@@ -73,10 +74,6 @@ pub(super) fn read_pem<T: PemObject>(path: &Path) -> Result<T, BoxError> {
 pub(super) fn pins(ca: &Path) -> Result<Vec<Sha256>, BoxError> {
     let pins = CertificateDer::pem_file_iter(ca).and_then(|all| all.map(|ca| Ok(sha256(&ca?))).collect());
     Ok(pins.map_err(|error| format!("cannot use {}: {error}", ca.display()))?)
-}
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }
 
 /// Returns the issuer's end. Sessions are not resumed, so each client proves its key.

@@ -68,7 +68,7 @@ fn commands(block: &str) -> Vec<Step> {
     let has_prompts = block.lines().any(|line| line.starts_with("$ "));
     let mut steps = Vec::new();
     for line in block.lines().filter(|line| !line.is_empty()) {
-        match (line.strip_prefix("$ ").or(Some(line).filter(|_| !has_prompts)), steps.last_mut()) {
+        match (line.strip_prefix("$ ").or((!has_prompts).then_some(line)), steps.last_mut()) {
             (Some(command), _) => steps.push(Step::Run { command: command.to_owned(), expected: Vec::new() }),
             (None, Some(Step::Run { expected, .. })) => expected.push(line.to_owned()),
             (None, _) => panic!("output before the first command: {line}"),

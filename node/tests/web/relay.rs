@@ -102,7 +102,7 @@ fn a_copy_has_the_headers_of_the_origin_but_no_cookie_of_another_reader() {
     let file = random(1, 2 * MIB);
     let origin = Origin::start(move |request| {
         let is_first = request.header("user-agent") == "first";
-        let cookie = Some(&("set-cookie", "login=1")).filter(|_| is_first);
+        let cookie = is_first.then_some(&("set-cookie", "login=1"));
         // A 304 does not repeat the headers.
         let headers = headers.iter().filter(|_| request.header("if-none-match").is_empty());
         headers.chain(cookie).fold(request.file("1", file), |reply, (name, value)| reply.with(name, value))

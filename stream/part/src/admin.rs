@@ -13,7 +13,6 @@ use kafka_protocol::messages::{
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use kafka_protocol::protocol::Decodable as _;
-use stream::request::{LAST_MARKERS, is_whole};
 
 use crate::codes::{INVALID_TOPIC, NOT_LEADER, TOPIC_REFUSED};
 use crate::topics::{POLICY, TOPIC};
@@ -40,19 +39,10 @@ pub(crate) fn refuse_abort(
     mut request: Bytes,
     views: &ByTopic,
 ) -> Option<WriteTxnMarkersResponse> {
-    let key = ApiKey::WriteTxnMarkers;
-    RequestHeader::decode(&mut request, key.request_header_version(LAST_MARKERS)).ok()?;
-    let mut body = match (version, &request[..]) {
-        (LAST_MARKERS, _) => request,
-        // Admin clients send one marker. Version 2 adds a byte at its end, in front of the two counts of tagged fields (KIP-1228).
-        (2, [front @ .., _, 0, 0]) => [front, &[0, 0]].concat().into(),
-        _ => return None,
-    };
-    if !is_whole(key, LAST_MARKERS, &body) {
-        return None;
-    }
+    RequestHeader::decode(&mut request, ApiKey::WriteTxnMarkers.request_header_version(version)).ok()?;
+    // Admin clients send one marker.
     let [marker]: [_; 1] =
-        WriteTxnMarkersRequest::decode(&mut body, LAST_MARKERS).ok()?.markers.try_into().ok()?;
+        WriteTxnMarkersRequest::decode(&mut request, version).ok()?.markers.try_into().ok()?;
     if !marker.topics.iter().any(|topic| views.contains_key(topic.name.as_str())) {
         return None;
     }

@@ -6,7 +6,6 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Decodable as _, StrBytes};
 use stream::committed;
-use stream::request::is_whole;
 
 use crate::connection::encode;
 use crate::reads::Reads;
@@ -20,9 +19,6 @@ pub(crate) const REQUESTS: [ApiKey; 2] = [ApiKey::OffsetCommit, ApiKey::TxnOffse
 pub(crate) fn pack(key: ApiKey, version: i16, mut request: Bytes, views: &Views) -> Option<Bytes> {
     let header_version = key.request_header_version(version);
     let header = RequestHeader::decode(&mut request, header_version).ok()?;
-    if !is_whole(key, version, &request) {
-        return None;
-    }
     let pack = |topic: &str, partition: i32, offset: &mut i64, metadata: &mut Option<StrBytes>| {
         if let Some(end) = views.end_at_brokers(topic, partition)
             && let Some(packed) = committed::pack(*offset, end, metadata.as_deref().unwrap_or_default())

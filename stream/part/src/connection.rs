@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use kafka_protocol::messages::{
     RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
 };
@@ -15,7 +15,6 @@ use node_part::tls::Stream;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use socket2::SockRef;
 use stream::login::{Login, Mechanism};
-use stream::request::layout;
 use tokio::io::{
     AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
     BufReader, BufWriter, split,
@@ -159,7 +158,7 @@ impl NodeRequest {
         // The client cannot guess this id. So it cannot make the node take the response to another request for a right, or cache it.
         let correlation_id = RandomState::new().hash_one(0) as i32;
         let header = request_header::<R>(version, client_id).with_correlation_id(correlation_id);
-        let message = encode(&header, R::header_version(version), request, layout(R::KEY, version))?;
+        let message = encode(&header, R::header_version(version), request, version)?;
         Ok(Self::encoded(message, correlation_id))
     }
 
@@ -277,12 +276,7 @@ pub(crate) fn encode_request_as<R: Request>(
     request: &R,
     client_id: Option<StrBytes>,
 ) -> Result<Bytes, BoxError> {
-    encode(
-        &request_header::<R>(version, client_id),
-        R::header_version(version),
-        request,
-        layout(R::KEY, version),
-    )
+    encode(&request_header::<R>(version, client_id), R::header_version(version), request, version)
 }
 
 fn request_header<R: Request>(version: i16, client_id: Option<StrBytes>) -> RequestHeader {
@@ -295,7 +289,7 @@ fn request_header<R: Request>(version: i16, client_id: Option<StrBytes>) -> Requ
 /// Decodes the answer to a request of the node itself.
 pub(crate) fn decode_response<R: Request>(version: i16, mut answer: Bytes) -> Result<R::Response, BoxError> {
     ResponseHeader::decode(&mut answer, R::Response::header_version(version))?;
-    Ok(R::Response::decode(&mut answer, layout(R::KEY, version))?)
+    Ok(R::Response::decode(&mut answer, version)?)
 }
 
 /// Encodes a message with its header and length.
@@ -305,13 +299,15 @@ pub(crate) fn encode(
     message: &impl Encodable,
     version: i16,
 ) -> Result<Bytes, BoxError> {
-    let mut frame =
-        BytesMut::with_capacity(4 + header.compute_size(header_version)? + message.compute_size(version)?);
-    frame.resize(4, 0);
+    let len = header.compute_size(header_version)? + message.compute_size(version)?;
+    let mut frame = BytesMut::with_capacity(4 + len);
+    frame.put_u32(len as u32);
     header.encode(&mut frame, header_version)?;
     message.encode(&mut frame, version)?;
-    let len = (frame.len() - 4) as u32;
-    frame[..4].copy_from_slice(&len.to_be_bytes());
+    // `kafka-protocol` decodes and counts a field whose tag is too long, but does not write it. The receiver would misread the rest.
+    if frame.len() != 4 + len {
+        return Err("a tagged field has a tag of more than 31 bits".into());
+    }
     Ok(frame.freeze())
 }
 
@@ -319,9 +315,39 @@ pub(crate) fn encode(
 mod tests {
     use std::time::Duration;
 
+    use kafka_protocol::messages::ShareFetchRequest;
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    #[test]
+    fn a_tag_has_at_most_31_bits() {
+        let relay_with_tag = |last_byte: u8| {
+            let mut body = Vec::new();
+            ShareFetchRequest::default().encode(&mut body, 1).unwrap();
+            // The request ends with its number of tagged fields. It gets one empty field, with a tag of five bytes.
+            body.pop();
+            body.extend([1, 0xff, 0xff, 0xff, 0xff, last_byte, 0]);
+            let request = ShareFetchRequest::decode(&mut &body[..], 1).unwrap();
+            encode_request(1, &request).map(|frame| frame.ends_with(&body)).ok()
+        };
+        assert_eq!(relay_with_tag(0x07), Some(true));
+        assert_eq!(relay_with_tag(0x08), None);
+    }
+
+    /// The node relies on `kafka-protocol` to compare the length of a list with the bytes that are left.
+    #[test]
+    fn a_count_beyond_the_request_reserves_no_memory() {
+        let mut whole = Vec::new();
+        ShareFetchRequest::default().with_topics(vec![Default::default(); 2]).encode(&mut whole, 2).unwrap();
+        for position in 0..whole.len() {
+            let mut body = whole.clone();
+            body.splice(position..=position, [0xff, 0xff, 0xff, 0x07]);
+            let allocated =
+                allocation_counter::measure(|| drop(ShareFetchRequest::decode(&mut &body[..], 2)));
+            assert!(allocated.bytes_max < 1 << 20, "{} bytes for position {position}", allocated.bytes_max);
+        }
+    }
 
     #[tokio::test]
     async fn a_long_response_leaves_the_receive_buffer_to_the_kernel() {

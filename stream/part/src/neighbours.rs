@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use fabric_quic::{Calls, IncomingCall, Services};
-use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use kafka_protocol::protocol::{Decodable as _, Encodable as _, StrBytes};
 use naming::{NodeId, Rack};
 use naming_directory_part::Directory;
@@ -17,7 +17,6 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use stream::fetch::{ClientInfo, Peers, UpstreamResponse};
 use stream::predicate::OnError;
 use stream::ranges::{Amount, Failures, Log};
-use stream::request::is_whole;
 use tokio::sync::mpsc;
 
 use crate::BoxError;
@@ -116,9 +115,6 @@ async fn respond(reads: &Arc<Reads>, view_request: Bytes) -> Result<Bytes, BoxEr
     if view_request.cluster != reads.fetches.cluster.id() {
         return Err("it uses a different Kafka cluster".into());
     }
-    if !is_whole(ApiKey::Fetch, VERSION, &view_request.fetch) {
-        return Err("its request is damaged".into());
-    }
     let fetch = FetchRequest::decode(&mut view_request.fetch, VERSION)?;
     let predicate = without_dialect(&view_request.predicate, reads.fetches.neighbours.dialect)
         .ok_or("it evaluates predicates differently")?;
@@ -182,7 +178,7 @@ impl Peers for Neighbours {
 
 impl Neighbours {
     pub(crate) fn new(directory: Option<Arc<Directory>>, rack: Rack, has_registry: bool) -> Self {
-        let dialect = if has_registry { "schemas2:" } else { "cel2:" };
+        let dialect = if has_registry { "schemas3:" } else { "cel3:" };
         Self { directory, rack, dialect, silent: Mutex::default() }
     }
 
@@ -263,7 +259,7 @@ mod tests {
             let view_request = format!("{dialect}true");
             assert_eq!(without_dialect(&view_request, dialect), Some("true"));
             assert_eq!(without_dialect("wasm:12", dialect), Some("wasm:12"));
-            for earlier in ["", "cel:", "schemas:"] {
+            for earlier in ["", "cel2:", "schemas2:"] {
                 assert_eq!(without_dialect(&format!("{earlier}true"), dialect), None);
                 assert!(stream::Predicate::compile(view_request.trim_start_matches(earlier)).is_err());
             }

@@ -26,7 +26,6 @@ use kafka_protocol::protocol::{self, Decodable};
 use node_part::Draining;
 use stream::fetch::{ClientInfo, Gaps};
 use stream::hosts::{Client, Operation};
-use stream::request::{LAST_MARKERS, is_whole, layout};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -46,12 +45,13 @@ use crate::reads::Reads;
 use crate::responses::{InFlight, Outcome, Responses};
 use crate::rewrite::{Request, answer};
 use crate::rights::Rules;
-use crate::versions::Unknown;
+use crate::versions::{LAST_API_VERSIONS, Unknown};
 use crate::{BoxError, admin, commits};
 
 /// Requests of a connection that wait for their replies, at most. Then the client has to wait.
 const MAX_WAITING: usize = 64;
 /// Bytes of a request that the node reads as a whole. A read of 20,000 partitions fits.
+/// While a damaged request is decoded, its lists can reserve 200 times as much address space.
 const MAX_REQUEST: usize = 1 << 20;
 /// How long a client may take for an answer of the node.
 const TAKE: Duration = Duration::from_secs(60);
@@ -284,7 +284,7 @@ impl Requests {
             self.relay.unknown.check(key, version)?;
             self.in_flight.push(known);
             match known {
-                Some(key @ ApiKey::ApiVersions) if version > key.valid_versions().max => {
+                Some(key @ ApiKey::ApiVersions) if version > LAST_API_VERSIONS => {
                     pass(&mut self.client, &mut tokio::io::sink(), rest).await?;
                     self.reply(unknown_version(key, parsed)?).await?;
                     continue;
@@ -378,7 +378,7 @@ impl Requests {
         let Some(response) = admin::refuse_abort(head.version, request, &views) else { return Ok(false) };
         // The broker closes the connection of a client that has not logged in.
         self.ask(METADATA, &MetadataRequest::default().with_topics(Some(Vec::new()))).await?;
-        self.reply(answer(ApiKey::WriteTxnMarkers, LAST_MARKERS, head.correlation, &response)?).await?;
+        self.reply(answer(ApiKey::WriteTxnMarkers, head.version, head.correlation, &response)?).await?;
         Ok(true)
     }
 
@@ -424,7 +424,6 @@ impl Requests {
         let header = RequestHeader::decode(body, key.request_header_version(version))?;
         // A copy of the id does not keep the whole request in memory.
         self.client_info.client_id = header.client_id.as_ref().map(|id| id.to_string().into());
-        let layout = layout(head.key, version);
         let answer = match key {
             ApiKey::ApiVersions => {
                 let request = ApiVersionsRequest::decode(body, version).unwrap_or_default();
@@ -437,14 +436,11 @@ impl Requests {
                 answer(key, version, correlation, &self.handshake(version, body).await?)?
             }
             ApiKey::SaslAuthenticate => return self.note_authenticate(version, body).map(|()| false),
-            _ if !is_whole(key, layout, body) => {
-                return Err(format!("a request that is damaged, or of the unknown version {version}").into());
-            }
             ApiKey::Fetch => {
-                return self.fetch(head, FetchRequest::decode(body, layout)?).await.map(|()| true);
+                return self.fetch(head, FetchRequest::decode(body, version)?).await.map(|()| true);
             }
             ApiKey::ListOffsets => {
-                let request = ListOffsetsRequest::decode(body, layout)?;
+                let request = ListOffsetsRequest::decode(body, version)?;
                 if !self.has_views(request.topics.iter().map(|topic| &topic.name)) {
                     return Ok(false);
                 }
@@ -480,7 +476,7 @@ impl Requests {
 
 /// Answers as a broker does that does not know the version. The client then asks in an older one.
 fn unknown_version(key: ApiKey, head: Head) -> Result<Bytes, BoxError> {
-    let known = ApiVersion::default().with_api_key(head.key).with_max_version(key.valid_versions().max);
+    let known = ApiVersion::default().with_api_key(head.key).with_max_version(LAST_API_VERSIONS);
     let known =
         ApiVersionsResponse::default().with_error_code(UNSUPPORTED_VERSION).with_api_keys(vec![known]);
     answer(key, 0, head.correlation, &known)

@@ -4,10 +4,9 @@ use bytes::Bytes;
 use kafka_protocol::messages::{
     ApiKey, ApiVersionsResponse, DeleteRecordsResponse, DescribeClusterResponse, DescribeConfigsResponse,
     DescribeProducersResponse, FindCoordinatorResponse, MetadataResponse, OffsetFetchResponse,
-    ProduceResponse, ResponseHeader,
+    ProduceResponse, ResponseHeader, ShareAcknowledgeResponse,
 };
-use kafka_protocol::protocol::{Decodable as _, Encodable as _, StrBytes};
-use stream::request::{ShareAcknowledgeReply, layout};
+use kafka_protocol::protocol::{Decodable as _, StrBytes};
 
 use crate::address::Address;
 use crate::codes::UNSUPPORTED_VERSION;
@@ -112,7 +111,7 @@ impl Request {
                 }
                 answer(key, version, id, &cluster)
             }
-            ApiKey::ShareAcknowledge => redirect_share_acknowledge(node, &header, version, &reply),
+            ApiKey::ShareAcknowledge => redirect_share_acknowledge(node, id, version, reply),
             _ => {
                 let mut response = ProduceResponse::decode(&mut reply, version)?;
                 for leader in &mut response.node_endpoints {
@@ -138,19 +137,15 @@ pub(crate) fn redirect(node: &Address, broker: i32, host: &mut StrBytes, port: &
 /// Replaces the addresses of new leaders in the body `reply` of a response to `ShareAcknowledge`. Returns the whole message.
 fn redirect_share_acknowledge(
     node: &Address,
-    header: &ResponseHeader,
+    correlation: i32,
     version: i16,
-    reply: &[u8],
+    mut reply: Bytes,
 ) -> Result<Bytes, BoxError> {
-    let mut decoded =
-        ShareAcknowledgeReply::decode(version, reply).ok_or("a damaged response to ShareAcknowledge")?;
-    for leader in &mut decoded.response.node_endpoints {
+    let mut response = ShareAcknowledgeResponse::decode(&mut reply, version)?;
+    for leader in &mut response.node_endpoints {
         redirect(node, leader.node_id.0, &mut leader.host, &mut leader.port);
     }
-    let mut message = Vec::new();
-    header.encode(&mut message, ApiKey::ShareAcknowledge.response_header_version(version))?;
-    message.extend(decoded.encode().ok_or("the response to ShareAcknowledge cannot be encoded")?);
-    Ok([&(message.len() as u32).to_be_bytes()[..], &message].concat().into())
+    answer(ApiKey::ShareAcknowledge, version, correlation, &response)
 }
 
 /// Encodes the answer to a client's request.
@@ -161,7 +156,7 @@ pub(crate) fn answer(
     message: &impl kafka_protocol::protocol::Encodable,
 ) -> Result<Bytes, BoxError> {
     let header = ResponseHeader::default().with_correlation_id(correlation);
-    encode(&header, key.response_header_version(version), message, layout(key as i16, version))
+    encode(&header, key.response_header_version(version), message, version)
 }
 
 #[cfg(test)]
@@ -172,14 +167,13 @@ mod tests {
     #[test]
     fn a_share_consumer_finds_a_new_leader_at_the_node() {
         let node = "node:9092".parse().unwrap();
-        let header = ResponseHeader::default().with_correlation_id(7);
         for (version, lock_timeout) in [(1, &b""[..]), (2, b"LOCK")] {
             // No error, no topics, and the endpoint of broker 2.
             let body = |host: &[u8], port: i32| {
                 [&[0; 7], lock_timeout, b"\x01\x02\0\0\0\x02", host, &port.to_be_bytes(), &[0; 3]].concat()
             };
             let rewritten =
-                redirect_share_acknowledge(&node, &header, version, &body(b"\x07broker", 19092)).unwrap();
+                redirect_share_acknowledge(&node, 7, version, body(b"\x07broker", 19092).into()).unwrap();
             let message = [&b"\0\0\0\x07\0"[..], &body(b"\x05node", 9095)].concat();
             assert_eq!(rewritten, [&(message.len() as u32).to_be_bytes()[..], &message].concat());
         }

@@ -8,23 +8,28 @@ use std::collections::HashSet;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::messages::api_versions_response::ApiVersion;
 use parking_lot::Mutex;
-use stream::request::{LAST_COMMIT, LAST_FETCH, LAST_TXN_COMMIT, SHARE_VERSIONS, layout};
 
 use crate::{BoxError, produce};
 
-/// Kinds of refused requests that are logged, at most.
+/// Maximum number of kinds of refused requests that are logged.
 const MAX_LOGGED: usize = 256;
+/// The last version of `ApiVersions` that the node accepts. In version 5, a broker refuses a client that expects another broker's id.
+/// A client that comes through one of the node's peers expects the id that the node has invented for that peer.
+pub(crate) const LAST_API_VERSIONS: i16 = 4;
+/// The last version of `Fetch` that the node offers. Versions 17 and 18 only add fields for brokers that replicate.
+const LAST_FETCH: i16 = 16;
+/// The last version of `OffsetCommit` and `OffsetFetch` that the node offers. The next one has ids in place of the names of topics.
+const LAST_COMMIT: i16 = 9;
+/// The last version of `TxnOffsetCommit` that the node offers. The next one has ids in place of the names of topics.
+const LAST_TXN_COMMIT: i16 = 5;
 
 /// Returns whether the node can decode the messages of a request in this version.
 pub(crate) fn is_readable(key: ApiKey, version: i16) -> bool {
-    let last = match key {
-        ApiKey::Produce => produce::BY_ID,
-        // The node decodes only the response.
-        ApiKey::OffsetFetch => 10,
-        ApiKey::ShareFetch | ApiKey::ShareAcknowledge => return SHARE_VERSIONS.contains(&version),
-        _ => key.valid_versions().max,
-    };
-    layout(key as i16, version) <= last
+    match key {
+        // The node parses this request itself, as it passes.
+        ApiKey::Produce => version <= produce::BY_ID,
+        _ => version <= key.valid_versions().max,
+    }
 }
 
 /// The keys and versions of the requests that the node has refused.
@@ -76,17 +81,18 @@ pub(crate) fn narrow(offer: &mut ApiVersion) -> bool {
             (0, key.valid_versions().max)
         }
         Ok(ApiKey::TxnOffsetCommit) => (0, LAST_TXN_COMMIT),
-        Ok(ApiKey::ShareFetch | ApiKey::ShareAcknowledge) => SHARE_VERSIONS.into_inner(),
+        Ok(ApiKey::ApiVersions) => (0, LAST_API_VERSIONS),
         Ok(
             key @ (ApiKey::ListOffsets
             | ApiKey::OffsetForLeaderEpoch
-            | ApiKey::ApiVersions
             | ApiKey::Metadata
             | ApiKey::FindCoordinator
             | ApiKey::DescribeCluster
             | ApiKey::SaslHandshake
             | ApiKey::SaslAuthenticate
-            | ApiKey::ShareGroupHeartbeat),
+            | ApiKey::ShareGroupHeartbeat
+            | ApiKey::ShareFetch
+            | ApiKey::ShareAcknowledge),
         ) => (key.valid_versions().min, key.valid_versions().max),
         _ => return true,
     };
@@ -129,6 +135,8 @@ mod tests {
         assert_eq!(offered(ApiKey::Fetch, 0, 99), Some((4, 16)));
         assert_eq!(offered(ApiKey::OffsetFetch, 1, 10), Some((1, 9)));
         assert_eq!(offered(ApiKey::ListOffsets, 0, 7), Some((1, 7)));
+        assert_eq!(offered(ApiKey::ApiVersions, 0, 5), Some((0, 4)));
+        assert_eq!(offered(ApiKey::TxnOffsetCommit, 0, 6), Some((0, 5)));
         assert_eq!(offered(ApiKey::JoinGroup, 0, 99), Some((0, 99)));
         assert_eq!(offered(ApiKey::ShareFetch, 0, 99), Some((1, 2)));
         assert_eq!([offered(ApiKey::Fetch, 98, 99), offered(ApiKey::ShareFetch, 0, 0)], [None; 2]);

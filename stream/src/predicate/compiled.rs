@@ -119,7 +119,9 @@ impl<'i, V: Copy> Evaluation<'i, V> {
                 let scalar = self.operand(operand)?;
                 constants.iter().any(|constant| scalar.equals(constant))
             }
-            Test::Order(operand, is_true, constant) => is_true(self.operand(operand)?.order(constant)?),
+            Test::Order(operand, is_true, constant) => {
+                self.operand(operand)?.order(constant)?.is_some_and(is_true)
+            }
             Test::Contains(operand, part) => part.find(self.operand(operand)?.text()?).is_some(),
             Test::StartsWith(operand, start) => self.operand(operand)?.text()?.starts_with(start.as_bytes()),
             Test::EndsWith(operand, end) => self.operand(operand)?.text()?.ends_with(end.as_bytes()),

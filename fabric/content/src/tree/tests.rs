@@ -166,7 +166,7 @@ fn no_claims_make_a_cycle_or_name_an_avoided_node() {
                 for progress in &mut claim.stripes {
                     let reported = NodeId::new(random.u64(..12)).map_or(Source::Origin, Source::Parent);
                     let source =
-                        Some(reported).filter(|_| random.bool() && reported != Source::Parent(id(avoided)));
+                        (random.bool() && reported != Source::Parent(id(avoided))).then_some(reported);
                     let ceiling = Some(random.u64(..) >> random.u32(..64));
                     *progress = Progress {
                         source,

@@ -1,6 +1,7 @@
 //! The lists of files that make up an image, a model, or a prefix of a bucket.
 
 use percent_encoding::percent_decode_str;
+use roxmltree::{Document, ParsingOptions};
 use serde::Deserialize;
 
 use crate::Sha256;
@@ -8,6 +9,13 @@ use crate::Sha256;
 /// The `Accept` header for the manifests that [`Manifest::parse`] reads.
 pub const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
+
+/// Maximum number of nodes in a page of a bucket's list. A page of S3 has 1,000 objects, each with about 20 nodes.
+const MAX_XML_NODES: u32 = 1 << 20;
+/// Maximum number of attributes of an element in such a page. The parser compares each with all others, and S3 sends none.
+const MAX_XML_ATTRIBUTES: u32 = 16;
+/// Maximum number of bindings of namespaces in such a page. S3 sends one, and some other stores one for each object.
+const MAX_XML_NAMESPACES: u32 = 1 << 13;
 
 /// A response that is not the expected list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -65,7 +73,7 @@ pub fn listed_path(line: &[u8]) -> Result<Option<&str>, BadLine> {
         return Err(BadLine::Outside);
     }
     let is_folder = matches!(path, "" | ".") || path.ends_with('/');
-    Ok(Some(path).filter(|_| !is_folder))
+    Ok(if is_folder { None } else { Some(path) })
 }
 
 /// A manifest of a registry (OCI Image Format, and Docker's schema 2).
@@ -178,16 +186,13 @@ pub fn next_query(link: &str) -> Option<&str> {
 /// If it is no such page, or is truncated without a token.
 pub fn objects(xml: &[u8]) -> Result<(Vec<Member>, Option<String>), Malformed> {
     let read = || {
-        // The parser recurses for each level, and a list has four.
-        let mut depths = xml.split(|byte| *byte == b'<').skip(1).scan(0u32, |depth, tag| {
-            let is_empty =
-                tag.iter().position(|byte| *byte == b'>').is_some_and(|end| tag[..end].ends_with(b"/"));
-            *depth =
-                if tag.starts_with(b"/") { depth.saturating_sub(1) } else { *depth + u32::from(!is_empty) };
-            Some(*depth)
-        });
-        depths.all(|depth| depth <= 16).then_some(())?;
-        let document = roxmltree::Document::parse(std::str::from_utf8(xml).ok()?).ok()?;
+        let limits = ParsingOptions {
+            nodes_limit: MAX_XML_NODES,
+            attributes_limit: MAX_XML_ATTRIBUTES,
+            namespaces_limit: MAX_XML_NAMESPACES,
+            ..ParsingOptions::default()
+        };
+        let document = Document::parse_with_options(std::str::from_utf8(xml).ok()?, limits).ok()?;
         let root = Some(document.root_element()).filter(|root| root.has_tag_name("ListBucketResult"))?;
         let text = |node: roxmltree::Node<'_, '_>, name: &str| {
             Some(node.children().find(|child| child.has_tag_name(name))?.text()?.to_owned())
@@ -248,6 +253,8 @@ mod tests {
         assert!(page("<IsTruncated>true</IsTruncated>").is_err());
         assert!(page("<IsTruncated>false</IsTruncated><Contents><Key>a</Key></Contents>").is_err());
         assert!(page(&"<a>".repeat(1_000_000)).is_err());
+        let attributes = String::from_iter((0..=MAX_XML_ATTRIBUTES).map(|number| format!(" a{number}=''")));
+        assert!(page(&format!("<IsTruncated{attributes}>false</IsTruncated>")).is_err());
         assert!(objects(b"<html>Log in</html>").is_err());
         assert_eq!(next_query("<h/a?p=1>; rel=\"prev\", <h/a?p=3,4>; rel=\"next\""), Some("p=3,4"));
         assert_eq!(next_query("<h/a?p=1>; rel=\"prev\""), None);

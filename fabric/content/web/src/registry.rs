@@ -161,7 +161,7 @@ pub fn api_headers() -> HeaderMap {
 pub fn repository(request: &Request) -> Option<&str> {
     request
         .manifest_of()
-        .or_else(|| Some(request.path.rsplit_once("/blobs/")?.0).filter(|_| request.rules.is_registry))
+        .or_else(|| request.rules.is_registry.then_some(request.path.rsplit_once("/blobs/")?.0))
 }
 
 /// Whether a response has the type of a manifest whose digest covers all its bytes.

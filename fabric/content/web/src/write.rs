@@ -40,7 +40,7 @@ pub fn changed(request: &Request, bulk_delete: &[u8], response: &HeaderMap) -> V
     urls
 }
 
-/// Returns the texts of the elements `Key`. The XML parser gets them one by one, because it recurses as deep as a client nests elements.
+/// Returns the texts of the elements `Key`. The XML parser gets them one by one, because `xml` may be cut off at [`MAX_DELETE_BYTES`].
 pub fn deleted_keys(xml: &str) -> impl Iterator<Item = String> {
     xml.split("<Key>").skip(1).take(MAX_DELETED).filter_map(|rest| {
         let element = format!("<Key>{}</Key>", rest.split_once('<')?.0);

@@ -111,7 +111,10 @@ pub(super) async fn while_connected<T>(
     connection: &Connection,
     io: impl Future<Output = io::Result<T>>,
 ) -> Result<T, StreamError> {
-    let lost = async { Some(connection.quic.closed().await).filter(|_| !connection.has_ended_by_upgrade()) };
+    let lost = async {
+        let error = connection.quic.closed().await;
+        if connection.has_ended_by_upgrade() { None } else { Some(error) }
+    };
     tokio::select! {
         biased;
         result = io => result.map_err(|error| match error.kind() {

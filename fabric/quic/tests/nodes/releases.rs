@@ -27,6 +27,7 @@ fn listen_as_release(ca: &Ca, node: &Node, protocols: &[&[u8]]) {
     let files = ca.files(id(2));
     let certificate = CertificateDer::from_pem_file(&files.certificate).unwrap();
     let key = PrivateKeyDer::from_pem_file(&files.key).unwrap();
+    #[expect(deprecated, reason = "nodes use ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder =
         rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]).unwrap();

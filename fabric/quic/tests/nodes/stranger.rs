@@ -28,6 +28,7 @@ pub(crate) struct Stranger {
 fn believing(ca: &Ca) -> rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca.certificate()).unwrap()).unwrap();
+    #[expect(deprecated, reason = "nodes use ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider);
     builder.with_protocol_versions(&[&TLS13]).unwrap().with_root_certificates(roots)

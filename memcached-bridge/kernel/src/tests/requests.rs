@@ -59,7 +59,7 @@ impl Requests {
     pub(super) fn write(&mut self, random: &mut Random) {
         let key = random.below(KEYS.len());
         self.versions[key] += 1;
-        self.guards.void(Some(key).filter(|_| !random.one_in(5)));
+        self.guards.void((!random.one_in(5)).then_some(key));
     }
 
     /// Returns the client's next request.

@@ -36,7 +36,7 @@ struct Kernel {
 
 /// A worker and the program for the same pool.
 fn both(pool: Pool) -> (Rig, Kernel) {
-    let mut plan = Plan::new(1, aya::util::nr_cpus().unwrap(), MAX_SLOTS);
+    let mut plan = Plan::new(1, aya::util::nr_cpus().unwrap().get() as usize, MAX_SLOTS);
     let planned = plan.add(&pool, std::slice::from_ref(&pool)).unwrap();
     let mut loader = EbpfLoader::new();
     for (map, entries) in plan.sizes() {
@@ -89,10 +89,12 @@ impl Kernel {
         let mut stations: HashMap<_, u64, [u64; 3]> =
             self.loaded.map_mut("stations").unwrap().try_into().unwrap();
         for client in [CLIENT_MAC, NEIGHBOUR_MAC] {
-            stations.insert(station(client, 0), [client_interface.into(), heard, 0], 0).unwrap();
+            stations.insert(&station(client, 0), &[client_interface.into(), heard, 0], 0).unwrap();
         }
         for server in 0..4 {
-            stations.insert(station(server_mac(server), 0), [server_interface.into(), heard, 0], 0).unwrap();
+            stations
+                .insert(&station(server_mac(server), 0), &[server_interface.into(), heard, 0], 0)
+                .unwrap();
         }
     }
 
@@ -103,7 +105,7 @@ impl Kernel {
                 words.iter().flat_map(|word| word.load(Ordering::Relaxed).to_ne_bytes()).collect();
             // Zeros are skipped for speed, except among the first words, which a reload clears.
             if index < 64 || bytes.iter().any(|byte| *byte != 0) {
-                map.set(index, <[u8; BYTES]>::try_from(bytes).unwrap(), 0).unwrap();
+                map.set(index, &<[u8; BYTES]>::try_from(bytes).unwrap(), 0).unwrap();
             }
         }
     }
@@ -340,7 +342,7 @@ fn root_the_kernel_forwards_a_servers_first_reply_of_a_second() {
         kernel.loaded.map_mut("stations").unwrap().try_into().unwrap();
     let server = station(server_mac(0), 0);
     let [interface, heard, pools] = stations.get(&server, 0).unwrap();
-    stations.insert(server, [interface, heard - 1, pools], 0).unwrap();
+    stations.insert(&server, &[interface, heard - 1, pools], 0).unwrap();
     assert_eq!(kernel.run(&reply_from(server_mac(0), SERVICE)).0, XDP_REDIRECT);
 }
 

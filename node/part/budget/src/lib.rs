@@ -76,7 +76,7 @@ impl Budget {
     /// Reserves bytes until the result is dropped. `None` if too few are left for this priority.
     pub fn try_reserve(&self, bytes: u64, priority: Priority) -> Option<Reservation> {
         let add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= self.limit(priority));
-        if bytes > 0 && self.0.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+        if bytes > 0 && self.0.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
             self.0.refusals.fetch_add(1, Ordering::Relaxed);
             return None;
         }

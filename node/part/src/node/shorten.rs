@@ -28,7 +28,8 @@ mod tests {
     fn read(zone: &str, host: &str) -> Option<Node> {
         let text = format!("[node]\nname = '{host}'\nrack = '{zone}/{host}'");
         let document = Document::parse("f", &text);
-        Some(Node::read(&document)).filter(|_| document.errors() == 0)
+        let node = Node::read(&document);
+        (document.errors() == 0).then_some(node)
     }
 
     #[test]

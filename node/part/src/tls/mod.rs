@@ -34,7 +34,7 @@ pub use stream::Stream;
 
 /// Has all libraries of the program use `ring` for TLS, unless another library was chosen before.
 pub fn install_provider() {
-    _ = ring::default_provider().install_default();
+    _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
 /// `[embedded.tls]`, `[pool.tls]`, `[route.tls]`: TLS to clients.
@@ -195,7 +195,9 @@ fn host(address: &str) -> io::Result<ServerName<'static>> {
     ServerName::try_from(host).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))
 }
 
-fn provider() -> Arc<CryptoProvider> {
+/// Returns the cryptography for TLS.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange; Cargo.toml says why it stays")]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 

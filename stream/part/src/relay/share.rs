@@ -17,14 +17,13 @@ use kafka_protocol::protocol::Decodable as _;
 use node_budget::{Budget, PIECE_BYTES, Priority};
 use parking_lot::Mutex;
 use stream::hosts::Operation;
-use stream::request::{SHARE_LAYOUT, ShareFetch, is_whole};
 use tokio::time::{Instant, sleep_until};
 
 use self::session::{Refusal, Refusals, ShareSession};
 use super::{Head, MAX_REQUEST, Reply, Requests, is_closed};
 use crate::address::Address;
 use crate::cluster::METADATA;
-use crate::connection::{NodeRequest, decode_response, read};
+use crate::connection::{NodeRequest, decode_response, encode, read};
 use crate::rewrite::{answer, redirect};
 use crate::view::View;
 use crate::{BoxError, codes};
@@ -89,14 +88,12 @@ impl Requests {
     ) -> Result<(), BoxError> {
         let message = Bytes::from([start, &read(&mut self.client, rest, MAX_REQUEST).await?].concat());
         let mut body = message.clone();
-        RequestHeader::decode(&mut body, key.request_header_version(head.version))?;
+        let header = RequestHeader::decode(&mut body, key.request_header_version(head.version))?;
         if key == ApiKey::ShareGroupHeartbeat {
             return self.share_heartbeat(head, &message, body).await;
         }
-        let fetch = ShareFetch::decode(head.version, &body).ok_or("a damaged ShareFetch")?;
-        let response =
-            self.share_fetch(&message[..message.len() - body.len()], head.correlation, fetch).await?;
-        let encoded = answer(key, SHARE_LAYOUT, head.correlation, &response)?;
+        let response = self.share_fetch(&header, ShareFetchRequest::decode(&mut body, head.version)?).await?;
+        let encoded = answer(key, head.version, head.correlation, &response)?;
         drop(response);
         if encoded.len() <= PIECE_BYTES {
             return self.reply(encoded).await;
@@ -109,9 +106,6 @@ impl Requests {
     /// Refuses a member that subscribes to a view. Java shows the message of this error, but not that of an error in a fetch.
     async fn share_heartbeat(&mut self, head: Head, message: &[u8], mut body: Bytes) -> Result<(), BoxError> {
         let key = ApiKey::ShareGroupHeartbeat;
-        if !is_whole(key, head.version, &body) {
-            return Err("a damaged ShareGroupHeartbeat".into());
-        }
         let heartbeat = ShareGroupHeartbeatRequest::decode(&mut body, head.version)?;
         let views = self.relay.reads.views.served();
         let mut topics = heartbeat.subscribed_topic_names.iter().flatten();
@@ -129,25 +123,23 @@ impl Requests {
         self.reply(answer(key, head.version, head.correlation, &refusal)?).await
     }
 
-    /// Fetches the topics that the client may read, and returns the response for the client. `header` is the request's encoded header.
+    /// Fetches the topics that the client may read, and returns the response for the client.
     async fn share_fetch(
         &mut self,
-        header: &[u8],
-        correlation_id: i32,
-        mut fetch: ShareFetch,
+        header: &RequestHeader,
+        mut fetch: ShareFetchRequest,
     ) -> Result<ShareFetchResponse, BoxError> {
-        let max_wait = Duration::from_millis(fetch.request.max_wait_ms.max(0) as u64);
+        let max_wait = Duration::from_millis(fetch.max_wait_ms.max(0) as u64);
         let refusal_due = Instant::now() + max_wait.min(REFUSAL_DELAY);
-        let Some(mut session) = ShareSession::open_or_resume(self.share.session.take(), &fetch.request)
-        else {
+        let Some(mut session) = ShareSession::open_or_resume(self.share.session.take(), &fetch) else {
             return Ok(ShareFetchResponse::default().with_error_code(codes::SHARE_SESSION_NOT_FOUND));
         };
-        session.add_partitions(&fetch.request)?;
+        session.add_partitions(&fetch)?;
         let refusals = self.share_refusals(&mut session).await?;
-        session.withhold(&mut fetch.request, &refusals);
-        self.relay.share_groups.limit(&mut fetch.request);
+        session.withhold(&mut fetch, &refusals);
+        self.relay.share_groups.limit(&mut fetch);
 
-        let mut response = self.forward_share_fetch(header, correlation_id, &fetch).await?;
+        let mut response = self.forward_share_fetch(header, &fetch).await?;
         for leader in &mut response.node_endpoints {
             redirect(&self.share.node, leader.node_id.0, &mut leader.host, &mut leader.port);
         }
@@ -199,17 +191,15 @@ impl Requests {
     /// Sends a request to the broker, and waits for the response.
     async fn forward_share_fetch(
         &mut self,
-        header: &[u8],
-        correlation_id: i32,
-        fetch: &ShareFetch,
+        header: &RequestHeader,
+        fetch: &ShareFetchRequest,
     ) -> Result<ShareFetchResponse, BoxError> {
-        let body = fetch.encode().ok_or("the ShareFetch cannot be encoded")?;
-        let len = (header.len() + body.len()) as u32;
-        let (request, response) =
-            NodeRequest::encoded([&len.to_be_bytes(), header, &body].concat().into(), correlation_id);
+        let version = header.request_api_version;
+        let message = encode(header, ApiKey::ShareFetch.request_header_version(version), fetch, version)?;
+        let (request, response) = NodeRequest::encoded(message, header.correlation_id);
         self.send_for_node(request).await?;
         tokio::select! {
-            message = response.message => decode_response::<ShareFetchRequest>(SHARE_LAYOUT, message?),
+            message = response.message => decode_response::<ShareFetchRequest>(version, message?),
             true = is_closed(&mut self.client) => Err("the client has closed the connection".into()),
         }
     }

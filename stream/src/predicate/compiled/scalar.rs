@@ -91,12 +91,13 @@ impl<'a> Scalar<'a> {
         match (self, constant) {
             (Self::Null, Constant::Null) => true,
             (Self::Text(text), Constant::Text(other)) => text == other.as_bytes(),
-            _ => self.order(constant) == Ok(Ordering::Equal),
+            _ => self.order(constant) == Ok(Some(Ordering::Equal)),
         }
     }
 
-    /// Compares the value with a constant. Values of different types have no order, except for numbers.
-    pub(super) fn order(self, constant: &Constant) -> Result<Ordering, NoResult> {
+    /// Compares the value with a constant. Returns `None` for NaN, with which each comparison is false.
+    /// Comparing values of different types fails, except for numbers.
+    pub(super) fn order(self, constant: &Constant) -> Result<Option<Ordering>, NoResult> {
         let order = match (self, constant) {
             (Self::Bool(left), Constant::Bool(right)) => left.partial_cmp(right),
             (Self::Int(left), Constant::Int(right)) => left.partial_cmp(right),
@@ -107,9 +108,9 @@ impl<'a> Scalar<'a> {
                 let left = std::str::from_utf8(left).map_err(|_| NoResult::NeedsInterpreter)?;
                 left.partial_cmp(right.as_str())
             }
-            _ => None,
+            _ => return Err(NoResult::Fails),
         };
-        order.ok_or(NoResult::Fails)
+        Ok(order)
     }
 
     pub(super) fn convert(self, conversion: Conversion) -> Result<Self, NoResult> {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::ffi::CString;
 use std::time::Duration;
 
 use aya::maps::HashMap;
@@ -34,7 +35,8 @@ impl Rebound {
             .load(PROGRAM)?;
         let program: &mut Xdp = loaded.program_mut("rebound").ok_or("no such program")?.try_into()?;
         program.load()?;
-        host.run(|| program.attach(LINK, XdpMode::Driver))?;
+        let link = CString::new(LINK)?;
+        host.run(|| program.attach(&link, XdpMode::Driver))?;
         load.run(HANDOVER)?;
         // This rule blocks the sockets for good. They never see their last replies, and their retransmissions would stall connections.
         host.exec("ip", &["rule", "add", "ipproto", "tcp", "dport", &PORT.to_string(), "blackhole"])?;

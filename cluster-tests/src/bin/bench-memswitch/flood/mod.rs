@@ -5,6 +5,7 @@
 //! so a hit costs T - D/2.
 
 use std::error::Error;
+use std::ffi::CString;
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -189,7 +190,8 @@ fn load(get: &[u8; GET], digits: u32) -> Result<Ebpf, Failure> {
 fn attach(host: &Host, interface: &str, name: &str, mut loaded: Ebpf) -> Result<Ebpf, Failure> {
     let program: &mut Xdp = loaded.program_mut(name).ok_or("no such program")?.try_into()?;
     program.load()?;
-    host.run(|| program.attach(interface, XdpMode::Driver))?;
+    let interface = CString::new(interface)?;
+    host.run(|| program.attach(&interface, XdpMode::Driver))?;
     Ok(loaded)
 }
 

@@ -212,7 +212,7 @@ impl Exchange<'_> {
         let first = match whom {
             // Other nodes keep naming a leader that only this node cannot reach. The followers must get their turn.
             Role::Leader => shard.leader.filter(|leader| Some(*leader) != suspected),
-            Role::Any => Some(own).filter(|_| attempt == 0 && members.contains(&own)),
+            Role::Any => (attempt == 0 && members.contains(&own)).then_some(own),
         };
         // Only this rotation advances the turn, so that tries at the leader make it skip no member.
         let in_turn = (0..members.len()).map(|_| {

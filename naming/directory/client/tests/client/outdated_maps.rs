@@ -87,7 +87,7 @@ impl Transport for Nodes {
     fn send(&self, to: NodeId, _: Channel, message: Bytes) -> bool {
         let request = Request::decode(message).unwrap();
         let may_get_lost = to.get() == DISTANT && matches!(request.body, Some(request::Body::Describe(_)));
-        if may_get_lost && self.losses.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
+        if may_get_lost && self.losses.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok() {
             return true;
         }
         let response = Response { id: request.id, body: self.answer(to.get(), &request) };

@@ -125,7 +125,7 @@ async fn what_was_acknowledged_before_is_there_while_more_is_written() {
     let (mut cluster, client) = spread().await;
     let writer = cluster.client(101);
     let writes = tokio::spawn(async move {
-        for number in 1_u64.. {
+        for number in 1..u64::MAX {
             put(&writer, "/a", number).await;
             put(&writer, "/z", number).await;
         }

@@ -58,7 +58,11 @@ fn tls_pair() -> (Arc<Acceptor>, TlsConnector) {
     fs::remove_dir_all(&folder).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(identity.cert.der().clone()).unwrap();
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let config = ClientConfig::builder_with_provider(crate::tls::provider())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
     (Arc::new(acceptor), TlsConnector::from(Arc::new(config)))
 }
 

@@ -90,8 +90,9 @@ impl Connections {
     fn new(connector: &Connector, proxy: &Proxy, limiter: Arc<Limiter>, budget: Budget) -> Self {
         let proxies = Arc::new(match proxy {
             Proxy::Environment => Matcher::from_env(),
-            Proxy::None => Matcher::builder().build(),
-            Proxy::Url(url) => Matcher::builder().all(url.expose().as_str()).build(),
+            Proxy::None => Matcher::builder().build_lossy(),
+            // The reader of the configuration has checked the URL.
+            Proxy::Url(url) => Matcher::builder().all(url.expose().as_str()).build_lossy(),
         });
         let mut pool = legacy::Client::builder(TokioExecutor::new());
         pool.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
+use node_part::tls::provider;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
@@ -15,8 +15,7 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 pub(crate) fn client_config() -> Result<ClientConfig, Error> {
     let loaded = rustls_native_certs::load_native_certs();
     loaded.errors.iter().for_each(|error| tracing::warn!(%error, "trusted certificates cannot be read"));
-    let builder = ClientConfig::builder_with_provider(default_provider().into())
-        .with_safe_default_protocol_versions()?;
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     Ok(builder
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Verifier::new(loaded.certs)?))
@@ -33,8 +32,7 @@ impl Verifier {
     fn new(trusted: Vec<CertificateDer<'static>>) -> Result<Self, Error> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.clone());
-        let webpki =
-            WebPkiServerVerifier::builder_with_provider(roots.into(), default_provider().into()).build();
+        let webpki = WebPkiServerVerifier::builder_with_provider(roots.into(), provider()).build();
         let advice = "the machine has no CA certificates; install ca-certificates, or set SSL_CERT_FILE";
         Ok(Self { webpki: webpki.map_err(|_| Error::General(advice.to_owned()))?, trusted })
     }

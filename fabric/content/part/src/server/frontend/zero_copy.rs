@@ -5,14 +5,14 @@
 
 use std::borrow::Borrow;
 use std::cell::Cell;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, PipeWriter};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use fabric_store::Lender;
 use nix::errno::Errno;
-use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice, vmsplice};
+use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice};
 use nix::libc::MSG_MORE;
 use nix::sys::socket::{MsgFlags, sendmsg};
 use nix::unistd::pipe2;
@@ -34,14 +34,14 @@ thread_local! {
 
 struct Pipe {
     reader: OwnedFd,
-    writer: OwnedFd,
+    writer: PipeWriter,
 }
 
 impl Pipe {
     /// Returns a pipe with the start of `bytes` in it, and the length of that start.
-    fn filled(bytes: &[u8]) -> Result<(Self, usize), Errno> {
+    fn filled(bytes: &[u8], lender: &Lender) -> io::Result<(Self, usize)> {
         let pipe = PIPE.take().map_or_else(Self::new, Ok)?;
-        let len = vmsplice(&pipe.writer, &[IoSlice::new(bytes)], SpliceFFlags::SPLICE_F_NONBLOCK)?;
+        let len = lender.lend(bytes, &pipe.writer)?;
         Ok((pipe, len))
     }
 
@@ -49,7 +49,7 @@ impl Pipe {
         let (reader, writer) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
         let capacity = pipe_bytes(Handle::current().metrics().num_workers());
         fcntl(&writer, FcntlArg::F_SETPIPE_SZ(capacity as i32))?;
-        Ok(Self { reader, writer })
+        Ok(Self { reader, writer: writer.into() })
     }
 }
 
@@ -80,8 +80,7 @@ impl ZeroCopy {
     ) -> Poll<io::Result<Option<usize>>> {
         loop {
             ready!(self.tcp.poll_write_ready(context))?;
-            let Ok((pipe, len)) = Pipe::filled(bytes) else { return Poll::Ready(Ok(None)) };
-            lender.lend();
+            let Ok((pipe, len)) = Pipe::filled(bytes, lender) else { return Poll::Ready(Ok(None)) };
             let mut sent = 0;
             let result = self.tcp.try_io(Interest::WRITABLE, || {
                 while sent < len {
