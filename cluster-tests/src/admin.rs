@@ -91,7 +91,7 @@ impl Metrics {
     pub fn sum(&self, counter: &str) -> f64 {
         let (suffix, label) = (format!("_{counter}"), format!("=\"{counter}\""));
         let counts = |(name, labels, _): &&(String, String, f64)| {
-            let name = name.strip_suffix("_total").unwrap_or(name);
+            let name = name.trim_suffix("_total");
             name == counter || name.ends_with(&suffix) || labels.contains(&label)
         };
         self.samples.iter().filter(counts).map(|sample| sample.2).sum()

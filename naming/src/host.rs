@@ -95,7 +95,7 @@ impl FromStr for DnsName {
 
     fn from_str(text: &str) -> Result<Self, HostError> {
         let text = text.to_ascii_lowercase();
-        let name = text.strip_suffix('.').unwrap_or(&text);
+        let name = text.trim_suffix('.');
         let is_label = |label: &str| {
             (1..=MAX_LABEL_BYTES).contains(&label.len())
                 && label.trim_matches('-') == label

@@ -63,9 +63,9 @@ fn is_plain(byte: u8) -> bool {
 }
 
 pub(crate) fn parse(text: &str) -> Result<Name, NameError> {
-    let path = text.strip_prefix(SCHEME).unwrap_or(text);
+    let path = text.trim_prefix(SCHEME);
     let path = path.strip_prefix('/').ok_or_else(|| NameError::NoSlash(text.to_owned()))?;
-    let path = path.strip_suffix('/').unwrap_or(path);
+    let path = path.trim_suffix('/');
     if path.is_empty() {
         return Ok(Name::root());
     }
@@ -136,6 +136,8 @@ fn unescape(text: &str, component: &str) -> Result<Vec<u8>, NameError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn shown(text: &str) -> String {
@@ -191,6 +193,6 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Name>().unwrap_err().to_string(), error, "{text}");
         }
-        assert!(matches!("/k=v".parse::<Name>(), Err(NameError::UnknownType(_))));
+        assert_matches!("/k=v".parse::<Name>(), Err(NameError::UnknownType(_)));
     }
 }

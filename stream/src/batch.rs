@@ -15,7 +15,6 @@
 mod legacy;
 
 use std::borrow::Cow;
-use std::convert::Infallible;
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -121,7 +120,7 @@ pub fn filter(data: &Bytes, filter: &impl Filter) -> Filtered {
         if chosen.is_none() {
             filter.cannot_read(batch);
         }
-        Ok::<_, Infallible>(chosen)
+        Ok::<_, !>(chosen)
     });
     filtered
 }

@@ -52,8 +52,8 @@ impl<'d> Syslog<'d> {
 
 /// Returns the bytes from the opening brace on, if only a byte order mark, the cookie and spaces precede it.
 fn object_at_start(message: &[u8]) -> Option<&[u8]> {
-    let message = message.strip_prefix(BYTE_ORDER_MARK).unwrap_or(message).trim_ascii_start();
-    let message = message.strip_prefix(CEE_COOKIE).unwrap_or(message).trim_ascii_start();
+    let message = message.trim_prefix(BYTE_ORDER_MARK).trim_ascii_start();
+    let message = message.trim_prefix(CEE_COOKIE).trim_ascii_start();
     message.starts_with(b"{").then_some(message)
 }
 

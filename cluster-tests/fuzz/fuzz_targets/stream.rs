@@ -1,6 +1,8 @@
 //! A text stream says the same however it is cut. The first byte of the input is the length of the pieces.
 #![no_main]
 
+use std::assert_matches;
+
 use libfuzzer_sys::fuzz_target;
 use memcached_bridge::offers::Get;
 use memcached_bridge::protocol::{Protocol, Step};
@@ -42,6 +44,6 @@ fuzz_target!(|data: &[u8]| {
     assert_eq!(read(input, piece.max(1).into()), read(input, input.len().max(1)));
     // The kernel is offered only replies to one read.
     if Get::parse(input).is_some() {
-        assert!(matches!(&read(input, 1)[..], [request] if request.ends_with("Read")));
+        assert_matches!(&read(input, 1)[..], [request] if request.ends_with("Read"));
     }
 });

@@ -2,6 +2,8 @@
 //! them out no item outlives the limit. The first two bytes of the input are the limit, the rest is a request.
 #![no_main]
 
+use std::assert_matches;
+
 use libfuzzer_sys::fuzz_target;
 use memcached_bridge::protocol::{Dialect, Head, Protocol, Request};
 use memcached_proxy::limits::MaxTtl;
@@ -32,7 +34,7 @@ fuzz_target!(|data: &[u8]| {
             }
             // There is no room for one more flag.
             _ => {
-                return assert!(matches!(request.dialect, Dialect::Meta(flags) if flags.iter().count() > 15));
+                return assert_matches!(request.dialect, Dialect::Meta(flags) if flags.iter().count() > 15);
             }
         },
     };

@@ -206,6 +206,8 @@ impl BitSet {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use proptest::prelude::*;
 
@@ -257,7 +259,7 @@ mod tests {
     #[test]
     fn reads_must_not_go_back() {
         let history = [at(0, 10, Write(1)), at(2, 3, Read(1)), at(4, 5, Read(0))];
-        assert!(matches!(search(&Plain, &history, 1000), Verdict::Violation { .. }));
+        assert_matches!(search(&Plain, &history, 1000), Verdict::Violation { .. });
     }
 
     #[test]
@@ -267,19 +269,19 @@ mod tests {
             assert_eq!(search(&Plain, &history, 1000), Verdict::Linearizable);
         }
         let back = [at(0, None, Write(1)), at(100, 101, Read(1)), at(200, 201, Read(0))];
-        assert!(matches!(search(&Plain, &back, 1000), Verdict::Violation { .. }));
+        assert_matches!(search(&Plain, &back, 1000), Verdict::Violation { .. });
     }
 
     #[test]
     fn a_pending_write_takes_effect_once() {
         let history = [at(0, None, Write(1)), at(10, 11, Read(1)), at(20, 21, Write(2)), at(30, 31, Read(1))];
-        assert!(matches!(search(&Plain, &history, 1000), Verdict::Violation { .. }));
+        assert_matches!(search(&Plain, &history, 1000), Verdict::Violation { .. });
     }
 
     #[test]
     fn a_pending_write_takes_no_effect_before_its_call() {
         let history = [at(0, 1, Read(1)), at(2, None, Write(1))];
-        assert!(matches!(search(&Plain, &history, 1000), Verdict::Violation { .. }));
+        assert_matches!(search(&Plain, &history, 1000), Verdict::Violation { .. });
     }
 
     #[test]

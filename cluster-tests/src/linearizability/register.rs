@@ -182,6 +182,8 @@ fn count(stored: &Stored, change: impl Fn(u64) -> u64) -> (Outcome, State) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::linearizability::{Interval, Verdict, search};
 
@@ -274,7 +276,7 @@ mod tests {
         ];
         for history in stale {
             let shown = format!("{history:?}");
-            assert!(matches!(sequential(history), Verdict::Violation { .. }), "{shown}");
+            assert_matches!(sequential(history), Verdict::Violation { .. }, "{shown}");
         }
     }
 

@@ -9,6 +9,7 @@ mod interface;
 mod outages;
 mod upgrades;
 
+use std::assert_matches;
 use std::net::{SocketAddrV4, UdpSocket};
 use std::time::Duration;
 
@@ -140,7 +141,7 @@ fn serve_udp_and_tcp(form: Form) {
         set(&mut udp, "large", &in_fragments);
         let mut tcp = TcpClient::connect(rack.vip()).unwrap();
         let read = tcp.execute(Encoding::Text, b"large", &Command::Get).unwrap();
-        assert!(matches!(read, Outcome::Value { item, .. } if item.value == in_fragments));
+        assert_matches!(read, Outcome::Value { item, .. } if item.value == in_fragments);
     });
     assert_eq!(counter(&rack, "bridge_dropped") + counter(&rack, "bridge_unserved"), 0.0);
 }

@@ -1,5 +1,7 @@
 //! What is not memcached passes unharmed, while memcached is served.
 
+use std::assert_matches;
+
 use crate::support::{IN_TIME, ping, smart};
 use cluster_tests::RackError;
 use cluster_tests::memcached::{Command, Encoding, Item, Outcome, UdpClient};
@@ -195,6 +197,6 @@ fn jumbo(rack: &Rack, memcached: SocketAddrV4) {
         let set = Command::Set(Item::new(0, vec![b'j'; 8000]));
         assert_eq!(udp.execute(Encoding::Text, b"jumbo", &set).unwrap(), Some(Outcome::Done));
         let got = udp.execute(Encoding::Text, b"jumbo", &Command::Get).unwrap();
-        assert!(matches!(got, Some(Outcome::Value { item, .. }) if item.value.len() == 8000));
+        assert_matches!(got, Some(Outcome::Value { item, .. }) if item.value.len() == 8000);
     });
 }

@@ -3,6 +3,7 @@
 mod network_changes;
 mod outages;
 
+use std::assert_matches;
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddrV4, TcpStream};
 use std::thread;
@@ -278,7 +279,7 @@ fn connections_go_on_or_end_with_their_node() {
     let mut orphan = setup.hot_client(POOL, EMBEDDED);
     setup.node.kill();
     _ = orphan.0.write_all(GET.as_bytes());
-    assert!(matches!(orphan.rest().as_deref(), Ok("") | Err(ErrorKind::ConnectionReset)));
+    assert_matches!(orphan.rest().as_deref(), Ok("") | Err(ErrorKind::ConnectionReset));
     setup.node = setup.hosts.node(POOL, &pool(POOL, SERVER, "auto", "")).unwrap();
     let client = setup.hot_client(POOL, POOL);
     setup.heat(OTHER, &mut bystander, GET, VALUE);

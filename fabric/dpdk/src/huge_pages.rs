@@ -19,7 +19,7 @@ fn free_mib_under(pools: &Path) -> u64 {
 /// `pool` is a directory such as `hugepages-2048kB`.
 fn free_kib(pool: &Path) -> Option<u64> {
     let name = pool.file_name()?.to_str()?;
-    let page_kib: u64 = name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+    let page_kib: u64 = name.strip_circumfix("hugepages-", "kB")?.parse().ok()?;
     let read = |file| fs::read_to_string(pool.join(file)).ok()?.trim().parse::<u64>().ok();
     // Reserved pages are promised to mappings that have not touched them yet.
     let free = read("free_hugepages")?.saturating_sub(read("resv_hugepages").unwrap_or(0));

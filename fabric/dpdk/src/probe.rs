@@ -183,6 +183,8 @@ fn folder(nic: &PortSpec) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const NIC: &str = "0000:03:00.0";
@@ -205,6 +207,6 @@ mod tests {
         }
         assert_eq!(check_binding(NIC, "vfio-pci", false, false), Ok(()));
         assert_eq!(check_binding(NIC, "mlx5_core", false, false), Ok(()));
-        assert!(matches!(check_binding(NIC, "e1000", false, true), Err(PortProblem::NotBound { .. })));
+        assert_matches!(check_binding(NIC, "e1000", false, true), Err(PortProblem::NotBound { .. }));
     }
 }

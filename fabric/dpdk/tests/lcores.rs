@@ -4,6 +4,8 @@
 
 mod common;
 
+use std::assert_matches;
+
 use common::{bench, cores};
 use fabric_dataplane::io::{PacketIo, Packets, PortId};
 use fabric_dpdk::lcore::{self, Lcore, LcoreError};
@@ -25,7 +27,7 @@ fn a_spawned_thread_is_an_lcore_on_its_core() {
     let eal = bench.eal;
     let body = move || {
         let second = Lcore::register(eal, None);
-        assert!(matches!(second, Err(LcoreError::Register(_))), "{second:?}");
+        assert_matches!(second, Err(LcoreError::Register(_)), "{second:?}");
         let mut packets = Packets::new();
         for _ in 0..1000 {
             io.receive(PortId(0), &mut packets);

@@ -4,6 +4,7 @@
 
 mod common;
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use common::{Bench, Scratch, frame, receive};
@@ -244,7 +245,7 @@ fn too_few_queues_are_named_with_a_hint() {
     let bench = bench();
     let (input, output) = (Scratch::pcap("one-queue", &[frame(0, 60)]), Scratch::new("one-queue-out"));
     let error = bench.refusal(&[&pcap_device(&input, &output)], 2);
-    assert!(matches!(error.problem, PortProblem::TooFewQueues { offered: 1, workers: 2, .. }), "{error}");
+    assert_matches!(error.problem, PortProblem::TooFewQueues { offered: 1, workers: 2, .. }, "{error}");
     let message = error.to_string();
     assert!(message.starts_with("port net_pcap0,"), "{message}");
     assert!(message.contains("2 workers need one each; give one rx_pcap="), "{message}");
@@ -265,7 +266,7 @@ fn a_device_without_driver_is_refused() {
     let bench = bench();
     for device in ["net_nonsense0", "net_pcap0,nonsense=1"] {
         let error = bench.refusal(&[device], 1);
-        assert!(matches!(error.problem, PortProblem::NoDevice(_)), "{error}");
+        assert_matches!(error.problem, PortProblem::NoDevice(_), "{error}");
         assert!(error.to_string().starts_with(&format!("port {device}: DPDK has no such device")), "{error}");
     }
 }
@@ -287,7 +288,7 @@ fn frames_must_fit_in_packet_buffers() {
     assert_eq!(error.problem, PortProblem::SmallBuffers { frame_bytes: 9026, data_room_bytes: 2048 });
     config.mtu = Some(1);
     let error = Ports::open(bench.eal, &config).unwrap_err();
-    assert!(matches!(error.problem, PortProblem::Mtu { wanted: 1, .. }), "{error}");
+    assert_matches!(error.problem, PortProblem::Mtu { wanted: 1, .. }, "{error}");
     config.mtu = Some(2000);
     let (ports, _io) = Ports::open(bench.eal, &config).unwrap();
     assert_eq!(ports.info(FIRST).unwrap().mtu, 2000);
@@ -300,8 +301,8 @@ fn a_pool_that_cannot_be_is_refused() {
         Mempool::create(bench.eal, &PoolConfig { packets, data_room_bytes }).unwrap_err()
     };
     assert_eq!(refused(1024, u16::MAX), PoolError::DataRoom { asked: u16::MAX, most: u16::MAX - 128 });
-    assert!(matches!(refused(4 << 20, 2048), PoolError::Create { packets: 4194304, mib: 10000.., .. }));
-    assert!(matches!(refused(0, 2048), PoolError::Create { packets: 0, .. }));
+    assert_matches!(refused(4 << 20, 2048), PoolError::Create { packets: 4194304, mib: 10000.., .. });
+    assert_matches!(refused(0, 2048), PoolError::Create { packets: 0, .. });
 }
 
 /// External functions have such ports too.

@@ -9,6 +9,7 @@ mod pressure;
 mod purges;
 mod small;
 
+use std::assert_matches;
 use std::cell::Cell;
 use std::collections::HashSet;
 use std::fs::{self, OpenOptions};
@@ -342,9 +343,9 @@ async fn content_and_what_is_published_survive_a_restart() {
     store.mark_published(&names).await;
 
     let refused = Store::open(settings(folder.path())).await.err().unwrap();
-    assert!(matches!(refused, OpenError::TooSmall { .. }), "{refused}");
+    assert_matches!(refused, OpenError::TooSmall { .. }, "{refused}");
     let refused = Store::open_with(settings(folder.path()), tuning(), plain()).await.err().unwrap();
-    assert!(matches!(refused, OpenError::InUse { .. }), "{refused}");
+    assert_matches!(refused, OpenError::InUse { .. }, "{refused}");
     store.close().await;
     assert_eq!(get(&store, 5).await, None, "it is closed");
 

@@ -197,7 +197,7 @@ pub struct StartError;
 
 /// The packet path, which this build does not have.
 #[cfg(not(feature = "dpdk"))]
-pub struct Switch(std::convert::Infallible);
+pub struct Switch(!);
 
 /// Why there is no program in the kernel.
 #[cfg(not(feature = "dpdk"))]
@@ -215,7 +215,7 @@ pub enum Hook {
 
 /// A program in the kernel, which this build does not have.
 #[cfg(not(feature = "dpdk"))]
-pub struct KernelProgram(std::convert::Infallible);
+pub struct KernelProgram(!);
 
 #[cfg(not(feature = "dpdk"))]
 impl KernelProgram {

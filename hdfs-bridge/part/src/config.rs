@@ -193,6 +193,8 @@ fn namenodes(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Returns the configuration, and the messages about `text`.
@@ -248,7 +250,7 @@ mod tests {
         ] {
             let (_, problems) =
                 read(&format!("[content]\n[hdfs]\ncluster = 'c'\nnamenodes = [{namenodes}]\n{others}"));
-            assert!(matches!(&problems[..], [one] if one.contains(expected)), "{expected}: {problems:?}");
+            assert_matches!(&problems[..], [one] if one.contains(expected), "{expected}: {problems:?}");
         }
     }
 

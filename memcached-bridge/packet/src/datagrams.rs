@@ -137,6 +137,8 @@ impl<P: PacketBuf> Datagrams<P> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use fabric_dataplane::memory::{MemoryPacket, MemoryPool};
 
@@ -194,7 +196,7 @@ mod tests {
         for id in 0..=REQUESTS as u16 {
             let filed = datagrams.file(sender(id), frame(0, 2), stretch(0), Nanos(u64::from(id)), &mut whole);
             let expected = usize::from(usize::from(id) == REQUESTS);
-            assert!(matches!(filed, Filed::Held { evicted } if evicted == expected));
+            assert_matches!(filed, Filed::Held { evicted } if evicted == expected);
         }
         let late = Nanos(0) + PATIENCE + PATIENCE;
         assert_eq!(datagrams.expire(late), REQUESTS);

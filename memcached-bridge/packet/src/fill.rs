@@ -28,7 +28,7 @@ const MAX_MARK_STALE_LEN: usize = 56 + MAX_KEY_LEN;
 
 /// Reads the reply to a fill of `key`. A miss counts only if it names the key, because a late one may belong to another request.
 pub(super) fn parse_fill_reply<'a>(reply: &'a [u8], key: &[u8]) -> MetaGetReply<'a> {
-    if reply.strip_prefix(b"EN k").and_then(|rest| rest.strip_suffix(b"\r\n")) == Some(key) {
+    if reply.strip_circumfix(b"EN k", b"\r\n") == Some(key) {
         return MetaGetReply::Miss;
     }
     match parse_meta_get_reply(reply) {

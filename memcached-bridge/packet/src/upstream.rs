@@ -127,6 +127,8 @@ fn slot_of(id: RequestId) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const SERVER: MacAddr = MacAddr([3; 6]);
@@ -136,7 +138,7 @@ mod tests {
         let mut upstream = Upstream::new();
         let first = upstream.open(Nanos(10), SERVER).unwrap();
         upstream.assign(first, Purpose::Probe { server: MacAddr([1; 6]) });
-        assert!(matches!(upstream.close(first), Purpose::Probe { server: MacAddr([1, ..]) }));
+        assert_matches!(upstream.close(first), Purpose::Probe { server: MacAddr([1, ..]) });
         let second = loop {
             let id = upstream.open(Nanos(20), SERVER).unwrap();
             upstream.assign(id, Purpose::Probe { server: MacAddr([2; 6]) });
@@ -146,10 +148,10 @@ mod tests {
         };
         assert_eq!(upstream.room(), 0, "the slot that was free last is taken last");
         assert!(upstream.under_way(first).is_none());
-        assert!(matches!(
+        assert_matches!(
             upstream.under_way(second),
             Some((SERVER, Purpose::Probe { server: MacAddr([2, ..]) }))
-        ));
+        );
     }
 
     #[test]
@@ -160,10 +162,10 @@ mod tests {
             upstream.assign(id, Purpose::Probe { server: MacAddr([deadline as u8; 6]) });
         }
         let mut budget = SLOTS;
-        assert!(matches!(
+        assert_matches!(
             upstream.expire(Nanos(10), &mut budget),
             Some(Purpose::Probe { server: MacAddr([5, ..]) })
-        ));
+        );
         assert!(upstream.expire(Nanos(10), &mut budget).is_none());
         assert_eq!(upstream.room(), SLOTS - 1);
     }

@@ -70,14 +70,13 @@ pub(crate) fn push_loud(out: &mut Vec<u8>, request: &Request<'_>, head: &[u8]) {
 
 /// Returns the command line as memcached reads it: up to the line end or the first NUL byte.
 fn line(head: &[u8]) -> &[u8] {
-    let line = head.strip_suffix(b"\n").unwrap_or(head);
-    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    let line = head.trim_suffix(b"\n").trim_suffix(b"\r");
     line.split(|&byte| byte == 0).next().unwrap_or(line)
 }
 
 fn without_noreply(line: &[u8]) -> &[u8] {
     let trimmed = trim_spaces(line);
-    trim_spaces(trimmed.strip_suffix(b"noreply").unwrap_or(trimmed))
+    trim_spaces(trimmed.trim_suffix(b"noreply"))
 }
 
 fn push_without_q(out: &mut Vec<u8>, line: &[u8], flags: MetaFlags<'_>) {

@@ -331,7 +331,7 @@ fn shape(distribution: Distribution, hash: KeyHash, live: &[Site<'_>]) -> Result
 
 /// Returns `name` without memcached's own port.
 fn short(name: &str) -> &str {
-    name.strip_suffix(DEFAULT_PORT).unwrap_or(name)
+    name.trim_suffix(DEFAULT_PORT)
 }
 
 fn short_names<'a>(live: &[Site<'a>]) -> Vec<Site<'a>> {

@@ -63,7 +63,7 @@ impl Credentials {
     pub fn parse(text: &[u8]) -> Result<Self, BadCredentials> {
         let mut users = Vec::new();
         for (index, content) in text.split(|&byte| byte == b'\n').enumerate() {
-            let (line, content) = (index + 1, content.strip_suffix(b"\r").unwrap_or(content));
+            let (line, content) = (index + 1, content.trim_suffix(b"\r"));
             if content.is_empty() {
                 continue;
             }

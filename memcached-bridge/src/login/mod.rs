@@ -197,6 +197,8 @@ fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use proptest::prelude::*;
 
@@ -219,9 +221,7 @@ mod tests {
             let (request, mut out) = (request.as_bytes(), Vec::new());
             for len in 0..request.len() {
                 let attempt = answer(&request[..len], &credentials(), &mut out);
-                assert!(
-                    matches!(attempt, Attempt::Incomplete { least } if (len + 1..=request.len()).contains(&least))
-                );
+                assert_matches!(attempt, Attempt::Incomplete { least } if (len + 1..=request.len()).contains(&least));
             }
             assert!(out.is_empty());
             let attempt = answer(&[request, b"get a\r\n"].concat(), &credentials(), &mut out);

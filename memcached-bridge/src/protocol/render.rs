@@ -1,5 +1,7 @@
 //! Requests and replies to bytes, into memory that the caller has.
 
+use std::fmt::NumBuffer;
+
 use super::{Dialect, MetaFlags, ProtocolError, Request, Verb, base64};
 
 /// Where bytes go.
@@ -48,18 +50,8 @@ impl Sink for Fixed<'_> {
 }
 
 /// Decimal digits of `number`.
-pub fn decimal(out: &mut impl Sink, mut number: u64) {
-    let mut digits = [0; 20];
-    let mut at = digits.len();
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            break;
-        }
-    }
-    out.put(&digits[at..]);
+pub fn decimal(out: &mut impl Sink, number: u64) {
+    out.put(number.format_into(&mut NumBuffer::new()).as_bytes());
 }
 
 /// `VALUE <key> <flags> <bytes> [<cas>]\r\n`

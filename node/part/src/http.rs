@@ -11,7 +11,6 @@ mod upgrade;
 mod version_1;
 
 use std::borrow::Borrow;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -134,7 +133,7 @@ impl Server {
         service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
         draining: Draining,
     ) where
-        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
+        S: Service<Request<Incoming>, Response = Response, Error = !, Future: Send + 'static>
             + Send
             + 'static,
     {
@@ -151,7 +150,7 @@ impl Server {
         service: impl FnOnce(Peer) -> S + Clone + Send + 'static,
         mut draining: Draining,
     ) where
-        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
+        S: Service<Request<Incoming>, Response = Response, Error = !, Future: Send + 'static>
             + Send
             + 'static,
         Io: Borrow<TcpStream> + AsyncRead + AsyncWrite + Unpin + Send + 'static,

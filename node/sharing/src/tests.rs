@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use node_part::config::File;
 use test_kit::random::Random;
 use toml::{Table, Value};
@@ -72,7 +74,7 @@ fn only_the_author_removes_a_section_without_naming_it() {
     assert_eq!(keys(apply(&both, "1", "").unwrap()), ["origin.b"]);
     let remove = |key: &str| both.next("3", &Sections::default(), &[key.to_owned()]);
     assert_eq!(keys(remove("origin.b").unwrap()), ["origin.a"]);
-    assert!(matches!(remove("b"), Err(Refusal::NoSuchSection(_))));
+    assert_matches!(remove("b"), Err(Refusal::NoSuchSection(_)));
 }
 
 #[test]
@@ -131,9 +133,9 @@ fn the_history_is_bounded_and_always_allows_a_rollback() {
         }
         assert_eq!(history.numbers().len(), stored);
     }
-    assert!(matches!(history.rollback(Some(1)), Err(Refusal::NoSuchVersion(1))));
+    assert_matches!(history.rollback(Some(1)), Err(Refusal::NoSuchVersion(1)));
     let large = origin("a", &"a".repeat(Version::MAX_BYTES), MARK);
-    assert!(matches!(apply(&Version::default(), "1", &large), Err(Refusal::TooLarge(_))));
+    assert_matches!(apply(&Version::default(), "1", &large), Err(Refusal::TooLarge(_)));
 }
 
 #[test]

@@ -300,8 +300,7 @@ pub(super) fn quote_path(path: &Path) -> Result<String, String> {
 
 /// Returns the node that a `ready:` line describes.
 fn ready_node(id: usize, line: &str) -> Option<Node> {
-    let url = |name: &str| {
-        line.split(", ").find_map(|words| words.strip_prefix(name)?.strip_suffix('/')).map(str::to_owned)
-    };
+    let url =
+        |name: &str| line.split(", ").find_map(|words| words.strip_circumfix(name, '/')).map(str::to_owned);
     Some(Node { id, rack: RACKS[id - 1], files: url("files ")?, admin: url("admin ")? })
 }

@@ -1,6 +1,5 @@
 //! The demo's origin: a web server with two files of random bytes. It counts the bytes of each file that it sends.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -99,7 +98,7 @@ async fn file(State(files): State<Files>, Path(name): Path<String>, headers: Hea
     let pieces = (0..len).step_by(PIECE_BYTES).map(move |start| {
         let piece = file.content.slice(start..len.min(start + PIECE_BYTES));
         file.bytes_sent.fetch_add(piece.len(), Ordering::SeqCst);
-        Ok::<_, Infallible>(piece)
+        Ok::<_, !>(piece)
     });
     let headers = [(header::ETAG, ETAG.to_owned()), (header::CONTENT_LENGTH, len.to_string())];
     (headers, Body::from_stream(futures_util::stream::iter(pieces))).into_response()

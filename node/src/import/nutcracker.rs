@@ -255,7 +255,7 @@ fn listen(text: &str) -> Result<SocketAddr, String> {
     let shape = || format!("`listen: {text}` is not an address and port, such as 0.0.0.0:11211");
     let (host, port) = text.rsplit_once(':').ok_or_else(shape)?;
     let port: u16 = port.parse().map_err(|_| shape())?;
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let bare = host.strip_circumfix('[', ']').unwrap_or(host);
     if let Ok(ip) = bare.parse::<IpAddr>() {
         return Ok((ip, port).into());
     }

@@ -47,7 +47,7 @@ impl Destination {
 /// Returns the URL of traces at a collector. Users often give that URL itself.
 fn traces_url(collector: &SecretUrl) -> String {
     let base = collector.expose().as_str().trim_end_matches('/');
-    format!("{}{TRACES_PATH}", base.strip_suffix(TRACES_PATH).unwrap_or(base))
+    format!("{}{TRACES_PATH}", base.trim_suffix(TRACES_PATH))
 }
 
 fn url_in_environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Option<String>, String> {

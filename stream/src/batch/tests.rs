@@ -199,8 +199,7 @@ fn a_message_that_is_cut_off_inside_gives_no_record_a_wrong_offset() {
 #[test]
 fn filtering_ends_when_the_result_is_long() {
     let data = [0, 1, 2].map(|offset| batch(offset, &["a"]));
-    let grow =
-        |_: &[Record<'_>]| Ok::<_, Infallible>(vec![Change { index: 0, value: Some(vec![0; 9 << 20]) }]);
+    let grow = |_: &[Record<'_>]| Ok::<_, !>(vec![Change { index: 0, value: Some(vec![0; 9 << 20]) }]);
     let Ok(filtered) = transform(&data.concat().into(), grow);
     assert_eq!((filtered.kept, filtered.consumed), (2, data[..2].concat().len()));
 }

@@ -23,7 +23,7 @@ pub enum Line<'a> {
 /// Returns whether the start of a file looks like a log. A log may have colors, and a NUL at the end of a line.
 pub(super) fn is_text(head: &[u8]) -> bool {
     head.split(|byte| b"\r\n".contains(byte)).all(|line| {
-        let line = line.strip_suffix(b"\0").unwrap_or(line);
+        let line = line.trim_suffix(b"\0");
         line.iter().all(|byte| !byte.is_ascii_control() || b"\t\x1b".contains(byte))
     })
 }
@@ -43,14 +43,13 @@ pub(super) fn read(
         }
         let mut payload = buffer.as_slice();
         if is_first {
-            payload = payload.strip_prefix(BYTE_ORDER_MARK).unwrap_or(payload);
+            payload = payload.trim_prefix(BYTE_ORDER_MARK);
             is_first = false;
         }
         if payload.is_empty() {
             return Ok(());
         }
-        payload = payload.strip_suffix(b"\n").unwrap_or(payload);
-        payload = payload.strip_suffix(b"\r").unwrap_or(payload);
+        payload = payload.trim_suffix(b"\n").trim_suffix(b"\r");
         let line = if payload.len() > MAX_PAYLOAD_BYTES { Line::TooLong } else { Line::Payload(payload) };
         if visit(line).is_break() {
             return Ok(());

@@ -163,7 +163,7 @@ impl fmt::Debug for DatagramPredicate {
 impl<'d> Datagram<'d> {
     /// Returns the part that may be JSON. Python's `SysLogHandler` and some senders of GELF end a datagram with a zero byte.
     fn json_bytes(self) -> &'d [u8] {
-        let payload = self.payload.strip_suffix(b"\0").unwrap_or(self.payload);
+        let payload = self.payload.trim_suffix(b"\0");
         Syslog::parse(payload).and_then(Syslog::json).unwrap_or(payload)
     }
 

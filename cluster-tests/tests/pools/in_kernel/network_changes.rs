@@ -1,5 +1,6 @@
 //! The network changes under a connection on which the kernel answers. The connection goes on or ends, and never hangs.
 
+use std::assert_matches;
 use std::io::{ErrorKind, Read as _};
 
 use cluster_tests::linked::NETWORK;
@@ -38,7 +39,7 @@ fn reroute_requests(setup: &Setup) {
 /// Reads until the connection ends, with a reset or without.
 pub(super) fn assert_ends(mut client: Client) {
     let end = client.0.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-    assert!(matches!(end, Ok(_) | Err(ErrorKind::ConnectionReset)), "{end:?}");
+    assert_matches!(end, Ok(_) | Err(ErrorKind::ConnectionReset), "{end:?}");
 }
 
 fn assert_only_translated_connections_end(reroute: fn(&Setup)) {

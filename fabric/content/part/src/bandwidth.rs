@@ -143,7 +143,6 @@ impl Drop for Turn {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
 
     use axum::body::to_bytes;
     use futures_util::{StreamExt as _, stream};
@@ -152,7 +151,7 @@ mod tests {
 
     /// Returns a body of 100 frames with 1,000 bytes each.
     fn body() -> Body {
-        Body::from_stream(stream::repeat(Ok::<_, Infallible>(Bytes::from(vec![0; 1000]))).take(100))
+        Body::from_stream(stream::repeat(Ok::<_, !>(Bytes::from(vec![0; 1000]))).take(100))
     }
 
     #[tokio::test(start_paused = true)]

@@ -457,7 +457,7 @@ pub fn admit(
 fn is_lasting(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
     let location = response.get(header::LOCATION).and_then(|location| location.to_str().ok());
     let is_here = |location: &str| {
-        let path = location.strip_prefix(&request.node).unwrap_or(location);
+        let path = location.trim_prefix(&request.node);
         path.starts_with('/')
             && !path.starts_with("//")
             && !path.split_once('?').is_some_and(|(_, query)| name::is_signed(query))

@@ -179,8 +179,8 @@ pub fn accepts(request: &HeaderMap, list: HeaderName, value: &HeaderValue) -> bo
 
 /// Returns an `ETag` without `W/` and without quotes.
 pub(crate) fn bare_tag(tag: &[u8]) -> &[u8] {
-    let tag = tag.strip_prefix(b"W/").unwrap_or(tag);
-    tag.strip_prefix(b"\"").and_then(|inner| inner.strip_suffix(b"\"")).unwrap_or(tag)
+    let tag = tag.trim_prefix(b"W/");
+    tag.strip_circumfix(b"\"", b"\"").unwrap_or(tag)
 }
 
 /// Returns the fields that fulfil a condition.

@@ -57,7 +57,7 @@ pub fn plain_pattern(pattern: &str) -> String {
     // A pattern may begin with `*`, but only whole paths have a plain spelling.
     let path = format!("/{pattern}");
     let plain = name::plain(&path);
-    format!("{sign}{}", plain.strip_prefix('/').unwrap_or(&plain))
+    format!("{sign}{}", plain.trim_prefix('/'))
 }
 
 /// Removes the `Cache-Control` of a response to which `ignore_no_store` applies. The content then counts as one without a stated lifetime.

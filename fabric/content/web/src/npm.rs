@@ -26,7 +26,7 @@ pub fn is_bare_tarball(path: &str) -> bool {
     let Some((package, file)) = path.strip_suffix(".tgz").and_then(|path| path.split_once("/-/")) else {
         return false;
     };
-    let name = package.strip_prefix("/@").unwrap_or(package).split_once('/').map(|(_, name)| name);
+    let name = package.trim_prefix("/@").split_once('/').map(|(_, name)| name);
     !file.contains('/') && name.is_some_and(|name| file.starts_with(name))
 }
 

@@ -83,7 +83,7 @@ impl Rules {
     /// Whether a `Host` is one of `node_names`, with any port.
     pub fn is_node_name(&self, host: &str) -> bool {
         let name = host.split(':').next().unwrap_or_default();
-        let name = name.strip_suffix('.').unwrap_or(name);
+        let name = name.trim_suffix('.');
         self.node_names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
     }
 
@@ -230,7 +230,7 @@ pub(crate) fn is_listed(patterns: &[String], path: &str) -> bool {
 pub(crate) fn matches(pattern: &str, path: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == path };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = path.strip_prefix(first).and_then(|path| path.strip_suffix(last));
+    let inner = path.strip_circumfix(first, last);
     inner
         .and_then(|inner| middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1)))
         .is_some()

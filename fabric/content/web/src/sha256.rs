@@ -20,7 +20,7 @@ impl Sha256 {
     /// Reads 64 hexadecimal digits. They may stand in quotes, and behind `sha256:`.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim_matches('"');
-        let digits: &[u8; 64] = text.strip_prefix("sha256:").unwrap_or(text).as_bytes().try_into().ok()?;
+        let digits: &[u8; 64] = text.trim_prefix("sha256:").as_bytes().try_into().ok()?;
         let mut bytes = [0; 32];
         for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
             *byte = (char::from(pair[0]).to_digit(16)? << 4 | char::from(pair[1]).to_digit(16)?) as u8;
@@ -37,8 +37,7 @@ impl Sha256 {
 
     /// Reads the field `Repr-Digest`.
     pub fn of(headers: &HeaderMap) -> Option<Self> {
-        let text =
-            words(headers, REPR_DIGEST).find_map(|word| word.strip_prefix("sha-256=:")?.strip_suffix(':'))?;
+        let text = words(headers, REPR_DIGEST).find_map(|word| word.strip_circumfix("sha-256=:", ':'))?;
         STANDARD.decode(text).ok()?.try_into().ok().map(Self)
     }
 

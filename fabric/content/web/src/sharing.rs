@@ -57,7 +57,7 @@ pub fn is_personal(response: &HeaderMap) -> bool {
 /// Whether an `ETag` is MD5, SHA-1 or SHA-2 in hexadecimal digits. S3 appends the number of parts of a multipart upload.
 pub(crate) fn is_hash(tag: &HeaderValue) -> bool {
     let text = tag.to_str().unwrap_or_default().trim_matches('"');
-    let text = text.strip_prefix("sha256:").unwrap_or(text);
+    let text = text.trim_prefix("sha256:");
     let (digits, parts) = text.split_once('-').unwrap_or((text, "1"));
     matches!(digits.len(), 32 | 40 | 64 | 128)
         && digits.bytes().all(|digit| digit.is_ascii_hexdigit())

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::*;
 use crate::memory::{MemoryPacket, MemoryPool};
 use crate::time::Nanos;
@@ -91,7 +93,7 @@ fn a_whole_datagram_that_nobody_drains_is_freed() {
     assert_eq!(rig.offer(&frames[1], SECOND), Seen::Held);
     let headers = Headers::parse(&frames[0]).unwrap();
     let offer = rig.fragments.offer(rig.pool.packet(&frames[0]).unwrap(), &headers, SECOND);
-    assert!(matches!(offer, Offer::Complete(_)));
+    assert_matches!(offer, Offer::Complete(_));
     drop(offer);
     assert_eq!((rig.fragments.datagrams(), rig.fragments.packets(), rig.pool.in_use()), (0, 0, 0));
 }
@@ -139,7 +141,7 @@ fn a_duplicate_is_refused_alone() {
     rig.offer(&frames[0], SECOND);
     assert_eq!(rig.offer(&frames[0], SECOND), Seen::Refused(FragmentError::Duplicate));
     assert!(rig.dropped().is_empty());
-    assert!(matches!(rig.offer(&frames[1], SECOND), Seen::Complete(..)));
+    assert_matches!(rig.offer(&frames[1], SECOND), Seen::Complete(..));
 }
 
 #[test]

@@ -138,6 +138,8 @@ impl Patience {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Lets a packet come every `gap`, and returns the share of packets for which the worker had to be woken.
@@ -219,7 +221,7 @@ mod tests {
         let mut backoff = Backoff::new(Idle::Backoff { max: MAX });
         for round in 0..10_000 {
             let rest = backoff.after(round % 100 == 0);
-            assert!(matches!(rest, Rest::None | Rest::Spin));
+            assert_matches!(rest, Rest::None | Rest::Spin);
         }
     }
 }

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, SystemTime};
 
@@ -57,10 +58,10 @@ fn nothing_is_overwritten() {
     assert_eq!(std::fs::read(dir.path().join("pki/ca.key")).unwrap(), before);
     let files = made.issue(node(1), &[], days(1)).unwrap();
     let before = std::fs::read(&files.key).unwrap();
-    assert!(matches!(made.issue(node(1), &[], days(1)), Err(PkiError::NodeExists { .. })));
+    assert_matches!(made.issue(node(1), &[], days(1)), Err(PkiError::NodeExists { .. }));
     // A key without its certificate is in the way, too.
     std::fs::remove_file(&files.certificate).unwrap();
-    assert!(matches!(made.issue(node(1), &[], days(1)), Err(PkiError::NodeExists { .. })));
+    assert_matches!(made.issue(node(1), &[], days(1)), Err(PkiError::NodeExists { .. }));
     assert_eq!(std::fs::read(&files.key).unwrap(), before);
 }
 
@@ -68,7 +69,7 @@ fn nothing_is_overwritten() {
 fn a_renewed_certificate_keeps_key_and_names() {
     let (_dir, made) = authority();
     let names = ["10.0.0.1".to_owned()];
-    assert!(matches!(made.renew(node(1), &[], days(1)), Err(PkiError::NothingToRenew { .. })));
+    assert_matches!(made.renew(node(1), &[], days(1)), Err(PkiError::NothingToRenew { .. }));
     let files = made.issue(node(1), &names, days(1)).unwrap();
     let old = facts(&files.certificate).unwrap().swap_remove(0);
     let key = std::fs::read(&files.key).unwrap();
@@ -86,10 +87,10 @@ fn what_cannot_be_is_said() {
     let (dir, made) = authority();
     assert!(matches!(Authority::open(dir.path()), Err(PkiError::NoAuthority(_))));
     let error = made.issue(node(1), &[], days(31)).unwrap_err();
-    assert!(matches!(error, PkiError::Outlives { .. }), "{error}");
+    assert_matches!(error, PkiError::Outlives { .. }, "{error}");
     let error = made.issue(node(1), &["a b".to_owned()], days(1)).unwrap_err();
-    assert!(matches!(error, PkiError::Name(_)), "{error}");
-    assert!(matches!(Validity::days(u32::MAX), Err(PkiError::TooLong)));
+    assert_matches!(error, PkiError::Name(_), "{error}");
+    assert_matches!(Validity::days(u32::MAX), Err(PkiError::TooLong));
     let error = facts(&dir.path().join("pki/ca.key")).unwrap_err();
     assert!(error.to_string().contains("holds no certificate"), "{error}");
     // The key of another authority.

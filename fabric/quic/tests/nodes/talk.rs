@@ -1,5 +1,6 @@
 //! Messages, calls and streams between nodes that are well.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -50,7 +51,7 @@ fn an_endpoint_has_a_thread_and_gives_messages_to_a_function() {
     // What ran there ends with the thread.
     drop((b, thread));
     let ended = messages.recv_timeout(PATIENCE);
-    assert!(matches!(ended, Err(std::sync::mpsc::RecvTimeoutError::Disconnected)), "{ended:?}");
+    assert_matches!(ended, Err(std::sync::mpsc::RecvTimeoutError::Disconnected), "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,7 +108,7 @@ async fn calls_that_fail_say_why() {
     let nobody = call_within(&NOBODY, 0, PATIENCE).await;
     assert_eq!(nobody.reason, CallFailure::Stream(StreamError::Refused(Refusal::Channel)));
     let too_long = call_within(&ONE, (1 << 20) + 1, PATIENCE).await;
-    assert!(matches!(too_long.reason, CallFailure::Stream(StreamError::TooLong { .. })), "{too_long}");
+    assert_matches!(too_long.reason, CallFailure::Stream(StreamError::TooLong { .. }), "{too_long}");
 
     // Nobody takes it out of the inbox.
     let late = call_within(&ONE, 0, SECOND).await;
@@ -194,7 +195,7 @@ async fn messages_that_nobody_takes_are_refused_and_counted() {
     let ca = Ca::new();
     let (a, b) = (ca.node(1), ca.node(2));
     let send = || a.endpoint.send(id(2), &SILENCE, Bytes::from_static(b"?"));
-    assert!(matches!(send(), Err(SendError::Unreachable(_))));
+    assert_matches!(send(), Err(SendError::Unreachable(_)));
     assert_eq!(a.count("messages_dropped_unknown_peer"), 1);
     a.knows(&b);
     until("a refusal", || matches!(send(), Err(SendError::Refused { .. }))).await;
@@ -214,7 +215,7 @@ async fn a_closed_endpoint_says_so_to_all() {
     assert!(lost.to_string().contains("the node shuts down"), "{lost}");
     until("the loss", || !a.is_connected()).await;
     a.endpoint.close().await;
-    assert!(matches!(a.endpoint.send(b.id(), &NEWS, Bytes::new()), Err(SendError::Unreachable(_))));
+    assert_matches!(a.endpoint.send(b.id(), &NEWS, Bytes::new()), Err(SendError::Unreachable(_)));
     assert_eq!(soon("the inbox's end", a.news.recv()).await, None);
     assert!(soon("the inbox's end", b.one.recv()).await.is_none());
 }

@@ -1,5 +1,6 @@
 //! Who is let in, and who is not.
 
+use std::assert_matches;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use crate::support::{ASK, Ca, LOOPBACK, Node, PATIENCE, answered, config, id, un
 /// Why `a` cannot reach the node `number`.
 async fn failure(a: &Node, number: u64) -> String {
     let error = a.endpoint.call(id(number), &ASK, Bytes::new(), PATIENCE).await.unwrap_err();
-    assert!(matches!(error.reason, CallFailure::Stream(StreamError::Unreachable(_))), "{error}");
+    assert_matches!(error.reason, CallFailure::Stream(StreamError::Unreachable(_)), "{error}");
     error.to_string()
 }
 

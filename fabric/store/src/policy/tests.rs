@@ -1,7 +1,6 @@
 //! Hit ratios of both policies on generated traces, beside LRU and S3-FIFO.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use std::convert::Infallible;
 
 use fastrand::Rng;
 
@@ -60,7 +59,7 @@ fn disk_with(prefetched: HashSet<Key>) -> Cache {
             regions.insert(sequences.next().unwrap(), std::mem::take(&mut open));
         }
         if regions.len() == CAPACITY / REGION {
-            let items = |region| Ok::<_, Infallible>(regions[&region].clone());
+            let items = |region| Ok::<_, !>(regions[&region].clone());
             rotation.line.replace(regions.keys().copied().collect());
             let victim = rotation.choose(&history, items).unwrap().unwrap();
             open = regions.remove(&victim).unwrap();

@@ -1,5 +1,6 @@
 //! The hooks: XDP, and the filters of Linux before 6.6, which newer kernels have, too.
 
+use std::assert_matches;
 use std::process::Command;
 
 use crate::hooks::{Hooks, attach_xdp};
@@ -59,7 +60,7 @@ fn root_removed_filters_are_attached_again() {
         assert_eq!(filters("a0", "smartswitch"), 2, "{removal}");
     }
     run("tc qdisc del dev a0 clsact; tc qdisc add dev a0 ingress");
-    assert!(matches!(attached.restore(&mut programs, "a0"), Err(Error::IngressQdisc)));
+    assert_matches!(attached.restore(&mut programs, "a0"), Err(Error::IngressQdisc));
 }
 
 #[test]

@@ -84,7 +84,7 @@ impl Requests {
     /// Returns the reply to a line. A line that is no get is echoed.
     fn reply(&self, line: &str) -> Vec<Part> {
         let get = |(command, flags, end): (&'static str, &str, &str)| {
-            let keys = line.strip_prefix(command)?.strip_prefix(' ')?.strip_suffix(flags)?.split(' ');
+            let keys = line.strip_prefix(command)?.strip_circumfix(' ', flags)?.split(' ');
             let keys = keys.map(|key| KEYS.iter().position(|len| "k".repeat(*len) == key));
             let items = keys.map(|key| Some(Part::Item { command, key: key?, oldest: self.versions[key?] }));
             items.chain([Some(Part::Text(end.to_owned()))]).collect()

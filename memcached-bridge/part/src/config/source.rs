@@ -93,7 +93,7 @@ fn host(text: &str) -> Result<String, PlaceError> {
         (1..=63).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
     };
-    let is_host = text.len() <= 253 && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label);
+    let is_host = text.len() <= 253 && text.trim_suffix('.').split('.').all(is_label);
     if is_host { Ok(text.to_owned()) } else { Err(PlaceError::Host(text.to_owned())) }
 }
 

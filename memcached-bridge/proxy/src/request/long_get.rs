@@ -68,8 +68,7 @@ impl Proxy {
             None => space.unwrap_or(held.len()),
         };
         long.is_last = end.is_some();
-        let batch = held[..len].strip_suffix(b"\n").unwrap_or(&held[..len]);
-        let batch = batch.strip_suffix(b"\r").unwrap_or(batch);
+        let batch = held[..len].trim_suffix(b"\n").trim_suffix(b"\r");
         let list = batch.split(|&byte| byte == 0).next().unwrap_or_default();
         let keys = if long.is_refused { None } else { Some(ascii::keys_of(list)) };
         let refusal = match keys {

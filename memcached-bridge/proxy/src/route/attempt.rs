@@ -112,7 +112,7 @@ impl Attempt {
     pub(super) fn client_reply(&self) -> Vec<u8> {
         let reply = &self.reply[..];
         let reply = match self.template.shape {
-            Shape::MetaThenNoop => reply.strip_suffix(b"MN\r\n").unwrap_or(reply),
+            Shape::MetaThenNoop => reply.trim_suffix(b"MN\r\n"),
             _ => reply,
         };
         match restore_opcode(&self.template, reply) {

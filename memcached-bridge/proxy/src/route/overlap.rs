@@ -20,7 +20,7 @@ const DEFAULT_PORT: u16 = 11_211;
 /// Returns the address of a server in a form that is the same for all spellings: `LocalHost`, `localhost:11211` and `127.0.0.1:11211` are
 /// one server. Host names are not resolved.
 pub fn canonical_address(address: &str) -> String {
-    let path = address.strip_prefix("unix:").unwrap_or(address);
+    let path = address.trim_prefix("unix:");
     if path.starts_with('/') {
         return path.to_owned();
     }

@@ -307,6 +307,8 @@ pub(crate) struct PendingFill {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -363,9 +365,9 @@ mod tests {
         outgoing.tail().extend_from_slice(b"first");
         outgoing.push_skipped(b"skipped");
         outgoing.tail().extend_from_slice(&[b'x'; MAX_GATHERED_BYTES as usize]);
-        assert!(matches!(outgoing.unsent(), Cow::Borrowed(b"first")));
+        assert_matches!(outgoing.unsent(), Cow::Borrowed(b"first"));
         outgoing.advance(5);
-        assert!(matches!(outgoing.unsent(), Cow::Borrowed(rest) if rest.len() as u64 == MAX_GATHERED_BYTES));
+        assert_matches!(outgoing.unsent(), Cow::Borrowed(rest) if rest.len() as u64 == MAX_GATHERED_BYTES);
     }
 
     #[test]

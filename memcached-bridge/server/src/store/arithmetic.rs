@@ -109,7 +109,7 @@ fn number(value: &[u8]) -> Option<u64> {
     let is_space = |byte: &u8| byte.is_ascii_whitespace() || *byte == 0x0b;
     let start = value.iter().position(|byte| !is_space(byte))?;
     let text = &value[start..];
-    let text = text.strip_prefix(b"+").unwrap_or(text);
+    let text = text.trim_prefix(b"+");
     let end = text.iter().position(is_space).unwrap_or(text.len());
     let digits = &text[..end];
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {

@@ -235,7 +235,7 @@ fn first_line(input: &[u8]) -> Result<Option<(&[u8], usize)>, Garbled> {
     if end.unwrap_or(input.len()) > MAX_REPLY_LINE {
         return Err(Garbled);
     }
-    Ok(end.map(|end| (input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]), end + 1)))
+    Ok(end.map(|end| (input[..end].trim_suffix(b"\r"), end + 1)))
 }
 
 /// Whether the reply to a meta command can have a value.

@@ -1,5 +1,7 @@
 //! What each form of each command does to its keys, and what is read out of it.
 
+use std::assert_matches;
+
 use crate::protocol::{
     Class, Dialect, Head, ProtocolError, Replies, Request, Step, Verb, binary, parse, parse_head,
 };
@@ -102,7 +104,7 @@ fn a_flag_that_is_not_known_here_is_left_to_the_server() {
     }
     // What is wrong before that flag is refused, and so is a key that cannot be read.
     for input in ["mg a v v !\r\n", "mg !! ! b\r\n"] {
-        assert!(matches!(parse_head(input.as_bytes()), Head::Invalid(_)), "{input}");
+        assert_matches!(parse_head(input.as_bytes()), Head::Invalid(_), "{input}");
     }
 }
 
@@ -237,11 +239,11 @@ fn binary_requests_with_wrong_lengths_are_refused() {
         frame(0x00, &[], &[b'k'; 251], b""),
     ];
     for bytes in refused {
-        assert!(matches!(parse(&bytes), Step::Invalid(invalid) if invalid.is_fatal()), "{bytes:?}");
+        assert_matches!(parse(&bytes), Step::Invalid(invalid) if invalid.is_fatal(), "{bytes:?}");
     }
     let mut contradiction = frame(0x01, &[1; 8], b"k", b"");
     contradiction[11] = 8;
-    assert!(matches!(parse(&contradiction), Step::Invalid(invalid) if invalid.is_fatal()));
+    assert_matches!(parse(&contradiction), Step::Invalid(invalid) if invalid.is_fatal());
     let unknown = frame(0x7f, &[1], b"k", b"v");
     let Step::Invalid(invalid) = parse(&unknown) else { panic!("0x7f is no opcode") };
     assert_eq!((invalid.is_fatal(), invalid.consumed + invalid.swallow), (false, unknown.len()));

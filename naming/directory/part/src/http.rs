@@ -15,7 +15,6 @@
 //!
 //! A failure is one line of text.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -179,7 +178,7 @@ async fn watch(directory: Shared, Query(asked): Query<Asked>) -> Result<Response
         }
         let mut line = serde_json::to_vec(&view::told(seen)).unwrap_or_default();
         line.push(b'\n');
-        lines.try_send(Ok::<_, Infallible>(line)).is_ok()
+        lines.try_send(Ok::<_, !>(line)).is_ok()
     };
     directory.client.watch(name, seen).await?;
     let lines = stream::unfold(told, |mut told| async move { Some((told.recv().await?, told)) });

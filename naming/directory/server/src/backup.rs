@@ -175,6 +175,7 @@ fn have_all_names(mut ranges: Vec<NameRange>) -> Result<(), BackupError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Cursor;
 
     use naming_directory::Position;
@@ -211,7 +212,7 @@ mod tests {
         assert!(refused(&file()).contains("unexpected end"));
         assert!(refused(&with(file(), Part::End(3))).contains("missing shards"));
         assert!(refused(&header()).contains("unexpected end"));
-        assert!(matches!(check(&mut &b"no backup"[..]), Err(BackupError::Damaged { .. })));
+        assert_matches!(check(&mut &b"no backup"[..]), Err(BackupError::Damaged { .. }));
         assert!(refused(&with(header(), Part::End(0))).contains("lacks the shard that contains /"));
         let failed = refused(&with(file(), Part::Failed("node 3 is gone".to_owned())));
         assert_eq!(failed, "the backup is incomplete: node 3 is gone");
@@ -234,7 +235,7 @@ mod tests {
         assert!(cut.to_string().contains("unexpected end") && !path.exists(), "{cut}");
         assert_eq!(restore(&path, node, &mut Cursor::new(&whole)).unwrap(), 2);
         let used = restore(&path, node, &mut Cursor::new(&whole)).unwrap_err();
-        assert!(matches!(used, BackupError::Used(_)), "{used}");
+        assert_matches!(used, BackupError::Used(_), "{used}");
     }
 
     #[test]

@@ -113,6 +113,8 @@ impl Catalog {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::catalog::snapshot::{Restore, SnapshotWriter};
     use crate::catalog::tests::{Shard, bytes};
@@ -173,12 +175,12 @@ mod tests {
         for (key, len) in
             [("", 0), (&long, 0), ("a", MAX_RECORD_LEN + 1), ("revoked/1", MAX_REVOCATION_LEN + 1)]
         {
-            assert!(matches!(shard.refused(put(key, 0, len)), Reason::Malformed(_)), "{key}");
+            assert_matches!(shard.refused(put(key, 0, len)), Reason::Malformed(_), "{key}");
         }
         for key in 0..MUTABLE_RECORDS {
             assert_eq!(shard.run(put(&key.to_string(), 0, 1)), DONE);
         }
-        assert!(matches!(shard.refused(put("a", 0, 1)), Reason::Full(_)));
+        assert_matches!(shard.refused(put("a", 0, 1)), Reason::Full(_));
         assert_eq!([shard.run(put("0", 1, 1)), shard.run(put("revoked/1", 0, 1))], [DONE, DONE]);
     }
 

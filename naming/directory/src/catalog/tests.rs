@@ -1,5 +1,7 @@
 //! What each command does, and what it must not.
 
+use std::assert_matches;
+
 use naming::{Name, NodeId};
 use prost::Message;
 
@@ -146,7 +148,7 @@ fn a_node_that_does_not_renew_is_down() {
     assert_eq!(shard.events, [down(8, 2), down(7, 1)]);
     // It was only slow.
     assert_eq!(shard.run(renew(7, 1)), Outcome::Renewed(proto::Renewed { stale: vec![9] }));
-    assert!(matches!(shard.events.last().unwrap().change, Change::NodeUp { epoch: 1, .. }));
+    assert_matches!(shard.events.last().unwrap().change, Change::NodeUp { epoch: 1, .. });
     assert_eq!(shard.state.live_nodes().map(|node| node.location.node).collect::<Vec<_>>(), [id(7)]);
 }
 
@@ -239,7 +241,7 @@ fn a_silent_session_expires_and_its_commands_are_not_executed() {
     assert_eq!(shard.state.sessions.table.len(), 2);
     shard.pass(1);
     assert_eq!(shard.state.sessions.table.len(), 1);
-    assert!(matches!(shard.in_session(silent, 1, publish(1, 1, &["/a"])).outcome, Some(Outcome::Refused(_))));
+    assert_matches!(shard.in_session(silent, 1, publish(1, 1, &["/a"])).outcome, Some(Outcome::Refused(_)));
 }
 
 #[test]
@@ -268,14 +270,11 @@ fn what_is_not_understood_has_a_reply_and_changes_nothing() {
     later.extend([0x82, 0xfa, 0x01, 0x01, 0x00]);
     assert_eq!(action(&mut shard, &later), Reason::Unsupported(proto::Unsupported { version: 1 }));
     assert_eq!(action(&mut shard, b""), Reason::Unsupported(proto::Unsupported { version: 1 }));
-    assert!(matches!(action(&mut shard, b"\xff\xff"), Reason::Malformed(_)));
-    assert!(matches!(action(&mut shard, &vec![0; capacity::MAX_COMMAND_LEN + 1]), Reason::Malformed(_)));
+    assert_matches!(action(&mut shard, b"\xff\xff"), Reason::Malformed(_));
+    assert_matches!(action(&mut shard, &vec![0; capacity::MAX_COMMAND_LEN + 1]), Reason::Malformed(_));
     // The session still expects its first command.
     assert_eq!(shard.state.sessions.table.checksum(), before);
-    assert!(matches!(
-        shard.in_session(client, 1, publish(1, 1, &["/a"])).outcome,
-        Some(Outcome::Published(_))
-    ));
+    assert_matches!(shard.in_session(client, 1, publish(1, 1, &["/a"])).outcome, Some(Outcome::Published(_)));
 }
 
 #[test]
@@ -305,7 +304,7 @@ fn malformed_commands() {
     let before = shard.state.nodes.table.checksum();
     for case in cases {
         let shown = format!("{case:?}");
-        assert!(matches!(shard.refused(case), Reason::Malformed(_)), "{shown}");
+        assert_matches!(shard.refused(case), Reason::Malformed(_), "{shown}");
     }
     assert_eq!(shard.state.nodes.table.checksum(), before);
 }
@@ -345,7 +344,7 @@ fn a_split_divides_everything_and_each_half_refuses_the_other() {
     }
     shard.run(register(9, 1));
     let executed = shard.in_session(client, 1, publish(1, 1, &["/z"]));
-    assert!(matches!(shard.refused(split("/")), Reason::WrongShard(_)));
+    assert_matches!(shard.refused(split("/")), Reason::WrongShard(_));
     let command = proto::Command { action: Some(split("/m")), ..Default::default() };
     let applied = shard.apply(&command);
     let right = *applied.split.unwrap();
@@ -362,7 +361,7 @@ fn a_split_divides_everything_and_each_half_refuses_the_other() {
     assert_eq!(shard.refused(publish(1, 1, &["/z"])), wrong);
     assert_eq!(shard.refused(publish(1, 1, &["/a/3", "/m/3"])), wrong);
     let mut right = Shard::of(right);
-    assert!(matches!(right.refused(publish(1, 1, &["/a"])), Reason::WrongShard(_)));
+    assert_matches!(right.refused(publish(1, 1, &["/a"])), Reason::WrongShard(_));
     // What was executed before the split is known to both.
     assert_eq!(right.in_session(client, 1, publish(1, 1, &["/z"])), executed);
     assert_eq!(right.state.copies(name("/m/1").as_name()).unwrap().holders, [id(2)]);

@@ -1,5 +1,6 @@
 //! Members that talk to each other in memory, message by message.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use naming::NodeId;
@@ -563,9 +564,9 @@ fn a_log_and_a_state_that_do_not_belong_together_are_refused() {
     }
     let error =
         Group::open(Config { heartbeat_ticks: 0, ..config }, begin(&[1]), Position::FIRST).unwrap_err();
-    assert!(matches!(error, OpenError::Settings(_)));
+    assert_matches!(error, OpenError::Settings(_));
     let error = Group::open(Config { max_append_bytes: 1 << 30, ..config }, begin(&[1]), Position::FIRST);
-    assert!(matches!(error, Err(OpenError::Settings(_))));
+    assert_matches!(error, Err(OpenError::Settings(_)));
 }
 
 #[test]
@@ -581,7 +582,7 @@ fn a_member_that_lost_its_log_is_told_so() {
     let heartbeat = heartbeats.iter().find(|message| message.to == follower).unwrap();
     let heartbeat = Incoming::decode(&heartbeat.bytes).unwrap();
     let error = cluster.groups.get_mut(&follower).unwrap().step(heartbeat).unwrap_err();
-    assert!(matches!(error, StepError::LostLog { last: 1, .. }), "{error}");
+    assert_matches!(error, StepError::LostLog { last: 1, .. }, "{error}");
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! What a shell sees of a replica. Many of them, and everything that goes wrong, are in the simulation.
 
+use std::assert_matches;
+
 use super::*;
 use crate::catalog::capacity::SESSION_MS;
 use crate::catalog::snapshot::Restore;
@@ -146,10 +148,7 @@ fn proposals_of_a_leader_that_is_none_any_more_are_abandoned() {
         abandoned.extend(settle(replica).abandoned);
     }
     assert_eq!(abandoned, [RequestId(1)]);
-    assert!(matches!(
-        replica.propose(RequestId(2), publish("/a"), at(0)),
-        Err(ProposeError::NotLeader { .. })
-    ));
+    assert_matches!(replica.propose(RequestId(2), publish("/a"), at(0)), Err(ProposeError::NotLeader { .. }));
 }
 
 #[test]
@@ -184,7 +183,7 @@ fn a_shard_that_is_split_off_begins_where_it_was_split() {
     assert!(state.copies(name("/z").as_name()).is_some());
     let mut right = elected(Replica::open(Config::new(id(1), 8), log, state).unwrap());
     right.propose(RequestId(1), publish("/zz"), at(0)).unwrap();
-    assert!(matches!(settle(&mut right).replies[0].1.outcome, Some(Outcome::Published(_))));
+    assert_matches!(settle(&mut right).replies[0].1.outcome, Some(Outcome::Published(_)));
 }
 
 #[test]

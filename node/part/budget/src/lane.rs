@@ -72,6 +72,7 @@ impl Lane {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

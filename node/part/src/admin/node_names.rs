@@ -38,7 +38,7 @@ impl NodeNames {
     /// If no node has the name, or if the text fits several nodes.
     pub fn resolve(&self, text: &str) -> Result<NodeId, String> {
         // A node without a name is shown as `node 2a`.
-        let text = text.strip_prefix("node ").unwrap_or(text);
+        let text = text.trim_prefix("node ");
         let id = text.parse::<NodeId>().ok();
         let fits =
             |(node, name): &&(NodeId, Option<String>)| id == Some(*node) || name.as_deref() == Some(text);

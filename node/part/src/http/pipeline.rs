@@ -19,7 +19,6 @@ mod input;
 mod prefix;
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -132,7 +131,7 @@ impl<R: AsyncRead + Unpin> Pipeline<R> {
         http: &http1::Builder,
         service: &Mutex<S>,
     ) where
-        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
+        S: Service<Request<Incoming>, Response = Response, Error = !, Future: Send + 'static>,
     {
         // hyper itself watches the socket until it has a byte of the next request.
         if self.input.recorded().is_empty() {
@@ -157,7 +156,7 @@ impl<R: AsyncRead + Unpin> Pipeline<R> {
     /// Starts the request that follows the queue. Returns `None` if it is incomplete, is no plain read, or exceeds a limit.
     fn start_next<S>(&mut self, http: &http1::Builder, service: &Mutex<S>) -> Option<Queued>
     where
-        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
+        S: Service<Request<Incoming>, Response = Response, Error = !, Future: Send + 'static>,
     {
         let Pipelining::Concurrent { max_wait } = self.pipelining else { return None };
         let offset: usize = self.queue.iter().map(|queued| queued.head_bytes).sum();

@@ -1,6 +1,5 @@
 //! Serves a connection of HTTP/2. Each stream counts as one more connection of its client, and the service sees it as HTTP/1.1.
 
-use std::convert::Infallible;
 use std::io::Cursor;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -113,7 +112,7 @@ impl Streams {
         draining: Draining,
     ) -> hyper::Result<()>
     where
-        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
+        S: Service<Request<Incoming>, Response = Response, Error = !, Future: Send + 'static>,
     {
         let timeout = self.limits.stall;
         let result = self.serve_streams(start, &mut stream, service, draining).await;
@@ -132,7 +131,7 @@ impl Streams {
         mut draining: Draining,
     ) -> hyper::Result<()>
     where
-        S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
+        S: Service<Request<Incoming>, Response = Response, Error = !, Future: Send + 'static>,
     {
         let (Self { client, admission, limits }, activity) = (self, Arc::<Activity>::default());
         let shared = Arc::clone(&activity);
@@ -147,7 +146,7 @@ impl Streams {
                     );
                 };
                 let (_waiting, place) = (activity.wait(), (place, Arc::clone(&activity.streams)));
-                Ok::<_, Infallible>(as_version_2(response.await?, is_head, place, Arc::clone(&activity)))
+                Ok::<_, !>(as_version_2(response.await?, is_head, place, Arc::clone(&activity)))
             }
         });
         let streams = (limits.connections_per_client / 4).clamp(1, MAX_STREAMS) as u32;

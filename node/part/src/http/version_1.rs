@@ -1,6 +1,5 @@
 //! Serves a connection of HTTP/1, and closes it.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::Cursor;
 use std::pin::Pin;
@@ -61,7 +60,7 @@ pub(super) async fn serve<Io, S>(
 ) -> hyper::Result<()>
 where
     Io: AsyncRead + AsyncWrite + Unpin,
-    S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>,
+    S: Service<Request<Incoming>, Response = Response, Error = !, Future: Send + 'static>,
 {
     let shared = Arc::<Shared>::default();
     let remaining = io.remaining();
@@ -130,9 +129,9 @@ async fn finish_or_repeat<S>(
     early: Early,
     service: Arc<Mutex<S>>,
     mut request: Request<Incoming>,
-) -> Result<Response, Infallible>
+) -> Result<Response, !>
 where
-    S: Service<Request<Incoming>, Response = Response, Error = Infallible>,
+    S: Service<Request<Incoming>, Response = Response, Error = !>,
 {
     match early.finish().await {
         Ok(response) => return Ok(response),

@@ -1,5 +1,7 @@
 //! `interface` and `bridge` in `[dataplane]`.
 
+use std::assert_matches;
+
 use node_part::config::Document;
 
 use super::problems;
@@ -55,7 +57,7 @@ fn check_conflicts(key: &str) {
     ] {
         let found = problems(&text);
         let expected = expected.replace("KEY", key);
-        assert!(matches!(&found[..], [one] if one.contains(&expected)), "{expected}: {found:#?}");
+        assert_matches!(&found[..], [one] if one.contains(&expected), "{expected}: {found:#?}");
     }
 }
 

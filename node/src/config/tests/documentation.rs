@@ -49,7 +49,7 @@ fn section(line: &str) -> Option<&str> {
 
 /// `vip` for the lines `vip = "10.0.0.100"` and `# vip = "10.0.0.100"`.
 fn key(line: &str) -> Option<&str> {
-    let (key, _) = line.strip_prefix("# ").unwrap_or(line).split_once(" = ")?;
+    let (key, _) = line.trim_prefix("# ").split_once(" = ")?;
     key.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_').then_some(key)
 }
 

@@ -1,5 +1,7 @@
 //! `intercept` in pools, origins and `[hdfs]`.
 
+use std::assert_matches;
+
 use node_part::config::Document;
 
 use super::problems;
@@ -49,6 +51,6 @@ fn what_cannot_be_intercepted_is_reported() {
         (HDFS.replace("10.0.1.254", "127.0.0.1"), "cannot reach the blocks"),
     ] {
         let found = problems(&text);
-        assert!(matches!(&found[..], [one] if one.contains(expected)), "{expected}: {found:#?}");
+        assert_matches!(&found[..], [one] if one.contains(expected), "{expected}: {found:#?}");
     }
 }

@@ -1,5 +1,7 @@
 //! Files as people type, paste and split them.
 
+use std::assert_matches;
+
 use node_part::config::Document;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -29,9 +31,7 @@ fn a_text_that_only_looks_like_a_variable_stays() {
     let text = "[embedded]\npassword_file = \"/${no_such_name}/${a.b:-c}\"\n";
     let embedded = parse(text).config.unwrap().memcached.embedded.unwrap();
     assert_eq!(embedded.password_file.unwrap().to_str(), Some("/${no_such_name}/${a.b:-c}"));
-    assert!(
-        matches!(&problems(text)[..], [only] if only.contains("warning: the environment variable `no_such_name`"))
-    );
+    assert_matches!(&problems(text)[..], [only] if only.contains("warning: the environment variable `no_such_name`"));
 }
 
 #[test]

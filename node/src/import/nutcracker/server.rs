@@ -41,7 +41,7 @@ impl Server {
         };
         let (name, hashed) = match alias {
             Some(alias) => (name_of(alias), alias),
-            None => (derived.clone(), derived.strip_suffix(DEFAULT_PORT).unwrap_or(&derived)),
+            None => (derived.clone(), derived.trim_suffix(DEFAULT_PORT)),
         };
         Ok(Self { address, weight, name, hashed: hashed.to_owned() })
     }

@@ -170,7 +170,7 @@ fn role_variables() -> Vec<String> {
     for role in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../ops/ansible/roles")).unwrap() {
         let specs = fs::read_to_string(role.unwrap().path().join("meta/argument_specs.yml")).unwrap();
         // The options are the keys on the fourth level.
-        let names = specs.lines().filter_map(|line| line.strip_prefix("      ")?.strip_suffix(':'));
+        let names = specs.lines().filter_map(|line| line.strip_circumfix("      ", ':'));
         found.extend(names.map(|name| format!("ansible variable {name}")));
     }
     found

@@ -42,7 +42,7 @@ pub(super) enum Conversion {
 impl<'a> Scalar<'a> {
     /// Reads a value that the scanner has accepted. A string with escapes is written into `buffer`.
     pub(super) fn from_json(json: &'a str, buffer: &'a mut TextBuffer) -> Result<Self, NoResult> {
-        if let Some(content) = json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+        if let Some(content) = json.strip_circumfix('"', '"') {
             if !content.contains('\\') {
                 return Ok(Self::Text(content.as_bytes()));
             }

@@ -20,7 +20,7 @@ pub(super) fn read(table: &mut Reader<'_, '_>, place: Option<&Place>, host_of_cl
     }
     let mut names = Vec::new();
     for item in items {
-        let name = item.value.strip_suffix('.').unwrap_or(&item.value).to_ascii_lowercase();
+        let name = item.value.trim_suffix('.').to_ascii_lowercase();
         if !is_host_name(&name) {
             let remedy = format!("give {EXPECTED}; IP addresses and `localhost` need no entry");
             table.error(&item.span, "this entry of `node_names` is not valid", remedy);

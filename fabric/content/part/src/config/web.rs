@@ -272,7 +272,7 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
     }
     rules.grace = Duration::from_secs(integer(table, "grace_s", 0..=MAX_GRACE_S, 0));
     let is_host = |host: &String| {
-        let host = host.strip_prefix("*.").unwrap_or(host);
+        let host = host.trim_prefix("*.");
         !host.contains(['*', '@']) && host.parse::<Authority>().is_ok()
     };
     let is_path = |path: &String| path.trim_start_matches('!').starts_with(['/', '*']);

@@ -1,7 +1,6 @@
 //! Finds files: at an origin of this node, or at one of another node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,7 +197,7 @@ impl Files {
         name: NameRef<'_>,
         max_age: Duration,
     ) -> Result<Arc<Thing>, Failure> {
-        let known = self.seen.get_or_insert_with(&name.to_name(), || Ok::<_, Infallible>(Arc::default()));
+        let known = self.seen.get_or_insert_with(&name.to_name(), || Ok::<_, !>(Arc::default()));
         let Ok(known) = known;
         let begins = Instant::now();
         let mut known = known.lock().await;

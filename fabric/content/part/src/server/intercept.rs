@@ -5,7 +5,6 @@
 //! So do the requests of other nodes: one that fetches a body may be this node's source for it, and each would wait for the other.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -107,7 +106,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+    async fn answer(self: Arc<Self>, mut request: Request<Incoming>) -> Result<Response, !> {
         self.frontend.web.purges.opened().await;
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let host = host.filter(|_| !self.may_come_from_peer(request.headers()));

@@ -1,7 +1,6 @@
 //! The addresses at which clients read: the shared one, and those for one origin alone. A reload opens and closes them.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -193,7 +192,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn answer(self: Arc<Self>, request: hyper::Request<Incoming>) -> Result<Response, Infallible> {
+    async fn answer(self: Arc<Self>, request: hyper::Request<Incoming>) -> Result<Response, !> {
         self.frontend.web.purges.opened().await;
         // A reload may give the address to another origin while the connection is open.
         let origin = self.settings.borrow().origin.clone();

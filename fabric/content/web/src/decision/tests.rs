@@ -1,5 +1,7 @@
 //! Tables of requests, records and responses.
 
+use std::assert_matches;
+
 use super::*;
 use crate::fields::tests::headers;
 use crate::record::tests::{LENGTH, TAG, record};
@@ -210,7 +212,7 @@ fn a_response_with_the_wanted_bytes_fills_their_gaps() {
     let verdict =
         |coverage| judge(&request, &cached(&request, &[], coverage), Probe::OneByte, status(206), &response);
     assert_eq!(verdict(Coverage::Start), Verdict::Forward);
-    assert!(matches!(verdict(Coverage::Complete), Verdict::Confirmed { .. }));
+    assert_matches!(verdict(Coverage::Complete), Verdict::Confirmed { .. });
 }
 
 #[test]
@@ -228,7 +230,7 @@ fn an_index_that_was_rolled_back_is_fetched_again() {
         is_permitted: false,
     };
     let verdict = |time| judge(&request, &cached, Probe::Conditional, status(304), &headers(&[time]));
-    assert!(matches!(verdict(time), Verdict::Confirmed { .. }));
+    assert_matches!(verdict(time), Verdict::Confirmed { .. });
     assert_eq!(verdict((time.0, "Mon, 13 Nov 2023 22:13:20 GMT")), Verdict::Refetch);
 }
 

@@ -149,7 +149,7 @@ type Pairs<'a> = Vec<(&'a [u8], &'a [u8])>;
 fn text_pairs<'a>(listing: &'a [u8], word: &[u8]) -> Option<Pairs<'a>> {
     let mut pairs = Vec::new();
     for line in listing.split(|&byte| byte == b'\n') {
-        match line.strip_suffix(b"\r").unwrap_or(line) {
+        match line.trim_suffix(b"\r") {
             b"END" => return Some(pairs),
             line => {
                 let line = line.strip_prefix(word)?;

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::frames::{Frame, keyed, replies, storing};
 use super::*;
 
@@ -84,7 +86,7 @@ fn a_stranger_gets_nothing_done() {
     }
     let refused = b"CLIENT_ERROR unauthenticated\r\n".to_vec();
     assert_eq!(converse(&server(), b"version\r\n", &[]), (refused, Needs::Input));
-    assert!(matches!(datagrams(&server(), &keyed(0x00, b"k"), 1000), Ok(sent) if sent.len() == 1));
+    assert_matches!(datagrams(&server(), &keyed(0x00, b"k"), 1000), Ok(sent) if sent.len() == 1);
     let server = server();
     converse(&server, &[auth(b"PLAIN", b"\0user\0secret"), auth(b"PLAIN", b"x")].concat(), &[]);
     let credentials = server.credentials.as_ref().unwrap();

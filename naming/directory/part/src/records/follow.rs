@@ -1,6 +1,5 @@
 //! Keeps the directory's records, the node's mirror and its file equal.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,7 +110,7 @@ impl Records {
     }
 
     /// Publishes changes while a write takes too long.
-    async fn publish_unsaved(&self) -> Infallible {
+    async fn publish_unsaved(&self) -> ! {
         loop {
             sleep(SAVE_TIMEOUT).await;
             let known = self.known.borrow().clone();

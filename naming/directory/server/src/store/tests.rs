@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -143,7 +144,7 @@ fn a_store_of_others_is_refused_and_says_what_to_do() {
     let other = TempDir::new().unwrap();
     fs::write(other.path().join("thesis.tex"), "").unwrap();
     let error = Store::open(other.path(), node(1)).err().unwrap();
-    assert!(matches!(error, StoreError::NotEmpty { .. }), "{error}");
+    assert_matches!(error, StoreError::NotEmpty { .. }, "{error}");
 }
 
 /// The newest write-ahead log.
@@ -208,20 +209,20 @@ fn damage_that_rocksdb_does_not_see_is_refused() {
     let last = value.len() - 1;
     value[last] ^= 1;
     store.db.put_cf(store.log(), Key::entry(SHARD, 3), &value).unwrap();
-    assert!(matches!(store.load(0), Err(StoreError::Damaged { shard: SHARD, .. })));
+    assert_matches!(store.load(0), Err(StoreError::Damaged { shard: SHARD, .. }));
     // A hole.
     store.db.delete_cf(store.log(), Key::entry(SHARD, 3)).unwrap();
-    assert!(matches!(store.load(0), Err(StoreError::Damaged { .. })));
+    assert_matches!(store.load(0), Err(StoreError::Damaged { .. }));
     // An end that is missing though it was committed.
     store.db.delete_cf(store.log(), Key::entry(SHARD, 4)).unwrap();
     assert_eq!(store.load(0).unwrap()[&SHARD].log.last_index(), 2);
     write(&store, &[voted(1, 3)]);
-    assert!(matches!(store.load(0), Err(StoreError::Damaged { .. })));
+    assert_matches!(store.load(0), Err(StoreError::Damaged { .. }));
     // A snapshot without its chunks.
     write(&store, &[voted(1, 2)]);
     let generation = store.snapshots(SHARD).unwrap()[0].generation;
     store.db.delete_cf(store.state(), Key::chunk(SHARD, generation, 1)).unwrap();
-    assert!(matches!(store.load(0), Err(StoreError::Damaged { .. })));
+    assert_matches!(store.load(0), Err(StoreError::Damaged { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Backups of a directory that no node has all of.
 
+use std::assert_matches;
 use std::io::Cursor;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -216,10 +217,10 @@ async fn a_backup_that_loses_a_member_is_none() {
     assert!(*shard != ShardId::FIRST && [3, 4].contains(&node.get()) && *chunks > 0, "{error}");
     assert!(error.to_string().contains("unknown snapshot"), "{error}");
     let refused = check(&mut &file[..]).unwrap_err();
-    assert!(matches!(&refused, BackupError::Failed(why) if *why == error.to_string()), "{refused}");
+    assert_matches!(&refused, BackupError::Failed(why) if *why == error.to_string(), "{refused}");
     let store = cluster.empty_disk(20);
     let refused = restore(&store, crate::support::node(20), &mut Cursor::new(&file)).unwrap_err();
-    assert!(matches!(refused, BackupError::Failed(_)), "{refused}");
+    assert_matches!(refused, BackupError::Failed(_), "{refused}");
     assert_eq!(check(&mut &whole(&client).await[..]).unwrap(), 2);
 }
 

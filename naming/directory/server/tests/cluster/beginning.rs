@@ -1,5 +1,7 @@
 //! Servers with new stores that ask others first.
 
+use std::assert_matches;
+
 use crate::support::{Cluster, PATIENCE, node, publish, until};
 use naming_directory::log::{HardState, Record};
 use naming_directory_client::{Client, ShardId};
@@ -61,7 +63,7 @@ async fn founders_begin_together_and_one_that_lost_its_disk_ends() {
     cluster.start(2);
     ask(&cluster, &client, 2).await;
     let refused = refused(&cluster, 2).await;
-    assert!(matches!(refused, Refused::Voter { shard: ShardId::FIRST, .. }), "{refused}");
+    assert_matches!(refused, Refused::Voter { shard: ShardId::FIRST, .. }, "{refused}");
     assert!(cluster.server(2).status().is_empty());
     put(&client, "without it").await;
 

@@ -1,5 +1,6 @@
 //! Nodes that come and go, and disks that are full.
 
+use std::assert_matches;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -98,10 +99,10 @@ async fn without_a_majority_it_is_said_who_is_missing() {
     let hasty = connect(&cluster.network, 101, settings);
     let error = publish(&hasty, "/p").await.unwrap_err();
     let text = error.to_string();
-    assert!(matches!(error, Error::NoQuorum { .. }), "{text}");
+    assert_matches!(error, Error::NoQuorum { .. }, "{text}");
     assert!(text.contains("0000000000000003") && text.contains("majority"), "{text}");
     let error = hasty.resolve(&[prefix.as_name()], Freshness::Linearizable).await.unwrap_err();
-    assert!(matches!(error, Error::NoQuorum { .. }), "{error}");
+    assert_matches!(error, Error::NoQuorum { .. }, "{error}");
     // What it has it tells, to whom that will do.
     let local = hasty.resolve(&[prefix.as_name()], Freshness::Local).await.unwrap();
     assert!(local[0].is_some());

@@ -1,5 +1,7 @@
 //! Commands that reach the leader through a follower.
 
+use std::assert_matches;
+
 use naming_directory::proto::command::Action;
 use naming_directory::proto::{Command, OpenSession, Reply};
 use naming_directory_client::{Error, ShardId};
@@ -17,7 +19,7 @@ async fn a_node_without_a_link_to_the_leader_publishes_once_and_only_for_itself(
     assert!(publish(&client, "/a").await.unwrap());
     assert!(has(&client, "/a").await);
     let refused = client.publish(node(101), 1, vec![copy("/b")]).await;
-    assert!(matches!(refused, Err(Error::Rejected(_))), "{refused:?}");
+    assert_matches!(refused, Err(Error::Rejected(_)), "{refused:?}");
     assert!(!has(&client, "/b").await);
 }
 

@@ -1,5 +1,6 @@
 //! A server one of whose threads panics.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -80,7 +81,7 @@ async fn the_driver() {
     publish(&client, "/acknowledged").await.unwrap();
     mined.arm();
     let error = publish(&client, "/unanswered").await.unwrap_err();
-    assert!(matches!(&error, Error::NoQuorum { last, .. } if last.contains("no answer")), "{error}");
+    assert_matches!(&error, Error::NoQuorum { last, .. } if last.contains("no answer"), "{error}");
     let told = panicked(&server).await;
     assert_eq!((told.thread, told.message.as_str()), ("directory", "a mine was stepped on"));
     assert!(told.to_string().contains("start the node again"), "{told}");

@@ -1,5 +1,7 @@
 //! Nodes and clients of different releases: what the other one does not know yet.
 
+use std::assert_matches;
+
 use crate::support::{Cluster, has, name, publish, raw, until};
 use naming_directory::catalog::VERSION;
 use naming_directory::proto::{Command, RaiseVersion, Withdraw, command::Action, reply::Outcome};
@@ -33,10 +35,8 @@ async fn fields_that_are_not_known_are_passed_over() {
     ]
     .concat();
     let [answer] = raw::ask(&cluster, [request]);
-    assert!(
-        matches!(&answer, Body::Reply(reply) if matches!(reply.outcome, Some(Outcome::Withdrawn(_)))),
-        "{answer:?}"
-    );
+    assert_matches!(&answer, Body::Reply(reply) if matches!(reply.outcome, Some(Outcome::Withdrawn(_))),
+        "{answer:?}");
     assert!(!has(&client, "/a").await);
 }
 
@@ -78,10 +78,8 @@ async fn a_replica_that_is_too_old_for_its_shard_stops_and_says_so_and_others_go
     };
     let [answer] = raw::ask(&cluster, [request.encode_to_vec()]);
     // Whether it was done: other replicas may know it.
-    assert!(
-        matches!(&answer, Body::Failure(failure) if failure.kind() == FailureKind::Unknown),
-        "{answer:?}"
-    );
+    assert_matches!(&answer, Body::Failure(failure) if failure.kind() == FailureKind::Unknown,
+        "{answer:?}");
     for _ in 0..2 {
         let failure = || cluster.shard(1, ShardId::FIRST).map(|shard| shard.failure).unwrap_or_default();
         until("it says so", || failure().contains("upgrade this node")).await;

@@ -1,5 +1,7 @@
 //! States come back as they were; anything else is refused.
 
+use std::assert_matches;
+
 use proptest::prelude::*;
 use prost::Message;
 
@@ -153,8 +155,8 @@ fn what_is_missing_doubled_or_swapped_is_noticed() {
     }
     let mut behind = chunks.clone();
     behind.push(chunks[1].clone());
-    assert!(matches!(restore(&behind), Err(SnapshotError::Misplaced { .. })));
-    assert!(matches!(pass(&behind), Err(SnapshotError::Misplaced { .. })));
+    assert_matches!(restore(&behind), Err(SnapshotError::Misplaced { .. }));
+    assert_matches!(pass(&behind), Err(SnapshotError::Misplaced { .. }));
 }
 
 /// A chunk whose checksum is right, by whoever wrote nonsense.
@@ -202,13 +204,13 @@ fn items_are_checked_one_by_one() {
         let mut restore = Restore::new(0);
         restore.push(&header).unwrap();
         let error = restore.push(&forged(kind, &key, &value)).unwrap_err();
-        assert!(matches!(error, SnapshotError::BadItem { chunk: 1, .. }), "table {kind}: {error}");
+        assert_matches!(error, SnapshotError::BadItem { chunk: 1, .. }, "table {kind}: {error}");
     }
     // A holder that no slot stands for.
     let mut restore = Restore::new(0);
     restore.push(&header).unwrap();
     restore.push(&forged(10, &bytes("/x"), &[&[0; 33][..], &[1, 5]].concat())).unwrap();
-    assert!(matches!(restore.finish(), Err(SnapshotError::Incomplete(2))));
+    assert_matches!(restore.finish(), Err(SnapshotError::Incomplete(2)));
 }
 
 proptest! {

@@ -3,7 +3,6 @@
 //! An unread body may hold a cache lock, or a connection that its origin closes when it is idle. It may even keep the origin from
 //! answering an earlier request. So a short body is read into memory, and a longer one waits only for a limited time.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -42,7 +41,7 @@ impl Early {
     /// Starts a request. If it gives up, it cancels `give_up`, and so ends the other unfinished early requests. An origin that serves
     /// one request at a time would otherwise be blocked by each of them in turn.
     pub(super) fn start(
-        response: impl Future<Output = Result<Response, Infallible>> + Send + 'static,
+        response: impl Future<Output = Result<Response, !>> + Send + 'static,
         is_head: bool,
         max_wait: fn(&Response) -> Duration,
         give_up: CancellationToken,
@@ -71,7 +70,7 @@ impl Early {
 
 /// Returns the response once it is wholly in memory, or has its turn.
 async fn run(
-    response: impl Future<Output = Result<Response, Infallible>>,
+    response: impl Future<Output = Result<Response, !>>,
     is_head: bool,
     max_wait: fn(&Response) -> Duration,
     mut turn: oneshot::Receiver<()>,
@@ -100,7 +99,7 @@ async fn run(
 }
 
 /// Drops a refusal that the early start may have caused, because origins limit the concurrent requests of a client.
-fn unless_overloaded(result: Result<Response, Infallible>) -> Result<Response, GivenUp> {
+fn unless_overloaded(result: Result<Response, !>) -> Result<Response, GivenUp> {
     let Ok(response) = result;
     match response.status() {
         StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => Err(GivenUp::Unanswered),

@@ -1,7 +1,6 @@
 //! Parses a request head with hyper's own code, and decides whether the request may start early.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::pending;
 use std::mem::MaybeUninit;
 
@@ -33,7 +32,7 @@ pub(super) fn parse(http: &http1::Builder, head: &[u8]) -> Option<Request<Incomi
     let parsed = Cell::new(None);
     let service = service_fn(|request: Request<Incoming>| {
         parsed.set(Some(request));
-        pending::<Result<Response, Infallible>>()
+        pending::<Result<Response, !>>()
     });
     // The input is in memory, so the first poll reaches the service.
     _ = http.serve_connection(TokioIo::new(join(head, sink())), service).now_or_never();

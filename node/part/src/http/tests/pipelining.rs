@@ -27,7 +27,7 @@ impl Connection {
         let service = service_fn(move |request: Request<Incoming>| {
             let (responder, response) = oneshot::channel::<Response>();
             _ = sender.send((request.uri().path().to_owned(), responder));
-            async move { Ok::<_, Infallible>(response.await.unwrap_or_default()) }
+            async move { Ok::<_, !>(response.await.unwrap_or_default()) }
         });
         let (drain, draining) = watch::channel(false);
         let protocols =

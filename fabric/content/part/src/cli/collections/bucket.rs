@@ -50,7 +50,7 @@ impl Credentials for Account {
         }
         match &self.signer {
             Some(signer) => {
-                let path = [self.place.path(), path.strip_prefix(&self.front).unwrap_or(path)].concat();
+                let path = [self.place.path(), path.trim_prefix(&self.front)].concat();
                 headers = signer.sign(method, headers, &path, query, SystemTime::now());
             }
             // The operator's own signature would not cover these headers.

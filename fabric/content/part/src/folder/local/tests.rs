@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+use std::assert_matches;
 use std::io::Write as _;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 
@@ -70,7 +71,7 @@ fn nothing_outside_the_folder_is_served() {
     symlink(served.path("sub"), served.path("latest")).unwrap();
     assert_eq!(served.find("/latest/a").unwrap(), served.find("/sub/a").unwrap());
     for name in ["/up", "/absolute", "/parent/outside"] {
-        assert!(matches!(served.find(name), Err(OriginError::Refused(_))), "{name}");
+        assert_matches!(served.find(name), Err(OriginError::Refused(_)), "{name}");
     }
     // Components of a name may hold anything.
     for name in ["/%2E%2E/outside", "/sub%2Fa", "/...", "/sub%00"] {
@@ -85,7 +86,7 @@ fn nothing_outside_the_folder_is_served() {
 fn pipes_and_unreadable_files_are_refused_at_once() {
     let served = Served::new();
     nix::unistd::mkfifo(&served.path("pipe"), Mode::S_IRWXU).unwrap();
-    assert!(matches!(served.find("/pipe"), Err(OriginError::Refused(_))));
+    assert_matches!(served.find("/pipe"), Err(OriginError::Refused(_)));
     assert_eq!(served.find("/").unwrap().entries.len(), 1);
 }
 
@@ -134,7 +135,7 @@ fn a_file_with_the_size_and_time_of_the_old_one_is_another_version() {
 fn a_replaced_folder_is_served() {
     let served = Served::new();
     std::fs::rename(served.path(""), served.place.path().join("old")).unwrap();
-    assert!(matches!(served.find("/sub/a"), Err(OriginError::Unavailable(_))));
+    assert_matches!(served.find("/sub/a"), Err(OriginError::Unavailable(_)));
     std::fs::create_dir(served.path("")).unwrap();
     std::fs::write(served.path("b"), "beta").unwrap();
     assert_eq!(served.find("/b").unwrap().file.unwrap().length, 4);
@@ -212,7 +213,7 @@ fn a_folder_whose_entries_are_hidden_is_not_listed_as_empty() {
     let listed = served.find("/sub");
     nix::unistd::setfsuid(user);
     allow(&served.path("sub"), 0o755);
-    assert!(matches!(listed, Err(OriginError::Refused(_))), "{listed:?}");
+    assert_matches!(listed, Err(OriginError::Refused(_)), "{listed:?}");
 }
 
 #[test]

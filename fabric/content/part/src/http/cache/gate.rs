@@ -92,6 +92,7 @@ impl Drop for Gate {
 
 #[cfg(test)]
 mod tests {
+
     use futures_util::FutureExt as _;
 
     use super::*;

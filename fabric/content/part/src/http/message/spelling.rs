@@ -3,7 +3,6 @@
 //! hyper has the spelling in an extension whose type is private. Records and peers need it as text, so it travels as the list in the
 //! header [`SPELLING`]. To convert between the two, hyper writes or parses a request in memory.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::LazyLock;
 
@@ -69,7 +68,7 @@ async fn parse(list: &[u8]) -> Option<Spelling> {
     let (sender, mut parsed) = mpsc::unbounded_channel();
     let service = service_fn(move |request| {
         _ = sender.send(Spelling(request.into_parts().0.extensions));
-        pending::<Result<Response, Infallible>>()
+        pending::<Result<Response, !>>()
     });
     let connection = server::conn::http1::Builder::new()
         .preserve_header_case(true)

@@ -1,6 +1,5 @@
 //! Loads the records of a key from the store, and keeps the stored ones on the disk while the key is in use.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -33,7 +32,7 @@ impl Records {
     /// Returns the entry of a key, with the records of all drives that are in use.
     pub(super) async fn decoded(&self, key: &Name) -> Known {
         loop {
-            let load = async { Ok::<_, Infallible>(Box::pin(self.load(key)).await.tracked()) };
+            let load = async { Ok::<_, !>(Box::pin(self.load(key)).await.tracked()) };
             let Ok(known) = self.known.get_or_insert_async(key, load).await;
             if self.is_purged(key, &known.value) {
                 self.known.remove_if(key, |current| Arc::ptr_eq(current, &known));

@@ -1,5 +1,6 @@
 //! Origins that are slow, limit their rate, or have unusual headers. A node must cost them little more than direct access does.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use axum::http::Method;
@@ -100,7 +101,7 @@ fn a_slow_index_shows_new_releases_to_the_second_job() {
             // The first job reads one page after the other, as pip does.
             for path in &paths {
                 fleet.server.change(path);
-                assert!(matches!(fleet.get(0, path).await.outcome(), Outcome::Stale(_)));
+                assert_matches!(fleet.get(0, path).await.outcome(), Outcome::Stale(_));
             }
             sleep(delay + SECOND).await;
             fetch_all(fleet, &paths).await;

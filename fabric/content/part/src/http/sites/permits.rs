@@ -1,6 +1,5 @@
 //! The recent permissions of one origin. They spare a revalidation (`remember_s`), or bridge an outage (`grace_s`).
 
-use std::convert::Infallible;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -182,7 +181,7 @@ impl Permits {
     /// Notes that the origin has let the reader of a scope read files of these classes.
     pub(crate) fn allow(&self, request: &Request, scope: Scope, classes: &[Class], stamp: Stamp) {
         let Some(scopes) = self.scopes.as_ref().filter(|_| !classes.is_empty()) else { return };
-        let Ok(permissions) = scopes.get_or_insert_with(&scope, || Ok::<_, Infallible>(Arc::default()));
+        let Ok(permissions) = scopes.get_or_insert_with(&scope, || Ok::<_, !>(Arc::default()));
         let ttl = self.ttl(request);
         let mut permissions = permissions.lock();
         for &class in classes {

@@ -1,6 +1,5 @@
 //! Listings of folders: a page for people, or JSON for scripts that ask for it.
 
-use std::convert::Infallible;
 use std::iter::once;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -74,9 +73,7 @@ fn body(
         let entries: Vec<String> = folder.entries[first..].iter().take(BATCH).map(write).collect();
         [if first == 0 { "" } else { between }, &entries.join(between)].concat()
     });
-    Body::from_stream(stream::iter(
-        once(start).chain(batches).chain(once(end.to_owned())).map(Ok::<_, Infallible>),
-    ))
+    Body::from_stream(stream::iter(once(start).chain(batches).chain(once(end.to_owned())).map(Ok::<_, !>)))
 }
 
 fn row(entry: &Entry) -> String {
