@@ -2,8 +2,8 @@
 SHELL := /bin/bash
 CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/smartswitch
 export CARGO_TARGET_DIR ?= $(CACHE)/target
-# cargo-deny, cargo-nextest and helm, which `ops/setup` installs.
-export PATH := $(CACHE)/tools/bin:$(PATH):$(CACHE)/helm/bin
+# The tests' Python, cargo-deny, cargo-nextest and helm, which `ops/setup` installs.
+export PATH := $(CACHE)/python/bin:$(CACHE)/tools/bin:$(PATH):$(CACHE)/helm/bin
 # Most tests wait for other processes for much of their time.
 export NEXTEST_TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 PREFIX ?= /usr/local
@@ -182,6 +182,7 @@ rack: setup-rack build ## Build one rack with real memcached servers in network 
 	$(BUILD) --bin rack
 	$(dir $(FAST))rack
 
+# The programs in cluster-tests/racks import Debian's pymemcache, so Debian's Python runs them.
 lab: setup-racks ## Deploy three racks of switches with Ansible, with Hadoop and memcached, to play in. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD))
 	ops/lab/hosts 4 /usr/bin/python3 -B -m cluster-tests.racks.lab $(or $(SMARTSWITCH_BIN),$(FAST))
@@ -249,7 +250,7 @@ metrics: setup-test ## Write docs/metrics.md anew, from what the binary exports.
 
 env: ## Print the settings for cargo in your own shell, with the optimized RocksDB: eval "$(make env)"
 	@rocksdb=$$(ops/rocksdb) && \
-	  echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="'"$$rocksdb"'" ROCKSDB_STATIC=1 PATH="$(CACHE)/tools/bin:$$PATH"'
+	  echo 'export CARGO_TARGET_DIR="$(CARGO_TARGET_DIR)" ROCKSDB_LIB_DIR="'"$$rocksdb"'" ROCKSDB_STATIC=1 PATH="$(CACHE)/python/bin:$(CACHE)/tools/bin:$$PATH"'
 
 # Installs what is missing for a purpose.
 setup-%:

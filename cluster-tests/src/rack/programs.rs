@@ -24,8 +24,6 @@ const PACKAGES: &[(&str, &str)] = &[
     ("ping", "iputils-ping"),
     ("dpdk-testpmd", "dpdk-dev"),
     ("qemu-system-x86_64", "qemu-system-x86"),
-    ("go", "golang-go"),
-    ("java", "default-jdk-headless"),
     ("/usr/bin/perl", "perl"),
     ("/usr/bin/php", "php-cli"),
     ("/usr/bin/python3", "python3"),

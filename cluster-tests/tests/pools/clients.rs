@@ -34,16 +34,17 @@ pub(crate) const GO: Language = Language {
         "go",
         "run",
     ],
-    packages: "golang-go golang-github-bradfitz-gomemcache-dev",
+    packages: "golang-github-bradfitz-gomemcache-dev",
 };
 pub(crate) const JAVA: Language = Language {
     command: &["java", "-XX:TieredStopAtLevel=1", "-cp", "/usr/share/java/spymemcached.jar"],
-    packages: "default-jdk-headless libspymemcached-java",
+    packages: "libspymemcached-java",
 };
 pub(crate) const PERL: Language =
     Language { command: &["/usr/bin/perl"], packages: "libcache-memcached-perl" };
 pub(crate) const PHP: Language =
     Language { command: &["/usr/bin/php"], packages: "php-cli php-memcache php-memcached" };
+/// Debian's Python, which has the clients that apt installs.
 pub(crate) const PYTHON: Language = Language {
     command: &["/usr/bin/python3"],
     packages: "python3-pymemcache python3-memcache python3-pylibmc",
