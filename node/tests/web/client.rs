@@ -112,6 +112,8 @@ impl Shell {
             }
         }
         command.current_dir(&self.home).env("HOME", &self.home).env("PYTHONPATH", cache().join("web/python"));
+        // The environment may set these to decades. `epoll` refuses such a timeout, and `huggingface_hub` then fails.
+        command.envs([("HF_HUB_ETAG_TIMEOUT", "300"), ("HF_HUB_DOWNLOAD_TIMEOUT", "300")]);
         command.env("PROGRAMS", concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster-tests/clients/web"));
         command
     }
