@@ -104,7 +104,7 @@ def main() -> int:
     try:
         nodes = start_fleet(options.binary, options.folder, origins, options.log_filter)
         asyncio.run(run_load(settings, nodes, history, results, timeout_s))
-    except (OSError, HTTPException, subprocess.SubprocessError, ExceptionGroup, KeyboardInterrupt):
+    except OSError, HTTPException, subprocess.SubprocessError, ExceptionGroup, KeyboardInterrupt:
         results.fail("the run has ended early", traceback.format_exc())
     # Wrong bytes may reach the origin long after an upload's response.
     for upload in history.uploads.values():

@@ -30,8 +30,8 @@ class Period:
             return f"{timestamp(self.start)} (ongoing)"
         return f"{timestamp(self.start)} ({self.end - self.start:.3f} s)"
 
-    def overlaps(self, other: "Period") -> bool:
+    def overlaps(self, other: Period) -> bool:
         return self.start <= other.end and other.start <= self.end
 
-    def extended_back(self, seconds: float) -> "Period":
+    def extended_back(self, seconds: float) -> Period:
         return Period(self.start - seconds, self.end)

@@ -25,11 +25,11 @@ class Host:
         self.run(f"ip address add {self.address}/24 dev {interface}")
         self.run(f"ip link set {interface} up")
 
-    def ping(self, other: "Host") -> None:
+    def ping(self, other: Host) -> None:
         """Waits until `other` answers a ping that fills a frame."""
         eventually(lambda: self.run(f"ping -q -c 1 -W 2 -s 1472 -M do {other.address}"))
 
-    def download(self, server: "Host", size_bytes: int = FILE_BYTES, flows: int = 1) -> None:
+    def download(self, server: Host, size_bytes: int = FILE_BYTES, flows: int = 1) -> None:
         """Downloads a random file over `flows` TCP connections, and compares the bytes."""
         self.guest.run(f"""cd /srv; head -c {size_bytes} /dev/urandom >file
             {server.enter} busybox httpd -f &
@@ -38,7 +38,7 @@ class Host:
             {self.enter} timeout {TIMEOUT_S} busybox wget -qO- $(yes http://{server.address}/file 2>&- | head -n {flows}) >received
             cat {"file " * flows}| cmp - received""")
 
-    def exchange(self, other: "Host") -> None:
+    def exchange(self, other: Host) -> None:
         """Tests ping, and TCP in both directions."""
         self.ping(other)
         self.download(other)

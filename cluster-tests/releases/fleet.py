@@ -41,7 +41,7 @@ class Release(NamedTuple):
     binary: Path
 
     @staticmethod
-    def parse(text: str) -> "Release":
+    def parse(text: str) -> Release:
         version, binary = text.split("=", 1)
         return Release(tuple(map(int, version.split("."))), Path(binary).resolve())
 
@@ -114,7 +114,7 @@ class Member(Node):
             body = response.read()
         assert response.status in (200, 206) and body == expected, f"{path} at {self}: {response.status}, {len(body)} bytes: {body[:200]!r}"
 
-    def lists(self, holder: "Member", *pieces: str) -> bool:
+    def lists(self, holder: Member, *pieces: str) -> bool:
         """Whether this node's replica of the directory has a name of `holder` that contains all pieces."""
         entries = self.query("directory", "ls", "/", "--local")
         return any(entry.get("node") == f"{holder.number:016x}" and all(piece in entry["name"] for piece in pieces) for entry in entries)

@@ -8,7 +8,6 @@ import subprocess
 import threading
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from .machines import Drive, Machine, create_switch, mount_tmpfs, run
 from .origins import HOST, MEMCACHED_PORTS, POOLED_ORIGIN_PORT, Origins
@@ -17,7 +16,6 @@ NUMBERS = (1, 2, 3)
 ADMIN_PORT, FILES_PORT, POOL_PORT = 9311, 9340, 11211
 CLIENTS = 'clients = ["10.0.0.0/24"]'
 STOP_S = 60
-AnyNode = TypeVar("AnyNode", bound="Node")
 
 
 class Successor:
@@ -158,7 +156,9 @@ class Node(BaseNode):
         self.file.write_text("\n".join(sections) + "\n")
 
 
-def start_nodes(binary: Path, folder: Path, create: Callable[[int, Path, Path], AnyNode] = Node) -> tuple[list[AnyNode], Origins]:
+def start_nodes[AnyNode: Node](
+    binary: Path, folder: Path, create: Callable[[int, Path, Path], AnyNode] = Node
+) -> tuple[list[AnyNode], Origins]:
     """Builds the network and the disks, and starts all servers. The disks are in memory, so that other programs do not slow them."""
     memory = mount_tmpfs(folder / "memory", "10G")
     create_switch()
