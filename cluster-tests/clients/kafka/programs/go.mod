@@ -1,12 +1,11 @@
 module smartswitch/kafka
 
-// The Go of Debian 12 builds this client. Later releases of franz-go need a newer one.
-go 1.19
+go 1.27
 
-require github.com/twmb/franz-go v1.15.3
+require github.com/twmb/franz-go v1.22.6
 
 require (
-	github.com/klauspost/compress v1.16.7 // indirect
-	github.com/pierrec/lz4/v4 v4.1.18 // indirect
-	github.com/twmb/franz-go/pkg/kmsg v1.7.0 // indirect
+	github.com/klauspost/compress v1.21.1 // indirect
+	github.com/pierrec/lz4/v4 v4.2.1 // indirect
+	github.com/twmb/franz-go/pkg/kmsg v1.15.3 // indirect
 )
