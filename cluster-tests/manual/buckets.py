@@ -26,7 +26,9 @@ PREFETCH = "4. Speed up the first run too"
 
 def install_readers(client: Client) -> None:
     """Gives the client the command `hadoop` and DuckDB's extension. The guide assumes both."""
-    client.write("bin/hadoop", f'#!/bin/sh\nshift\nexec java -cp "$HOME/conf:{CLASS_PATH}" org.apache.hadoop.fs.FsShell "$@"')
+    # Without these flags, the JVM's warnings about Hadoop would be a part of the output.
+    java = "java --enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow"
+    client.write("bin/hadoop", f'#!/bin/sh\nshift\nexec {java} -cp "$HOME/conf:{CLASS_PATH}" org.apache.hadoop.fs.FsShell "$@"')
     client.write("conf/log4j.properties", "log4j.rootLogger=OFF")
     client.environment["PATH"] += f":{client.home}/bin"
     (extension,) = (CACHE / "buckets/python").rglob("httpfs.duckdb_extension")

@@ -1,4 +1,5 @@
-<!-- An older client of HDFS for the tests. `ops/setup test` copies the jars into the build cache. -->
+<!-- The oldest client of HDFS that the node supports, so it stays at 3.3. The tests run it on Java 17, and ops/hdfs-jar compiles against it.
+     `ops/setup test` copies the jars into the build cache. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>smartswitch</groupId>

@@ -22,6 +22,8 @@ import org.apache.hadoop.util.ToolRunner;
 /**
  * Runs the commands of `hdfs dfs` that come over TCP, one a line, because a new JVM for each takes seconds. The reply is the exit
  * code and the length of the output in a line, and then the output.
+ *
+ * <p>This file must stay valid Java 17, because it also runs with Hadoop 3.3.
  */
 public final class Shell {
     private static final Configuration CONFIGURATION = new Configuration();

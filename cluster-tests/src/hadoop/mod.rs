@@ -160,7 +160,7 @@ impl Hadoop {
         self.python(configuration, &["-c", program, path])
     }
 
-    /// Runs Python with the clients in `clients/hadoop/requirements.txt`, and returns what it prints.
+    /// Runs Python with the clients in `clients/hadoop/requirements.in`, and returns what it prints.
     pub fn python(&self, configuration: &str, arguments: &[&str]) -> Vec<u8> {
         let mut command = Command::new(find_program("python3").unwrap());
         command.args(arguments).env("no_proxy", "*").env("PYTHONPATH", cache().join("hadoop/python"));
@@ -252,7 +252,10 @@ impl Hadoop {
         let jars = self.jars();
         let [configuration, web] =
             [configuration, "web"].map(|part| self.folder.join(part).display().to_string());
-        let mut command = command(namespace, "java").unwrap();
+        // Hadoop 3.3 calls `Subject.getSubject`, which fails on Java 25. `ops/setup test` links Debian's Java 17 here.
+        let java_17 = cache().join("java-17/bin/java");
+        let java = if self.release == "hadoop-3.3" { java_17.to_str().unwrap() } else { "java" };
+        let mut command = command(namespace, java).unwrap();
         command.envs(self.environment.iter().cloned());
         // Killed JVMs leave files there.
         command.arg(format!("-Djava.io.tmpdir={}", self.folder.display()));
