@@ -12,6 +12,8 @@ pub(crate) fn compile(source: &str) {
     // Debian keeps <asm/types.h> in a folder for each architecture, which clang does not search for this target.
     let headers = format!("/usr/include/{}-linux-gnu", env::consts::ARCH);
     let mut clang = Command::new("clang");
+    // C23. Debian 12's clang 14 knows it only by this name.
+    clang.arg("-std=gnu2x");
     clang
         .args(["-O2", "-g", "-Wall", "-Wextra", "-Werror", "-target", "bpf", "-mcpu=v3", "-c", source, "-o"]);
     clang.arg(&object);

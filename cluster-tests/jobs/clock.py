@@ -17,7 +17,7 @@ class Clock(Shell):
     def __init__(self, sandbox: Sandbox) -> None:
         super().__init__(sandbox.new_home(), sandbox.ca)
         source = Path(__file__).resolve().with_suffix(".c")
-        self.run(f"cc -O2 -Wall -shared -fPIC -DAHEAD_S={AHEAD_S} -o clock.so '{source}' -ldl")
+        self.run(f"cc -std=gnu23 -O2 -Wall -shared -fPIC -DAHEAD_S={AHEAD_S} -o clock.so '{source}' -ldl")
 
     @contextlib.contextmanager
     def ahead(self, *shells: Shell) -> Iterator[None]:

@@ -1,6 +1,6 @@
 // A function for the switch: a firewall that drops TCP and UDP to one port, and sends everything else back. See docs/functions.md.
 //
-//   cc -O2 -o firewall firewall.c $(pkg-config --cflags --libs libdpdk)
+//   cc -std=gnu2x -O2 -o firewall firewall.c $(pkg-config --cflags --libs libdpdk)
 //   ./firewall /run/smartswitch-vm/firewall.sock 23
 //
 // On Debian: apt install libdpdk-dev pkg-config

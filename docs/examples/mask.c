@@ -1,6 +1,6 @@
 // A module for a view: it leaves out records without a value, and replaces digits in values by `#`, for example to hide card numbers.
 //
-//   clang --target=wasm32 -O2 -nostdlib -Wl,--no-entry -o mask.wasm mask.c
+//   clang --target=wasm32 -std=c2x -O2 -nostdlib -Wl,--no-entry -o mask.wasm mask.c
 //
 // clang needs lld for that. On Debian: apt install clang lld
 

@@ -39,12 +39,15 @@ const CONSTANTS: &[&str] = &[
 const INCOMPLETE: &[&str] = &["rte_device", "rte_mbuf", "rte_mempool"];
 /// Parts of the port configuration that stay zero.
 const OPAQUE: &[&str] = &["rte_eth_dcb_.*", "rte_eth_vmdq_.*"];
+/// C23. Debian 12's GCC 12 and clang 14 know it only by this name.
+const C_STANDARD: &str = "-std=gnu2x";
 
 fn main() {
     for file in ["build.rs", "shim.c", "shim.h"] {
         println!("cargo:rerun-if-changed={file}");
     }
-    let flags = find_dpdk();
+    let mut flags = find_dpdk();
+    flags.push(C_STANDARD.to_owned());
     compile_shim(&flags);
     generate_bindings(&flags);
 }

@@ -174,7 +174,10 @@ fn views_show_matching_records_to_unmodified_clients() {
     let module = folder.join("mask.wasm");
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples/mask.c");
     let mut clang = command(None, "clang").unwrap();
-    clang.args(["--target=wasm32", "-O2", "-nostdlib", "-Wl,--no-entry", "-o"]).arg(&module).arg(source);
+    clang
+        .args(["--target=wasm32", "-std=c2x", "-O2", "-nostdlib", "-Wl,--no-entry", "-o"])
+        .arg(&module)
+        .arg(source);
     run(&mut clang, "").unwrap();
     let masked =
         format!("[[kafka.view]]\ntopic = \"clicks.masked\"\nsource = \"clicks\"\nwasm = {module:?}\n");

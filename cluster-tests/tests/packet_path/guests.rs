@@ -22,8 +22,9 @@ fn firewall(socket: &Path, closed_port: &str) -> Process {
     let program = socket.with_file_name("firewall");
     if !program.exists() {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/examples/firewall.c");
-        let compile =
-            format!("cc -Wall -Werror -o {program:?} {source:?} $(pkg-config --cflags --libs libdpdk)");
+        let compile = format!(
+            "cc -std=gnu2x -Wall -Werror -o {program:?} {source:?} $(pkg-config --cflags --libs libdpdk)"
+        );
         assert!(Command::new("sh").args(["-c", &compile]).status().unwrap().success());
     }
     guest::start(socket, Command::new(program).arg(socket).arg(closed_port)).unwrap()

@@ -1,5 +1,5 @@
 /* Records where libmemcached puts keys. In this directory:
- *   cc record_libmemcached.c -lmemcached -o /tmp/record && /tmp/record
+ *   cc -std=gnu23 record_libmemcached.c -lmemcached -o /tmp/record && /tmp/record
  * Asks the library for the server of every key of keys.txt; connects to nothing. Writes one file per ring. */
 #include <libmemcached/memcached.h>
 #include <stdio.h>

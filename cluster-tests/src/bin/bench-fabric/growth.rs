@@ -128,7 +128,7 @@ pub(crate) fn measure(files: &Path, objects: usize, rounds: usize) -> Result<Gro
 fn compile_large_drive(ground: &Ground) -> Result<PathBuf, Box<dyn Error>> {
     let library = ground.fleet.path("large_drive.so");
     let mut command = Command::new(find_program("cc")?);
-    command.args(["-shared", "-fPIC", "-x", "c", "-", "-o"]).arg(&library);
+    command.args(["-std=gnu23", "-shared", "-fPIC", "-x", "c", "-", "-o"]).arg(&library);
     run(&mut command, include_str!("large_drive.c"))?;
     Ok(library)
 }

@@ -17,7 +17,10 @@ impl Floor {
         let program = folder.join("floor");
         let flags = run(command(None, "pkg-config")?.args(["--cflags", "--libs", "libdpdk"]), "")?;
         let mut compiler = command(None, "cc")?;
-        compiler.args(["-O3", "-x", "c", "-", "-o"]).arg(&program).args(flags.split_whitespace());
+        compiler
+            .args(["-std=gnu23", "-O3", "-x", "c", "-", "-o"])
+            .arg(&program)
+            .args(flags.split_whitespace());
         run(&mut compiler, include_str!("floor.c"))?;
         Ok(Self(program))
     }
