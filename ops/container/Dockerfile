@@ -1,6 +1,7 @@
 # A node without the packet path. `make image` builds the same without Docker. From the root of the repository:
 #   docker build -f ops/container/Dockerfile --build-arg SMARTSWITCH_COMMIT="$(git rev-parse --short=8 HEAD)" -t smartswitch .
-FROM rust:1.95-bookworm AS build
+# This stage has Debian 12's compilers, so the binary needs no newer libraries than the image has.
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN ops/setup sockets
