@@ -7,7 +7,7 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <sdk>2.59.7</sdk>
+    <sdk>2.61.10</sdk>
   </properties>
   <dependencies>
     <dependency>
@@ -27,10 +27,17 @@
       <artifactId>apache-client</artifactId>
       <version>${sdk}</version>
     </dependency>
+    <!-- Maven finds no later release of this module. Its older core must not replace that of the other modules. -->
     <dependency>
       <groupId>software.amazon.awssdk</groupId>
       <artifactId>kms</artifactId>
-      <version>${sdk}</version>
+      <version>2.59.7</version>
+      <exclusions>
+        <exclusion>
+          <groupId>*</groupId>
+          <artifactId>*</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
     <dependency>
       <groupId>software.amazon.awssdk</groupId>

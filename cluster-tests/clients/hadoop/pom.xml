@@ -50,7 +50,7 @@
     <dependency>
       <groupId>org.apache.hadoop</groupId>
       <artifactId>hadoop-mapreduce-examples</artifactId>
-      <version>3.3.6</version>
+      <version>3.4.3</version>
       <exclusions>
         <exclusion>
           <groupId>*</groupId>

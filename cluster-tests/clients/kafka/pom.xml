@@ -7,6 +7,7 @@
   <packaging>pom</packaging>
   <properties>
     <kafka>4.4.0</kafka>
+    <slf4j>2.0.20</slf4j>
   </properties>
   <dependencies>
     <dependency>
@@ -19,10 +20,16 @@
       <artifactId>kafka-tools</artifactId>
       <version>${kafka}</version>
     </dependency>
+    <!-- Kafka brings an older API, which would not find the logger below. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>${slf4j}</version>
+    </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
+      <version>${slf4j}</version>
     </dependency>
   </dependencies>
 </project>

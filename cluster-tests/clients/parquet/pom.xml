@@ -14,7 +14,7 @@
     <dependency>
       <groupId>org.apache.parquet</groupId>
       <artifactId>parquet-hadoop</artifactId>
-      <version>1.15.2</version>
+      <version>1.18.2</version>
     </dependency>
   </dependencies>
 </project>

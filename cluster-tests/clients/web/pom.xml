@@ -1,4 +1,4 @@
-<!-- An S3 server that checks signatures, for the tests of the relay. `ops/setup test` copies the jar into the build cache. -->
+<!-- An S3 server that checks signatures, for the tests of the relay. `ops/setup test` copies the jars into the build cache. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>smartswitch</groupId>
@@ -9,14 +9,7 @@
     <dependency>
       <groupId>org.gaul</groupId>
       <artifactId>s3proxy</artifactId>
-      <version>4.1.0</version>
-      <classifier>jar-with-dependencies</classifier>
-      <exclusions>
-        <exclusion>
-          <groupId>*</groupId>
-          <artifactId>*</artifactId>
-        </exclusion>
-      </exclusions>
+      <version>4.4.0</version>
     </dependency>
   </dependencies>
 </project>

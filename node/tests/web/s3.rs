@@ -47,7 +47,10 @@ impl Store {
             );
             shell.write(user, properties);
         }
-        let java = format!("java -XX:TieredStopAtLevel=1 -jar {:?}/s3proxy-*.jar", cache().join("web/jars"));
+        let java = format!(
+            "java -XX:TieredStopAtLevel=1 -cp {:?} org.gaul.s3proxy.Main",
+            cache().join("web/jars/*")
+        );
         let _server = start_server(&shell, address, &format!("{java} --properties alice --properties bob"));
         let origin = Origin::before(address);
         Self { nodes: Nodes::start(&section(&origin)), origin, _server, shell }
@@ -183,13 +186,12 @@ fn only_a_valid_signature_opens_an_object() {
             (get(expiring, &[("range", "bytes=0-0")]).status == 403).then_some(())
         });
     }
-    let assert_all = |statuses: [u16; 4]| {
-        for (url, status) in urls.iter().flat_map(|urls| urls.lines().zip(statuses)) {
+    let assert_all = |status: u16| {
+        for url in urls.iter().flat_map(|urls| urls.lines()) {
             assert_eq!(get(url, &[]).status, status, "{url}");
         }
     };
-    // The server hides the bucket from readers without a signature.
-    assert_all([403, 403, 403, 404]);
+    assert_all(403);
     let as_bob = "curl -s -o reply -w '%{http_code}' --aws-sigv4 aws:amz:us-east-1:s3 -u bob:secret-of-bob \
                   -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' $AWS_ENDPOINT_URL/alice/weights";
     for node in 0..2 {
@@ -197,5 +199,5 @@ fn only_a_valid_signature_opens_an_object() {
         assert_eq!(store.run(node, as_bob), "403");
     }
     store.origin.leave();
-    assert_all([502; 4]);
+    assert_all(502);
 }
