@@ -24,6 +24,9 @@ NEXTEST := ops/cargo nextest run --cargo-profile fast --workspace
 WITHOUT_ROOT := not (package(cluster-tests) and kind(test)) and not test(/\broot_/)
 # The tests do not build the benchmarks, so the lints ask for them.
 LINTS := --profile fast --workspace --features cluster-tests/bench
+# Fails at any warning, also at one about a manifest.
+STRICT_CARGO := env CARGO_BUILD_WARNINGS=deny ops/cargo
+CLIPPY := $(STRICT_CARGO) clippy $(LINTS) --all-targets
 # The crates of `make quick`. They build fast, and their tests need nothing but a compiler: no protoc for raft, and no clang for RocksDB.
 CORES := naming fabric-chunk fabric-content fabric-dataplane fabric-interests fabric-web memcached-bridge hdfs-bridge test-kit
 CORES_ARE_LIGHT := ! cargo tree --prefix none $(CORES:%=-p %) | grep -E '^(raft-proto|librocksdb-sys|memcached-kernel|memcached-packet) '
@@ -113,7 +116,7 @@ quick: ## Format, and the tests of the cores. Needs only Rust and a C compiler.
 	cargo test --profile quick --quiet --tests $(CORES:%=-p %) -- --skip ::long_
 
 test-without-root: setup-test ## Clippy, and the tests of all crates that need no root.
-	ops/cargo clippy $(LINTS) --all-targets -- -D warnings
+	$(CLIPPY)
 	$(NEXTEST) --tests -E '$(WITHOUT_ROOT)'
 
 test: setup-test build ## All tests but the long ones. Needs root.
@@ -125,9 +128,9 @@ test-one: setup-test $(if $(BINARY),build) ## Run the tests with ONLY in their n
 	$(NEXTEST) --ignore-default-filter $(if $(BINARY),--test $(BINARY),--lib) $(ONLY)
 
 test-all: check setup-test-all ## `check`, and all tests at full size, with the long ones: faults, upgrades, big jobs, the code of the benchmarks. Needs root.
-	@ops/step 'Run clippy with all features' ops/cargo clippy $(LINTS) --all-targets --all-features -- -D warnings
-	@ops/step 'Run clippy without DPDK' ops/cargo clippy $(LINTS) --all-targets --no-default-features -- -D warnings
-	@RUSTDOCFLAGS="-D warnings" ops/step 'Check the API documentation' ops/cargo doc $(LINTS) --quiet --no-deps
+	@ops/step 'Run clippy with all features' $(CLIPPY) --all-features
+	@ops/step 'Run clippy without DPDK' $(CLIPPY) --no-default-features
+	@ops/step 'Check the API documentation' $(STRICT_CARGO) doc $(LINTS) --quiet --no-deps
 	@ops/step 'Run its examples' ops/cargo test $(LINTS) --quiet --doc
 	@ops/step 'Build the last release' ops/releases
 	@FULL_SIZE=1 ops/step 'Run all tests' $(NEXTEST) --tests --features cluster-tests/bench --ignore-default-filter
@@ -169,7 +172,7 @@ fuzz: setup-test ## Fuzz every parser for SECONDS_EACH=60, or the one that TARGE
 check: setup-check ## Format, the linters of all languages, the Helm chart, licenses and bans.
 	@ops/step 'Check the format' cargo fmt --check
 	@ops/lint
-	@ops/step 'Run clippy' ops/cargo clippy $(LINTS) --all-targets -- -D warnings
+	@ops/step 'Run clippy' $(CLIPPY)
 	$(CORES_ARE_LIGHT)
 	@ops/step 'Check licenses and bans' cargo deny --all-features --log-level error check bans licenses
 	@ops/step 'Check the Helm chart' python3 -B -m cluster-tests.chart
