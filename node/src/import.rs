@@ -7,7 +7,7 @@
 mod nutcracker;
 
 use std::error::Error;
-use std::io::Read as _;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use clap::{Args, ValueHint};
@@ -53,22 +53,20 @@ struct Imported {
 /// If the file cannot be read, or has no pool that a node can serve.
 pub fn import(options: &ImportOptions) -> Result<(), Box<dyn Error>> {
     let file = options.file.display();
-    let mut text = String::new();
-    let read = |opened: std::fs::File| opened.take(File::MAX_SIZE.0 + 1).read_to_string(&mut text);
-    let length = std::fs::File::open(&options.file).and_then(read).map_err(|error| {
-        let remedy = match error.kind() {
-            std::io::ErrorKind::InvalidData => "save it as UTF-8",
-            _ => "check the path and its permissions",
-        };
-        format!("cannot read {file}: {error}; {remedy}")
-    })?;
-    if length as u64 > File::MAX_SIZE.0 {
-        return Err(format!(
-            "cannot read {file}: a configuration has at most {}; check the path",
-            File::MAX_SIZE
-        )
-        .into());
-    }
+    let bytes =
+        node_budget::small_file::read_at_most(&options.file, File::MAX_SIZE.0).map_err(
+            |error| match error.kind() {
+                ErrorKind::FileTooLarge => {
+                    format!(
+                        "cannot read {file}: a configuration has at most {}; check the path",
+                        File::MAX_SIZE
+                    )
+                }
+                _ => format!("cannot read {file}: {error}; check the path and its permissions"),
+            },
+        )?;
+    let text =
+        String::from_utf8(bytes).map_err(|error| format!("cannot read {file}: {error}; save it as UTF-8"))?;
     let imported = nutcracker::convert(&text).map_err(|error| format!("{file}: {error}"))?;
     if options.json {
         say(format_args!("{}", serde_json::json!(imported)));

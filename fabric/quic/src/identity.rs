@@ -317,7 +317,8 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, IdentityError> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, IdentityError> {
-    std::fs::read(path).map_err(|source| IdentityError::Unreadable { path: path.to_owned(), source })
+    node_budget::small_file::read(path)
+        .map_err(|source| IdentityError::Unreadable { path: path.to_owned(), source })
 }
 
 fn unfit(path: &Path, reason: impl Display) -> IdentityError {

@@ -42,7 +42,7 @@ pub enum PasswordError {
 /// Reads the node's login at the servers of a pool.
 pub(crate) fn read_login(path: &Path) -> Result<Login, PasswordError> {
     let path = path.to_owned();
-    match std::fs::read(&path) {
+    match node_budget::small_file::read(&path) {
         Ok(text) => Login::parse(&text).map_err(|source| PasswordError::BadLogin { path, source }),
         Err(source) => {
             Err(PasswordError::Unreadable { key: "server_password_file", section: "[[pool]]", path, source })
@@ -53,7 +53,7 @@ pub(crate) fn read_login(path: &Path) -> Result<Login, PasswordError> {
 /// Reads `user:password` lines from the file that `section` names.
 pub(crate) fn read(path: &Path, section: &'static str) -> Result<Credentials, PasswordError> {
     let path = path.to_owned();
-    match std::fs::read(&path) {
+    match node_budget::small_file::read(&path) {
         Ok(text) => Credentials::parse(&text).map_err(|source| PasswordError::Bad { path, source }),
         Err(source) => Err(PasswordError::Unreadable { key: "password_file", section, path, source }),
     }

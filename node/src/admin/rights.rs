@@ -30,8 +30,8 @@ impl Token {
                 path.display()
             )
         };
-        let text =
-            std::fs::read_to_string(path).map_err(|error| unfit(format!("cannot be read: {error}")))?;
+        let text = node_budget::small_file::read_to_string(path)
+            .map_err(|error| unfit(format!("cannot be read: {error}")))?;
         let token = text.trim();
         if token.len() < MIN_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(unfit(format!("must hold one word of at least {MIN_TOKEN_BYTES} ASCII characters")));

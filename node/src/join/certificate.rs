@@ -85,7 +85,7 @@ fn try_and_rename(files: &Files, trial: &Files, node: NodeId, new: &str) -> Resu
             format!("the new certificate is for node {other}, but this is node {node}; {remedy}").into()
         );
     }
-    if let Ok(old) = fs::read_to_string(&files.certificate) {
+    if let Ok(old) = node_budget::small_file::read_to_string(&files.certificate) {
         let mut kept = read_kept(files);
         kept.retain(|other| *other != old && other != new);
         kept.insert(0, old);

@@ -61,7 +61,7 @@ impl Ca {
         Ok(Arc::new(Self {
             pin: sha256(&own.certificate),
             acceptor: tls::acceptor(own)?,
-            pem: std::fs::read_to_string(folder.join("ca.crt"))?,
+            pem: node_budget::small_file::read_to_string(folder.join("ca.crt"))?,
             authority,
             verifier: WebPkiClientVerifier::builder_with_provider(roots.into(), node_part::tls::provider())
                 .build()?,

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::verify_tls13_signature;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::NoServerSessionStorage;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -67,13 +67,17 @@ impl Credentials {
 
 /// Reads the first certificate or key in a file.
 pub(super) fn read_pem<T: PemObject>(path: &Path) -> Result<T, BoxError> {
-    Ok(T::from_pem_file(path).map_err(|error| format!("cannot use {}: {error}", path.display()))?)
+    parse_pem(path, T::from_pem_slice)
 }
 
 /// Returns the pins of the CAs in a file.
 pub(super) fn pins(ca: &Path) -> Result<Vec<Sha256>, BoxError> {
-    let pins = CertificateDer::pem_file_iter(ca).and_then(|all| all.map(|ca| Ok(sha256(&ca?))).collect());
-    Ok(pins.map_err(|error| format!("cannot use {}: {error}", ca.display()))?)
+    parse_pem(ca, |pem| CertificateDer::pem_slice_iter(pem).map(|ca| Ok(sha256(&ca?))).collect())
+}
+
+fn parse_pem<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, pem::Error>) -> Result<T, BoxError> {
+    let parsed = node_budget::small_file::read(path).map_err(pem::Error::Io).and_then(|pem| parse(&pem));
+    Ok(parsed.map_err(|error| format!("cannot use {}: {error}", path.display()))?)
 }
 
 /// Returns the issuer's end. Sessions are not resumed, so each client proves its key.

@@ -41,7 +41,7 @@ impl Access {
             config.server_tls.as_ref().map(|tls| Connector::open(tls, "[kafka.server_tls]")).transpose()?;
         let login = config.user.as_ref().map(|user| {
             let path = &user.password_file;
-            let password = std::fs::read_to_string(path).map_err(|error| {
+            let password = node_budget::small_file::read_to_string(path).map_err(|error| {
                 format!("cannot read {}, the `password_file` in [kafka.sasl]: {error}", path.display())
             })?;
             let password = password.trim_end_matches(['\r', '\n']).to_owned();

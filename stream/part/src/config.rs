@@ -20,6 +20,9 @@ use crate::BoxError;
 pub use crate::address::Address;
 use crate::view::{MODULE, Options, Rule, View};
 
+/// Maximum size of a WebAssembly module: half of the memory that an instance may have.
+const MAX_MODULE_BYTES: u64 = 32 << 20;
+
 const MECHANISMS: [(&str, Mechanism); 3] = [
     ("plain", Mechanism::Plain),
     ("scram-sha-256", Mechanism::ScramSha256),
@@ -109,7 +112,8 @@ impl ViewConfig {
                         path.display()
                     )
                 };
-                let module = std::fs::read(path).map_err(|error| failed(error.into()))?;
+                let module = node_budget::small_file::read_at_most(path, MAX_MODULE_BYTES)
+                    .map_err(|error| failed(error.into()))?;
                 let operator = Operator::load(&module).map_err(|error| failed(error.into()))?;
                 (format!("{MODULE}{}", Digest::of(&module)), Rule::Operator(operator))
             }

@@ -61,7 +61,8 @@ pub fn facts(path: &Path) -> Result<Vec<Facts>, PkiError> {
 /// Like [`facts`], but also returns each certificate.
 pub(super) fn certificates(path: &Path) -> Result<Vec<(CertificateDer<'static>, Facts)>, PkiError> {
     let unfit = |reason: String| PkiError::Unfit { path: path.to_owned(), reason };
-    let pem = std::fs::read(path).map_err(|source| PkiError::Unreadable { path: path.to_owned(), source })?;
+    let pem = node_budget::small_file::read(path)
+        .map_err(|source| PkiError::Unreadable { path: path.to_owned(), source })?;
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let certificates = certificates.map_err(|error| unfit(error.to_string()))?;
     if certificates.is_empty() {

@@ -66,7 +66,8 @@ fn rename_durably(new: &Path, path: &Path) -> io::Result<()> {
 
 /// Reads a file.
 pub(super) fn read(path: &Path) -> Result<String, PkiError> {
-    fs::read_to_string(path).map_err(|source| PkiError::Unreadable { path: path.to_owned(), source })
+    node_budget::small_file::read_to_string(path)
+        .map_err(|source| PkiError::Unreadable { path: path.to_owned(), source })
 }
 
 fn create(path: &Path, readers: Readers) -> io::Result<File> {

@@ -40,7 +40,8 @@ pub(super) async fn keep(directory: Arc<Directory>) {
 fn renew_if_due(directory: &Directory, last: Option<Renewal>) -> Option<Renewal> {
     let place = directory.fabric.borrow().as_ref()?.place.clone();
     let (Files { ca, certificate, key }, lifetime) = (&place.files, place.signs_for?);
-    let files = [ca, certificate, key].map(|path| std::fs::read(path).ok().map(|bytes| Digest::of(&bytes)));
+    let files = [ca, certificate, key]
+        .map(|path| node_budget::small_file::read(path).ok().map(|bytes| Digest::of(&bytes)));
     // `elapsed` fails if the clock was set back. The certificate may then not be valid yet.
     if last.is_some_and(|last| last.files == files && last.at.elapsed().is_ok_and(|age| age < lifetime / 3)) {
         return last;

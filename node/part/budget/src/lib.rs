@@ -13,6 +13,7 @@
 //! | [`limit`] | the memory limit of the process, and the capacities that follow it |
 //! | [`machine`] | the part of the machine's memory that the file cache takes by default |
 //! | `pins` | counts the cached chunks that wait for slow clients |
+//! | [`small_file`] | reads a whole file, up to a limit |
 //! | `striped` | [`Striped`]: state that each thread changes in a cache line of its own |
 //! | [`threads`] | the number of threads of the main runtime |
 //! | `time` | [`unix_time`]: converts a time, without reading the clock |
@@ -28,6 +29,7 @@ mod lane;
 pub mod limit;
 pub mod machine;
 mod pins;
+pub mod small_file;
 mod striped;
 pub mod threads;
 mod time;

@@ -1,7 +1,7 @@
 //! The files of a configuration: one that is named, and those in the folder `conf.d` beside it.
 
 use std::fs;
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use super::{ByteSize, Document};
@@ -87,14 +87,15 @@ impl File {
     }
 }
 
-/// Returns the name and the text of a file, and subtracts its length from `left`. A pipe or a device has no length to look at first.
+/// Returns the name and the text of a file, and subtracts its length from `left`.
 fn read(path: &Path, left: &mut u64) -> Result<(String, String), Unreadable> {
-    let (name, mut bytes) = (path.display().to_string(), Vec::new());
-    if let Err(source) = fs::File::open(path).and_then(|file| file.take(*left + 1).read_to_end(&mut bytes)) {
-        return Err(Unreadable::File { name, source });
-    }
-    let Some(rest) = left.checked_sub(bytes.len() as u64) else { return Err(Unreadable::TooLarge { name }) };
-    *left = rest;
+    let name = path.display().to_string();
+    let bytes = match node_budget::small_file::read_at_most(path, *left) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => return Err(Unreadable::TooLarge { name }),
+        Err(source) => return Err(Unreadable::File { name, source }),
+    };
+    *left -= bytes.len() as u64;
     match String::from_utf8(bytes) {
         Ok(text) => Ok((name, text)),
         Err(_) => Err(Unreadable::NoText { name }),

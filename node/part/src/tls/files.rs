@@ -48,7 +48,7 @@ impl File<'_> {
 
     fn read(self) -> Result<Vec<u8>, TlsError> {
         let File { section, key, path } = self;
-        std::fs::read(path).map_err(|source| TlsError::Unreadable {
+        node_budget::small_file::read(path).map_err(|source| TlsError::Unreadable {
             section: section.to_owned(),
             key,
             path: path.to_owned(),

@@ -212,7 +212,7 @@ fn saved_password(host: &str) -> Option<String> {
     ];
     let keys = if host == DOCKER_HUB { vec!["https://index.docker.io/v1/", "docker.io"] } else { vec![host] };
     files.into_iter().flatten().find_map(|file| {
-        let saved: Value = serde_json::from_slice(&std::fs::read(file).ok()?).ok()?;
+        let saved: Value = serde_json::from_slice(&node_budget::small_file::read(file).ok()?).ok()?;
         let password = keys.iter().find_map(|key| saved["auths"][key]["auth"].as_str())?;
         (!password.is_empty()).then(|| format!("Basic {password}"))
     })
