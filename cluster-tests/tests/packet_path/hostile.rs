@@ -6,12 +6,11 @@ use cluster_tests::admin::Metrics;
 use cluster_tests::memcached::{RequestId, frame};
 use cluster_tests::rack::{Driver, Rack, VIP};
 use cluster_tests::random::Random;
-use cluster_tests::wire::{Capture, Datagram, Ethernet, FrameSender, UdpView, ethertype};
+use cluster_tests::wire::{Capture, Datagram, Ethernet, FrameSender, ethertype};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// Off the pool's allowlist.
 const STRANGER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
-const AMPLIFICATION_LIMIT: usize = 3;
 
 struct Attacker<'a> {
     rack: &'a Rack,
@@ -200,7 +199,7 @@ fn malformed_datagrams(attacker: &mut Attacker) {
 
 /// A request that would make memcached answer with megabytes, under the address of a victim.
 #[test]
-fn strangers_get_no_more_than_the_amplification_limit_allows() {
+fn strangers_get_no_reply() {
     let rack = smart(Driver::AfXdp, 2).build().unwrap();
     let process = rack.switch_process_id();
     rack.client(0).run(|| {
@@ -238,20 +237,14 @@ fn strangers_get_no_more_than_the_amplification_limit_allows() {
     .map(|request| request.to_vec())
     .collect();
     for request in &requests {
-        attacker.is_counted(&["drop_client_not_allowed", "hits", "refused_invalid"], |attacker| {
+        attacker.is_counted(&["drop_client_not_allowed"], |attacker| {
             (0..10).for_each(|_| attacker.request(victim, request));
         });
     }
     is_well(&rack, process);
 
     // The frames of the honest request above came later than any answer to the stranger.
-    let received: usize = requests.iter().map(|request| 10 * (8 + request.len())).sum();
-    let sent: usize = everywhere
-        .iter()
-        .flat_map(Capture::frames)
-        .map(|frame| UdpView::parse(&frame).map_or(frame.len(), |view| view.payload.len()))
-        .sum();
-    assert!(sent <= AMPLIFICATION_LIMIT * received, "{received} bytes from the stranger, {sent} to it");
+    assert!(everywhere.iter().all(|capture| capture.frames().is_empty()), "a stranger has got a reply");
     assert!(
         at_servers.iter().all(|capture| capture.frames().is_empty()),
         "servers answer strangers themselves"

@@ -60,7 +60,7 @@ fabric_dataplane::counters! {
         refused_too_many_keys,
         /// Gathered replies that were too large, or refused by a server.
         refused_gather,
-        /// Requests from unlisted addresses, dropped by the allowlist or the amplification limit.
+        /// Requests that were dropped because their sender is not in `clients`.
         drop_client_not_allowed,
         /// Packets with a wrong checksum.
         drop_bad_checksum,

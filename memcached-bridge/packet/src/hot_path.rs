@@ -53,8 +53,6 @@ enum Looked {
     Answered,
     /// Answered; the entry will run out soon. Its key is in [`Cache::due_key`].
     AnsweredDue,
-    /// A valid entry, but too large a reply for this client.
-    Amplifies,
     Missed,
 }
 
@@ -181,11 +179,6 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                     kept += 1;
                     continue;
                 }
-                Looked::Amplifies => {
-                    self.counters.drop_client_not_allowed += 1;
-                    burst.decide(slot, Verdict::Drop);
-                    continue;
-                }
                 Looked::AnsweredDue => self.refresh(candidate, context),
                 Looked::Answered => {}
             }
@@ -215,13 +208,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
         let udp = candidate.udp(self.state.address());
         let body = hit.reply_len(candidate.with_cas);
-        let allowed = self.state.allows(udp.src);
-        if !allowed && !self.state.within_limit(&udp, FRAME_LEN + body) {
-            return Looked::Amplifies;
-        }
         self.state.coherence().add_path_hits(candidate.hash, 1);
         self.top.count(key, AnsweredBy::Cache, || candidate.hash);
-        let due = allowed && hit.is_due(cache.lease, now);
+        let due = hit.is_due(cache.lease, now);
         if due {
             cache.due_key = KeyBytes::try_from(key).unwrap_or_default();
         }
@@ -262,11 +251,6 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let spares_dead = self.servers.spares_dead_servers();
         for (index, candidate) in candidates.iter().enumerate() {
             let slot = usize::from(candidate.slot);
-            if !self.state.allows(candidate.client) {
-                self.counters.drop_client_not_allowed += 1;
-                burst.decide(slot, Verdict::Drop);
-                continue;
-            }
             let Some(packet) = burst.undecided(slot) else { continue };
             let server = self.ring.locate_hash(candidate.ring_hash);
             if spares_dead && !self.servers.may_ask(server) {

@@ -249,8 +249,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                 continue;
             };
             if udp.dst == at.vip && udp.dst_port == at.service_port && udp.vlan == at.vlan {
-                let genuine = !self.state.poses_as_node(udp.src, udp.src_port);
-                let candidate = if genuine { Candidate::read(slot, frame, &udp) } else { None };
+                // The path of other requests drops and counts what is not admitted.
+                let is_admitted =
+                    self.state.allows(udp.src) && !self.state.poses_as_node(udp.src, udp.src_port);
+                let candidate = if is_admitted { Candidate::read(slot, frame, &udp) } else { None };
                 let Some(mut candidate) = candidate else {
                     self.others.push((slot, Owner::Request(udp)));
                     continue;

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use fabric_dataplane::allowlist::Allowlist;
 use fabric_dataplane::counters::{CounterSet, Published};
 use fabric_dataplane::function::WorkerId;
-use fabric_dataplane::packet::udp4::{IP_AND_UDP, Udp4};
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking, WriteId};
 use memcached_bridge::hashing::RingError;
@@ -243,12 +242,6 @@ impl PoolState {
     pub(super) fn poses_as_node(&self, ip: u32, port: u16) -> bool {
         let own_port = port.wrapping_sub(self.address.upstream_port) < self.workers();
         ip == self.address.vip || (ip == self.address.node && own_port)
-    }
-
-    /// Whether a reply with `payload` bytes after the UDP header keeps the amplification limit, IP headers counted.
-    pub(super) fn within_limit(&self, request: &Udp4, payload: usize) -> bool {
-        let received = (request.end - request.l3) as f64;
-        (payload + IP_AND_UDP) as f64 <= self.pool.amplification_limit * received
     }
 }
 

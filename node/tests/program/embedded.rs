@@ -99,29 +99,30 @@ fn every_command_is_counted() {
 }
 
 #[test]
-fn a_client_off_the_allowlist_changes_nothing_and_gets_no_more_than_three_times_its_bytes() {
-    let node = Node::start_configured("amplification", "", "clients = [\"127.0.0.2/32\"]");
-    let (allowed, socket) = (udp_from("127.0.0.2:0"), udp());
-    let long_key = "k".repeat(200);
-    for key in ["k", &long_key] {
-        let set = format!("set {key} 0 0 100\r\n{}\r\n", "v".repeat(100));
-        assert_eq!(ask_udp(&node, &allowed, set.as_bytes())[0].2, b"STORED\r\n");
+fn a_client_off_the_allowlist_gets_no_reply_and_changes_nothing() {
+    let node = Node::start_configured("allowlist", "", "clients = [\"127.0.0.2/32\"]");
+    let (allowed, stranger) = (udp_from("127.0.0.2:0"), udp());
+    assert_eq!(ask_udp(&node, &allowed, b"set k 0 0 1\r\nv\r\n")[0].2, b"STORED\r\n");
+    for request in ["get k\r\n", "get missing\r\n", "set k 0 0 1\r\nx\r\n", "flush_all\r\n"] {
+        stranger.send_to(&[b"\0\x01\0\0\0\x01\0\0", request.as_bytes()].concat(), node.memcached).unwrap();
     }
-    // The reply is too long for a request with a short key, but not for one with a long key.
-    socket.send_to(b"\0\x01\0\0\0\x01\0\0get k\r\n", node.memcached).unwrap();
-    node.wait_metric("smartswitch_embedded_amplification_limited_total", 1.0);
-    assert_eq!(ask_udp(&node, &socket, b"get missing\r\n")[0].2, b"END\r\n");
-    assert!(ask_udp(&node, &socket, format!("get {long_key}\r\n").as_bytes())[0].2.starts_with(b"VALUE"));
-
-    for change in ["set k 0 0 1\r\nx\r\n", "flush_all\r\n", "get a\r\ndelete k\r\n", "gat -1 k\r\n"] {
-        socket.send_to(&[b"\0\x01\0\0\0\x01\0\0", change.as_bytes()].concat(), node.memcached).unwrap();
-    }
+    // The node answers datagrams in their order, so a reply to the stranger would have come first.
+    assert_eq!(ask_udp(&node, &allowed, b"get k\r\n")[0].2, b"VALUE k 0 1\r\nv\r\nEND\r\n");
+    stranger.set_nonblocking(true).unwrap();
+    assert_eq!(stranger.recv(&mut [0; 64]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     node.wait_metric("smartswitch_embedded_refused_clients_total", 4.0);
-    assert!(ask_udp(&node, &allowed, b"get k\r\n")[0].2.starts_with(b"VALUE k 0 100\r\n"));
 
     let mut stream = node.connect();
     assert_eq!(stream.read(&mut [0; 16]).unwrap_or(0), 0, "served over TCP");
     node.wait_metric("smartswitch_embedded_refused_clients_total", 5.0);
+}
+
+#[test]
+fn check_names_the_replacement_of_the_amplification_limit() {
+    let pool = "[[pool]]\nname = 'web'\nlisten = '127.0.0.1:0'\nserver = [{ name = '127.0.0.1:1' }]\n";
+    let file = crate::support::write_config("amplification", &format!("{pool}amplification_limit = 3.0\n"));
+    let report = crate::support::smartswitch(&["check", "--text-only", file.to_str().unwrap()], 0);
+    assert!(report.contains("list all readers in `clients`"), "{report}");
 }
 
 #[test]

@@ -23,6 +23,8 @@ use std::fs;
 use super::released;
 
 const RELEASES: [&str; 8] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
+/// Released keys and metrics that are gone on purpose. The changelog names each.
+const REMOVED: [&str; 2] = ["amplification_limit", "smartswitch_embedded_amplification_limited_total"];
 
 /// Returns the lines of all releases that apply to this build.
 fn listed() -> BTreeSet<String> {
@@ -30,6 +32,7 @@ fn listed() -> BTreeSet<String> {
     let lines = texts.iter().flat_map(|text| text.lines());
     lines
         .filter(|line| cfg!(feature = "dpdk") || !line.starts_with("dpdk "))
+        .filter(|line| !line.split([' ', '.', '{']).any(|word| REMOVED.contains(&word)))
         .map(|line| line.trim_start_matches("dpdk ").to_owned())
         .collect()
 }
@@ -42,4 +45,12 @@ fn of_kind(prefix: &str) -> Vec<String> {
 fn assert_found(expected: &BTreeSet<String>, found: &BTreeSet<String>) {
     let gone = Vec::from_iter(expected.difference(found));
     assert!(gone.is_empty(), "these released interfaces are gone: {gone:#?}");
+}
+
+#[test]
+fn the_changelog_names_each_removed_interface() {
+    let changelog = include_str!("../../../CHANGELOG.md");
+    for name in REMOVED {
+        assert!(changelog.contains(&format!("`{name}`")), "{name}");
+    }
 }

@@ -20,7 +20,7 @@ fabric_dataplane::counters! {
         left_to_host,
         /// Requests carried out whose replies are too long for one message.
         refused_too_large,
-        /// Requests from unlisted addresses, dropped by the allowlist or the amplification limit.
+        /// Requests that were dropped because their sender is not in `clients`.
         drop_client_not_allowed,
         /// Packets with a wrong checksum.
         drop_bad_checksum,

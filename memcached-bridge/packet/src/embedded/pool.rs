@@ -17,10 +17,8 @@ pub struct EmbeddedPool {
     pub service_port: u16,
     /// The 802.1Q VLAN of the pool; `None` for untagged frames.
     pub vlan: Option<u16>,
-    /// Who may use the pool. Others may get one key at a time, within the amplification limit.
+    /// Who may use the pool. Others get no reply.
     pub clients: Vec<Ipv4Net>,
-    /// Bytes sent per byte received, at most, toward addresses off the allowlist.
-    pub amplification_limit: f64,
     /// The node on this pool's network.
     pub node: NodeAddress,
 }

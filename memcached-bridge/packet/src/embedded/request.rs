@@ -6,11 +6,11 @@ use std::sync::Arc;
 use fabric_dataplane::function::{Burst, Context, Verdict};
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::checksum::Sum;
-use fabric_dataplane::packet::udp4::{self, IP_AND_UDP, Udp4};
+use fabric_dataplane::packet::udp4::{self, Udp4};
 use fabric_dataplane::time::Nanos;
 use fabric_dataplane::worker::MAX_EMITTED;
+use memcached_bridge::protocol::binary;
 use memcached_bridge::protocol::udp::{FRAME_LEN, Frame};
-use memcached_bridge::protocol::{binary, single_get};
 use memcached_server::session::datagram::{Exchange, NoReply, Proceeded};
 use memcached_server::session::{OUTPUT_BYTES, Session};
 use memcached_server::store::Now;
@@ -31,8 +31,6 @@ struct Asked {
     client: Client,
     /// Where its commands are in the frame.
     commands: Range<usize>,
-    /// Bytes of its reply on the wire, at most.
-    limit: usize,
 }
 
 impl<P: PacketBuf> EmbeddedServer<P> {
@@ -45,14 +43,14 @@ impl<P: PacketBuf> EmbeddedServer<P> {
         context: &mut dyn Context<P>,
     ) {
         let Some(packet) = burst.undecided(slot) else { return };
-        let Some(Asked { client, commands, limit }) = self.admit(packet.bytes(), udp) else {
+        let Some(Asked { client, commands }) = self.admit(packet.bytes(), udp) else {
             return burst.decide(slot, Verdict::Drop);
         };
         let now = self.state.time(context.now());
         let mut exchange = Exchange::new(Session::impatient());
         let mut out = std::mem::take(&mut self.out);
         out.clear();
-        let proceeded = self.proceed(&mut exchange, &packet.bytes()[commands.clone()], now, limit, &mut out);
+        let proceeded = self.proceed(&mut exchange, &packet.bytes()[commands.clone()], now, &mut out);
         let mut verdict = Verdict::Drop;
         match proceeded {
             Ok(Proceeded::Replied)
@@ -65,12 +63,12 @@ impl<P: PacketBuf> EmbeddedServer<P> {
             Ok(Proceeded::Busy) => {
                 self.counters.store_held += 1;
                 let so_far = (&packet.bytes()[commands], &out[..]);
-                let entered = self.waiting.enter((client, limit), exchange, so_far, None, context.now());
+                let entered = self.waiting.enter(client, exchange, so_far, None, context.now());
                 self.counters.drop_store_held += u64::from(!entered);
             }
             Ok(Proceeded::OnDisk(wanted)) => {
                 let so_far = (&packet.bytes()[commands], &out[..]);
-                self.read(wanted, (client, limit), exchange, so_far, context.now());
+                self.read(wanted, client, exchange, so_far, context.now());
             }
             Err(reason) => self.end_unanswered(reason, &client, &packet.bytes()[commands], context),
         }
@@ -84,11 +82,10 @@ impl<P: PacketBuf> EmbeddedServer<P> {
         exchange: &mut Exchange,
         commands: &[u8],
         now: Now,
-        limit: usize,
         out: &mut Vec<u8>,
     ) -> Result<Proceeded, NoReply> {
         loop {
-            match exchange.proceed(commands, self.state.server(), now, limit, out) {
+            match exchange.proceed(commands, self.state.server(), now, MAX_REPLY_BYTES, out) {
                 Ok(Proceeded::OnDisk(wanted)) if self.reading.is_full() => exchange.pass_over(wanted),
                 proceeded => return proceeded,
             }
@@ -99,7 +96,7 @@ impl<P: PacketBuf> EmbeddedServer<P> {
     fn read(
         &mut self,
         wanted: Wanted,
-        client: (Client, usize),
+        client: Client,
         exchange: Exchange,
         so_far: (&[u8], &[u8]),
         now: Nanos,
@@ -114,14 +111,14 @@ impl<P: PacketBuf> EmbeddedServer<P> {
         let at = context.now();
         while let Some(mut waiting) = self.waiting.first() {
             let expired = waiting.has_waited_too_long(at);
-            let Waiting { client, limit, exchange, commands, out, .. } = &mut waiting;
+            let Waiting { client, exchange, commands, out, .. } = &mut waiting;
             let now = self.state.time(at);
-            match self.proceed(exchange, commands, now, *limit, out) {
+            match self.proceed(exchange, commands, now, out) {
                 Ok(Proceeded::Busy) if expired => self.counters.drop_store_held += 1,
                 Ok(Proceeded::Busy) => return self.waiting.again(waiting),
                 Ok(Proceeded::OnDisk(wanted)) => {
                     let exchange = std::mem::replace(exchange, Exchange::new(Session::impatient()));
-                    self.read(wanted, (*client, *limit), exchange, (commands, out), at);
+                    self.read(wanted, *client, exchange, (commands, out), at);
                 }
                 Ok(Proceeded::Replied) => self.reply(client, out, context),
                 Err(reason) => self.end_unanswered(reason, client, commands, context),
@@ -136,8 +133,8 @@ impl<P: PacketBuf> EmbeddedServer<P> {
         for _ in 0..self.reading.len() {
             let Some(mut waiting) = self.reading.first() else { return };
             let expired = waiting.has_waited_too_long(at);
-            let Waiting { client, limit, exchange, commands, out, .. } = &mut waiting;
-            match exchange.proceed(commands, &server, self.state.time(at), *limit, out) {
+            let Waiting { client, exchange, commands, out, .. } = &mut waiting;
+            match exchange.proceed(commands, &server, self.state.time(at), MAX_REPLY_BYTES, out) {
                 Ok(Proceeded::OnDisk(wanted)) => {
                     if expired {
                         exchange.pass_over(wanted);
@@ -169,7 +166,11 @@ impl<P: PacketBuf> EmbeddedServer<P> {
             self.counters.drop_forged_request += 1;
             return None;
         }
-        let Some((header, commands)) = Frame::parse(&frame[udp.payload..udp.end]) else {
+        if !self.state.allows(udp.src) {
+            self.counters.drop_client_not_allowed += 1;
+            return None;
+        }
+        let Some((header, _)) = Frame::parse(&frame[udp.payload..udp.end]) else {
             self.counters.drop_bad_frame += 1;
             return None;
         };
@@ -181,24 +182,8 @@ impl<P: PacketBuf> EmbeddedServer<P> {
             }) += 1;
             return None;
         }
-        let limit = match self.state.allows(udp.src) {
-            true => MAX_REPLY_BYTES,
-            // A stranger may read one key; it must not change anything, nor be sent more than the limit allows.
-            false if single_get(commands).is_some() => self.limit_of_stranger(udp),
-            false => {
-                self.counters.drop_client_not_allowed += 1;
-                return None;
-            }
-        };
         let client = Client { request_id: header.request_id, ..client(frame, udp.src, udp.src_port) };
-        Some(Asked { client, commands: udp.payload + FRAME_LEN..udp.end, limit })
-    }
-
-    /// Bytes of UDP payload that an address off the allowlist is sent at most, IP headers counted: one datagram or less.
-    fn limit_of_stranger(&self, request: &Udp4) -> usize {
-        let received = (request.end - request.l3) as f64;
-        let limit = (self.pool().amplification_limit * received) as usize;
-        limit.saturating_sub(IP_AND_UDP).min(BODY + FRAME_LEN)
+        Some(Asked { client, commands: udp.payload + FRAME_LEN..udp.end })
     }
 
     /// Sends `body` in as many datagrams as it takes.
@@ -231,7 +216,6 @@ impl<P: PacketBuf> EmbeddedServer<P> {
             NoReply::Incomplete => self.counters.drop_truncated_request += 1,
             // Those two were sorted out before.
             NoReply::NoFrame | NoReply::NotSingle => self.counters.drop_bad_frame += 1,
-            NoReply::TooLong if !self.state.allows(client.ip) => self.counters.drop_client_not_allowed += 1,
             NoReply::TooLong => {
                 self.counters.refused_too_large += 1;
                 // A binary client could not read the line.

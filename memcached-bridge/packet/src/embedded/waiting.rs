@@ -23,8 +23,6 @@ const USUAL_BYTES: usize = 2048;
 #[derive(Debug)]
 pub(super) struct Waiting {
     pub(super) client: Client,
-    /// Bytes of its reply on the wire, at most.
-    pub(super) limit: usize,
     pub(super) exchange: Exchange,
     /// The request, behind its frame.
     pub(super) commands: Vec<u8>,
@@ -61,7 +59,7 @@ impl WaitingRoom {
     /// place is free.
     pub(super) fn enter(
         &mut self,
-        (client, limit): (Client, usize),
+        client: Client,
         exchange: Exchange,
         (request, reply): (&[u8], &[u8]),
         wanted: Option<Wanted>,
@@ -72,7 +70,7 @@ impl WaitingRoom {
         commands.extend_from_slice(request);
         out.clear();
         out.extend_from_slice(reply);
-        self.queue.push_back(Waiting { client, limit, exchange, commands, out, wanted, since: now });
+        self.queue.push_back(Waiting { client, exchange, commands, out, wanted, since: now });
         true
     }
 

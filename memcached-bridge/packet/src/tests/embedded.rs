@@ -43,7 +43,6 @@ impl Rig {
             service_port: SERVICE,
             vlan: None,
             clients: vec!["10.0.0.0/24".parse().unwrap()],
-            amplification_limit: 3.0,
             node: NodeAddress { mac: NODE_MAC, ip: NODE, kernel_answers_arp: true },
         };
         let server = Arc::new(server);
@@ -270,20 +269,13 @@ fn requests_that_wait_are_bounded_in_number_and_time() {
 }
 
 #[test]
-fn strangers_may_read_small_values_and_change_nothing() {
+fn strangers_get_no_reply_and_change_nothing() {
     let mut rig = Rig::new();
     rig.text("set small 0 0 1\r\nv\r\n");
-    rig.text(&format!("set large 0 0 900\r\n{}\r\n", "v".repeat(900)));
-    for (body, answers) in [
-        ("get small\r\n", 1),
-        ("get large\r\n", 0),
-        ("get small small\r\n", 0),
-        ("set small 0 0 1\r\nw\r\n", 0),
-        ("flush_all\r\n", 0),
-        ("stats\r\n", 0),
-    ] {
+    for body in ["get small\r\n", "get missing\r\n", "set small 0 0 1\r\nw\r\n", "flush_all\r\n", "bogus\r\n"]
+    {
         rig.arrive(CLIENTS, &request(STRANGER, Frame::single(1), body.as_bytes()));
-        assert_eq!(rig.sent(CLIENTS).len(), answers, "{body:?}");
+        assert!(rig.sent(CLIENTS).is_empty(), "{body:?}");
     }
     assert_eq!(rig.counter("drop_client_not_allowed"), 5);
     assert_eq!(rig.text("get small\r\n"), "VALUE small 0 1\r\nv\r\nEND\r\n");

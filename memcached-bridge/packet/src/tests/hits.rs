@@ -60,14 +60,16 @@ fn a_key_that_stays_hot_is_asked_for_again_before_its_lease_ends() {
 }
 
 #[test]
-fn strangers_are_answered_only_within_the_amplification_limit() {
+fn strangers_get_no_cached_value() {
     let mut rig = Rig::new(1, true);
-    rig.heat("small", "v", 1, -1);
-    rig.heat("large", &"v".repeat(900), 1, -1);
-    for (key, answers) in [("small", 1), ("large", 0)] {
-        rig.arrive(CLIENTS, &request(STRANGER, Frame::single(1), format!("get {key}\r\n").as_bytes()));
-        assert_eq!(rig.sent(CLIENTS).len(), answers, "{key}");
+    rig.heat("k", "v", 1, -1);
+    for body in ["get k\r\n", "gets k\r\n", "get k k\r\n", "mg k v\r\n"] {
+        rig.arrive(CLIENTS, &request(STRANGER, Frame::single(1), body.as_bytes()));
+        assert!(rig.sent(CLIENTS).is_empty(), "{body:?}");
     }
+    assert_eq!(rig.counter("drop_client_not_allowed"), 4);
+    rig.ask(1, "get k\r\n");
+    assert_eq!(rig.got(), [(1, "VALUE k 0 1\r\nv\r\nEND\r\n".into())]);
 }
 
 #[test]

@@ -144,7 +144,6 @@ pub(super) fn pool(servers: usize, cache: bool) -> Pool {
         placement: Placement::default(),
         clients: vec!["10.0.0.0/24".parse().unwrap()],
         tracks_tcp: false,
-        amplification_limit: 3.0,
         cache: cache.then_some(CacheLimits { capacity_bytes: 1 << 20, lease: LEASE, hot_threshold: 2 }),
         shared: false,
         probing: Probing {

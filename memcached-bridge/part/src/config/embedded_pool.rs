@@ -30,7 +30,7 @@ pub(super) fn read(
     let clients = table.required("clients", "[\"10.0.0.0/24\"]", clients);
     let port = integer(&mut table, "port", 1..=65_535, 11_211) as u16;
     let vlan = super::pool::vlan(&mut table, switch);
-    let amplification_limit = table.float("amplification_limit", 0.0).map_or(3.0, |limit| limit.value);
+    super::pool::warn_of_amplification_limit(&mut table);
     if let Some(listen) = table.text("listen") {
         let remedy = "remove it: over TCP the embedded server listens where `listen` in [embedded] says";
         table.error(&listen.span, "a pool with `store = \"embedded\"` has no `listen` of its own", remedy);
@@ -49,14 +49,7 @@ pub(super) fn read(
             vip: vip.span,
             clients: clients.span,
         };
-        let pool = EmbeddedPool {
-            name: name.value,
-            vip: vip.value,
-            port,
-            vlan,
-            clients: clients.value,
-            amplification_limit,
-        };
+        let pool = EmbeddedPool { name: name.value, vip: vip.value, port, vlan, clients: clients.value };
         Some((pool, places))
     })
 }

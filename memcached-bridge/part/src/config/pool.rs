@@ -40,6 +40,7 @@ pub(super) fn read(
     let intercept = fabric_switch::intercept::config::read(&mut table);
     let (tcp, listen) = pool_tcp(&mut table, intercept.clone());
     listener::is_nowhere_open(&table, vip.as_ref(), tcp.as_ref());
+    warn_of_amplification_limit(&mut table);
     let has_address = table.has("vip") || table.has("listen") || intercept.is_some();
     if !has_address {
         listener::says_nothing_without_frontend(&table);
@@ -68,7 +69,6 @@ pub(super) fn read(
         hash_tag,
         hash_skip: hash_skip(&mut table),
         clients: Vec::new(),
-        amplification_limit: table.float("amplification_limit", 0.0).map_or(3.0, |limit| limit.value),
         cache: Some(ByteSize(cache)).filter(|size| size.0 > 0),
         lease,
         shared: has_fabric,
@@ -164,4 +164,12 @@ fn hash_skip(table: &mut Reader<'_, '_>) -> Vec<String> {
     let prefixes = table.parsed_list::<String>("hash_skip", "key prefixes, such as \"app:\",");
     let prefixes = prefixes.map(|prefixes| prefixes.value).unwrap_or_default();
     prefixes.into_iter().map(|prefix| prefix.value).collect()
+}
+
+/// Names the replacement of a removed key. This is no error, because the key has allowed nothing that the node still does.
+pub(super) fn warn_of_amplification_limit(table: &mut Reader<'_, '_>) {
+    if let Some(limit) = table.float("amplification_limit", 0.0) {
+        let message = "`amplification_limit` has no effect: an address outside `clients` gets no reply";
+        table.warn(&limit.span, message, "remove the key, and list all readers in `clients`");
+    }
 }

@@ -99,7 +99,7 @@ pub struct Embedded {
     pub max_item: ByteSize,
     /// A folder for items that leave memory, and the space that they may take there.
     pub disk: Option<(PathBuf, ByteSize)>,
-    /// Whom it serves: others get no TCP connection, and over UDP nothing beyond the amplification limit.
+    /// Whom it serves: others get no TCP connection, and no reply over UDP.
     pub clients: Vec<IpNet>,
     /// Whether it listens on UDP.
     pub udp: bool,
@@ -147,8 +147,6 @@ pub struct EmbeddedPool {
     pub vlan: Option<u16>,
     /// Who is served without limits.
     pub clients: Vec<IpNet>,
-    /// Bytes out for each byte in, toward others.
-    pub amplification_limit: f64,
 }
 
 /// `[[pool]]`
@@ -174,8 +172,6 @@ pub struct Pool {
     pub hash_skip: Vec<String>,
     /// Who is served; on the packet path, without limits.
     pub clients: Vec<IpNet>,
-    /// Bytes out for each byte in, toward others.
-    pub amplification_limit: f64,
     /// Bytes of each worker's cache of hot keys; `None` switches it off.
     pub cache: Option<ByteSize>,
     /// How long a cached value is served.

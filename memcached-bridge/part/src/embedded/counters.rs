@@ -31,8 +31,6 @@ pub(super) struct Counters {
     pub(super) datagrams_received: AtomicU64,
     /// Datagrams sent.
     pub(super) datagrams_sent: AtomicU64,
-    /// Replies not sent because they were beyond the amplification limit.
-    pub(super) amplification_limited: AtomicU64,
     /// Datagrams that held no request.
     pub(super) datagrams_invalid: AtomicU64,
     /// Datagrams that could not be sent.
@@ -133,7 +131,6 @@ impl Shared {
             input_full,
             datagrams_received,
             datagrams_sent,
-            amplification_limited,
             datagrams_invalid,
             send_failed,
         } = &self.counters;
@@ -161,11 +158,6 @@ impl Shared {
             ("input_full", "TCP connections closed because too much input was buffered.", input_full),
             ("datagrams_received", "Datagrams received.", datagrams_received),
             ("datagrams_sent", "Datagrams sent.", datagrams_sent),
-            (
-                "amplification_limited",
-                "Replies beyond the amplification limit, not sent.",
-                amplification_limited,
-            ),
             ("datagrams_invalid", "Datagrams that held no request.", datagrams_invalid),
             ("send_failed", "Datagrams that could not be sent.", send_failed),
         ] {

@@ -1,14 +1,12 @@
 //! UDP: one socket, one task.
 //!
-//! A datagram's source can be forged, so an address off the allowlist is sent at most [`AMPLIFICATION_LIMIT`] times the
-//! bytes it sent; a longer reply is dropped and counted. As on the packet path, it may only read one key.
+//! An address outside `clients` gets no reply, not even an error.
 //!
 //! A request for an item on disk gets a task of its own, so that others do not wait for the disk.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use memcached_bridge::protocol::single_get;
 use memcached_server::session::Session;
 use memcached_server::session::datagram::{Exchange, NoReply, Proceeded, Request};
 use memcached_server::store::disk::Wanted;
@@ -20,9 +18,7 @@ use super::Shared;
 use super::counters::add;
 use super::turn::Turn;
 
-/// Bytes out for each byte in, toward addresses off the allowlist.
-const AMPLIFICATION_LIMIT: usize = 3;
-/// The longest reply toward addresses on the allowlist, in bytes.
+/// The longest reply, in bytes.
 const REPLY_BYTES: usize = 16 << 20;
 /// The longest datagram.
 const DATAGRAM_BYTES: usize = 65_535;
@@ -62,18 +58,16 @@ async fn answer(
 ) {
     add(&shared.counters.datagrams_received, 1);
     shared.server.facts.bytes_read.add(datagram.len() as u64);
-    let allowed = limits::is_allowed(&shared.config.clients, client.ip());
-    let limit = if allowed { REPLY_BYTES } else { datagram.len() * AMPLIFICATION_LIMIT };
     out.clear();
-    let Ok(request) = Request::read(datagram) else { return add(&shared.counters.datagrams_invalid, 1) };
-    if !allowed && single_get(request.commands).is_none() {
+    if !limits::is_allowed(&shared.config.clients, client.ip()) {
         return add(&shared.counters.refused_clients, 1);
     }
+    let Ok(request) = Request::read(datagram) else { return add(&shared.counters.datagrams_invalid, 1) };
     let mut exchange = Exchange::new(Session::new());
-    match exchange.proceed(request.commands, &shared.server, shared.clock.now(), limit, out) {
+    match exchange.proceed(request.commands, &shared.server, shared.clock.now(), REPLY_BYTES, out) {
         Ok(Proceeded::OnDisk(wanted)) => {
             let (datagram, out) = (datagram.to_vec(), std::mem::take(out));
-            let waiting = Waiting { datagram, client, limit, exchange, out };
+            let waiting = Waiting { datagram, client, exchange, out };
             tokio::spawn(waiting.answer(wanted, Arc::clone(socket), Arc::clone(shared)));
         }
         ended => reply(socket, shared, request, client, ended, out).await,
@@ -84,15 +78,13 @@ async fn answer(
 struct Waiting {
     datagram: Vec<u8>,
     client: SocketAddr,
-    /// Bytes of its reply, at most.
-    limit: usize,
     exchange: Exchange,
     out: Vec<u8>,
 }
 
 impl Waiting {
     async fn answer(self, wanted: Wanted, socket: Arc<UdpSocket>, shared: Arc<Shared>) {
-        let Self { datagram, client, limit, mut exchange, mut out } = self;
+        let Self { datagram, client, mut exchange, mut out } = self;
         let Ok(request) = Request::read(&datagram) else { return };
         let mut proceeded = Ok(Proceeded::OnDisk(wanted));
         while let Ok(Proceeded::OnDisk(wanted)) = proceeded {
@@ -100,7 +92,7 @@ impl Waiting {
                 exchange.pass_over(wanted);
             }
             let now = shared.clock.now();
-            proceeded = exchange.proceed(request.commands, &shared.server, now, limit, &mut out);
+            proceeded = exchange.proceed(request.commands, &shared.server, now, REPLY_BYTES, &mut out);
         }
         reply(&socket, &shared, request, client, proceeded, &out).await;
     }
@@ -120,7 +112,7 @@ async fn reply(
         Ok(Proceeded::Replied) => {}
         // A closed store answers no more.
         Ok(Proceeded::Busy | Proceeded::OnDisk(_)) | Err(NoReply::Quiet) => return,
-        Err(NoReply::TooLong) => return add(&counters.amplification_limited, 1),
+        Err(NoReply::TooLong) => return add(&counters.send_failed, 1),
         Err(NoReply::NoFrame | NoReply::NotSingle | NoReply::Incomplete) => {
             return add(&counters.datagrams_invalid, 1);
         }

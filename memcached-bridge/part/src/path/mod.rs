@@ -296,7 +296,6 @@ fn embedded_pool(config: &config::EmbeddedPool, node: NodeAddress) -> EmbeddedPo
         service_port: config.port,
         vlan: config.vlan,
         clients: ipv4(&config.clients),
-        amplification_limit: config.amplification_limit,
         node,
     }
 }
@@ -329,7 +328,6 @@ fn pool(config: &config::Pool, vip: Ipv4Addr, node: NodeAddress, upstream_port: 
         placement: config.placement(),
         clients: ipv4(&config.clients),
         tracks_tcp: config.tcp.is_some(),
-        amplification_limit: config.amplification_limit,
         cache: config.cache_limits(),
         shared: config.shared,
         probing: config.probing(),

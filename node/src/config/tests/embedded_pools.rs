@@ -30,7 +30,6 @@ fn a_node_that_is_a_memcached_is_read() {
     let config = good(NODE);
     let pool = &config.memcached.embedded_pools[0];
     assert_eq!((pool.name.as_str(), pool.port, pool.vlan), ("web", 11211, None));
-    assert_eq!(pool.amplification_limit, 3.0);
     assert!(config.memcached.pools.is_empty());
 }
 
