@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
 use std::process::Stdio;
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 use std::{fmt, slice};
 
+use fabric_dataplane::intercept::nftables;
 use fabric_netlink::{Netlink, attribute};
 use nix::libc::{self, NETLINK_NETFILTER};
 use serde::Deserialize;
@@ -28,6 +30,10 @@ const TABLE_DORMANT: u8 = 1;
 /// The families whose tables can see IPv4 packets, with their numbers.
 const FAMILIES: [(&str, i32); 3] =
     [("ip", libc::NFPROTO_IPV4), ("inet", libc::NFPROTO_INET), ("bridge", libc::NFPROTO_BRIDGE)];
+/// In the long run, reading the firewall takes at most one part in this many of the time, even if a large ruleset changes all the time.
+const READING_SHARE: u32 = 50;
+/// The time that reading the firewall may take beyond its share. So some changes in a row are found at once, also in a large ruleset.
+const READING_BURST: Duration = Duration::from_secs(10);
 
 /// The outcome of [`read_early`].
 static EARLY: OnceLock<Result<Arc<Ruleset>, String>> = OnceLock::new();
@@ -63,7 +69,7 @@ pub(crate) struct Rule {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Condition {
-    /// A field, such as `meta iifname`, has one of the values. `values` is `None` unless the rule lists them all as words.
+    /// A field, such as `meta iifname`, has one of the values. `values` is `None` unless the rule lists them all as words, or as numbers of marks.
     Field { field: String, values: Option<Vec<String>>, is_negated: bool },
     /// The name of an iptables match extension, such as `conntrack`. The JSON output of `nft` omits the extension's options.
     Extension(String),
@@ -76,6 +82,8 @@ pub(crate) enum Verdict {
     Accept,
     /// Also stands for `reject`.
     Drop,
+    /// A program or a named map decides, so the packet may be accepted or dropped.
+    Unknown,
     Return,
     Jump(String),
     Goto(String),
@@ -94,19 +102,41 @@ impl fmt::Display for ChainName {
     }
 }
 
+/// Limits the share of the time that a watcher spends on reading the firewall.
+#[derive(Default)]
+pub(crate) struct ReadingBudget {
+    /// The time at which the readings so far are within their share again.
+    repaid_at: Option<Instant>,
+}
+
+impl ReadingBudget {
+    /// Calls `read`, unless the earlier readings have used up the budget.
+    pub(crate) fn spend<T>(&mut self, read: impl FnOnce() -> T) -> Option<T> {
+        let start = Instant::now();
+        let debt =
+            self.repaid_at.map_or(Duration::ZERO, |repaid_at| repaid_at.saturating_duration_since(start));
+        if debt > READING_BURST * READING_SHARE {
+            return None;
+        }
+        let result = read();
+        self.repaid_at = Some(start + debt + start.elapsed() * READING_SHARE);
+        Some(result)
+    }
+}
+
 /// Reads the firewall now, for a process that is about to give up the right to do so.
 pub(crate) fn read_early() {
     EARLY.get_or_init(|| read(None));
 }
 
-/// Returns a ruleset that has at least the tables of `family`, or all tables. It is empty if the kernel has none, or does not tell this
-/// process. The error says why `nft` has failed.
+/// Returns a ruleset that has at least the tables of `family`, or all tables, but not the node's own. It is empty if the kernel has none,
+/// or does not tell this process. The error says why `nft` has failed.
 pub(crate) fn read(family: Option<&str>) -> Result<Arc<Ruleset>, String> {
     if let Some(early) = EARLY.get() {
         return early.clone();
     }
     let mut tables = active_tables().unwrap_or_default();
-    tables.retain(|(found, _)| family.is_none_or(|family| family == *found));
+    tables.retain(|(found, name)| name != nftables::TABLE && family.is_none_or(|family| family == *found));
     if tables.is_empty() {
         return Ok(Arc::default());
     }
@@ -199,6 +229,15 @@ impl Ruleset {
         Ok(Self { chains })
     }
 
+    /// Runs a shell script in a new network namespace, and returns the ruleset that it leaves.
+    #[cfg(test)]
+    pub(crate) fn of_script(script: &str) -> Self {
+        let script = format!("{script}\nnft --json --terse list ruleset");
+        let output = programs::command("unshare").args(["--net", "sh", "-ec", &script]).output().unwrap();
+        assert!(output.status.success(), "{script}: {output:?}");
+        Self::parse(&output.stdout[..]).unwrap()
+    }
+
     /// Returns the rules of a chain in their order.
     pub(crate) fn rules(&self, chain: &ChainName) -> &[Rule] {
         self.chains.get(chain).map_or(&[], |chain| &chain.rules)
@@ -222,8 +261,8 @@ fn parse_rule(statements: &Value) -> Vec<Rule> {
 fn parse_verdict(statement: &Value) -> Option<Verdict> {
     let (kind, value) = statement.as_object()?.iter().next()?;
     match (kind.as_str(), value["name"].as_str()) {
-        // A queue leaves the verdict to a program.
-        ("accept" | "queue", _) | ("xt", Some("NFQUEUE")) => Some(Verdict::Accept),
+        ("accept", _) => Some(Verdict::Accept),
+        ("queue", _) | ("xt", Some("NFQUEUE")) => Some(Verdict::Unknown),
         ("drop" | "reject", _) | ("xt", Some("REJECT")) => Some(Verdict::Drop),
         ("return", _) => Some(Verdict::Return),
         ("jump", _) => Some(Verdict::Jump(text(&value["target"]))),
@@ -234,9 +273,9 @@ fn parse_verdict(statement: &Value) -> Option<Verdict> {
 
 fn parse_verdict_map(map: &Value, mut conditions: Vec<Condition>) -> Vec<Rule> {
     let Some(elements) = map["data"].get("set") else {
-        // The elements of a named map are not listed. Some of them may accept a packet.
+        // The elements of a named map are not listed.
         conditions.push(Condition::Other);
-        return vec![Rule { conditions, verdict: Verdict::Accept }];
+        return vec![Rule { conditions, verdict: Verdict::Unknown }];
     };
     let rule = |element: &Value| {
         let mut conditions = conditions.clone();
@@ -273,8 +312,12 @@ fn parse_comparison(left: &Value, right: &Value, is_negated: bool) -> Condition 
         }
         _ => return Condition::Other,
     };
-    // `@` begins the name of a set.
-    let word = |value: &Value| value.as_str().filter(|word| !word.starts_with('@')).map(str::to_owned);
+    let word = |value: &Value| match value {
+        // `@` begins the name of a set.
+        Value::String(word) if !word.starts_with('@') => Some(word.clone()),
+        Value::Number(mark) if field == "meta mark" => Some(mark.to_string()),
+        _ => None,
+    };
     let values = list(right.get("set").unwrap_or(right)).iter().map(word).collect();
     Condition::Field { field, values, is_negated }
 }

@@ -160,7 +160,7 @@ fn a_standby_router_forwards_replies_to_low_ports() {
 }
 
 #[test]
-fn check_warns_of_a_forward_chain_that_filters() {
+fn a_forward_chain_that_filters_ends_the_interception_until_an_input_rule_names_the_mark() {
     let site = Site::start(None);
     let warns = || {
         site.smartswitch(&["check", site.racks.path("router.toml").to_str().unwrap()])
@@ -169,18 +169,31 @@ fn check_warns_of_a_forward_chain_that_filters() {
     };
     nft(
         &site.machine,
-        "add table ip test; add chain ip test denied; add rule ip test denied ip saddr 10.78.2.3 drop",
+        "add table ip test; add chain ip test denied; add rule ip test denied ip saddr 10.78.2.2 drop",
     );
     add_chain(&site.machine, "filter", "forward", "counter");
     assert!(!warns());
     add_chain(&site.machine, "filter", "forward", "tcp dport vmap { 80 : jump denied }");
     assert!(warns());
+
+    let denied = site.racks.host(2, 2);
+    wait_state(&site.admin, WEB, "firewall");
+    wait_answers(site.client(), false);
+    assert_eq!(node_answers(denied), None);
+    assert!(site.smartswitch(&["status"]).unwrap_err().to_string().contains("`ip test denied`"));
+    wait::until("a passing health check", PATIENCE, || site.admin.get("/healthz").ok()).unwrap();
+
+    add_chain(&site.machine, "filter", "input", "meta mark 83 jump denied");
+    assert!(!warns());
+    wait_answers(site.client(), true);
+    assert_eq!(node_answers(denied), None);
 }
 
 #[test]
 fn long_the_end_of_an_interception_resets_downloads_and_an_orderly_close_does_not() {
     for signal in [Signal::SIGTERM, Signal::SIGKILL, Signal::SIGHUP] {
         let mut site = Site::start(None);
+        add_chain(&site.machine, "filter", "input", "meta mark 83 accept");
         // Without this, the server's reset might end the connections.
         add_chain(&site.machine, "filter", "forward", "ip daddr 10.78.1.1 drop");
         let mut whole = Vec::new();

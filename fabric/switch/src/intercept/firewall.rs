@@ -1,41 +1,154 @@
-//! Warns if the machine filters forwarded packets. Diverted packets skip those chains, so a denied client would reach its server.
+//! Decides whether the machine's firewall permits interception.
+//!
+//! Diverted packets pass the input hook in place of the hooks of forwarding. So a client that those deny would reach its server. If the
+//! firewall filters there, the node intercepts only after the operator has written an input rule for the mark of diverted packets.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use crate::ruleset::{self, ChainName, Ruleset, Verdict};
+use fabric_dataplane::intercept::nftables::MARK;
 
+use crate::ruleset::{self, ChainName, Condition, ReadingBudget, Ruleset, Verdict};
+
+/// The hooks that a forwarded packet passes, and a diverted one skips.
+const SKIPPED_HOOKS: [&str; 2] = ["forward", "postrouting"];
+
+/// Reads the firewall. The error says why it forbids interception, in the form `problem; remedy`.
 pub(super) fn check() -> Result<(), String> {
-    let Ok(ruleset) = ruleset::read(None) else { return Ok(()) };
-    let Some(chain) = filtering_chain(&ruleset) else { return Ok(()) };
+    judge(&*read()?)
+}
+
+fn read() -> Result<Arc<Ruleset>, String> {
+    ruleset::read(None).map_err(|error| {
+        format!(
+            "the firewall may deny some clients, and `nft` cannot list it: {error}; \
+             check that `nft --json list ruleset` works"
+        )
+    })
+}
+
+fn judge(ruleset: &Ruleset) -> Result<(), String> {
+    let Some(chain) = skipped_filter(ruleset) else { return Ok(()) };
     Err(format!(
-        "the firewall filters forwarded packets in the chain `{chain}`, which intercepted connections skip; \
-         list only clients in `clients` that may reach the server, or filter `meta mark 83` in the input chain"
+        "the firewall filters forwarded packets in the chain `{chain}`, which intercepted connections would skip; \
+         add `meta mark {MARK} accept` to an input chain, after rules that drop the denied clients"
     ))
 }
 
-/// Returns a chain that can drop forwarded IPv4 packets.
-fn filtering_chain(ruleset: &Ruleset) -> Option<ChainName> {
-    let mut reachable = Vec::new();
+/// Repeats [`check`] when the firewall has changed.
+#[derive(Default)]
+pub(super) struct FirewallGuard {
+    /// The generation of the ruleset to which `refusal` applies.
+    generation: Option<u32>,
+    refusal: Option<String>,
+    budget: ReadingBudget,
+}
+
+impl FirewallGuard {
+    /// Returns why the firewall forbids interception, or `None` if it permits it.
+    pub(super) fn refusal(&mut self) -> Option<&str> {
+        let generation = ruleset::generation();
+        if (generation.is_none() || generation != self.generation)
+            && let Some(ruleset) = self.budget.spend(read)
+        {
+            // A failure of `nft` may end without a change of the ruleset.
+            self.generation = if ruleset.is_ok() { generation } else { None };
+            self.refusal = ruleset.and_then(|ruleset| judge(&ruleset)).err();
+        }
+        self.refusal.as_deref()
+    }
+
+    /// Notes that the node has renewed its own rules. That raises the generation, but is no reason to read the firewall.
+    pub(super) fn note_renewal(&mut self) {
+        self.generation = self.generation.map(|generation| generation.wrapping_add(1));
+    }
+}
+
+/// Returns a chain that can drop forwarded packets, unless an input rule decides about the diverted ones.
+fn skipped_filter(ruleset: &Ruleset) -> Option<ChainName> {
+    let names_mark = |condition: &Condition| {
+        matches!(condition, Condition::Field { field, values: Some(values), .. }
+            if field == "meta mark" && values.contains(&MARK.to_string()))
+    };
+    let input_chains = reachable_chains(ruleset, &["input"]);
+    let input_rules = input_chains.iter().flat_map(|name| ruleset.rules(name));
+    if input_rules.flat_map(|rule| &rule.conditions).any(names_mark) {
+        return None;
+    }
+    reachable_chains(ruleset, &SKIPPED_HOOKS).into_iter().find(|name| {
+        ruleset.chains.get(name).is_some_and(|chain| chain.drops_by_default)
+            || ruleset.rules(name).iter().any(|rule| matches!(rule.verdict, Verdict::Drop | Verdict::Unknown))
+    })
+}
+
+/// Returns the chains that an IPv4 packet can reach from these hooks.
+fn reachable_chains(ruleset: &Ruleset, hooks: &[&str]) -> BTreeSet<ChainName> {
+    let mut pending = Vec::new();
     for (name, chain) in &ruleset.chains {
-        if chain.hook.as_deref() == Some("forward") && name.family != "ip6" {
-            if chain.drops_by_default {
-                return Some(name.clone());
-            }
-            reachable.push(name.clone());
+        if name.family != "ip6" && chain.hook.as_deref().is_some_and(|hook| hooks.contains(&hook)) {
+            pending.push(name.clone());
         }
     }
-    let mut visited = BTreeSet::new();
-    while let Some(name) = reachable.pop() {
-        if !visited.insert(name.clone()) {
+    let mut reachable = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        if !reachable.insert(name.clone()) {
             continue;
         }
         for rule in ruleset.rules(&name) {
-            match &rule.verdict {
-                Verdict::Drop => return Some(name),
-                Verdict::Jump(target) | Verdict::Goto(target) => reachable.push(name.sibling(target)),
-                Verdict::Accept | Verdict::Return => {}
+            if let Verdict::Jump(target) | Verdict::Goto(target) = &rule.verdict {
+                pending.push(name.sibling(target));
             }
         }
     }
-    None
+    reachable
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nft(family: &str, hook: &str, rules: &str) -> String {
+        format!(
+            "nft 'table {family} {hook}_table {{ map verdicts {{ type ipv4_addr : verdict; }}; chain deny {{ drop; }}; \
+             chain marked {{ meta mark 83 accept; }}; chain base {{ type filter hook {hook} priority 0; {rules}; }}; }}'\n"
+        )
+    }
+
+    fn forbids(script: &str) -> bool {
+        skipped_filter(&Ruleset::of_script(script)).is_some()
+    }
+
+    #[test]
+    fn root_a_chain_that_can_drop_forwarded_packets_forbids_interception() {
+        for (script, expected) in [
+            (nft("ip", "forward", "ip saddr 10.0.0.7 drop"), true),
+            (nft("inet", "forward", "policy drop"), true),
+            (nft("bridge", "forward", "tcp dport 80 jump deny"), true),
+            (nft("ip", "forward", "ip saddr vmap @verdicts"), true),
+            (nft("ip", "postrouting", "ip saddr 10.0.0.7 drop"), true),
+            ("iptables-nft -A FORWARD -s 10.0.0.7 -j REJECT".to_owned(), true),
+            (nft("ip", "forward", "counter accept"), false),
+            (nft("ip6", "forward", "policy drop"), false),
+            (nft("ip", "input", "policy drop"), false),
+        ] {
+            assert_eq!(forbids(&script), expected, "{script}");
+        }
+    }
+
+    #[test]
+    fn root_only_an_input_rule_for_the_mark_permits_it_again() {
+        let filter = nft("ip", "forward", "policy drop");
+        for (script, permits) in [
+            (nft("inet", "input", "meta mark 83 accept"), true),
+            (nft("ip", "input", "meta mark { 7, 83 } ip saddr 10.0.0.7 drop"), true),
+            (nft("ip", "input", "tcp dport 80 jump marked"), true),
+            ("iptables-nft -A INPUT -m mark --mark 83 -j ACCEPT".to_owned(), true),
+            (nft("ip", "input", "meta mark 84 accept"), false),
+            (nft("ip", "input", "tcp dport 83 accept"), false),
+            (nft("ip", "output", "meta mark 83 accept"), false),
+            (nft("ip6", "input", "meta mark 83 accept"), false),
+        ] {
+            assert_eq!(!forbids(&format!("{filter}{script}")), permits, "{script}");
+        }
+    }
 }

@@ -17,7 +17,7 @@
 //! | `relay` | connections from a client's address, and their return path |
 //! | `closing` | closes and resets the connections of clients |
 //! | `linux`, `queries` | `nft`, `ip`, the machine's bridges, and the kernel's state |
-//! | `firewall` | warns of forward chains that diverted packets skip |
+//! | `firewall` | forbids interception if diverted packets would skip a filter |
 //! | `sockets` | sockets with addresses of other machines |
 //! | `status` | what is intercepted, and why not |
 
@@ -45,6 +45,7 @@ use node_part::retries::Retries;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use firewall::FirewallGuard;
 use server::Server;
 use steering::{Diverted, Outcomes, Workers};
 
@@ -86,6 +87,7 @@ struct Shared {
     bridges: Mutex<Vec<Bridge>>,
     outcomes: Mutex<Outcomes>,
     health: Mutex<Health>,
+    firewall: Mutex<FirewallGuard>,
     retries: Retries,
     diverted: watch::Sender<Diverted>,
     /// Turns true when the node is told to stop. The rules then stay until the parts have drained.

@@ -40,6 +40,8 @@ pub(super) enum Why {
     NoPath,
     #[error("the kernel has no rules for it: {0}")]
     Kernel(String),
+    #[error("{0}")]
+    Firewall(String),
     #[error(
         "this machine translates its address (DNAT), as kube-proxy does; name the servers behind that address instead"
     )]
@@ -73,6 +75,7 @@ fn label(state: &Result<(), Why>) -> &'static str {
         Err(Why::Down(_)) => "server_down",
         Err(Why::NoPath) => "no_path",
         Err(Why::Kernel(_)) => "kernel_refuses",
+        Err(Why::Firewall(_)) => "firewall",
         Err(Why::Translated) => "translated",
         Err(Why::NotDelivered(_)) => "not_delivered",
         Err(Why::NoReturn(_)) => "no_return_path",
@@ -185,11 +188,15 @@ impl Part for Interceptor {
     }
 
     fn troubles(&self) -> Vec<String> {
-        self.problems(|why| *why != Why::Starting && !why.is_fault())
+        self.problems(|why| !matches!(why, Why::Starting | Why::Firewall(_)) && !why.is_fault())
     }
 
     fn faults(&self) -> Vec<String> {
         [self.problems(Why::is_fault), self.0.retries.faults()].concat()
+    }
+
+    fn external_faults(&self) -> Vec<String> {
+        self.problems(|why| matches!(why, Why::Firewall(_)))
     }
 
     /// Ending the interception resets its connections, so the other parts drain first.

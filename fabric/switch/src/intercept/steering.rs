@@ -144,6 +144,11 @@ impl Interceptor {
                 rules.0.extend((passes && !clients.is_empty()).then(|| (address, clients.clone())));
             }
         }
+        if !rules.0.is_empty()
+            && let Some(refusal) = self.0.firewall.lock().refusal()
+        {
+            withdraw(&mut rules, &mut outcomes, &Why::Firewall(refusal.to_owned()));
+        }
         let bypass = self.review(&rules, netfilter.is_some());
         let host_interface =
             self.0.workers.get().and_then(|workers| if_nametoindex(&*workers.interface).ok());
@@ -152,14 +157,21 @@ impl Interceptor {
             let mut netfilter = netfilter.map_or_else(Netfilter::open, Ok)?;
             netfilter.apply(nftables::ruleset(&rules, &bypass, &machine)).map(|()| netfilter)
         });
-        if let Some(Err(error)) = &applied {
-            outcomes.extend(
-                std::mem::take(&mut rules.0).into_keys().map(|at| (at, Err(Why::Kernel(error.to_string())))),
-            );
+        match &applied {
+            Some(Ok(_)) => self.0.firewall.lock().note_renewal(),
+            Some(Err(error)) => withdraw(&mut rules, &mut outcomes, &Why::Kernel(error.to_string())),
+            None => {}
         }
         let mut known = self.0.outcomes.lock();
         for server in rules.0.keys().filter(|server| known.get(server) != Some(&Ok(()))) {
             tracing::info!(%server, "connections to a server are intercepted");
+        }
+        for (server, outcome) in
+            outcomes.iter().filter(|(server, outcome)| known.get(server) != Some(outcome))
+        {
+            if let Err(why @ Why::Firewall(_)) = outcome {
+                tracing::warn!(%server, "a server is not intercepted: {why}");
+            }
         }
         self.publish(Diverted { rules, bypass });
         *known = outcomes;
@@ -204,4 +216,9 @@ impl Interceptor {
             tracing::info!(%client, %server, "the bypass of a client has ended");
         }
     }
+}
+
+/// Removes all rules, and gives their servers this reason.
+fn withdraw(rules: &mut Rules, outcomes: &mut Outcomes, why: &Why) {
+    outcomes.extend(std::mem::take(&mut rules.0).into_keys().map(|server| (server, Err(why.clone()))));
 }

@@ -204,7 +204,7 @@ impl Evaluation<'_> {
                 continue;
             }
             let outcome = match &rule.verdict {
-                Verdict::Accept => Outcome::certain(End::Accept),
+                Verdict::Accept | Verdict::Unknown => Outcome::certain(End::Accept),
                 Verdict::Drop => Outcome::certain(End::Drop),
                 Verdict::Return => Outcome::certain(End::Return),
                 Verdict::Jump(target) | Verdict::Goto(target) => self.chain(&name.sibling(target), depth + 1),

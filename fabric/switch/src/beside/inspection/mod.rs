@@ -14,7 +14,7 @@ mod programs;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use node_part::config::{Document, Located};
@@ -28,10 +28,6 @@ use crate::{Config, ruleset};
 
 /// The pause between two inspections.
 const INTERVAL: Duration = Duration::from_secs(4);
-/// In the long run, reading the firewall takes at most one part in this many of the time, even if a large ruleset changes all the time.
-const READING_SHARE: u32 = 50;
-/// The time that reading the firewall may take beyond its share. So some changes in a row are found at once, also in a large ruleset.
-const READING_BURST: Duration = Duration::from_secs(10);
 /// The setting that gives the packets of all bridges to the families `ip` and `inet`. It exists only while `br_netfilter` is loaded.
 const CALL_IPTABLES: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 
@@ -169,24 +165,19 @@ struct FirewallWatch {
     /// The inputs of the last successful reading: the bridge, and the generation of the ruleset.
     inputs: Option<(Bridge, Option<u32>)>,
     obstacles: Vec<Obstacle>,
-    /// The time at which the readings so far are within their share again.
-    repaid_at: Option<Instant>,
+    budget: ruleset::ReadingBudget,
 }
 
 impl FirewallWatch {
     fn obstacles(&mut self, bridge: Bridge) -> &[Obstacle] {
-        let start = Instant::now();
         let inputs = (bridge, ruleset::generation());
-        let debt =
-            self.repaid_at.map_or(Duration::ZERO, |repaid_at| repaid_at.saturating_duration_since(start));
-        if self.inputs.as_ref() == Some(&inputs) || debt > READING_BURST * READING_SHARE {
-            return &self.obstacles;
+        if self.inputs.as_ref() != Some(&inputs)
+            && let Some(read) = self.budget.spend(|| read_obstacles(&inputs.0))
+        {
+            // A failure may end without a change of the ruleset, for example when `nft` is installed.
+            self.inputs = if read.is_ok() { Some(inputs) } else { None };
+            self.obstacles = read.unwrap_or_else(|unreadable| vec![unreadable]);
         }
-        let read = read_obstacles(&inputs.0);
-        // A failure may end without a change of the ruleset, for example when `nft` is installed.
-        self.inputs = if read.is_ok() { Some(inputs) } else { None };
-        self.obstacles = read.unwrap_or_else(|unreadable| vec![unreadable]);
-        self.repaid_at = Some(start + debt + start.elapsed() * READING_SHARE);
         &self.obstacles
     }
 }

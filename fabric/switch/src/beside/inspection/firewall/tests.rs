@@ -1,7 +1,6 @@
 //! Evaluates the output of the real `nft`, each time in a new network namespace.
 
 use super::{Bridge, obstacles};
-use crate::programs;
 use crate::ruleset::Ruleset;
 
 const ALL: Option<bool> = Some(true);
@@ -17,21 +16,14 @@ fn bridge(calls_iptables: bool) -> Bridge {
     Bridge { name: "br0".to_owned(), ports: vec!["eth1".to_owned(), "eth2".to_owned()], calls_iptables }
 }
 
-fn ruleset(script: &str) -> Ruleset {
-    let script = format!("{script}\nnft --json --terse list ruleset");
-    let output = programs::command("unshare").args(["--net", "sh", "-ec", &script]).output().unwrap();
-    assert!(output.status.success(), "{script}: {output:?}");
-    Ruleset::parse(&output.stdout[..]).unwrap()
-}
-
 /// Checks which share of the packets the firewall of `script` drops, and that the remedy ends the finding.
 #[track_caller]
 fn check(script: &str, dropped: Option<bool>) {
-    let found = obstacles(&ruleset(script), &bridge(true));
+    let found = obstacles(&Ruleset::of_script(script), &bridge(true));
     assert_eq!(found.first().map(|obstacle| obstacle.is_total), dropped, "{script}");
     if let Some(obstacle) = found.first() {
         let remedy = obstacle.remedy.split('`').nth(1).unwrap();
-        let left = obstacles(&ruleset(&format!("{script}\n{remedy}")), &bridge(true));
+        let left = obstacles(&Ruleset::of_script(&format!("{script}\n{remedy}")), &bridge(true));
         assert!(left.is_empty(), "{script}: {left:?}");
     }
 }
@@ -107,7 +99,7 @@ fn root_the_family_bridge_sees_the_ports() {
 #[test]
 fn root_without_br_netfilter_only_the_family_bridge_counts() {
     for (family, count) in [("ip", 0), ("inet", 0), ("bridge", 1)] {
-        let ruleset = ruleset(&nft(family, "forward", "policy drop"));
+        let ruleset = Ruleset::of_script(&nft(family, "forward", "policy drop"));
         assert_eq!(obstacles(&ruleset, &bridge(false)).len(), count, "{family}");
     }
 }
