@@ -72,10 +72,11 @@ fuzz_target!(|input: &[u8]| {
     };
     assert_eq!(rewrite(3), rewrite(usize::MAX));
     let mut page = Page::new(links.rewriter(&hub).expect("a few short texts"), Coding::Gzip);
-    _ = (
-        page.rewrite(Some(input)).and_then(|_| page.rewrite(None)),
-        Challenge::parse(&text).map(|challenge| challenge.token_url()),
-    );
+    page.push(input.to_vec().into());
+    if std::iter::from_fn(|| page.next_piece().transpose()).all(|piece| piece.is_ok()) {
+        _ = page.finish();
+    }
+    _ = Challenge::parse(&text).map(|challenge| challenge.token_url());
     let lines = text.lines().filter_map(|line| line.split_once(':'));
     let mut headers =
         lines.filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?))).collect();

@@ -76,6 +76,26 @@ fn a_full_budget_fails_no_download_over_quic_and_counts_each_chunk_once() {
     }
 }
 
+#[test]
+fn stalled_readers_of_a_page_that_inflates_take_little_memory_and_stop_nobody() {
+    const PAGE_READERS: usize = 100;
+    let shell = Shell::new();
+    shell.run("yes '<a href=\"/x\">' | head -c 20M | gzip >page.gz");
+    let packed = std::fs::read(shell.home.join("page.gz")).unwrap();
+    let origin = Origin::start(move |_| Reply::new(200, packed.clone()).with("content-encoding", "gzip"));
+    let nodes = Nodes::start_each([&origin.section("web", "kind = 'pypi'"), ""]);
+    let address = listener(&nodes[0], "files").trim_start_matches("http://").parse().unwrap();
+    let before = peak_resident_bytes(nodes[0].pid());
+
+    let request = |index| stalled_reader(address, index, "web/simple/tool/");
+    let _readers: Vec<TcpStream> = (0..PAGE_READERS).map(request).inspect(assert_begins).collect();
+    let page = get(&nodes.url(0, "web/simple/tool/"), &[]);
+    assert!(page.is_whole && page.body.len() > 20 * MIB && page.body.starts_with(b"<a href=\"/web/x\">"));
+    let grown = (peak_resident_bytes(nodes[0].pid()) - before) as usize;
+    assert!(grown < PAGE_READERS * MIB, "{grown}");
+    assert!(nodes[0].metric("smartswitch_buffers_bytes") as usize >= PAGE_READERS * MIB / 4);
+}
+
 /// A node with the Helm chart's default limit has more than this budget.
 #[test]
 fn thirty_two_downloads_at_a_time_are_cached_with_a_budget_of_96_mib() {

@@ -60,7 +60,7 @@ use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
 use fabric_web::{Outcome, Reason, cookies, decision, seek};
 use futures_util::FutureExt as _;
-use node_budget::limit;
+use node_budget::{Lane, limit};
 use node_part::http::OnDemand;
 
 use crate::bandwidth::Limiter;
@@ -98,6 +98,7 @@ pub(crate) struct Web {
     pub(crate) fragile: Arc<()>,
     pub(crate) purges: Arc<PurgeBarrier>,
     cache: Arc<Cache>,
+    page_decoders: Lane,
 }
 
 impl Web {
@@ -116,8 +117,16 @@ impl Web {
             sites: Arc::clone(&sites),
             records: Arc::clone(&records),
         };
+        let page_decoders = page::decoder_lane(content.budget());
         let cache = Arc::new(Cache::new(content, store, Arc::clone(&sites), records, upstream, config));
-        Arc::new(Self { sites, peer_limiter: Arc::default(), purges, fragile: Arc::default(), cache })
+        Arc::new(Self {
+            sites,
+            peer_limiter: Arc::default(),
+            purges,
+            fragile: Arc::default(),
+            cache,
+            page_decoders,
+        })
     }
 
     pub(crate) fn fills(&self) -> [Fill; 2] {
@@ -183,7 +192,7 @@ impl Web {
         let request = Arc::new(request);
         let mut answer = self.respond(&request, body).await;
         if let Some(rewrite) = rewrite {
-            rewrite.apply(&request, &mut answer, self.cache.content.budget());
+            rewrite.apply(&request, &mut answer, self.cache.content.budget(), &self.page_decoders);
         }
         answer
     }

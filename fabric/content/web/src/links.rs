@@ -113,6 +113,7 @@ pub struct Rewriter {
     finder: Finder,
     /// The length of the longest text that is replaced.
     max_text_len: usize,
+    max_growth: usize,
     replacements: Vec<String>,
     /// The end of the last piece. A text may begin there.
     held: Vec<u8>,
@@ -125,8 +126,14 @@ impl Rewriter {
         let texts: Vec<&str> = pairs.iter().map(|[from, _]| from.as_str()).collect();
         let finder = Finder::new(&texts)?;
         let max_text_len = texts.iter().map(|text| text.len()).max().unwrap_or(0);
+        let max_growth = pairs.iter().map(|[from, to]| to.len().div_ceil(from.len())).fold(1, usize::max);
         let replacements = pairs.into_iter().map(|[_, to]| to).collect();
-        Some(Self { finder, max_text_len, replacements, held: Vec::new() })
+        Some(Self { finder, max_text_len, max_growth, replacements, held: Vec::new() })
+    }
+
+    /// Returns how many times longer a page can become.
+    pub(crate) fn max_growth(&self) -> usize {
+        self.max_growth
     }
 
     /// Takes the next piece, or `None` at the end of the page. Returns the bytes that are ready.

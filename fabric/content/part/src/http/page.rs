@@ -2,22 +2,29 @@
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderValue, Method, StatusCode, header};
-use bytes::Bytes;
 use fabric_web::fields;
 use fabric_web::links::{Links, Rewriter};
 use fabric_web::page::{Coding, Page};
 use fabric_web::sha256::REPR_DIGEST;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use node_budget::{Budget, Priority};
+use futures_util::{Stream, TryFutureExt as _, TryStreamExt as _, stream};
+use node_budget::{Budget, Lane, Priority, limit};
 use node_part::BoxError;
 
 use super::message::fetched::PeerResponse;
-use super::message::response::holding;
 use super::request::ClientRequest;
 
 /// The memory of a gzip encoder with its buffers. If the budget lacks it, a page is sent uncompressed.
 const ENCODER_BYTES: u64 = 512 << 10;
+/// The memory of a gzip decoder with its buffers, and of one rewritten piece. If the budget lacks it, a page waits.
+const DECODER_BYTES: u64 = 256 << 10;
+/// Pages that are decompressed at a time while the budget is used up.
+const LANE_SLOTS: usize = 16;
 static GZIP: HeaderValue = HeaderValue::from_static("gzip");
+
+/// Returns the lane in which pages wait for the memory of their decoders.
+pub(super) fn decoder_lane(budget: &Budget) -> Lane {
+    Lane::new(budget, limit::scaled_len(LANE_SLOTS))
+}
 
 /// The rewriting of the response to one request for a page.
 pub(super) struct Rewrite {
@@ -43,7 +50,13 @@ impl Rewrite {
     }
 
     /// Rewrites a page, and decompresses any response for a client without gzip. It keeps its validators, and loses its length.
-    pub(super) fn apply(self, request: &ClientRequest, answer: &mut PeerResponse, budget: &Budget) {
+    pub(super) fn apply(
+        self,
+        request: &ClientRequest,
+        answer: &mut PeerResponse,
+        budget: &Budget,
+        decoders: &Lane,
+    ) {
         let PeerResponse { response, facts } = answer;
         let is_gzip = match response.headers().get(header::CONTENT_ENCODING) {
             Some(encoding) if encoding != GZIP => return,
@@ -75,8 +88,16 @@ impl Rewrite {
             (true, Some(_)) => Coding::Gzip,
             (true, None) => Coding::Gunzip,
         };
-        let body = rewritten(std::mem::take(response.body_mut()), Page::new(rewriter, coding));
-        *response.body_mut() = holding(body, encoder_memory);
+        let (body, decoders) = (std::mem::take(response.body_mut()), decoders.clone());
+        let pieces = async move {
+            let decoder_memory =
+                if coding == Coding::Plain { None } else { Some(decoders.acquire(DECODER_BYTES).await) };
+            let hold_memory = move |_: &_| {
+                let _held = (&decoder_memory, &encoder_memory);
+            };
+            Ok(rewritten(body, Page::new(rewriter, coding)).inspect_ok(hold_memory))
+        };
+        *response.body_mut() = Body::from_stream(pieces.try_flatten_stream());
         facts.may_be_rewritten = true;
     }
 }
@@ -94,22 +115,21 @@ fn rewriter(ClientRequest { http, site, .. }: &ClientRequest) -> Option<Rewriter
     links.rewriter(links.resolve(&http.path).0)
 }
 
-fn rewritten(body: Body, mut page: Page) -> Body {
-    let piece_len = page.max_piece_len();
-    let split = move |data: Bytes| {
-        let starts = (0..data.len()).step_by(piece_len);
-        stream::iter(starts).then(move |start| {
-            let piece = data.slice(start..data.len().min(start + piece_len));
-            async move {
-                // A large page takes long to rewrite, and other connections share the thread.
-                if start > 0 {
-                    tokio::task::yield_now().await;
-                }
-                Ok::<_, BoxError>(Some(piece))
+fn rewritten(body: Body, page: Page) -> impl Stream<Item = Result<Vec<u8>, BoxError>> {
+    stream::try_unfold(Some((body.into_data_stream(), page)), |state| async move {
+        let Some((mut input, mut page)) = state else { return Ok(None) };
+        // A large page takes long to rewrite, and other connections share the thread.
+        if !page.needs_input() {
+            tokio::task::yield_now().await;
+        }
+        loop {
+            if let Some(piece) = page.next_piece()? {
+                return Ok(Some((piece, Some((input, page)))));
             }
-        })
-    };
-    let pieces = body.into_data_stream().map_err(BoxError::from).map_ok(split).try_flatten();
-    let with_end = pieces.chain(stream::iter([Ok(None)]));
-    Body::from_stream(with_end.map(move |piece| Ok::<_, BoxError>(page.rewrite(piece?.as_deref())?)))
+            match input.try_next().await? {
+                Some(data) => page.push(data),
+                None => return Ok(Some((page.finish()?, None))),
+            }
+        }
+    })
 }
