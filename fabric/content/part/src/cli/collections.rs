@@ -127,7 +127,14 @@ struct OriginClient {
     headers: Headers,
     /// Waits for the end of a rate limit. Without it, a request fails with [`Limited`].
     pacer: Option<Arc<Pacer>>,
+    /// Maximum length of a response's body.
+    max_body_bytes: u64,
 }
+
+/// A response is longer than its limit in bytes. Another attempt would not help.
+#[derive(Debug, thiserror::Error)]
+#[error("a response of the origin is larger than the limit of {} MiB; check the name, and `url` and `kind` of the origin", .0 >> 20)]
+struct TooLarge(u64);
 
 struct Response {
     status: StatusCode,
@@ -140,7 +147,13 @@ impl OriginClient {
         let node = options.node.url_for_credentials().map_err(|error| error.to_string())?;
         let client = Client::for_lists(node, TIMEOUT)?;
         let pacer = Some(Arc::clone(&options.pacer));
-        Ok(Self { client, front: encode(name), headers: options.headers.clone(), pacer })
+        Ok(Self {
+            client,
+            front: encode(name),
+            headers: options.headers.clone(),
+            pacer,
+            max_body_bytes: MAX_PAGE,
+        })
     }
 
     /// Returns a client for requests that are a part of another attempt.
@@ -177,8 +190,10 @@ impl OriginClient {
             self.client.send(method, target, |target| credentials.headers(method.as_str(), target))?;
         check_rate_limit(&response)?;
         let (status, headers, mut body) = (response.status(), response.headers().clone(), Vec::new());
-        if response.take(MAX_PAGE + 1).read_to_end(&mut body)? as u64 > MAX_PAGE {
-            return Err(format!("a page of the origin's list has more than {} MiB", MAX_PAGE >> 20).into());
+        let limit = self.max_body_bytes;
+        let is_announced = method != Method::HEAD && response.content_length() > Some(limit);
+        if is_announced || response.take(limit + 1).read_to_end(&mut body)? as u64 > limit {
+            return Err(TooLarge(limit).into());
         }
         Ok(Response { status, headers, body })
     }
@@ -190,7 +205,7 @@ impl OriginClient {
         for pause in retries::pauses() {
             let is_final = match &response {
                 Ok(response) => !decision::is_unavailable(response.status),
-                Err(error) => error.is::<Limited>() || error.is::<Stopped>(),
+                Err(error) => error.is::<Limited>() || error.is::<Stopped>() || error.is::<TooLarge>(),
             };
             if is_final {
                 break;

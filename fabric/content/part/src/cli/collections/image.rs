@@ -25,6 +25,8 @@ const DOCKER_HUB: &str = "registry-1.docker.io";
 const TOKEN_TTL: Duration = Duration::from_secs(20);
 /// Manifests of one image, at most.
 const MAX_MANIFESTS: usize = 1024;
+/// Maximum length of a manifest, as in containerd and in the OCI distribution specification.
+const MAX_MANIFEST_BYTES: u64 = 4 << 20;
 
 /// Whether a path names an image. That of a single manifest or blob begins with `v2/`.
 pub(super) fn is_image(path: &str) -> bool {
@@ -117,6 +119,7 @@ struct Login {
 impl Login {
     /// Asks the registry which login it wants for a manifest.
     fn new(mut origin: OriginClient, place: &Place, manifest: &str) -> Result<Self, BoxError> {
+        origin.max_body_bytes = MAX_MANIFEST_BYTES;
         let given = origin.authorization().map(str::to_owned);
         origin.headers.retain(|(name, _)| name != "authorization");
         origin.headers.push(("accept".to_owned(), MANIFEST_TYPES.to_owned()));
