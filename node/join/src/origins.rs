@@ -62,10 +62,19 @@ pub fn shareable(origin: &Table) -> Option<Table> {
 }
 
 /// Like [`shareable`], but also returns `None` if a node of this release would reject the section, or would drop one of its keys.
+/// An origin that [demands a certificate](demands_certificate) is never copied, because its copy would demand none.
 pub fn shareable_with(release: Release, origin: &Table) -> Option<Table> {
+    if demands_certificate(origin) {
+        return None;
+    }
     let shared = shareable(origin)?;
     let is_known = Addition::used_by("origin", &shared).iter().all(|addition| addition.release <= release);
     is_known.then_some(shared)
+}
+
+/// Whether an origin has a `client_ca`. Only nodes with such a section serve it.
+pub fn demands_certificate(origin: &Table) -> bool {
+    origin.get("tls").is_some_and(|tls| tls.get("client_ca").is_some())
 }
 
 /// Returns the items of a list, or else the value itself.

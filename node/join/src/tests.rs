@@ -205,6 +205,15 @@ fn origins_lose_what_is_local_and_those_with_secrets_stay() {
 }
 
 #[test]
+fn a_joining_node_gets_no_copy_that_would_lack_the_client_ca() {
+    let release = Release::of_joining_node(Some(env!("CARGO_PKG_VERSION")));
+    for (tls, is_copied) in [("key = '/key'", true), ("key = '/key', client_ca = '/ca'", false)] {
+        let origin = format!("name = 'a'\nurl = 'https://hub.example/'\ntls = {{ {tls} }}").parse().unwrap();
+        assert_eq!(shareable_with(release, &origin).is_some(), is_copied, "{tls}");
+    }
+}
+
+#[test]
 fn a_joining_node_gets_no_origin_that_is_too_new_for_it() {
     let token = serde_json::json!(token(&mut Random::new(1)));
     let former_request = serde_json::json!({ "join": { "token": token, "name": "a" } }).to_string();

@@ -38,7 +38,7 @@ pub use version_1::AcceptedConnect;
 
 use crate::limits::{Admission, Connections};
 use crate::metrics::Metrics;
-use crate::tls::{Acceptor, Stream};
+use crate::tls::{Acceptor, ClientCa, Stream};
 use crate::{BoxError, Draining, listen};
 
 /// The first byte that a client of TLS sends.
@@ -60,6 +60,8 @@ pub struct Peer {
     pub address: IpAddr,
     /// Whether it uses TLS.
     pub is_encrypted: bool,
+    /// The CA that has signed its certificate, if the port has demanded one.
+    pub client_ca: Option<ClientCa>,
     /// The ends of the connection: the client's and the server's. `None` for a request that another node passes on.
     pub ends: Option<(SocketAddr, SocketAddr)>,
     /// The [number](next_connection) of the connection. Unlike its `ends`, no later connection has the same one.
@@ -179,6 +181,7 @@ impl Server {
             let mut draining = draining.clone();
             let connection = async move {
                 let ends = Some((client, tcp.local_addr()?));
+                let client_ca = tls.as_ref().and_then(|tls| tls.client_ca);
                 let (stream, http2_start) = tokio::select! {
                     biased;
                     greeted = timeout(streams.limits.headers, greet(tcp, tls, versions)) => greeted??,
@@ -186,8 +189,13 @@ impl Server {
                 };
                 let is_encrypted = matches!(stream, Stream::Tls(_));
                 let address = client.ip().to_canonical();
-                let service =
-                    service(Peer { address, is_encrypted, ends, connection: Some(next_connection()) });
+                let service = service(Peer {
+                    address,
+                    is_encrypted,
+                    client_ca,
+                    ends,
+                    connection: Some(next_connection()),
+                });
                 if let Some(start) = http2_start {
                     return Ok(Box::pin(streams.serve(start, stream, service, draining)).await?);
                 }
@@ -259,7 +267,7 @@ async fn handshake(
     tcp.set_nodelay(true)?;
     let Some(tls) = tls else { return Ok(Stream::Plain(tcp)) };
     let mut first = [HANDSHAKE];
-    if !tls.checks_clients && tcp.peer_addr()?.ip() == tcp.local_addr()?.ip() {
+    if tls.client_ca.is_none() && tcp.peer_addr()?.ip() == tcp.local_addr()?.ip() {
         tcp.peek(&mut first).await?;
     }
     if first == [HANDSHAKE] { tls.accept_offering(tcp, protocol).await } else { Ok(Stream::Plain(tcp)) }

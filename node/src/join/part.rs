@@ -180,7 +180,8 @@ impl Server {
         tracing::info!(%node, %client, name, token = token.id(), "a node has joined");
         self.joined.fetch_add(1, Relaxed);
         let copy = |origin: &Table| origins::shareable_with(release, origin);
-        let relayed = origins.iter().filter(|origin| copy(origin).is_none());
+        let relayed =
+            origins.iter().filter(|origin| copy(origin).is_none() && !origins::demands_certificate(origin));
         Ok(Reply::Welcome(Box::new(Welcome {
             node: Id(node),
             ca: self.issuer.ca().pem.clone(),

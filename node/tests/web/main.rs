@@ -22,6 +22,7 @@ mod s3;
 
 // Rules that hold for all clients.
 mod absent;
+mod client_ca;
 mod commands;
 mod connect;
 mod credentials;

@@ -176,6 +176,7 @@ impl ContentPart {
             web: Arc::clone(&web),
             sampling,
             logs_requests: AtomicBool::default(),
+            demands_certificates: AtomicBool::default(),
             folder_requests: Counter::default(),
             port: config.listen.port(),
         });
@@ -250,6 +251,8 @@ impl ContentPart {
         self.pools.configure(config);
         self.web.peer_limiter.set(config.peer_bandwidth);
         self.frontend.logs_requests.store(config.log_requests, Ordering::Relaxed);
+        let demands_certificates = config.tls.as_ref().is_some_and(|tls| tls.client_ca.is_some());
+        self.frontend.demands_certificates.store(demands_certificates, Ordering::Relaxed);
         self.listeners().serve(bound, self.versions(), &self.server, &self.frontend);
         self.intercepted().serve(config, &self.server, &self.frontend);
     }

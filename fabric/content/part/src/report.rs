@@ -40,6 +40,7 @@ pub(crate) fn origin_digests(config: &Config) -> Vec<Setting> {
             Place::Folder(_) => settings.push(url(name, "folder")),
             Place::Web(web) => {
                 settings.push(url(name, &format!("{}{}", web.place.root(), web.place.path())));
+                settings.push(Setting::new("origin", name, "client_ca", &web.client_ca().is_some()));
                 settings.extend(rule_digests(name, web));
             }
         }

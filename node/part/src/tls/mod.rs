@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use naming::Digest;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::client::Resumption;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -48,6 +49,17 @@ pub struct Tls {
     pub client_ca: Option<PathBuf>,
 }
 
+impl Tls {
+    /// Returns the CA of which clients need a certificate.
+    pub fn demanded_ca(&self) -> Option<ClientCa> {
+        self.client_ca.as_ref().map(|path| ClientCa(Digest::of(path.as_os_str().as_encoded_bytes())))
+    }
+}
+
+/// Identifies a `client_ca` by its path, so that it stays the same when the file is renewed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientCa(Digest);
+
 /// `[pool.server_tls]`: TLS to servers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServerTls {
@@ -67,8 +79,8 @@ const KEPT_SESSIONS: usize = 4096;
 /// The listening side.
 pub struct Acceptor {
     tls: Arc<Renewable<ServerConfig>>,
-    /// Whether clients need certificates.
-    pub(crate) checks_clients: bool,
+    /// The CA of which clients need a certificate.
+    pub client_ca: Option<ClientCa>,
 }
 
 impl Acceptor {
@@ -78,10 +90,7 @@ impl Acceptor {
     /// [`TlsError`] names the file and what to do.
     pub fn open(tls: &Tls, section: &str) -> Result<Self, TlsError> {
         let (files, section) = (tls.clone(), section.to_owned());
-        Ok(Self {
-            tls: Renewable::open(move || Self::read(&files, &section))?,
-            checks_clients: tls.client_ca.is_some(),
-        })
+        Ok(Self { tls: Renewable::open(move || Self::read(&files, &section))?, client_ca: tls.demanded_ca() })
     }
 
     fn read(tls: &Tls, section: &str) -> Result<ServerConfig, TlsError> {

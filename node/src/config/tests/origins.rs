@@ -33,3 +33,10 @@ fn permission_folders_may_have_only_some_immutable_files() {
         good(&FOLDERS.replace("'/lake/sets/*'", paths));
     }
 }
+
+#[test]
+fn an_origin_that_demands_a_certificate_is_not_intercepted() {
+    let text = "[content]\n[[origin]]\nname = 'a'\nurl = 'http://10.0.0.1/'\nintercept = true\nlisten = '127.0.0.1:5000'\n\
+        tls = { certificate = '/a', key = '/b', client_ca = '/c' }";
+    assert_problem(text, "which an intercepted client cannot show");
+}

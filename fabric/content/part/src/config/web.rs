@@ -17,7 +17,7 @@ use naming::{Digest, Rack};
 use node_part::config::values::{integer, tls};
 use node_part::config::{Document, Reader};
 use node_part::secret_url::SecretUrl;
-use node_part::tls::Tls;
+use node_part::tls::{ClientCa, Tls};
 
 use super::node_names;
 
@@ -130,6 +130,21 @@ impl WebOrigin {
         Digest::of(format!("url {}", self.url.expose()).as_bytes())
     }
 
+    /// Returns the digest that all origins of its `group` have. Origins with different `client_ca` share no bodies.
+    pub(crate) fn group_identity(&self) -> Option<Digest> {
+        let group = self.group.as_ref()?;
+        let text = match self.tls.as_ref().and_then(|tls| tls.client_ca.as_ref()) {
+            Some(ca) => format!("client_ca {ca:?} group {group}"),
+            None => format!("group {group}"),
+        };
+        Some(Digest::of(text.as_bytes()))
+    }
+
+    /// Returns the CA of which each reader of the origin needs a certificate, at any port.
+    pub(crate) fn client_ca(&self) -> Option<ClientCa> {
+        self.tls.as_ref()?.demanded_ca()
+    }
+
     /// Returns a note for `check` if another `kind` fits the origin's host better.
     pub(crate) fn suggestion(&self, name: &str) -> Option<String> {
         let kind = self.kind?;
@@ -189,6 +204,10 @@ impl WebOrigin {
                 "[origin.tls] is for the origin's own address",
                 "give `listen`, or use [content.tls]",
             );
+        }
+        if intercept.is_some() && tls.as_ref().is_some_and(|tls| tls.client_ca.is_some()) {
+            let problem = "`client_ca` demands a certificate, which an intercepted client cannot show";
+            table.error(&table.span, problem, "remove `intercept`, or `client_ca` in [origin.tls]");
         }
         let (url, place) = url?;
         rules.credentials = credentials.unwrap_or_else(|| Credentials::of_host(place.host()));

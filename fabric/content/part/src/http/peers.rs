@@ -113,6 +113,10 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
+    // With this status, a peer that has another source uses that one. Any other peer passes the text on to its client.
+    if header.demands_certificate != site.client_ca.is_some() {
+        return Some((StatusCode::MISDIRECTED_REQUEST, site.certificate_refusal()).into_response().into());
+    }
     let by_name = match header.by_name.as_deref() {
         None => ByName::Never,
         Some([]) => ByName::Any,
@@ -130,6 +134,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     let peer = Peer {
         address: header.client.parse().ok()?,
         is_encrypted: header.is_encrypted,
+        client_ca: None,
         ends: None,
         connection: None,
     };

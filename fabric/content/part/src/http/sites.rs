@@ -15,8 +15,10 @@ use fabric_content::sources::OriginBudget;
 use fabric_web::{Reason, Rules, Sha256, name, npm};
 use naming::{Component, Digest, Name, NodeId, Rack};
 use node_budget::Budget;
+use node_part::http::Peer;
 use node_part::metrics::Metrics;
 use node_part::report::Traffic;
+use node_part::tls::ClientCa;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use percent_encoding::percent_decode_str;
 use tokio::sync::OnceCell;
@@ -49,6 +51,8 @@ pub(crate) struct Site {
     /// The same for all origins that share bodies with equal digests.
     group: Digest,
     pub(super) rules: Arc<Rules>,
+    /// The CA of which each reader needs a certificate.
+    pub(super) client_ca: Option<ClientCa>,
     /// `None` if only other nodes have the origin.
     pub(super) server: Option<Server>,
     /// The rack of the server, if the operator has named it.
@@ -110,6 +114,14 @@ impl Site {
         place.has_host(host) || self.rules.host_of_client && place.bucket(host).is_some()
     }
 
+    /// Returns the text for a client that lacks the certificate which the origin demands.
+    pub(super) fn certificate_refusal(&self) -> String {
+        format!(
+            "origin {} demands a client certificate: read it at its own `listen`, at a node whose [origin.tls] has `client_ca`\n",
+            self.name
+        )
+    }
+
     /// Returns the name under which the body with a digest is noted once it is checked.
     pub(super) fn digest_name(&self, digest: Option<Sha256>) -> Option<Name> {
         name::of_digest(&self.group, digest?).ok()
@@ -120,6 +132,14 @@ impl Target {
     /// Whether this node reaches the origin itself.
     pub(crate) fn is_own(&self) -> bool {
         self.site.server.is_some()
+    }
+
+    /// Checks that a client has shown the certificate that the origin demands. The error is the text for the client.
+    pub(crate) fn check_certificate(&self, client: Peer) -> Result<(), String> {
+        if self.site.client_ca.is_none_or(|demanded| client.client_ca == Some(demanded)) {
+            return Ok(());
+        }
+        Err(self.site.certificate_refusal())
     }
 
     /// Returns the counters of the origin's responses.
@@ -215,10 +235,8 @@ impl Sites {
             name: name.to_owned(),
             identity,
             former_identity: origin.former_identity(),
-            group: origin
-                .group
-                .as_ref()
-                .map_or(identity, |group| Digest::of(format!("group {group}").as_bytes())),
+            group: origin.group_identity().unwrap_or(identity),
+            client_ca: origin.client_ca(),
             rules: Arc::new(origin.rules.clone()),
             server: Some(Server::new(origin.place.clone(), client, origin.parallel_ranges)),
             permits,
@@ -241,6 +259,7 @@ impl Sites {
             identity,
             former_identity: identity,
             group: identity,
+            client_ca: None,
             rules,
             server: None,
             rack: None,

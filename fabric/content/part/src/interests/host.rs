@@ -1,6 +1,7 @@
 //! Answers the question of a worker from a folder or from the HTTP cache.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,6 +55,10 @@ impl Host {
     }
 
     async fn find(&self, question: &Question<'_>) -> Option<(Known, Duration)> {
+        // An Interest cannot show a certificate.
+        if self.frontend.demands_certificates.load(Ordering::Relaxed) {
+            return None;
+        }
         let wanted = question.subject.wanted()?;
         let path = url_path(wanted.file.strip_prefix(self.frontend.files.root().as_name())?)?;
         if self.is_of_server(&path).await {

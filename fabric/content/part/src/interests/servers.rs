@@ -97,7 +97,13 @@ impl Servers {
 
     /// Sends a request to the cache, and follows the redirects that stay within the node's HTTP origins.
     async fn get(&self, path: &str, range: Option<&str>, client: Ipv4Addr) -> Option<(Outcome, Response)> {
-        let peer = Peer { address: client.into(), is_encrypted: false, ends: None, connection: None };
+        let peer = Peer {
+            address: client.into(),
+            is_encrypted: false,
+            client_ca: None,
+            ends: None,
+            connection: None,
+        };
         let mut target = path.to_owned();
         for _ in 0..=MAX_REDIRECTS {
             let mut request = Request::get(&target).header(header::ACCEPT_ENCODING, "identity");

@@ -23,7 +23,7 @@ use crate::http::clock::WallClock;
 use crate::http::message::rate_limit::{LastRateLimit, RateLimit};
 use crate::http::message::response::retry_after;
 use crate::reply::is_copy;
-use crate::server::frontend::{Frontend, THIS_NODE};
+use crate::server::frontend::{Frontend, Prefetch, THIS_NODE};
 
 /// Begins the error for a file that the cache does not store, in all releases.
 pub(crate) const UNCACHEABLE: &str = "it cannot be cached";
@@ -249,7 +249,7 @@ impl Prefetcher {
         watch: &LimitWatch,
         report: &mut Report,
     ) -> Result<Response, BoxError> {
-        let mut request = Request::get(uri).body(Body::empty())?;
+        let mut request = Request::get(uri).extension(Prefetch).body(Body::empty())?;
         *request.headers_mut() = headers;
         let reply = self.frontend.answer(None, THIS_NODE, request).await;
         let outcome = reply.extensions().get::<Outcome>().copied();

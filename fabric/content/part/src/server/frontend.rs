@@ -40,6 +40,7 @@ use upload::Upload;
 pub(crate) const THIS_NODE: Peer = Peer {
     address: std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST),
     is_encrypted: false,
+    client_ca: None,
     ends: None,
     connection: None,
 };
@@ -50,6 +51,10 @@ const JOINING_POLL: Duration = Duration::from_millis(10);
 /// The polling interval of a request that waits for a deferred purge.
 const PURGE_POLL: Duration = Duration::from_millis(20);
 
+/// Marks the request of a prefetch. It needs no client certificate, because its bytes stay in the cache.
+#[derive(Clone, Copy)]
+pub(crate) struct Prefetch;
+
 /// Gives each request to its origin: to the relay, or to a folder.
 pub(crate) struct Frontend {
     pub(crate) files: Arc<Files>,
@@ -57,6 +62,8 @@ pub(crate) struct Frontend {
     /// Which requests are traced.
     pub(crate) sampling: Sampling,
     pub(crate) logs_requests: AtomicBool,
+    /// Whether `[content.tls]` has a `client_ca`.
+    pub(crate) demands_certificates: AtomicBool,
     /// Requests that were for no HTTP origin.
     pub(crate) folder_requests: Counter,
     /// The port of the shared address.
@@ -148,6 +155,10 @@ impl Frontend {
 
     /// Answers a request for an HTTP origin.
     async fn relay(&self, target: Target, peer: Peer, mut request: Parts, body: Body) -> Response {
+        let is_prefetch = request.extensions.remove::<Prefetch>().is_some();
+        if !is_prefetch && let Err(text) = target.check_certificate(peer) {
+            return (StatusCode::FORBIDDEN, text).into_response();
+        }
         if target.path.is_empty() && request.method == Method::GET && request.uri.query().is_none() {
             return to_folder(&request.uri);
         }

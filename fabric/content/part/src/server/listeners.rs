@@ -7,7 +7,8 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::response::Response;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use node_part::BoxError;
@@ -198,10 +199,23 @@ impl Connection {
         let origin = self.settings.borrow().origin.clone();
         let origin = origin.as_deref();
         let mut request = request.map(Body::new);
-        if let Some(response) = self.connected.handle(&self.frontend.web.sites, origin, &mut request) {
+        let response = self.refuse_unverified();
+        let response =
+            response.or_else(|| self.connected.handle(&self.frontend.web.sites, origin, &mut request));
+        if let Some(response) = response {
             return Ok(self.frontend.record(origin, self.peer, &request, response));
         }
         Ok(self.frontend.answer(origin, self.peer, request).await)
+    }
+
+    /// Returns a refusal if a reload has given the address a `client_ca` that this connection has not passed.
+    fn refuse_unverified(&self) -> Option<Response> {
+        let demanded = self.settings.borrow().tls.as_ref()?.client_ca?;
+        if self.peer.client_ca == Some(demanded) {
+            return None;
+        }
+        let text = "this port has a new `client_ca`: open a new connection, with a certificate of that CA\n";
+        Some((StatusCode::FORBIDDEN, [(header::CONNECTION, "close")], text).into_response())
     }
 }
 

@@ -65,6 +65,7 @@ impl Fleet {
         let peer = Peer {
             address: address.ip(),
             is_encrypted: false,
+            client_ca: None,
             ends: Some((address, address)),
             connection: Some(next_connection()),
         };

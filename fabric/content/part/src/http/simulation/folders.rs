@@ -139,8 +139,13 @@ async fn send(fleet: &Fleet, store: &ObjectStore, call: Call) -> Exchange {
     let target = web.sites.alone(ORIGIN, &uri.parse().unwrap()).unwrap();
     let address = SocketAddr::from(([192, 0, 2, 1], 40_000));
     let connection = Some(call.connection.number);
-    let peer =
-        Peer { address: address.ip(), is_encrypted: false, ends: Some((address, address)), connection };
+    let peer = Peer {
+        address: address.ip(),
+        is_encrypted: false,
+        client_ca: None,
+        ends: Some((address, address)),
+        connection,
+    };
     let request = ClientRequest::new(call.method.clone(), target, headers, peer, Caller::Client).unwrap();
     let began = Instant::now();
     let (head, body) = Box::pin(web.answer(request, Body::empty())).await.into_parts();

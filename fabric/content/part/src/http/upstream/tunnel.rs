@@ -108,6 +108,9 @@ pub(crate) struct RequestHeader {
     /// Whether the receiver may hedge its request to the origin. Set once the origin has responded to the client's request at any node.
     #[prost(bool, tag = "25")]
     pub(crate) may_hedge: bool,
+    /// Whether the sender's section of the origin has a `client_ca`.
+    #[prost(bool, tag = "26")]
+    pub(crate) demands_certificate: bool,
 }
 
 /// The header of a response. [`PeerFacts`] describes the fields.
@@ -267,6 +270,7 @@ impl<'a> Tunneled<'a> {
             owner: owner.map_or(0, NodeId::get),
             wants_original: request.site.server.is_some(),
             may_hedge,
+            demands_certificate: request.site.client_ca.is_some(),
             last_purge,
             spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
         };
