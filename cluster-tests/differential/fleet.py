@@ -57,7 +57,7 @@ class CacheNode(BaseNode):
 def origin_section(origin: Origin) -> str:
     lines = ["[[origin]]", f'name = "{origin.name}"', f'url = "http://{HOST}:{origin.port}/"']
     if origin.has_lifetimes:
-        lines += ["honor_max_age = true", f"remember_s = {REMEMBER_S}"]
+        lines += ["honor_max_age = true", f"remember_s = {REMEMBER_S}", "stale_if_error = true"]
     if origin.is_pooled:
         lines.append('pool_disks = "row"')
     if origin.trusts_peers:

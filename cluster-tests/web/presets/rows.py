@@ -91,7 +91,8 @@ ROWS = [
     Row("pixi", ANACONDA, packages.pixi, is_long=True),
     Row("micromamba-channel", conda_channel("micromamba-channel", "-2"), packages.micromamba, is_long=True),
     Row("pixi-channel", conda_channel("pixi-channel", "-3"), packages.pixi, is_long=True),
-    Row("s3-anonymous", S3, files.anonymous_aws, "public/{}/"),
+    # The object may have changed.
+    Row("s3-anonymous", S3, files.anonymous_aws, "public/{}/", outage_error=r"An error occurred \((503|522)\)"),
     # Only S3 can check a signature.
     Row("s3-signed", S3, files.boto3, "private/{}/", AWS_KEYS, r"An error occurred \((503|522)\)", files.gets_no_private_object),
     # Each download begins with a POST, which the node cannot answer.

@@ -34,6 +34,7 @@ pub const SHARED_KEYS: &[&str] = &[
     "immutable_paths",
     "permission_folders",
     "ignore_no_store",
+    "stale_if_error",
     "grace_s",
     "harmless_headers",
     "follow",

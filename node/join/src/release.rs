@@ -14,12 +14,14 @@ pub struct Release([u32; 3]);
 
 const V0_7: Release = Release([0, 7, 0]);
 const V0_8: Release = Release([0, 8, 0]);
+const V0_9: Release = Release([0, 9, 0]);
 
 /// The keys and values that are newer than the oldest release that works as a peer. A test compares them with the released interfaces.
 pub const ADDITIONS: &[Addition] = &[
     Addition::key("origin.immutable_paths", V0_7),
     Addition::key("origin.node_names", V0_8),
     Addition::key("origin.permission_folders", V0_8),
+    Addition::key("origin.stale_if_error", V0_9),
     Addition::word("origin.kind", "apt", V0_8),
     Addition::word("origin.kind", "cargo", V0_8),
     Addition::word("origin.kind", "conda", V0_8),

@@ -175,8 +175,15 @@ fn assert_ledger(data: &Data) {
 /// Checks the data that each release since 0.2.0 has.
 fn assert_caches_and_directories(release: &str) {
     let (data, (origin, address)) = (Data::unpack(release), origin::start());
-    // Without the directory and without node 1, node 2 has only its disk.
-    let alone = data.start(2, "");
+    // Stored bodies are named by the origin's URL. A proxy lets the origin have any free port.
+    let web = |proxy: SocketAddr| {
+        let port = &data.expected["origin_port"];
+        format!(
+            "[[origin]]\nname = \"web\"\nurl = \"http://127.0.0.1:{port}/files/\"\nproxy = \"http://{proxy}\"\nstale_if_error = true\n"
+        )
+    };
+    // Without the directory, node 1 and the origin, node 2 has only its disk.
+    let alone = data.start(2, &web(free_address().unwrap().into()));
     let copies =
         [("folder", "note.txt", 900), ("folder", "deep/table.txt", 1_300_000), ("web", SMALL.0, SMALL.1)];
     for (origin, path, length) in copies {
@@ -186,13 +193,10 @@ fn assert_caches_and_directories(release: &str) {
     }
     drop(alone);
 
-    // Stored bodies are named by the origin's URL. A proxy lets the origin have any free port.
-    let (port, folder) = (&data.expected["origin_port"], data.folder.join("folder"));
+    let folder = data.folder.join("folder");
     fs::create_dir(&folder).unwrap();
-    let nodes = data.start_all(&format!(
-        "[[origin]]\nname = \"web\"\nurl = \"http://127.0.0.1:{port}/files/\"\nproxy = \"http://{address}\"\n\
-         [[origin]]\nname = \"folder\"\npath = {folder:?}\n"
-    ));
+    let nodes =
+        data.start_all(&format!("{}[[origin]]\nname = \"folder\"\npath = {folder:?}\n", web(address)));
     FILES.iter().for_each(|file| assert_eq!(read(&nodes[0], file).as_deref(), Some("disk"), "{}", file.0));
     // During an outage, a public body stays public and a private one private.
     drop(origin);

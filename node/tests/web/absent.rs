@@ -1,7 +1,7 @@
 //! Purges and pins reach a node that was down. Node 0 is the directory's only member.
 
 use crate::client::get;
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, STALE};
 use crate::origin::Origin;
 use crate::support::wait;
 use crate::{MIB, random};
@@ -40,7 +40,7 @@ fn restore_old_backup(nodes: &mut Nodes) {
 #[test]
 fn long_a_returning_node_purges_and_pins_what_it_has_missed() {
     let origin = origin();
-    let mut nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let mut nodes = Nodes::start_each([&origin.section("web", STALE), ""]);
     ["web/kept", "web/leaked"].iter().for_each(|path| pin(&nodes, path));
     nodes.stop(1);
     for command in [
@@ -63,7 +63,7 @@ fn long_a_returning_node_purges_and_pins_what_it_has_missed() {
 #[test]
 fn long_a_purge_spares_later_files_and_a_node_serves_them_without_a_directory() {
     let origin = origin();
-    let mut nodes = Nodes::start(&origin.section("web", ""));
+    let mut nodes = Nodes::start(&origin.section("web", STALE));
     nodes.shell.run(&nodes.command(0, "forget web"));
     pin(&nodes, "web/later");
     wait("the saved cursor", || nodes.shell.home.join("data-1/purged").exists().then_some(()));

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use crate::client::{Shell, get, send, sha256};
 use crate::nodes::{LISTEN, Nodes, listener};
 use crate::origin::{Origin, Reply};
-use crate::support::connect;
+use crate::support::{connect, wait};
 use crate::{MIB, assert_comes_once, random};
 
 const REFUSAL: &str = "demands a client certificate";
@@ -138,7 +138,8 @@ fn another_origin_of_its_group_gets_none_of_its_bodies() {
 fn a_reload_that_adds_it_ends_the_reads_of_open_connections_and_other_nodes() {
     let certificates = Certificates::new();
     let origin = Origin::start(|request| request.file("1", b"secret"));
-    let nodes = Nodes::start_each([&origin.section("vault", &format!("kind = 'packages'\n{LISTEN}")), ""]);
+    let mut nodes =
+        Nodes::start_each([&origin.section("vault", &format!("kind = 'packages'\n{LISTEN}")), ""]);
     let status = |connection: &mut TcpStream, path: &str| {
         write!(connection, "HEAD {path} HTTP/1.1\r\nHost: node\r\n\r\n").unwrap();
         let mut head = Vec::new();
@@ -159,4 +160,8 @@ fn a_reload_that_adds_it_ends_the_reads_of_open_connections_and_other_nodes() {
     nodes[0].run("reload", 0);
     assert_eq!(open.each_mut().map(|(connection, path)| status(connection, path)), ["403"; 2]);
     assert_refused(&get(&nodes.url(1, "vault/a"), &[]).body);
+    let marks = || nodes[1].run("directory ls /origin/vault", 0);
+    wait("the end of the permission to serve stale", || (!marks().contains("stale")).then_some(()));
+    nodes.kill(0);
+    wait("the refusal", || (get(&nodes.url(1, "vault/a"), &[]).status == 502).then_some(()));
 }

@@ -12,6 +12,9 @@ use crate::support::{Node, SMARTSWITCH, wait};
 /// The line that gives an origin an address of its own.
 pub(crate) const LISTEN: &str = "listen = '127.0.0.1:0'";
 
+/// The line that lets the files of an origin without a kind outlast an outage.
+pub(crate) const STALE: &str = "stale_if_error = true";
+
 pub(crate) struct Nodes {
     nodes: Vec<Node>,
     configurations: [String; 2],

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering::SeqCst};
 use socket2::{Domain, Socket, Type};
 
 use crate::client::{Headers, get, send, sha256};
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, STALE};
 use crate::origin::{Flag, Origin, Reply, Request};
 use crate::support::wait;
 use crate::{MIB, random};
@@ -128,6 +128,49 @@ fn indexes_redirects_and_missing_files_outlast_their_origin() {
 }
 
 #[test]
+fn only_some_kinds_outlast_an_outage_by_default_also_at_a_node_without_their_section() {
+    let kinds = [
+        ("kind = 'http'", false),
+        ("kind = 's3'", false),
+        ("kind = 's3'\nstale_if_error = true", true),
+        ("kind = 'pypi'", true),
+        ("kind = 'pypi'\nstale_if_error = false", false),
+    ];
+    let (origin, failure) = failing(|request| request.file("1", b"file"));
+    let sections =
+        kinds.iter().enumerate().map(|(number, (keys, _))| origin.section(&number.to_string(), keys));
+    let mut nodes = Nodes::start_each([&String::from_iter(sections), ""]);
+    let served = |nodes: &Nodes, node| {
+        std::array::from_fn(|number| get(&nodes.url(node, &format!("{number}/{number}")), &[]).status == 200)
+    };
+    assert_eq!([0, 1].map(|node| served(&nodes, node)), [[true; 5]; 2]);
+    failure.store(503, SeqCst);
+    let expected = kinds.map(|(_, outlasts)| outlasts);
+    assert_eq!([0, 1].map(|node| served(&nodes, node)), [expected; 2]);
+    nodes.stop(0);
+    assert_eq!(served(&nodes, 1), expected);
+}
+
+#[test]
+fn one_error_of_a_hub_brings_no_old_file_back_for_a_client_with_a_token() {
+    let (changed, has_failed) = (Flag::new(), Flag::new());
+    let [old, new] = [b"old", b"new"].map(|weights| sha256(weights));
+    let origin = Origin::start(move |request| match (changed.is_set(), has_failed.is_set()) {
+        (false, _) => request.file(old, b"old"),
+        (true, false) => {
+            has_failed.set();
+            Reply::new(503, "")
+        }
+        (true, true) => request.file(new, b"new"),
+    });
+    let nodes = Nodes::start_each([&origin.section("hub", "kind = 'huggingface'"), ""]);
+    let url = nodes.url(0, "hub/a/b/resolve/main/weights");
+    get(&url, &[]).assert(200, b"old");
+    changed.set();
+    get(&url, &[("authorization", "Bearer hf_a")]).assert(200, b"new");
+}
+
+#[test]
 fn a_hanging_origin_gets_few_requests_and_is_used_again_once_it_answers() {
     let (hangs, release) = (Flag::new(), Flag::new());
     let origin = Origin::start(move |request| {
@@ -136,7 +179,7 @@ fn a_hanging_origin_gets_few_requests_and_is_used_again_once_it_answers() {
         }
         if hangs.is_set() { request.file("2", b"new") } else { request.file("1", b"old") }
     });
-    let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let nodes = Nodes::start_each([&origin.section("web", STALE), ""]);
     let url = nodes.url(0, "web/a");
     get(&url, &[]).assert(200, b"old");
     hangs.set();
@@ -202,7 +245,7 @@ fn an_outage_serves_nothing_that_may_be_incomplete() {
 #[test]
 fn a_peer_answers_a_head_during_an_outage() {
     let (origin, failure) = failing(|request| request.file("1", b"file"));
-    let nodes = Nodes::start(&origin.section("web", ""));
+    let nodes = Nodes::start(&origin.section("web", STALE));
     get(&nodes.url(0, "web/a"), &[]).assert(200, b"file");
     failure.store(503, SeqCst);
     wait("the record of the peer", || {
@@ -218,7 +261,7 @@ fn a_write_through_the_node_ends_stale_reads() {
         (_, "/b/form") => Reply::new(201, "").with("location", "/b/created"),
         _ => Reply::new(200, ""),
     });
-    let mut nodes = Nodes::start(&origin.section("web", ""));
+    let mut nodes = Nodes::start(&origin.section("web", STALE));
     let url = |nodes: &Nodes, node, path: &str| nodes.url(node, &format!("web/b/{path}"));
     let writes = [
         ("refused", "PUT", "refused", ""),
@@ -249,7 +292,7 @@ fn a_response_that_a_write_has_overtaken_is_not_served_stale() {
         wait("the write", || (request.method == "PUT" || written.is_set()).then_some(()));
         request.file("1", b"old")
     });
-    let nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let nodes = Nodes::start_each([&origin.section("web", STALE), ""]);
     let url = nodes.url(0, "web/a");
     std::thread::scope(|scope| {
         scope.spawn(|| get(&url, &[]).assert(200, b"old"));
@@ -314,7 +357,7 @@ fn the_cache_control_of_a_304_holds_in_a_later_outage() {
         false => request.file("1", b"file"),
         true => request.file("1", b"file").with("cache-control", &request.target[1..]),
     });
-    let nodes = Nodes::start(&origin.section("web", ""));
+    let nodes = Nodes::start(&origin.section("web", STALE));
     let statuses = || {
         ["public", "no-store", "no-cache", "must-revalidate"]
             .map(|path| get(&nodes.url(0, &format!("web/{path}")), &[]).status)

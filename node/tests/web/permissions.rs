@@ -4,7 +4,7 @@ use cluster_tests::loopback::free_address;
 use cluster_tests::nginx::Nginx;
 
 use crate::client::{Headers, Received, Shell, begin, get};
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, STALE};
 use crate::origin::{Flag, Origin, Reply};
 use crate::support::wait;
 use crate::{MIB, assert_comes_once, random};
@@ -24,7 +24,7 @@ fn read_private_files_of_nginx(second_has_origin: bool) {
     );
     let _nginx = Nginx::start(&shell.home, address.into(), "", &server).unwrap();
     let origin = Origin::before(address);
-    let section = origin.section("web", "");
+    let section = origin.section("web", STALE);
     let nodes = Nodes::start_each([&section, if second_has_origin { &section } else { "" }]);
     let read = |node, path, user| get(&nodes.url(node, &format!("web/{path}")), user);
     for path in ["refusal", "page", "redirect"] {
@@ -154,7 +154,7 @@ fn a_file_that_became_private_stays_so_while_the_origin_is_away() {
     let origin = Origin::start(
         move |request| if private.is_set() { Reply::new(401, "") } else { request.file("1", file) },
     );
-    let nodes = Nodes::start(&origin.section("web", ""));
+    let nodes = Nodes::start(&origin.section("web", STALE));
     let statuses = || [0, 1].map(|node| get(&nodes.url(node, "web/a"), &[]).status);
     assert_eq!(statuses(), [200; 2]);
     private.set();

@@ -99,7 +99,7 @@ fn bodies_that_cannot_be_split_or_cached_arrive_whole() {
 fn pins_where_and_purges_follow_the_owners_which_serve_in_an_outage() {
     let body = random(1, LENGTH);
     let origin = Origin::start(move |request| request.file("a", body));
-    let mut nodes = start(&origin, "");
+    let mut nodes = start(&origin, "stale_if_error = true");
     let said = nodes.shell.run(&nodes.command(0, "get web/a --nodes 1 --pin 1h"));
     assert_has(&said, &["01 has a share of it", "02 has a share of it"]);
     assert_eq!(["bytes", "pinned_bytes"].map(|field| on_disks(&nodes, field)), [LENGTH / MIB; 2]);

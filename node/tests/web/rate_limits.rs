@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
 use crate::client::get;
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, STALE};
 use crate::origin::{Flag, Origin, Reply};
 use crate::support::{assert_has, wait};
 use crate::{MD5, MIB, random};
@@ -62,7 +62,7 @@ fn a_pin_waits_for_the_current_version_of_a_cached_file() {
         (true, false) => refusal(),
         (true, true) => request.file("2", b"newer"),
     });
-    let nodes = Nodes::start(&origin.section("web", ""));
+    let nodes = Nodes::start(&origin.section("web", STALE));
     get(&nodes.url(0, "web/a"), &[]).assert(200, b"old");
     is_limited.set();
     start_waiting(&nodes, &nodes.command(0, "get web/a --nodes 1 --pin 1h"));

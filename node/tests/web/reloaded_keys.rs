@@ -74,10 +74,14 @@ fn keys_that_spare_revalidations() {
 }
 
 #[test]
-fn the_grace_period() {
+fn keys_for_an_outage() {
     let setup = Setup::start(|request| match request.header("user-agent") {
         "outage" => Reply::new(503, ""),
         _ => request.file("1", b"file"),
+    });
+    setup.assert_applies("", "stale_if_error = true", || {
+        setup.get("public", &[]).assert(200, b"file");
+        setup.get("public", &[("user-agent", "outage")]).status == 200
     });
     setup.assert_applies("", "grace_s = 600", || {
         setup.get("a", ALICE).assert(200, b"file");

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Instant;
 
 use crate::client::{Received, begin, get};
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, STALE};
 use crate::origin::{Flag, Origin, Reply};
 use crate::support::{DEADLINE, wait};
 use crate::{MIB, assert_comes_once, random};
@@ -201,7 +201,7 @@ fn a_node_and_its_gateway_do_not_wait_for_each_other() {
 fn an_open_file_is_served_after_a_restart_while_the_origin_is_away() {
     let file = random(1, 3 * MIB);
     let origin = Origin::start(move |request| request.file("1", file));
-    let mut nodes = Nodes::start(&origin.section("web", ""));
+    let mut nodes = Nodes::start(&origin.section("web", STALE));
     get(&nodes.url(0, "web/private"), &[("authorization", "Bearer good")]).assert(200, file);
     get(&nodes.url(0, "web/open"), &[]).assert(200, file);
     origin.leave();
@@ -216,7 +216,7 @@ fn an_open_file_is_served_after_a_restart_while_the_origin_is_away() {
 fn a_node_without_the_origin_serves_an_open_file_after_a_restart_without_the_directory() {
     let file = random(1, 3 * MIB);
     let origin = Origin::start(move |request| request.file("1", file));
-    let mut nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let mut nodes = Nodes::start_each([&origin.section("web", STALE), ""]);
     get(&nodes.url(1, "web/private"), &[("authorization", "Bearer good")]).assert(200, file);
     get(&nodes.url(1, "web/open"), &[]).assert(200, file);
     nodes.kill(0);
@@ -248,7 +248,7 @@ fn a_download_that_a_write_in_place_has_cut_is_not_resumed_with_the_new_version(
 fn a_reader_with_credentials_leaves_a_small_file_open_for_an_outage() {
     let file = random(1, 100);
     let origin = Origin::start(move |request| request.file("1", file));
-    let mut nodes = Nodes::start_each([&origin.section("web", ""), ""]);
+    let mut nodes = Nodes::start_each([&origin.section("web", STALE), ""]);
     let url = nodes.url(1, "web/open");
     get(&url, &[]).assert(200, file);
     get(&url, &[("cookie", "user=alice")]).assert(200, file);

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use nix::sys::signal::Signal;
 
 use crate::client::{Headers, Received, begin, get};
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, STALE};
 use crate::origin::{Flag, Origin, Reply};
 use crate::support::upgrade::wait_for_end;
 use crate::support::{connect, wait};
@@ -19,7 +19,7 @@ const LENGTH: usize = 40 * MIB;
 fn cached_downloads_outlast_two_upgrades_without_their_origin() {
     let file = random(1, LENGTH);
     let origin = Origin::start(move |request| request.file("1", file));
-    let mut nodes = Nodes::start(&origin.section("web", ""));
+    let mut nodes = Nodes::start(&origin.section("web", STALE));
     let token = [("authorization", "Bearer expiring")];
     get(&nodes.url(0, "web/private"), &token).assert(200, file);
     get(&nodes.url(0, "web/public"), &[]).assert(200, file);

@@ -10,6 +10,8 @@ ACCESS_KEY = "MADEUPKEY"
 # The length of a file of filler. It exceeds that of a sample.
 FILLER_MIB = 4
 FILLER = random.Random(0).randbytes(FILLER_MIB << 20)
+# Lets a file of a plain server outlast an outage.
+MAY_BE_STALE = {"Cache-Control": "stale-if-error=86400"}
 
 
 def s3(request: Request) -> Response:
@@ -39,6 +41,6 @@ def git_lfs(request: Request) -> Response:
 HOSTS: dict[str, Host] = {
     "s3.eu-west-1.amazonaws.com": s3,
     "lfs.example": git_lfs,
-    "files.example": lambda request: static(payload(request.sample)),
-    "filler.example": lambda request: Response(200, FILLER, {"ETag": f'"{request.path}"'}, has_ranges=True),
+    "files.example": lambda request: static(payload(request.sample), MAY_BE_STALE),
+    "filler.example": lambda request: Response(200, FILLER, {"ETag": f'"{request.path}"', **MAY_BE_STALE}, has_ranges=True),
 }

@@ -34,7 +34,9 @@ impl Site {
         fabric::certificates(folder, 2);
         fs::create_dir(&files).unwrap();
         fs::write(files.join("first"), "first").unwrap();
-        let web = format!("[[origin]]\nname = \"web\"\nurl = \"http://{WEB}/\"\nproxy = \"none\"\n");
+        let web = format!(
+            "[[origin]]\nname = \"web\"\nurl = \"http://{WEB}/\"\nproxy = \"none\"\nstale_if_error = true\n"
+        );
         let first = sections(1, "r1", &NODE_ADDRESS.to_string(), folder) + &web;
         let rack = smart(Driver::AfXdp, 1).host("web").host("far").configure(move |config| {
             config.dataplane.host_interface = Some("ss0".to_owned());

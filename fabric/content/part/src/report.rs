@@ -52,13 +52,14 @@ pub(crate) fn origin_digests(config: &Config) -> Vec<Setting> {
     settings
 }
 
-fn rule_digests(name: &str, WebOrigin { kind, group, remember, rules, .. }: &WebOrigin) -> [Setting; 2] {
+fn rule_digests(name: &str, WebOrigin { kind, group, remember, rules, .. }: &WebOrigin) -> [Setting; 3] {
     // An origin without a kind has the rules of `http`.
     let kind = kind.filter(|kind| *kind != "http");
     let access = (rules.shared, rules.trust_peers, remember, rules.honor_max_age, rules.grace);
     [
         Setting::new("origin", name, "kind or group", &(kind, group)),
         Setting::new("origin", name, "shared, trust_peers, remember_s, honor_max_age or grace_s", &access),
+        Setting::new("origin", name, "stale_if_error", &rules.stale_if_error),
     ]
 }
 

@@ -24,8 +24,7 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
 use crate::body::{self, Body, Part, Validator};
-use crate::fields::{self, directive, has_directive};
-use crate::freshness::MUST_REVALIDATE;
+use crate::fields::{self, MUST_REVALIDATE, directive, has_directive};
 use crate::range::{self, Wanted};
 use crate::{Freshness, Reason, Record, Request, folder, head, hub, immutable, name, seek, vendor};
 pub use evidence::{is_denial, is_public, is_refusal, may_end_public, offered_version, revokes};
@@ -353,8 +352,22 @@ pub fn may_serve_stale(request: &Request, cached: &Cached, now: SystemTime) -> b
     if !is_self_contained(request, cached) || says(&["no-cache"]) || says(&MUST_REVALIDATE) && is_expired() {
         return false;
     }
-    is_public_for(request, record)
+    let is_allowed = || {
+        request.rules.stale_if_error || immutable::is_immutable(request) || origin_allows_stale(cached, now)
+    };
+    is_public_for(request, record) && is_allowed()
         || !request.is_anonymous() && cached.confirmed.is_some_and(|age| age < request.rules.grace)
+}
+
+/// Whether a response is still within its lifetime, or within the further time that its `stale-if-error` states.
+fn origin_allows_stale(cached: &Cached, now: SystemTime) -> bool {
+    let headers = &cached.selection.record.headers;
+    let age_by_date = || {
+        let date = SystemTime::from(headers.typed_get::<Date>()?);
+        Some(now.duration_since(date).unwrap_or_default() + fields::age(headers))
+    };
+    let max_age = fields::lifetime(headers).unwrap_or_default() + fields::stale_if_error(headers);
+    cached.freshness.map(Freshness::age).or_else(age_by_date).is_some_and(|age| age < max_age)
 }
 
 /// Whether a record is public, and is what the origin would give this client too.

@@ -12,6 +12,8 @@ const MAX_PROXIES: usize = 8;
 pub(crate) const ADDED: usize = 7;
 /// The longest freshness lifetime (RFC 9111, section 1.2.2).
 const MAX_LIFETIME: Duration = Duration::from_secs(1 << 31);
+/// The directives that forbid to serve a response after the lifetime that it states.
+pub(crate) const MUST_REVALIDATE: [&str; 3] = ["must-revalidate", "proxy-revalidate", "s-maxage"];
 const USER_AGENT: &str = concat!("smartswitch/", env!("CARGO_PKG_VERSION"));
 /// The entry of a node in `Via`.
 const VIA: &str = "1.1 smartswitch";
@@ -158,6 +160,16 @@ pub fn lifetime(response: &HeaderMap) -> Option<Duration> {
         return Some(Duration::ZERO);
     }
     Some(directive(response, "s-maxage").or_else(|| directive(response, "max-age"))?.min(MAX_LIFETIME))
+}
+
+/// Returns how long after its lifetime a response may be served during an outage (RFC 5861, section 4).
+pub(crate) fn stale_if_error(response: &HeaderMap) -> Duration {
+    if has_directive(response, &["no-cache", "no-store", "private"])
+        || has_directive(response, &MUST_REVALIDATE)
+    {
+        return Duration::ZERO;
+    }
+    directive(response, "stale-if-error").unwrap_or_default().min(MAX_LIFETIME)
 }
 
 /// Returns the time that a response has spent in other caches.

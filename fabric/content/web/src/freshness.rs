@@ -9,13 +9,11 @@ use http::StatusCode;
 use http::header::{self, HeaderMap};
 use prost::Message;
 
-use crate::fields::{self, has_directive};
+use crate::fields::{self, MUST_REVALIDATE, has_directive};
 use crate::{Record, Request, immutable};
 
 /// Maximum time after which a request causes a revalidation, so that a withdrawn package disappears.
 pub const MAX_TTL: Duration = Duration::from_secs(3600);
-/// The directives that forbid to serve a response after the lifetime that it states.
-pub(crate) const MUST_REVALIDATE: [&str; 3] = ["must-revalidate", "proxy-revalidate", "s-maxage"];
 
 /// The age and the remaining lifetime of a response at one moment. Records store it, and peers send it.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -28,7 +26,8 @@ pub struct Freshness {
     /// The time until a revalidation is due.
     #[prost(uint64, tag = "3")]
     ttl_ms: u64,
-    /// The further time for which an immutable URL is a hit. Versions up to 0.4.0 ignore it.
+    /// The further time for which an immutable URL is a hit, or for which `stale-if-error` holds.
+    /// Versions up to 0.4.0 ignore it.
     #[prost(uint64, tag = "4")]
     stale_ms: u64,
     /// The time since a node last had a response of the origin.
@@ -43,8 +42,8 @@ impl Freshness {
     /// Returns the freshness that the origin's `response` gives a record. Anybody must be able to get that response.
     /// `sent` is a time before its request was sent.
     pub fn of(request: &Request, record: &Record, response: &HeaderMap, sent: SystemTime) -> Option<Self> {
-        // Without the setting, only an outage needs to know when `s-maxage` ends.
-        if !request.rules.honor_max_age && !has_directive(&record.headers, &["s-maxage"]) {
+        // Without the setting, only an outage needs to know when these directives end.
+        if !request.rules.honor_max_age && !has_directive(&record.headers, &["s-maxage", "stale-if-error"]) {
             return None;
         }
         // A 304 need not repeat the header.
@@ -59,13 +58,16 @@ impl Freshness {
         let is_immutable = is_content && (is_manifest || immutable::is_immutable(request));
         let age = fields::age(response);
         let stated = fields::lifetime(control);
+        // An immutable URL outlasts an outage in any case.
+        let stale_if_error = if is_immutable { Duration::ZERO } else { fields::stale_if_error(control) };
         let left = match stated {
-            Some(Duration::ZERO) => return None,
-            Some(lifetime) => lifetime.saturating_sub(age),
             None if is_immutable => MAX_TTL,
-            None => return None,
+            None | Some(Duration::ZERO) if stale_if_error.is_zero() => return None,
+            stated => stated.unwrap_or_default().saturating_sub(age),
         };
-        let lifetime = if !is_immutable || !request.rules.honor_max_age {
+        let lifetime = if !stale_if_error.is_zero() {
+            (stated.unwrap_or_default() + stale_if_error).saturating_sub(age)
+        } else if !is_immutable || !request.rules.honor_max_age {
             left.min(MAX_TTL)
         } else if has_directive(control, &MUST_REVALIDATE) {
             left.min(request.rules.immutable_lifetime)
@@ -209,6 +211,18 @@ mod tests {
                 "{path}: {control}"
             );
         }
+    }
+
+    #[test]
+    fn stale_if_error_lasts_beyond_the_ttl_and_gives_no_hit() {
+        let request = package("/simple/a/", WEEK_S);
+        let control = "max-age=60, stale-if-error=9000";
+        let record = record(&request, &[("cache-control", control)]);
+        let holds =
+            |seconds| Some(freshness(&request, control)?.at(time(seconds))?.holds_for(&request, &record));
+        assert_eq!([59, 60, 9059, 9060].map(holds), [Some(true), Some(false), Some(false), None]);
+        assert!(freshness(&request, "stale-if-error=9000").unwrap().is_due());
+        assert_eq!(freshness(&request, "no-cache, stale-if-error=9000"), None);
     }
 
     #[test]

@@ -30,6 +30,7 @@ pub const KINDS: [(&str, Kind); 14] = [
     ("git-lfs", || Rules {
         rewrite: texts(&["*/objects/batch"]),
         link_credentials: true,
+        stale_if_error: true,
         digest_paths: texts(&["*/objects/{sha256}"]),
         ..Rules::default()
     }),
@@ -45,12 +46,14 @@ pub const KINDS: [(&str, Kind); 14] = [
         drop_headers: texts(&["x-xet-hash", "x-xet-refresh-route", "link: xet-auth"]),
         digest_headers: vec![HeaderName::from_static(LINKED_TAG), header::ETAG],
         is_hub: true,
+        stale_if_error: true,
         ..Rules::default()
     }),
     ("maven", || packages(&[])),
     ("npm", || Rules {
         rewrite: texts(&["*", "!*.tgz", "!/*/-/*.*", "!/download/*/*"]),
         has_packages: true,
+        stale_if_error: true,
         ..Rules::default()
     }),
     ("packages", || packages(&PACKAGE_INDEXES)),
@@ -59,6 +62,7 @@ pub const KINDS: [(&str, Kind); 14] = [
         digest_paths: texts(&["*/blobs/sha256:{sha256}", "*/manifests/sha256:{sha256}"]),
         indexes: texts(&["*/tags/list", "*/manifests/*"]),
         is_registry: true,
+        stale_if_error: true,
         ..Rules::default()
     }),
     ("s3", || Rules { host_of_client: true, ..Rules::default() }),
@@ -71,6 +75,7 @@ fn packages(index_files: &[&str]) -> Rules {
         indexes: texts(&["*"]),
         digest_paths: texts(&["*/by-hash/SHA256/{sha256}"]),
         has_packages: true,
+        stale_if_error: true,
         ..Rules::default()
     }
 }

@@ -67,6 +67,8 @@ pub struct Rules {
     pub permission_folders: Vec<String>,
     /// Whether anonymous requests for immutable URLs are cached despite `no-store`.
     pub ignore_no_store: bool,
+    /// Whether public content that may have changed is served during an outage, although its `Cache-Control` does not allow that.
+    pub stale_if_error: bool,
     /// How long after the origin's last permission the same credentials may read during an outage.
     pub grace: Duration,
     /// Whether the origin is an OCI registry.

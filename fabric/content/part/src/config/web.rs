@@ -34,7 +34,7 @@ const PARALLEL_RANGES: u64 = 32;
 /// The expected value of `permission_folders`.
 const FOLDERS: &str = "folders that begin and end with a slash, such as \"/bucket/sets/*/\"";
 /// Keys that mean nothing for a folder.
-const KEYS: [&str; 31] = [
+const KEYS: [&str; 32] = [
     "intercept",
     "rack",
     "bandwidth",
@@ -64,6 +64,7 @@ const KEYS: [&str; 31] = [
     "immutable_paths",
     "permission_folders",
     "ignore_no_store",
+    "stale_if_error",
     "grace_s",
     "proxy",
 ];
@@ -288,6 +289,9 @@ fn rules(table: &mut Reader<'_, '_>, mut rules: Rules) -> Rules {
         Duration::from_secs(integer(table, "immutable_s", 0..=MAX_IMMUTABLE_S, IMMUTABLE_S));
     if let Some(ignores) = table.boolean("ignore_no_store") {
         rules.ignore_no_store = ignores.value;
+    }
+    if let Some(allows) = table.boolean("stale_if_error") {
+        rules.stale_if_error = allows.value;
     }
     rules.grace = Duration::from_secs(integer(table, "grace_s", 0..=MAX_GRACE_S, 0));
     let is_host = |host: &String| {

@@ -23,7 +23,7 @@ use super::origin::{self, FileTree, OriginFile};
 use super::remote::Remote;
 use crate::config::Place;
 use crate::peer::neighbours::{Holder, Neighbours};
-use crate::peer::wire::{Entry, Failure, File, Kind, MARK, MAX_QUESTIONS, Thing};
+use crate::peer::wire::{Entry, Failure, File, Kind, MARK, MAX_QUESTIONS, STALE_MARK, Thing};
 use crate::tables::{Fill, NameTable, name_table};
 
 /// How long the description of a file is used before its origin is asked again. Folders of this node are asked each time.
@@ -382,15 +382,19 @@ impl Files {
     }
 
     /// Returns the entries of an origin in the directory. Its name is `/origin/NAME/IDENTITY`, so that it can move to another node
-    /// while the old one is dead. An HTTP origin has a second entry, with [`MARK`] at the end.
+    /// while the old one is dead. An HTTP origin has a second entry, with [`MARK`] at the end, and may have one with [`STALE_MARK`].
     fn entries(&self, name: &str, place: &Place, node: NodeId, listed: &[(Name, NodeId)]) -> Vec<Copy> {
         let (digest, id) = (identity(name, place, node), node.to_string());
         let parts = [name.as_bytes(), digest.as_bytes(), MARK, id.as_bytes()].map(Component::generic);
         let name =
             |len| Name::of(self.origins.as_name().components().chain(parts.into_iter().take(len))).ok();
         let names = match (place, [2, 3, 4].map(name)) {
-            (Place::Web(_), [Some(plain), Some(marked), Some(own)]) => {
-                web_entries([marked, plain], own, node, listed)
+            (Place::Web(web), [Some(plain), Some(marked), Some(own)]) => {
+                // Nodes without the section could not demand a certificate.
+                let allows_stale = web.rules.stale_if_error && web.client_ca().is_none();
+                let stale = plain.as_name().child(Component::generic(STALE_MARK)).ok();
+                let stale = stale.filter(|name| allows_stale && has_room(name, node, listed));
+                web_entries([marked, plain], own, node, listed).into_iter().chain(stale).collect()
             }
             (_, [plain, ..]) => plain.into_iter().collect(),
         };
@@ -440,14 +444,20 @@ impl Tickets for Files {
 /// Selects the names under which a node publishes an HTTP origin. The `shared` names hold only 64 nodes. Each further node has its
 /// `own` name below the first of them, and keeps it when a place becomes free.
 fn web_entries(shared: [Name; 2], own: Name, node: NodeId, listed: &[(Name, NodeId)]) -> Vec<Name> {
-    let has = |name: &Name| listed.iter().any(|(other, holder)| other == name && *holder == node);
-    let has_room = |name: &Name| {
-        has(name) || listed.iter().filter(|(other, _)| other == name).count() < COPIES_OF_A_NAME
-    };
-    if has(&own) || !has_room(&shared[0]) {
+    if has_published(&own, node, listed) || !has_room(&shared[0], node, listed) {
         return vec![own];
     }
-    shared.into_iter().filter(has_room).collect()
+    shared.into_iter().filter(|name| has_room(name, node, listed)).collect()
+}
+
+fn has_published(name: &Name, node: NodeId, listed: &[(Name, NodeId)]) -> bool {
+    listed.iter().any(|(other, holder)| other == name && *holder == node)
+}
+
+/// Whether the directory takes a name from a node.
+fn has_room(name: &Name, node: NodeId, listed: &[(Name, NodeId)]) -> bool {
+    has_published(name, node, listed)
+        || listed.iter().filter(|(other, _)| other == name).count() < COPIES_OF_A_NAME
 }
 
 /// A folder of origins, as a listing.

@@ -7,6 +7,7 @@
 //! | `adopt` | takes a body that a peer sends by name |
 //! | `authorize` | lookup and revalidation |
 //! | `refresh` | revalidation in the background |
+//! | `repeat` | repeats a failed request before stale content stands in |
 //! | `admit` | caches a new response while it passes |
 //! | `serve` | serves a response from the cache |
 //! | `index` | caches a body without a strong validator |
@@ -23,6 +24,7 @@ mod index;
 mod miss;
 pub(super) mod public;
 mod refresh;
+pub(super) mod repeat;
 mod running_time;
 pub(super) mod serve;
 

@@ -15,9 +15,9 @@ use tokio::time::{Instant, timeout};
 
 use super::cache::Cache;
 use super::cache::gate::CLIENT_TIMEOUT;
-use super::get;
 use super::get::public::{RECHECK, has_expired};
 use super::get::serve::{Answer, Served};
+use super::get::{self, repeat};
 use super::message::error::UpstreamError;
 use super::origin::client::STALL;
 use super::request::ClientRequest;
@@ -54,8 +54,12 @@ async fn answer_or_substitute(
     request: &Arc<ClientRequest>,
     substitute: &Arc<ClientRequest>,
 ) -> Answer {
-    let answer =
-        request.site.state.health.guard(answer_with_origin(Arc::clone(cache), Arc::clone(request))).await;
+    let attempt =
+        || request.site.state.health.guard(answer_with_origin(Arc::clone(cache), Arc::clone(request)));
+    let answer = repeat::until_answered(request, attempt, |served| {
+        (served.outcome == Outcome::Bypass(Reason::OriginError)).then_some(&served.response)
+    })
+    .await;
     let reason = match &answer {
         Ok(Served { outcome: Outcome::Bypass(Reason::OriginError), .. }) => Reason::OriginError,
         Ok(Served { response, .. }) => {

@@ -9,6 +9,7 @@
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
 //! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |
 //! | `refusals` | tests: a refusal of one user or URL changes nothing for the others |
+//! | `short_failures` | tests: a single error brings no old version back, and an outage costs few requests |
 //! | `stalled_drives` | tests: a drive that was out of use brings back no outdated file |
 //! | `fleet` | the nodes |
 //! | `client` | sends requests, and compares the responses with those of direct access |
@@ -26,6 +27,7 @@ mod object_store;
 mod origins;
 mod peers;
 mod refusals;
+mod short_failures;
 mod stalled_drives;
 mod web_server;
 

@@ -1,5 +1,6 @@
 //! The HTTP origins of this node and of other nodes, and which of them a request is for.
 
+mod elsewhere;
 pub(crate) mod metrics;
 pub(super) mod permits;
 mod registries;
@@ -8,12 +9,11 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use axum::http::Uri;
 use fabric_content::sources::OriginBudget;
 use fabric_web::{Reason, Rules, Sha256, name, npm};
-use naming::{Component, Digest, Name, NodeId, Rack};
+use naming::{Digest, Name, Rack};
 use node_budget::Budget;
 use node_part::http::Peer;
 use node_part::metrics::Metrics;
@@ -29,13 +29,14 @@ use super::message::rate_limit::LastRateLimit;
 use super::origin::client::{Client, Dialer};
 use super::origin::exchange::Server;
 use super::origin::health::Health;
+use super::origin::outage::Outage;
 use super::origin::recent::Recent;
 use super::origin::refreshes::Refreshes;
 use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::folder::descriptions::Descriptions;
-use crate::peer::wire::MARK;
 use crate::responses::{ResponseTable, Responses};
+use elsewhere::OriginNote;
 use metrics::OriginMetrics;
 use permits::Permits;
 use registries::Patterns;
@@ -68,6 +69,7 @@ pub(super) struct State {
     pub(super) metrics: Arc<OriginMetrics>,
     responses: Arc<Responses>,
     pub(super) health: Health,
+    pub(super) outage: Outage,
     pub(super) budget: Arc<OriginBudget>,
     pub(super) refreshes: Arc<Refreshes>,
     /// Tells the status that responses were served stale.
@@ -79,6 +81,8 @@ pub(super) struct State {
     pub(super) limiter: Arc<Limiter>,
     /// Whether the disk has objects that version 0.1.0 has stored for this origin.
     pub(super) has_earlier_objects: OnceCell<bool>,
+    /// The last note that this process has written for another node's origin.
+    last_note: Mutex<Option<OriginNote>>,
 }
 
 /// The origin that a request is for.
@@ -246,29 +250,6 @@ impl Sites {
         })
     }
 
-    /// Returns an origin that only other nodes have.
-    fn elsewhere(&self, name: &str, identity: Digest) -> Arc<Site> {
-        if let Ok(noted) = name::of_origin(name) {
-            self.noted.make_hot(noted.as_name(), &identity.as_bytes().to_vec());
-        }
-        let rules = Arc::<Rules>::default();
-        let permits = Arc::new(Permits::new(Duration::ZERO, &rules, self.clock));
-        let state = self.state(name);
-        Arc::new(Site {
-            name: name.to_owned(),
-            identity,
-            former_identity: identity,
-            group: identity,
-            client_ca: None,
-            rules,
-            server: None,
-            rack: None,
-            permits,
-            state,
-            clock: self.clock,
-        })
-    }
-
     fn state(&self, name: &str) -> Arc<State> {
         let new = || Arc::new(State { responses: self.responses.entry(name), ..State::default() });
         Arc::clone(self.states.lock().entry(name.to_owned()).or_insert_with(new))
@@ -342,50 +323,7 @@ impl Sites {
         if let Some(site) = self.own().get(name) {
             return Some(Arc::clone(site));
         }
-        if let Some(site) = self.matching(name) {
-            return Some(site);
-        }
-        // An origin whose nodes are all down still has its copies here.
-        let others = self.published(name).filter(|(_, node)| !self.members.is_this(*node));
-        let (identity, _) =
-            others.max_by_key(|(identity, node)| (self.members.living(&[*node]).len(), *identity))?;
-        Some(self.elsewhere(name, identity))
-    }
-
-    /// Notes the identity of another node's origin, so that its copies are found after a restart without the directory.
-    pub(super) fn note(&self, site: &Site) {
-        if site.server.is_none()
-            && let Ok(name) = name::of_origin(&site.name)
-        {
-            let noted = self.noted.clone();
-            let identity = site.identity.as_bytes().to_vec();
-            tokio::spawn(async move { noted.keep(name.as_name(), Some(identity)).await });
-        }
-    }
-
-    /// Finds the target of `/NAME/PATH` among the noted origins, unless the name `is_folder`.
-    pub(crate) async fn by_note(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
-        let (origin, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
-        let identity: Vec<u8> = self.noted.find(name::of_origin(&origin).ok()?.as_name()).await?;
-        let site = self.elsewhere(&origin, Digest::from_bytes(identity.try_into().ok()?));
-        Some(Target::new(site, format!("/{origin}"), path, uri))
-    }
-
-    /// Returns the other living nodes that have an origin in their configuration. The nearest come first.
-    pub(super) fn gateways(&self, site: &Site) -> Vec<NodeId> {
-        let same = self.published(&site.name).filter(|(identity, _)| *identity == site.identity);
-        self.members.living(&Vec::from_iter(same.map(|(_, node)| node)))
-    }
-
-    /// Returns the HTTP origins with a name that the directory knows, each with a node that has it.
-    fn published(&self, name: &str) -> impl Iterator<Item = (Digest, NodeId)> + use<> {
-        let prefix = Name::of(["origin", name].map(|part| Component::generic(part.as_bytes()))).ok();
-        let listed = prefix.map(|prefix| self.members.origins(prefix.as_name()));
-        listed.into_iter().flatten().filter_map(|(name, node)| {
-            let mut parts = name.as_name().components().skip(2);
-            let identity = Digest::from_bytes(parts.next()?.value().try_into().ok()?);
-            (parts.next()?.value() == MARK).then_some((identity, node))
-        })
+        self.matching(name).or_else(|| self.published(name))
     }
 
     /// Finds the target of a request to an origin's own address.

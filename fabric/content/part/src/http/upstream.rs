@@ -370,6 +370,9 @@ impl Forwarder {
             match self.send_to_peer(node, &tunneled, std::mem::take(&mut body)).await {
                 Ok(answer) => {
                     site.state.health.responded();
+                    if tunneled.role == Role::Relay {
+                        end_outage(tunneled.request, answer.response.status());
+                    }
                     return Ok(Fetched::from_peer(node, answer));
                 }
                 Err(error @ UpstreamError::Peer { .. }) if is_repeatable => failure = error,
@@ -393,12 +396,20 @@ async fn exchange(
 ) -> Result<Response, UpstreamError> {
     let response = server.exchange(&request.http, request.sender(), method, headers, body).await?;
     request.site.state.health.responded();
+    end_outage(request, response.status());
     if !decision::is_unavailable(response.status()) {
         request.note_answer();
     } else if let Some(pause) = retry_after(response.headers(), request.site.clock) {
         request.retry_policy.note_pause(pause);
     }
     Ok(response)
+}
+
+/// Ends an outage if the origin has served a request. A refusal does not count, because a registry still sends 401 during a rate limit.
+fn end_outage(request: &ClientRequest, status: StatusCode) {
+    if status.is_success() || status.is_redirection() {
+        request.site.state.outage.end();
+    }
 }
 
 fn may_use_peers(request: &ClientRequest) -> bool {

@@ -40,6 +40,8 @@ pub(crate) const MAX_QUESTIONS: usize = 256;
 
 /// Ends the name of an HTTP origin in the directory: `/origin/NAME/IDENTITY/web`. An origin without such a name is a folder.
 pub(crate) const MARK: &[u8] = b"web";
+/// Ends a further name of an HTTP origin that has `stale_if_error`. It lets nodes without the origin's section serve stale content too.
+pub(crate) const STALE_MARK: &[u8] = b"stale-if-error";
 
 /// The settings of an HTTP origin that commands need.
 #[derive(Clone, PartialEq, Message, Serialize, Deserialize)]

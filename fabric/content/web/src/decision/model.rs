@@ -358,6 +358,7 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
         has_packages: random.one_in(2),
         immutable_lifetime: IMMUTABLE_LIFETIME,
         trust_peers: random.one_in(2),
+        stale_if_error: random.one_in(2),
         ..Rules::default()
     });
     let (mut peer, has_peer) = (Node::default(), random.one_in(2));
@@ -428,7 +429,13 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
             let is_allowed = match outcome {
                 Outcome::Hit if is_remembered && origin.offered.contains(&(user, owner, version)) => true,
                 Outcome::Hit => rules.honor_max_age && is_fresh() && (is_public || user == 0),
-                _ => origin.is_down && (is_public || is_own),
+                _ => {
+                    // With `has_packages`, the file is a release, which never changes.
+                    let may_be_stale = rules.stale_if_error
+                        || rules.has_packages
+                        || is_fresh() && origin.cache_control.ends_with("max-age=5");
+                    origin.is_down && (may_be_stale && (is_public || is_own) || user > 0 && is_own)
+                }
             };
             assert!(is_allowed, "{}", place());
             // A peer may not have seen the refusal.

@@ -241,16 +241,16 @@ fn an_outage_opens_only_public_bodies_and_those_in_their_grace_period() {
         (("date", "Tue, 14 Nov 2023 22:13:20 GMT"), ("cache-control", "max-age=60, must-revalidate"));
     let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_030);
     let cases: &[(&str, Fields, Fields, Coverage, bool)] = &[
-        ("", &[], &[], Coverage::Complete, true),
-        ("", &[], &[], Coverage::Start, false),
-        ("", &[], &[("cache-control", "no-cache")], Coverage::Complete, false),
-        ("", &[], &[strict], Coverage::Complete, false),
-        ("", &[], &[("cache-control", "s-maxage=30"), date], Coverage::Complete, false),
-        ("", &[], &[strict, date], Coverage::Complete, true),
-        ("", &[], &[strict, date, ("age", "30")], Coverage::Complete, false),
-        ("", &[("if-unmodified-since", "1")], &[], Coverage::Complete, false),
-        ("", &[ALICE], &[], Coverage::Complete, false),
-        ("", &[ALICE], &[PUBLIC], Coverage::Complete, true),
+        ("packages", &[], &[], Coverage::Complete, true),
+        ("packages", &[], &[], Coverage::Start, false),
+        ("packages", &[], &[("cache-control", "no-cache")], Coverage::Complete, false),
+        ("packages", &[], &[strict], Coverage::Complete, false),
+        ("packages", &[], &[("cache-control", "s-maxage=30"), date], Coverage::Complete, false),
+        ("packages", &[], &[strict, date], Coverage::Complete, true),
+        ("packages", &[], &[strict, date, ("age", "30")], Coverage::Complete, false),
+        ("packages", &[("if-unmodified-since", "1")], &[], Coverage::Complete, false),
+        ("packages", &[ALICE], &[], Coverage::Complete, false),
+        ("packages", &[ALICE], &[PUBLIC], Coverage::Complete, true),
         ("registry", &[ALICE], &[], Coverage::Complete, true),
     ];
     for (kind, client, stored, coverage, expected) in cases {
@@ -268,6 +268,35 @@ fn an_outage_opens_only_public_bodies_and_those_in_their_grace_period() {
             ..cached(&alice, &[PUBLIC], Coverage::Complete)
         };
         assert_eq!(may_serve_stale(&alice, &cached, now), expected, "{grace} {age:?}");
+    }
+}
+
+#[test]
+fn a_file_that_may_change_is_served_stale_only_if_its_origin_or_its_section_allows_it() {
+    let date = ("date", "Tue, 14 Nov 2023 22:13:20 GMT");
+    let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_030);
+    for (kind, control, expected) in [
+        ("http", "public", false),
+        ("s3", "public", false),
+        ("s3", "max-age=30", false),
+        ("s3", "max-age=31", true),
+        ("s3", "stale-if-error=30", false),
+        ("s3", "stale-if-error=31", true),
+        ("s3", "max-age=20, stale-if-error=11", true),
+        ("s3", "max-age=20, stale-if-error=11, must-revalidate", false),
+        ("s3", "no-cache, stale-if-error=31", false),
+        ("s3", "stale-if-error=18446744073709551615", true),
+    ] {
+        let request = request(kind, "/a", &[]);
+        let cached = cached(&request, &[("cache-control", control), date], Coverage::Complete);
+        assert_eq!(may_serve_stale(&request, &cached, now), expected, "{kind} {control}");
+    }
+    for (kind, _) in crate::kinds::KINDS {
+        let mut request = request(kind, "/a", &[]);
+        let cached = cached(&request, &[], Coverage::Complete);
+        assert_eq!(may_serve_stale(&request, &cached, now), !matches!(kind, "http" | "s3"), "{kind}");
+        Arc::make_mut(&mut request.rules).immutable_paths = vec!["/*".into()];
+        assert!(may_serve_stale(&request, &cached, now), "{kind}");
     }
 }
 

@@ -7,8 +7,8 @@ use axum::http::{HeaderValue, Method, header};
 use fabric_web::decision::{self, Cached, Coverage, Plan, Probe, Selection, Verdict};
 use fabric_web::{Access, Outcome, Part, Reason, Record, permit};
 
-use super::public;
 use super::serve::{Allowed, Found, Get};
+use super::{public, repeat};
 use crate::http::cache::{Cache, Located, lookahead};
 use crate::http::caller::{ByName, Role};
 use crate::http::message::error::UpstreamError;
@@ -18,6 +18,9 @@ use crate::http::request::ClientRequest;
 
 /// Maximum wait for the revalidation of another range of the same client.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The last response to the probes of a revalidation, with its meaning.
+pub(super) type Revalidation = Result<(Verdict, Fetched), UpstreamError>;
 
 /// The result for a request that has a record.
 pub(super) enum Authorization {
@@ -154,20 +157,34 @@ impl Get<'_> {
 
     /// Lets the origin decide whether the request gets the body of a record.
     pub(super) async fn ask_origin(self, found: &Found, probe: Probe) -> Authorization {
-        let request = self.request;
+        let Self { cache, request, .. } = self;
         let cached = &found.cached;
-        let record = &cached.selection.record;
-        let may_serve_stale = decision::may_serve_stale(&request.http, cached, request.site.clock.now());
-        let mut revalidation =
-            Box::pin(revalidate(Arc::clone(self.cache), Arc::clone(request), cached.clone(), probe));
-        let result = if may_serve_stale {
-            request.site.state.health.watch(&mut revalidation).await.unwrap_or_else(|silence| {
-                self.finish_in_background(record, revalidation, silence);
-                Err(silence.into())
+        let result = if decision::may_serve_stale(&request.http, cached, request.site.clock.now()) {
+            let attempt = || self.revalidate_in_time(cached, probe);
+            repeat::until_answered(request, attempt, |(verdict, fetched)| {
+                (*verdict == Verdict::Unavailable).then_some(&fetched.response)
             })
+            .await
         } else {
-            revalidation.await
+            Box::pin(revalidate(Arc::clone(cache), Arc::clone(request), cached.clone(), probe)).await
         };
+        self.conclude(found, probe, result).await
+    }
+
+    /// Revalidates a record that may be served stale. If the origin hangs, the revalidation goes on in the background.
+    pub(super) async fn revalidate_in_time(self, cached: &Cached, probe: Probe) -> Revalidation {
+        let Self { cache, request, .. } = self;
+        let mut revalidation =
+            Box::pin(revalidate(Arc::clone(cache), Arc::clone(request), cached.clone(), probe));
+        request.site.state.health.watch(&mut revalidation).await.unwrap_or_else(|silence| {
+            self.finish_in_background(&cached.selection.record, revalidation, silence);
+            Err(silence.into())
+        })
+    }
+
+    /// Returns what the result of a revalidation means for the request.
+    pub(super) async fn conclude(self, found: &Found, probe: Probe, result: Revalidation) -> Authorization {
+        let record = &found.cached.selection.record;
         let (reason, failure) = match result {
             Ok((Verdict::Confirmed { headers, renews }, fetched)) => {
                 return Authorization::Allowed(self.allow_confirmed(found, headers, renews, fetched).await);
@@ -249,7 +266,7 @@ pub(super) async fn revalidate(
     request: Arc<ClientRequest>,
     cached: Cached,
     mut probe: Probe,
-) -> Result<(Verdict, Fetched), UpstreamError> {
+) -> Revalidation {
     let record = &cached.selection.record;
     loop {
         let (method, headers) = probe.request(&request.http, record);

@@ -13,11 +13,10 @@ use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::authorize::{Authorization, revalidate};
+use super::authorize::{Authorization, Revalidation, revalidate};
 use super::public;
 use super::serve::Get;
 use crate::http::cache::Cache;
-use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
 use crate::http::origin::health::{BACKGROUND_TIMEOUT, Silence};
 use crate::http::request::ClientRequest;
@@ -52,7 +51,7 @@ impl Get<'_> {
     pub(super) fn finish_in_background(
         self,
         record: &Arc<Record>,
-        revalidation: BoxFuture<'static, Result<(Verdict, Fetched), UpstreamError>>,
+        revalidation: BoxFuture<'static, Revalidation>,
         silence: Silence,
     ) {
         let cache = Arc::clone(self.cache);
@@ -106,7 +105,10 @@ impl Get<'_> {
         let Self { cache, request, .. } = self;
         let Some(selection) = decision::select(&request.http, record) else { return };
         let probe = decision::probe(&request.http, &selection);
-        match self.ask_origin(&self.found(selection, Coverage::Complete.into()), probe).await {
+        let found = self.found(selection, Coverage::Complete.into());
+        // No client waits, so an error is not worth a further request.
+        let result = self.revalidate_in_time(&found.cached, probe).await;
+        match self.conclude(&found, probe, result).await {
             Authorization::Allowed(_) | Authorization::Unavailable(..) => return,
             Authorization::Forward(fetched, _) => self.replace_index(record, fetched).await,
             _ => {}

@@ -12,7 +12,7 @@ use super::fleet::Fleet;
 use super::web_server::Behavior;
 use super::{SECOND, with_keys};
 
-const LIFETIMES: &str = "honor_max_age = true";
+const LIFETIMES: &str = "honor_max_age = true\nstale_if_error = true";
 
 /// Caches `count` public files on the disk of node 0, which then restarts. Returns their paths.
 async fn cache_files(fleet: &Fleet, count: usize) -> Vec<String> {
@@ -123,7 +123,7 @@ async fn random_stalls(fleet: &Fleet, mut random: Rng) {
 
 #[test]
 fn no_withdrawn_file_returns_with_its_drive() {
-    with_keys("", random_stalls);
+    with_keys("stale_if_error = true", random_stalls);
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn a_peer_does_not_bring_back_a_file_that_was_refused_during_a_stall() {
 
 #[test]
 fn a_refusal_during_a_stall_ends_the_permissions_of_its_user() {
-    with_keys("remember_s = 60\ngrace_s = 3600", async |fleet, _| {
+    with_keys("remember_s = 60\ngrace_s = 3600\nstale_if_error = true", async |fleet, _| {
         let disk = &fleet.world.nodes()[0].disk;
         fleet.server.put("/a", File::private(5000));
         fleet.fetch(0, "/a").await;

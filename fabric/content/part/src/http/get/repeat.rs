@@ -1,0 +1,47 @@
+//! Repeats a failed request before the cache serves stale content in its place.
+//!
+//! Stores send single errors in normal operation, and their clients retry. A client that gets an old version with status 200 cannot.
+
+use std::time::Duration;
+
+use axum::response::Response;
+use fabric_content::sources::{AttemptError, Remedy, Retries};
+
+use crate::http::message::error::UpstreamError;
+use crate::http::message::response::retry_after;
+use crate::http::request::ClientRequest;
+
+/// Maximum time for the repetitions. With the usual backoff there are four, within 1.5 seconds.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Calls `attempt` until the origin answers, or counts as down. Returns the last result.
+///
+/// `error_response` returns the response in a result, if it says that the origin is unavailable.
+pub(in crate::http) async fn until_answered<T, F>(
+    request: &ClientRequest,
+    attempt: impl Fn() -> F,
+    error_response: fn(&T) -> Option<&Response>,
+) -> Result<T, UpstreamError>
+where
+    F: Future<Output = Result<T, UpstreamError>>,
+{
+    let state = &request.site.state;
+    let key = &request.http.key;
+    let attempt = &attempt;
+    let attempt = || async move {
+        let result = attempt().await;
+        let remedy = match result.as_ref().map(error_response) {
+            Ok(None) => return Ok(result),
+            _ if state.outage.covers(key) => Remedy::GiveUp,
+            // The client has waited long enough, and the request goes on in the background.
+            Err(UpstreamError::Timeout(_)) => Remedy::GiveUp,
+            Err(_) => Remedy::Retry(None),
+            Ok(Some(response)) => Remedy::Retry(retry_after(response.headers(), request.site.clock)),
+        };
+        Err(AttemptError { error: Box::new(result), remedy })
+    };
+    Retries::new(TIMEOUT, Some(&state.budget)).run(attempt).await.unwrap_or_else(|last| {
+        state.outage.note_failure(key);
+        *last
+    })
+}

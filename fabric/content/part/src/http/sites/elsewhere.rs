@@ -1,0 +1,118 @@
+//! The HTTP origins of other nodes, as the directory lists them. Notes on the disk stand in while the directory is unreachable.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::Uri;
+use fabric_web::{Rules, name};
+use naming::{Component, Digest, Name, NodeId};
+
+use super::{Permits, Site, Sites, Target, split};
+use crate::peer::wire::{MARK, STALE_MARK};
+
+/// All that a node knows of another node's origin.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct OriginNote {
+    #[prost(bytes = "vec", tag = "1")]
+    identity: Vec<u8>,
+    #[prost(bool, tag = "2")]
+    stale_if_error: bool,
+}
+
+/// The parts of `/origin/NAME/IDENTITY/MARK` in the directory, with the node that has published it.
+struct DirectoryEntry {
+    identity: Digest,
+    mark: Vec<u8>,
+    node: NodeId,
+}
+
+impl Site {
+    fn to_note(&self) -> OriginNote {
+        OriginNote { identity: self.identity.as_bytes().to_vec(), stale_if_error: self.rules.stale_if_error }
+    }
+}
+
+impl Sites {
+    /// Returns the origin that other nodes have published with a name.
+    pub(super) fn published(&self, name: &str) -> Option<Arc<Site>> {
+        // An origin whose nodes are all down still has its copies here.
+        let others =
+            Vec::from_iter(self.listed(Some(name)).filter(|entry| !self.members.is_this(entry.node)));
+        let gateways = others.iter().filter(|entry| entry.mark == MARK);
+        let identity =
+            gateways.max_by_key(|entry| (self.members.living(&[entry.node]).len(), entry.identity))?.identity;
+        let stale_if_error =
+            others.iter().any(|entry| entry.mark == STALE_MARK && entry.identity == identity);
+        let site = self.elsewhere(name, identity, stale_if_error);
+        if site.state.last_note.lock().as_ref() != Some(&site.to_note()) {
+            self.note(&site);
+        }
+        Some(site)
+    }
+
+    /// Returns an origin that only other nodes have.
+    fn elsewhere(&self, name: &str, identity: Digest, stale_if_error: bool) -> Arc<Site> {
+        if let Ok(noted) = name::of_origin(name) {
+            self.noted.make_hot(
+                noted.as_name(),
+                &OriginNote { identity: identity.as_bytes().to_vec(), stale_if_error },
+            );
+        }
+        let rules = Arc::new(Rules { stale_if_error, ..Rules::default() });
+        let permits = Arc::new(Permits::new(Duration::ZERO, &rules, self.clock));
+        let state = self.state(name);
+        Arc::new(Site {
+            name: name.to_owned(),
+            identity,
+            former_identity: identity,
+            group: identity,
+            client_ca: None,
+            rules,
+            server: None,
+            rack: None,
+            permits,
+            state,
+            clock: self.clock,
+        })
+    }
+
+    /// Notes another node's origin on the disk, so that its copies are found after a restart without the directory.
+    pub(in crate::http) fn note(&self, site: &Site) {
+        if site.server.is_none()
+            && let Ok(name) = name::of_origin(&site.name)
+        {
+            let noted = self.noted.clone();
+            let note = site.to_note();
+            *site.state.last_note.lock() = Some(note.clone());
+            tokio::spawn(async move { noted.keep(name.as_name(), Some(note)).await });
+        }
+    }
+
+    /// Finds the target of `/NAME/PATH` among the noted origins, unless the name `is_folder`.
+    pub(crate) async fn by_note(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
+        let (origin, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
+        let note: OriginNote = self.noted.find(name::of_origin(&origin).ok()?.as_name()).await?;
+        let site =
+            self.elsewhere(&origin, Digest::from_bytes(note.identity.try_into().ok()?), note.stale_if_error);
+        Some(Target::new(site, format!("/{origin}"), path, uri))
+    }
+
+    /// Returns the other living nodes that have an origin in their configuration. The nearest come first.
+    pub(in crate::http) fn gateways(&self, site: &Site) -> Vec<NodeId> {
+        let same = self
+            .listed(Some(&site.name))
+            .filter(|entry| entry.mark == MARK && entry.identity == site.identity);
+        self.members.living(&Vec::from_iter(same.map(|entry| entry.node)))
+    }
+
+    /// Returns the directory's entries for the HTTP origins with a name, or for all of them.
+    fn listed(&self, name: Option<&str>) -> impl Iterator<Item = DirectoryEntry> + use<> {
+        let prefix = ["origin"].into_iter().chain(name).map(|part| Component::generic(part.as_bytes()));
+        let listed = Name::of(prefix).ok().map(|prefix| self.members.origins(prefix.as_name()));
+        listed.into_iter().flatten().filter_map(|(name, node)| {
+            let mut parts = name.as_name().components().skip(2).map(|part| part.value());
+            let identity = Digest::from_bytes(parts.next()?.try_into().ok()?);
+            Some(DirectoryEntry { identity, mark: parts.next()?.to_vec(), node })
+        })
+    }
+}
