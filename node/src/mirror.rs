@@ -146,7 +146,7 @@ impl Mirrors {
             lines.push(String::new());
         }
         if self.mirrors.iter().filter(|mirror| mirror.preset != Preset::Registry).count() > 1 {
-            lines.push("Put a password into its mirror's URL at the client. One in .netrc would be sent for all mirrors of this host.".to_owned());
+            lines.push("Put a password into its mirror's URL at the client. One in .netrc would reach each mirror that asks for a password.".to_owned());
         }
         let Self { memory, capacity, disk, .. } = self;
         let memory = memory.unwrap_or(ByteSize(content_part::Config::default_memory(true)));

@@ -79,6 +79,7 @@ fn cookies_and_netrc_passwords_stay_away_from_other_origins() {
     let [private, other, public] = [(); 3].map(|()| {
         Origin::start(|request| match request.target.as_str() {
             "/login" => Reply::new(200, "").with("set-cookie", "session=1; Path=/; HttpOnly"),
+            "/closed" => Reply::new(401, ""),
             _ => Reply::new(200, [request.header("cookie"), request.header("authorization")].concat()),
         })
     });
@@ -94,7 +95,11 @@ fn cookies_and_netrc_passwords_stay_away_from_other_origins() {
     assert_eq!(curl("-b jar", nodes.url(1, "other/a")), "");
     assert_eq!(curl("-b jar", listener(&nodes[0], "other") + "/a"), "");
     nodes.shell.write(".netrc", "machine 127.0.0.1 login alice password secret\n");
-    assert_eq!(["private/a", "public/a"].map(|path| curl("--netrc", nodes.url(0, path))), [ALICE, ""]);
+    for path in ["private/closed", "public/closed"] {
+        assert_eq!(get(&nodes.url(0, path), &[]).status, 401);
+    }
+    let logins = ["private/a", "other/a", "public/a"].map(|path| curl("--netrc", nodes.url(0, path)));
+    assert_eq!(logins, [ALICE, "", ""]);
 }
 
 /// `npm pack` drops the origin's name from a link to the public registry, and sends the token of the registry that had the link.

@@ -37,6 +37,7 @@ mod node_names;
 mod outages;
 mod pages;
 mod parallel;
+mod passwords;
 mod peers;
 mod permissions;
 mod pipelining;

@@ -8,6 +8,7 @@
 //! | `outside` | the store, the network and the clock, which the simulation replaces |
 //! | `peers` | answers the requests of other nodes |
 //! | `commands` | `where`, `ls`, `forget` and pins |
+//! | `password` | withholds a client's password until the origin asks for one |
 //! | `page` | rewrites the links of a page while it is served |
 //! | `hub` | learns which models are public, and finds them in an outage |
 //! | `get` | `GET` and `HEAD`: a hit or a miss |
@@ -38,6 +39,7 @@ pub(crate) mod message;
 pub(crate) mod origin;
 mod outside;
 mod page;
+mod password;
 pub(crate) mod peers;
 mod records;
 mod request;
@@ -181,7 +183,16 @@ impl Web {
     }
 
     /// Answers a request of a client or of another node.
-    async fn answer_with_facts(&self, mut request: ClientRequest, body: Body) -> PeerResponse {
+    async fn answer_with_facts(&self, request: ClientRequest, body: Body) -> PeerResponse {
+        if password::is_withheld(&self.sites, &request) {
+            let answer = |request, body| Box::pin(self.answer_once(request, body));
+            return Box::pin(password::send_when_asked(&self.cache, request, body, answer)).await;
+        }
+        self.answer_once(request, body).await
+    }
+
+    /// Answers a request with the credentials that it has.
+    async fn answer_once(&self, mut request: ClientRequest, body: Body) -> PeerResponse {
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }
@@ -191,6 +202,7 @@ impl Web {
         request.placement = self.placement(&request);
         let request = Arc::new(request);
         let mut answer = self.respond(&request, body).await;
+        password::observe(&request, answer.response.status());
         if let Some(rewrite) = rewrite {
             rewrite.apply(&request, &mut answer, self.cache.content.budget(), &self.page_decoders);
         }

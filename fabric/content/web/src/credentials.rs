@@ -4,9 +4,10 @@
 
 use headers::authorization::Basic;
 use headers::{Authorization, HeaderMapExt as _};
-use http::{HeaderMap, Method, header};
+use http::{HeaderMap, Method, StatusCode, header};
 
 use crate::mirror::Preset;
+use crate::{Request, registry};
 
 /// The prefixes of the access tokens of Hugging Face, npm and PyPI. Clients may send such a token as a password.
 const TOKEN_PREFIXES: [&str; 3] = ["hf_", "npm_", "pypi-"];
@@ -15,8 +16,10 @@ const TOKEN_PREFIXES: [&str; 3] = ["hf_", "npm_", "pypi-"];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Credentials {
     /// All of them.
-    #[default]
     All,
+    /// All of them, but a Basic login only once the origin has asked for a login. See [`may_be_for_other_origin`].
+    #[default]
+    WhenAsked,
     /// All but passwords.
     Tokens,
     /// No `Authorization` and no `Cookie` with reads. Writes keep their tokens.
@@ -31,7 +34,7 @@ impl Credentials {
             Preset::Cargo if host == "crates.io" => Self::Tokens,
             Preset::Pypi | Preset::Cargo | Preset::Go | Preset::Maven | Preset::Apt => Self::None,
             Preset::HuggingFace | Preset::Npm | Preset::Conda | Preset::S3 => Self::Tokens,
-            Preset::Registry | Preset::Helm | Preset::GitLfs | Preset::Http => Self::All,
+            Preset::Registry | Preset::Helm | Preset::GitLfs | Preset::Http => Self::WhenAsked,
         }
     }
 
@@ -40,25 +43,50 @@ impl Credentials {
         if self == Self::None && method.is_safe() {
             request.remove(header::AUTHORIZATION);
             request.remove(header::COOKIE);
-        } else if self != Self::All && has_password(request) {
+        } else if matches!(self, Self::Tokens | Self::None) && has_password(request) {
             request.remove(header::AUTHORIZATION);
         }
     }
 }
 
-/// Whether a request has a Basic login that is no access token. It may be in Latin-1, which `typed_get` refuses.
+/// Whether a request has a Basic login that its origin must first [ask for](asks_for_login), if the client reaches several origins.
+pub fn may_be_for_other_origin(request: &Request) -> bool {
+    request.rules.credentials == Credentials::WhenAsked
+        && has_basic_login(&request.headers)
+        // A client has the URL of a token from the registry's 401. Without its password it would get an anonymous token.
+        && !(request.rules.is_registry && registry::is_token_request(request))
+}
+
+/// Whether a response with `status` would show that the origin wants a login. A 404 does not, because a public index answers so for
+/// each private package.
+pub fn asks_for_login(request: &Request, status: StatusCode) -> bool {
+    let gets_credentials = || request.rules.link_credentials || request.rules.linked(&request.path).is_none();
+    status == StatusCode::UNAUTHORIZED
+        && !request.headers.contains_key(header::AUTHORIZATION)
+        && gets_credentials()
+}
+
+/// Whether a request has a Basic login. It may be in Latin-1, which `typed_get` refuses.
+fn has_basic_login(request: &HeaderMap) -> bool {
+    let mut schemes =
+        request.get_all(header::AUTHORIZATION).iter().filter_map(|login| login.as_bytes().get(..6));
+    schemes.any(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
+}
+
+/// Whether a request has a Basic login that is no access token.
 fn has_password(request: &HeaderMap) -> bool {
     let is_token = |login: Authorization<Basic>| {
         TOKEN_PREFIXES.iter().any(|prefix| login.password().starts_with(prefix))
     };
-    let scheme = request.get(header::AUTHORIZATION).and_then(|login| login.as_bytes().get(..6));
-    scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
-        && !request.typed_get().is_some_and(is_token)
+    has_basic_login(request) && !request.typed_get().is_some_and(is_token)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
+    use crate::request::tests::request;
 
     #[test]
     fn a_public_host_gets_only_logins_that_can_be_its_own() {
@@ -75,6 +103,41 @@ mod tests {
             request.typed_insert(Authorization::basic("user", password));
             Credentials::of_host(host).filter(&method, &mut request);
             assert_eq!(!request.is_empty(), stays, "{method} {host} {password}");
+        }
+    }
+
+    #[test]
+    fn only_a_basic_login_waits_for_a_401_and_not_that_for_a_registrys_token() {
+        let token = "/token?scope=repository:app:pull";
+        for (kind, target, login, waits) in [
+            ("pypi", "/simple/a/", "Basic YTpi", true),
+            ("pypi", "/simple/a/", "bASIC YTpi", true),
+            ("pypi", "/simple/a/", "Bearer a", false),
+            ("pypi", token, "Basic YTpi", true),
+            ("registry", "/v2/", "Basic YTpi", true),
+            ("registry", token, "Basic YTpi", false),
+        ] {
+            let request = request(kind, target, &[("authorization", login)]);
+            assert_eq!(may_be_for_other_origin(&request), waits, "{kind} {target} {login}");
+        }
+    }
+
+    #[test]
+    fn only_a_401_of_a_server_that_would_get_the_login_asks_for_it() {
+        for (path, fields, status, asks) in [
+            ("/a", &[][..], 401, true),
+            ("/a", &[], 403, false),
+            ("/a", &[], 404, false),
+            ("/a", &[("authorization", "Bearer expired")], 401, false),
+            ("/_link/files.example/a", &[], 401, false),
+        ] {
+            let mut request = request("pypi", path, fields);
+            Arc::make_mut(&mut request.rules).links.push("https://files.example".parse().unwrap());
+            assert_eq!(
+                asks_for_login(&request, status.try_into().unwrap()),
+                asks,
+                "{path} {fields:?} {status}"
+            );
         }
     }
 }

@@ -5,6 +5,7 @@ use fabric_web::Record;
 use naming::{Digest, NodeId};
 
 /// The sender of a request.
+#[derive(Clone)]
 pub(crate) enum Caller {
     /// A client with a connection to this node.
     Client,
@@ -15,6 +16,7 @@ pub(crate) enum Caller {
 }
 
 /// The facts that a peer sends beside its HTTP request.
+#[derive(Clone)]
 pub(crate) struct PeerRequest {
     pub(super) role: Role,
     /// The nodes that have passed the request on.

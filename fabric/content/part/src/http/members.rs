@@ -12,6 +12,8 @@ pub(super) trait Members: Directory {
     fn living(&self, nodes: &[NodeId]) -> Vec<NodeId>;
     /// Returns the names below `prefix` that nodes have published for their origins, each with its node.
     fn origins(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)>;
+    /// Whether the directory has yet to list the origins.
+    fn awaits_origins(&self) -> bool;
 }
 
 impl Members for Neighbours {
@@ -25,5 +27,9 @@ impl Members for Neighbours {
 
     fn origins(&self, prefix: NameRef<'_>) -> Vec<(Name, NodeId)> {
         self.origins(prefix).unwrap_or_default()
+    }
+
+    fn awaits_origins(&self) -> bool {
+        self.is_waiting()
     }
 }

@@ -123,6 +123,15 @@ impl ClientRequest {
         Some(self.derive(http, former_key))
     }
 
+    /// Returns the same request of the same caller, without its `Authorization`.
+    pub(super) fn without_authorization(&self) -> Self {
+        let mut request = self.derive(self.http.clone(), self.former_key.clone());
+        request.http.headers.remove(header::AUTHORIZATION);
+        request.caller = self.caller.clone();
+        request.retry_policy.is_answered_elsewhere = self.retry_policy.is_answered_elsewhere;
+        request
+    }
+
     /// Returns a new request of the same client.
     fn derive(&self, http: fabric_web::Request, former_key: Option<Name>) -> Self {
         Self {
@@ -160,7 +169,7 @@ impl ClientRequest {
 
     /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
     pub(super) fn has_host_of_origin(&self) -> bool {
-        self.site.server.as_ref().is_some_and(|server| server.place.host() == self.host())
+        self.site.server.as_ref().is_some_and(|server| server.place.has_host(self.host()))
     }
 
     fn host(&self) -> &str {

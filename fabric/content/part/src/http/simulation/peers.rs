@@ -127,4 +127,8 @@ impl Members for Network {
     fn origins(&self, _: NameRef<'_>) -> Vec<(Name, NodeId)> {
         Vec::new()
     }
+
+    fn awaits_origins(&self) -> bool {
+        false
+    }
 }

@@ -21,6 +21,7 @@ pub(super) struct OriginNote {
 
 /// The parts of `/origin/NAME/IDENTITY/MARK` in the directory, with the node that has published it.
 struct DirectoryEntry {
+    name: Vec<u8>,
     identity: Digest,
     mark: Vec<u8>,
     node: NodeId,
@@ -105,14 +106,22 @@ impl Sites {
         self.members.living(&Vec::from_iter(same.map(|entry| entry.node)))
     }
 
+    /// Whether clients may reach another HTTP origin than `site` at this node. That includes the origins of other nodes.
+    pub(in crate::http) fn may_have_other_than(&self, site: &Site) -> bool {
+        self.are_several()
+            || self.members.awaits_origins()
+            || self.listed(None).any(|entry| entry.mark == MARK && entry.name != site.name.as_bytes())
+    }
+
     /// Returns the directory's entries for the HTTP origins with a name, or for all of them.
     fn listed(&self, name: Option<&str>) -> impl Iterator<Item = DirectoryEntry> + use<> {
         let prefix = ["origin"].into_iter().chain(name).map(|part| Component::generic(part.as_bytes()));
         let listed = Name::of(prefix).ok().map(|prefix| self.members.origins(prefix.as_name()));
         listed.into_iter().flatten().filter_map(|(name, node)| {
-            let mut parts = name.as_name().components().skip(2).map(|part| part.value());
+            let mut parts = name.as_name().components().skip(1).map(|part| part.value());
+            let name = parts.next()?.to_vec();
             let identity = Digest::from_bytes(parts.next()?.try_into().ok()?);
-            Some(DirectoryEntry { identity, mark: parts.next()?.to_vec(), node })
+            Some(DirectoryEntry { name, identity, mark: parts.next()?.to_vec(), node })
         })
     }
 }

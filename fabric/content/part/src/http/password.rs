@@ -1,0 +1,146 @@
+//! Withholds a client's password from an origin until that origin has answered 401.
+//!
+//! Clients take all origins of a node for one host, so they send the password of one origin with their requests for the others. They
+//! do not repeat a request whose password seems to be refused. So the node first sends it without the password, and repeats it after a 401.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::IntoResponse as _;
+use bytes::Bytes;
+use fabric_web::credentials;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use headers::{ContentLength, HeaderMapExt as _};
+use node_budget::{Reservation, guarded};
+use node_part::BoxError;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use super::cache::Cache;
+use super::caller::Caller;
+use super::message::fetched::PeerResponse;
+use super::origin::client::STALL;
+use super::request::ClientRequest;
+use super::sites::Sites;
+
+/// Maximum length of an upload that is kept in memory, so that it can be sent again after a 401.
+const MAX_BUFFERED_BYTES: u64 = 8 << 20;
+
+/// Whether a request first goes to its origin without its password.
+///
+/// The first node with the origin's section decides. So the password reaches no peer that knows less about the client's other origins.
+pub(super) fn is_withheld(sites: &Sites, request: &ClientRequest) -> bool {
+    let Some(server) = &request.site.server else { return false };
+    let decides_here = match request.caller {
+        Caller::Client => true,
+        // The operator has given this password for this origin.
+        Caller::Node => false,
+        // Only a peer with the origin's section wants pages as the origin sent them.
+        Caller::Peer(_) => !request.wants_original,
+    };
+    decides_here
+        && credentials::may_be_for_other_origin(&request.http)
+        && !server.wants_login.load(Ordering::Relaxed)
+        && !request.has_host_of_origin()
+        && sites.may_have_other_than(&request.site)
+}
+
+/// Notes whether the status of a response asks for a login.
+pub(super) fn observe(request: &ClientRequest, status: StatusCode) {
+    if let Some(server) = &request.site.server
+        && credentials::asks_for_login(&request.http, status)
+    {
+        server.wants_login.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Answers a request without its password, and again with it if the origin asks for a login.
+pub(super) async fn send_when_asked<F: Future<Output = PeerResponse>>(
+    cache: &Cache,
+    request: ClientRequest,
+    body: Body,
+    answer: impl Fn(ClientRequest, Body) -> F,
+) -> PeerResponse {
+    let upload = match Upload::new(cache, &request, body).await {
+        Ok(upload) => upload,
+        Err(error) => {
+            return (StatusCode::BAD_REQUEST, format!("the upload has broken off: {error}\n"))
+                .into_response()
+                .into();
+        }
+    };
+    let mut anonymous = request.without_authorization();
+    let would_ask = credentials::asks_for_login(&anonymous.http, StatusCode::UNAUTHORIZED);
+    if let Upload::Streamed(_) = upload {
+        anonymous.http.headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+    }
+    let first = answer(anonymous, upload.first_body()).await;
+    if would_ask
+        && first.response.status() == StatusCode::UNAUTHORIZED
+        && let Some(body) = upload.into_second_body()
+    {
+        drop(first);
+        return answer(request, body).await;
+    }
+    first
+}
+
+/// The body of a request that may be sent twice.
+enum Upload {
+    /// All of the body, which may be empty.
+    Buffered(Bytes),
+    /// A long body. It stays here until the origin is ready to read it, so it outlasts a 401 that comes in place of `100 Continue`.
+    Streamed(Arc<Mutex<Option<Body>>>),
+}
+
+impl Upload {
+    async fn new(cache: &Cache, request: &ClientRequest, body: Body) -> Result<Self, BoxError> {
+        if body.is_end_stream() {
+            return Ok(Self::Buffered(Bytes::new()));
+        }
+        if let Some(ContentLength(length @ ..=MAX_BUFFERED_BYTES)) = request.http.headers.typed_get()
+            && let Some(memory) = cache.reserve(length)
+        {
+            return read_whole(body, length as usize, memory).await.map(Self::Buffered);
+        }
+        Ok(Self::Streamed(Arc::new(Mutex::new(Some(body)))))
+    }
+
+    fn first_body(&self) -> Body {
+        match self {
+            Self::Buffered(bytes) => bytes.clone().into(),
+            Self::Streamed(slot) => {
+                let slot = Arc::clone(slot);
+                let take = async move {
+                    let body = slot.lock().take();
+                    body.map(Body::into_data_stream)
+                        .ok_or_else(|| axum::Error::new("the upload is sent again"))
+                };
+                Body::from_stream(stream::once(take).try_flatten())
+            }
+        }
+    }
+
+    /// Returns `None` if the first request has used up the body.
+    fn into_second_body(self) -> Option<Body> {
+        match self {
+            Self::Buffered(bytes) => Some(bytes.into()),
+            Self::Streamed(slot) => slot.lock().take(),
+        }
+    }
+}
+
+/// Reads a body of `length` bytes. The result holds `memory`.
+async fn read_whole(body: Body, length: usize, memory: Reservation) -> Result<Bytes, BoxError> {
+    let mut frames = body.into_data_stream();
+    let mut whole = Vec::with_capacity(length);
+    while let Some(data) = timeout(STALL, frames.next()).await?.transpose()? {
+        if data.len() > length - whole.len() {
+            return Err("it is longer than its `Content-Length`".into());
+        }
+        whole.extend_from_slice(&data);
+    }
+    Ok(guarded(whole.into(), memory))
+}
