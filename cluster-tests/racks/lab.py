@@ -28,15 +28,16 @@ docs/racks.md explains these commands. Try them as root in another terminal:
   # Write a key in rack 2, and read it at the virtual address in rack 1.
   printf 'set greeting 0 0 5\r\nhello\r\nquit\r\n' | on client2 nc 10.0.2.254 11211
   printf 'get greeting\r\nquit\r\n' | on client1 nc {network.VIP} 11211
-  # Send two log lines. This terminal shows the one that arrives.
+  # Send two log lines. This terminal shows both, because the filter only counts.
   on client1 logger --rfc3164 -d -n {network.COLLECTOR} 'all is well'
-  on client1 logger --rfc3164 -d -n {network.COLLECTOR} 'error: the disk is full'
+  on client1 logger --rfc3164 -d -n {network.COLLECTOR} -p user.err 'the disk is full'
+  on tor1 smartswitch stream status
   # See the fleet. Its page is at http://10.77.0.1:9311/, and its alerts are at http://10.77.0.1:9090/alerts.
   on tor1 smartswitch status --all
   # Kill a node. Its rack loses no ping, and systemd starts the node again.
   on client1 ping -q -c 50 -i 0.1 {network.COLLECTOR} & on tor1 systemctl kill --signal=KILL smartswitch; wait
-  # Change the filter. No node restarts.
-  sed -i 's/contains: error/contains: well/' $LAB/hosts/racks/group_vars/smartswitch.yml
+  # Let the filter drop lines such as the first one. No node restarts.
+  sed -i 's/, count_only: true//' $LAB/hosts/racks/group_vars/smartswitch.yml
   ansible-playbook -i $LAB/hosts/racks ops/ansible/site.yml -e smartswitch_restart=false
 
 ready: the lab stays until Ctrl-C"""

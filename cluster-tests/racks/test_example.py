@@ -189,6 +189,7 @@ def main() -> None:
     memcached.start_server("cache4", network.PLAIN_RACK_CACHE, *PLAIN_RACK_POOL)
     hadoop = Hadoop()
     inventory.copy_example(binary)
+    inventory.edit("group_vars/smartswitch.yml", "where: severity <= 4, count_only: true", "contains: error")
     inventory.edit("host_vars/tor1.yml", "  bridge:\n", f"  bridge:\n    origin: [{{name: files, path: {upgrades.FOLDER}}}]\n")
     for host in "tor2", "tor3":
         inventory.write(f"host_vars/{host}.json", {"rack_form": "switch"})

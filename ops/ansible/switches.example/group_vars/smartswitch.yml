@@ -56,6 +56,6 @@ smartswitch_config:
         - {name: cache1, address: 10.0.1.11:11211}
         - {name: cache2, address: 10.0.1.12:11211}
 
-  # Only the syslog lines with this word leave a rack.
+  # Counts syslog's warnings and worse, and drops nothing. Without `count_only`, no other syslog line leaves a rack.
   filter:
-    - {name: syslog, port: 514, contains: error}
+    - {name: syslog, port: 514, where: severity <= 4, count_only: true}
