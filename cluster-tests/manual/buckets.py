@@ -22,6 +22,7 @@ START = "1. Start a node"
 READ = "2. Make the node the readers' proxy"
 CHECK = "3. See that it works"
 PREFETCH = "4. Speed up the first run too"
+SAVE_REQUESTS = "5. Save the requests too"
 
 
 def install_readers(client: Client) -> None:
@@ -67,17 +68,17 @@ def follow(reader: str, example: tuple[str, str], client: Client, store: Store) 
 
 def run(folder: Path, binary: Path) -> None:
     (configuration,) = blocks(PAGE, "toml")[START]
+    (with_folders,) = blocks(PAGE, "toml")[SAVE_REQUESTS]
     (start,) = blocks(PAGE, "sh")[START]
     (check,) = blocks(PAGE, "sh")[CHECK]
     (prefetch,) = blocks(PAGE, "sh")[PREFETCH]
-    expect(all(setting in configuration for setting in SETTINGS), "the guide and the benchmark have different settings")
+    expect(all(setting in with_folders for setting in SETTINGS), "the guide and the benchmark have different settings")
 
     sandbox = Sandbox(folder, [HOST])
     (folder / "smartswitch").symlink_to(binary)
     os.environ["PATH"] = f"{folder}:{os.environ['PATH']}"
     node = Shell(sandbox.new_home(), sandbox.ca)
     node.environment["XDG_DATA_HOME"] = str(node.home / "data")
-    node.write("node.toml", configuration)
     # The node has no disk, so each start has an empty cache.
     new_node = partial(node.serve, sandbox.as_node(["sh", "-c", f"exec {start}"]), ready="ready:")
 
@@ -88,13 +89,15 @@ def run(folder: Path, binary: Path) -> None:
         del client.environment["AWS_REGION"], client.environment["AWS_DEFAULT_REGION"]
         install_readers(client)
         for reader, example in examples(client, store).items():
-            with new_node():
-                first_bytes = follow(f"{reader}'s first run", example, client, store)
-                second_bytes = follow(f"{reader}'s second run", example, client, store)
-                expect(second_bytes < first_bytes / 100, f"the second run of {reader} has fetched too many bytes")
-                metrics = client.run(check)
-                print(metrics)
-                expect('outcome="hit"' in metrics, f"the check shows no hits of {reader}")
+            for text, has_hits in ((with_folders, True), (configuration, False)):
+                node.write("node.toml", text)
+                with new_node():
+                    first_bytes = follow(f"{reader}'s first run", example, client, store)
+                    second_bytes = follow(f"{reader}'s second run", example, client, store)
+                    expect(second_bytes < first_bytes / 100, f"the second run of {reader} has fetched too many bytes")
+                    metrics = client.run(check)
+                    print(metrics)
+                    expect(('outcome="hit"' in metrics) == has_hits, f"{reader} must have hits with the keys of step 5, and only then")
             with new_node():
                 client.run(prefetch)
                 prefetched_bytes = follow(f"{reader} after a prefetch", example, client, store)

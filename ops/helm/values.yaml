@@ -32,7 +32,7 @@ publicRegistries:
 registries: []
 # Model hubs, package indexes, S3 and other HTTP servers, by name. Each has the keys of [[origin]] in docs/configuration.md.
 # `port` replaces `listen`. Strings may have variables from `cache.env`, such as ${PASSWORD}, unless they are a choice such as `kind`.
-# For example: {pypi: {url: "https://pypi.org/", kind: pypi, honor_max_age: true}}
+# For example: {pypi: {url: "https://pypi.org/", kind: pypi}}
 origins: {}
 # CA certificates of registries and origins, as PEM text. They add to the public CAs.
 originCAs: ""
