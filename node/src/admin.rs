@@ -16,8 +16,9 @@
 //!
 //! A node that stops answers every request with 503 until its process ends. systemd keeps the socket open, so nobody would be refused.
 //!
-//! Requests that change something need the header [`CHANGE_HEADER`], which no page of another site can send, and the right to
-//! do so (`admin/rights.rs`). All requests must call the node by an address or a name of its own; `admin/hosts.rs` says why.
+//! A route needs the right to change the node (`admin/rights.rs`), unless it is in [`open_routes`] or among the monitoring routes.
+//! Those redact their data for other clients. A `POST` also needs the header [`CHANGE_HEADER`], which no page of another site can send.
+//! All requests must call the node by an address or a name of its own; `admin/hosts.rs` says why.
 
 mod hosts;
 pub(crate) mod rights;
@@ -36,6 +37,7 @@ use hyper_util::service::TowerToHyperService;
 use node_part::admin::{CHANGE_HEADER, TOKEN_VARIABLE};
 use node_part::http::{Limits, Peer, Server};
 use node_part::listen::{self, ListenError};
+use node_part::right::Right;
 use node_part::tls::Acceptor;
 use node_part::{BoxError, Draining};
 use tokio::net::TcpListener;
@@ -48,7 +50,8 @@ use crate::upgrade::Upgrader;
 use crate::{config, parts, sharing};
 use hosts::Hosts;
 
-const RELOAD: &str = "/api/reload";
+/// The node's own `GET` routes that each address in `allow` may call. They redact their data.
+const MONITORING_ROUTES: [&str; 3] = ["/api/status", "/api/fleet", "/api/fleet/names"];
 const PAGE: &str = include_str!("admin/page.html");
 const STYLE: &str = include_str!("admin/page.css");
 /// The frame of the page, and the script of each part in a scope of its own.
@@ -127,6 +130,22 @@ impl Listener {
 
 fn router(admin: Admin) -> Router {
     Router::new()
+        .route("/api/status", get(status))
+        .route("/api/fleet", get(fleet))
+        .route("/api/fleet/names", get(node_names))
+        .route("/api/reload", post(reload))
+        .route("/api/upgrade", post(upgrade))
+        .merge(sharing::api::routes(Arc::clone(&admin.reloader), &admin.gatherer))
+        .fallback(ask_parts)
+        .layer(middleware::from_fn_with_state(admin.clone(), check_right))
+        .merge(open_routes())
+        .with_state(admin.clone())
+        .layer(middleware::from_fn_with_state(admin, check_request))
+}
+
+/// Returns the routes whose responses are the same for all clients.
+fn open_routes() -> Router<Admin> {
+    Router::new()
         .route("/", get(page))
         .route("/page.css", get(|| asset("text/css", STYLE)))
         .route("/page.js", get(|| asset("text/javascript", &SCRIPT)))
@@ -134,25 +153,10 @@ fn router(admin: Admin) -> Router {
         .route("/healthz", get(health))
         .route("/healthz/{part}", get(health_of_part))
         .route("/metrics", get(metrics))
-        .route("/api/status", get(status))
-        .route("/api/fleet", get(fleet))
-        .route("/api/fleet/names", get(node_names))
-        .route(RELOAD, post(reload))
-        .route("/api/upgrade", post(upgrade))
-        .merge(sharing::api::routes(Arc::clone(&admin.reloader), &admin.gatherer))
-        .fallback(ask_parts)
-        .with_state(admin.clone())
-        .layer(middleware::from_fn_with_state(admin, check_request))
 }
 
-/// Refuses all requests while the node stops. Also refuses requests for foreign names, changes that a page of another site asks for, and
-/// changes without the right.
-async fn check_request(
-    State(admin): State<Admin>,
-    Extension(peer): Extension<Peer>,
-    request: Request,
-    next: Next,
-) -> Response {
+/// Refuses all requests while the node stops. Also refuses requests for foreign names, and changes that a page of another site asks for.
+async fn check_request(State(admin): State<Admin>, request: Request, next: Next) -> Response {
     if let Some(name) = admin.hosts.foreign(request.headers()) {
         let reason = format!(
             "`{name}` is not known as a name of this node: add it to `hosts` in [admin], without the port, or ask by IP address\n"
@@ -166,24 +170,46 @@ async fn check_request(
         let reason = format!("a change needs the header `{CHANGE_HEADER}`, which `smartswitch` sends\n");
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
-    let path = request.uri().path();
-    let only_reads = request.method().is_safe()
-        || parts::all().iter().any(|kind| kind.about().reading_routes.contains(&path));
-    if !only_reads && !admin.reloader.rights.may_change(peer, request.headers(), path == RELOAD).await {
-        let reason = format!(
-            "you may read this node, but not change it: run the command on its machine as root or as its user, or set {TOKEN_VARIABLE} to the token in `token_file` of [admin]\n"
-        );
-        return (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], reason).into_response();
-    }
     next.run(request).await
 }
 
+/// Gives the request its client's [`Right`]. Refuses it if the route needs more.
+async fn check_right(
+    State(admin): State<Admin>,
+    Extension(peer): Extension<Peer>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let right = admin.reloader.rights.of(peer, request.headers()).await;
+    if right == Right::Monitor && !is_monitoring(&request) {
+        let reason = format!(
+            "you may monitor this node, but not read its data or change it: run the command on its machine as root or as its user, \
+             or set {TOKEN_VARIABLE} to the token in `token_file` of [admin]\n"
+        );
+        return (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], reason).into_response();
+    }
+    request.extensions_mut().insert(right);
+    next.run(request).await
+}
+
+fn is_monitoring(request: &Request) -> bool {
+    let path = request.uri().path();
+    let is_listed = MONITORING_ROUTES.contains(&path)
+        || parts::all().iter().any(|kind| kind.about().monitoring_routes.contains(&path));
+    is_listed && request.method().is_safe()
+}
+
 /// Passes a request on to the parts that run by now.
-async fn ask_parts(State(admin): State<Admin>, request: Request) -> Response {
+async fn ask_parts(
+    State(admin): State<Admin>,
+    Extension(right): Extension<Right>,
+    request: Request,
+) -> Response {
     let registry = &admin.reloader.registry;
     let asked = part_of(request.uri());
-    if let Some(part) = registry.describe().iter().find(|part| !part.runs && Some(&*part.name) == asked) {
-        return unavailable(part);
+    if let Some(part) = registry.describe().into_iter().find(|part| !part.runs && Some(&*part.name) == asked)
+    {
+        return unavailable(part, right);
     }
     registry.routes().fallback(nothing_here).oneshot(request).await.into_response()
 }
@@ -193,8 +219,8 @@ fn part_of(uri: &Uri) -> Option<&str> {
     uri.path().strip_prefix("/api/")?.split('/').next()
 }
 
-fn unavailable(part: &PartStatus) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, part.lines().join("\n") + "\n").into_response()
+fn unavailable(part: PartStatus, right: Right) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, part.redacted(right).lines().join("\n") + "\n").into_response()
 }
 
 /// Answers requests for parts that this node does not have.
@@ -223,7 +249,7 @@ async fn health() -> Response {
 
 async fn health_of_part(State(admin): State<Admin>, Path(name): Path<String>) -> Response {
     let registry = &admin.reloader.registry;
-    match registry.describe().iter().find(|part| part.name == name) {
+    match registry.describe().into_iter().find(|part| part.name == name) {
         None => (StatusCode::NOT_FOUND, "this node has no such part; `smartswitch status` lists them\n")
             .into_response(),
         Some(part) if part.runs && part.troubles.is_empty() => {
@@ -234,7 +260,7 @@ async fn health_of_part(State(admin): State<Admin>, Path(name): Path<String>) ->
                 None => health().await,
             }
         }
-        Some(part) => unavailable(part),
+        Some(part) => unavailable(part, Right::Monitor),
     }
 }
 
@@ -264,17 +290,17 @@ async fn upgrade(State(admin): State<Admin>) -> Response {
     Json(admin.upgrader.upgrade().await).into_response()
 }
 
-async fn status(State(admin): State<Admin>) -> Response {
-    ([(header::CACHE_CONTROL, "no-store")], Json(admin.reloader.registry.status())).into_response()
+async fn status(State(admin): State<Admin>, Extension(right): Extension<Right>) -> Response {
+    ([(header::CACHE_CONTROL, "no-store")], Json(admin.reloader.registry.status(right))).into_response()
 }
 
 async fn node_names(State(admin): State<Admin>) -> Response {
     Json(admin.gatherer.names(&admin.reloader).await).into_response()
 }
 
-async fn fleet(State(admin): State<Admin>) -> Response {
+async fn fleet(State(admin): State<Admin>, Extension(right): Extension<Right>) -> Response {
     let headers = [(header::CACHE_CONTROL, "no-store"), (header::CONTENT_TYPE, "application/json")];
-    match admin.gatherer.view(admin.reloader).await {
+    match admin.gatherer.view(admin.reloader, right).await {
         Ok(json) => (headers, json).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
     }

@@ -10,6 +10,7 @@ use axum::Router;
 use node_budget::Budget;
 use node_part::metrics::Metrics;
 use node_part::report::{Report, Setting};
+use node_part::right::Right;
 use node_part::status::Status;
 use node_part::{BoxError, Part, watchdog};
 use parking_lot::{Mutex, MutexGuard};
@@ -85,6 +86,14 @@ pub struct PartStatus {
 }
 
 impl PartStatus {
+    /// Returns the part as a client with this right sees it.
+    pub(crate) fn redacted(mut self, right: Right) -> Self {
+        for messages in [&mut self.troubles, &mut self.notes, &mut self.faults, &mut self.details] {
+            messages.iter_mut().for_each(|message| right.redact_message(message));
+        }
+        self
+    }
+
     /// Describes the part for people: one line, and one more for each trouble, fault, note and detail.
     pub fn lines(&self) -> Vec<String> {
         let state = match (self.runs, self.faults.is_empty()) {
@@ -233,9 +242,9 @@ impl Registry {
         PartStatus { name: "tls".to_owned(), runs: true, faults, ..PartStatus::default() }
     }
 
-    /// Returns the state of everything.
-    pub(crate) fn status(&self) -> Status {
-        let mut status = Status::default();
+    /// Returns the state of everything, as a client with this right sees it.
+    pub(crate) fn status(&self, right: Right) -> Status {
+        let mut status = Status::new(right);
         let node = NodeStatus {
             name: self.name.clone(),
             version: self.version.to_owned(),
@@ -243,7 +252,7 @@ impl Registry {
         };
         status.set("node", &node);
         status.set("buffers", &memory::status(&self.budget));
-        status.set("parts", &self.describe());
+        status.set("parts", &Vec::from_iter(self.describe().into_iter().map(|part| part.redacted(right))));
         status.set("traffic", &self.report().traffic);
         self.parts().iter().for_each(|part| part.status(&mut status));
         status

@@ -7,7 +7,7 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 use super::{Fleet, admin, id, smartswitch};
-use crate::rack::{Process, smartswitch_binary};
+use crate::rack::{Process, command, smartswitch_binary};
 
 impl Fleet {
     /// `smartswitch directory`, asked of a node.
@@ -18,7 +18,9 @@ impl Fleet {
     /// The same, before it is begun.
     pub fn asking(&self, node: u64, arguments: &[&str]) -> Command {
         let admin = admin(node).to_string();
-        let mut command = Command::new(smartswitch_binary().unwrap());
+        let namespace = self.racks.as_ref().map(|racks| racks.rack(node).namespace.as_str());
+        let mut command = command(namespace, "env").unwrap();
+        command.arg(smartswitch_binary().unwrap());
         command.args(["directory", "--admin", &admin]).args(arguments);
         command
     }

@@ -191,9 +191,12 @@ impl Fleet {
         self.directory.join(name)
     }
 
-    /// The admin server of a node.
+    /// The admin server of a node. The client is on the node's machine, where root has all rights.
     pub fn admin(&self, node: u64) -> AdminClient {
-        AdminClient::here(admin(node))
+        match &self.racks {
+            Some(racks) => AdminClient::new(racks.rack(node).clone(), admin(node)),
+            None => AdminClient::here(admin(node)),
+        }
     }
 
     /// Where a node keeps its data.

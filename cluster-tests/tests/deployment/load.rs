@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::lab::{address, admin};
+use crate::lab::{Lab, address};
 
 /// How long a client waits while its node restarts.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -41,10 +41,10 @@ impl Drop for Stop<'_> {
 }
 
 /// Asks the nodes of three racks while `work` runs.
-pub(crate) fn during(work: impl FnOnce()) -> Seen {
+pub(crate) fn during(lab: &Lab, work: impl FnOnce()) -> Seen {
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        let directory = scope.spawn(|| ask_directory(&stop));
+        let directory = scope.spawn(|| ask_directory(lab, &stop));
         let racks = [1, 2, 3].map(|host| {
             let stop = &stop;
             scope.spawn(move || ask_memcached(host, stop))
@@ -58,10 +58,11 @@ pub(crate) fn during(work: impl FnOnce()) -> Seen {
     })
 }
 
-fn ask_directory(stop: &AtomicBool) -> (u64, u64) {
+fn ask_directory(lab: &Lab, stop: &AtomicBool) -> (u64, u64) {
+    let lists_nodes = |host| lab.on(host, "smartswitch directory ls /node >/dev/null; echo $?").trim() == "0";
     let (mut answered, mut failed) = (0, 0);
     while !stop.load(Ordering::Relaxed) {
-        match (1..=3).any(|host| admin(host).get("/api/directory/ls?prefix=/node").is_ok()) {
+        match (1..=3).any(lists_nodes) {
             true => answered += 1,
             false => failed += 1,
         }

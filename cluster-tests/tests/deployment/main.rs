@@ -123,7 +123,7 @@ fn an_upgrade_fails_no_request(lab: &Lab) {
     let mut interrupted = Vec::new();
     // The new process answers requests before systemd knows it.
     let restarted = || lab.processes(1..=1) != before[..1];
-    let seen = load::during(|| {
+    let seen = load::during(lab, || {
         lab.interrupt("site.yml", restarted);
         interrupted = lab.processes(1..=3);
         lab.play("site.yml", &[]).unwrap();

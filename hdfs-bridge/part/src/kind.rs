@@ -23,7 +23,6 @@ impl Kind for Hdfs {
         About {
             name: "hdfs",
             main_sections: &["hdfs"],
-            reading_routes: &["/api/hdfs/prefetch"],
             commands: Some(Commands::of::<Command>()),
             script: include_str!("page.js"),
             figures: &[

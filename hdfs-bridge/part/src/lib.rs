@@ -243,7 +243,9 @@ impl Part for HdfsPart {
     }
 
     fn status(&self, status: &mut Status) {
-        status.set("hdfs", &self.describe());
+        let mut hdfs = self.describe();
+        hdfs.files.iter_mut().for_each(|file| status.right().redact_name(&mut file.path));
+        status.set("hdfs", &hdfs);
     }
 
     fn report(&self, report: &mut Report) {

@@ -269,7 +269,11 @@ impl Part for Memcached {
     }
 
     fn status(&self, status: &mut Status) {
-        status.set("pools", &self.pools());
+        let mut pools = self.pools();
+        for hot in pools.iter_mut().flat_map(|pool| &mut pool.hot_keys) {
+            status.right().redact_name(&mut hot.key);
+        }
+        status.set("pools", &pools);
         kernel::describe(&self.kernel, status);
         status.set("routes", &self.proxies.get().map(|proxies| proxies.routes()).unwrap_or_default());
         status.set("embedded", &self.embedded.as_ref().map(|embedded| embedded.describe()));

@@ -19,7 +19,7 @@ pub use node_names::NodeNames;
 const DEFAULT_URL: &str = "http://127.0.0.1:9311";
 /// Header that every request has that changes something. Pages of other sites cannot send it.
 pub const CHANGE_HEADER: &str = "x-smartswitch";
-/// The environment variable with the token that allows changes.
+/// The environment variable with the token that gives the right to change the node, and to read its data.
 pub const TOKEN_VARIABLE: &str = "SMARTSWITCH_TOKEN";
 /// How long a node may take to answer a question.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -183,9 +183,9 @@ impl Admin {
         }
         if method == Method::POST {
             request = request.header(CHANGE_HEADER, "1");
-            if let Ok(token) = std::env::var(TOKEN_VARIABLE) {
-                request = request.bearer_auth(token.trim());
-            }
+        }
+        if let Ok(token) = std::env::var(TOKEN_VARIABLE) {
+            request = request.bearer_auth(token.trim());
         }
         if let Some(body) = body {
             request = request.body(body);

@@ -68,8 +68,9 @@ pub struct About {
     pub main_sections: &'static [&'static str],
     /// The other sections that [`Kind::open`] takes its settings from.
     pub other_sections: &'static [&'static str],
-    /// The part's `POST` routes of the admin server that only fetch data into the cache. A client that may only read can call them.
-    pub reading_routes: &'static [&'static str],
+    /// The part's `GET` routes of the admin server that each address in `allow` may call. They must redact their data with the
+    /// request's [`Right`](crate::right::Right).
+    pub monitoring_routes: &'static [&'static str],
     /// The part's commands of `smartswitch`.
     pub commands: Option<Commands>,
     /// The script that draws the part on the admin page. It adds an item to `views` of `node/src/admin/page.js`.

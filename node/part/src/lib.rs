@@ -15,6 +15,7 @@
 //! | [`node`] | the node's name, id, rack and data folder |
 //! | [`barrier`] | holds clients back after a start, until the node knows the fleet's records |
 //! | [`status`] | the state of all parts as JSON |
+//! | [`right`] | the right of a client of the admin server, and the redaction of data |
 //! | [`report`] | the node's summary for the view of the fleet |
 //! | [`retries`] | turns a background task that keeps failing into a fault |
 //! | [`metrics`] | counters and gauges for Prometheus |
@@ -44,6 +45,7 @@ pub mod metrics;
 pub mod node;
 pub mod report;
 pub mod retries;
+pub mod right;
 pub mod sampling;
 pub mod secret_url;
 pub mod status;
@@ -78,6 +80,9 @@ pub type BoxError = Box<dyn Error + Send + Sync>;
 ///
 /// A part is made by its own constructor, which opens everything that can fail to open: ports, files, addresses. If that fails, the
 /// node tries again later. From then on it calls these methods.
+///
+/// Each address in `allow` reads the part's status and messages. So the status [redacts](Status::right) its data, and a message marks
+/// its data as [`private`](right::private). Metrics contain none.
 pub trait Part: Send + Sync {
     /// Names what the part serves and where, such as `memcached 127.0.0.1:11211 (tcp, udp)`. The node prints it once, in the
     /// line that begins with `ready:`.
@@ -125,7 +130,8 @@ pub trait Part: Send + Sync {
         None
     }
 
-    /// Returns the part's own routes of the admin server. They begin with `/api/` and the part's name.
+    /// Returns the part's own routes of the admin server. They begin with `/api/` and the part's name. They need the right
+    /// to change the node, unless they are among the [`monitoring_routes`](kind::About::monitoring_routes).
     fn routes(self: Arc<Self>) -> Router {
         Router::new()
     }

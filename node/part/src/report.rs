@@ -140,7 +140,7 @@ pub struct Traffic {
 pub struct Transfer {
     /// A hash of the object's name, which is the same at all nodes.
     pub id: u64,
-    /// The object's name for people. Everybody who may read any node's status sees it.
+    /// The object's name for people. The admin server redacts it.
     pub label: String,
     /// The size of the object in bytes.
     pub length: u64,

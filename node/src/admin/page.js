@@ -3,7 +3,7 @@
 
 /**
  * @typedef {{name: string, runs: boolean, serves: string[], troubles: string[], faults: string[]}} Part
- * @typedef {{node: {name: string, version: string, uptime_seconds: number}, parts: Part[], traffic: Services,
+ * @typedef {{right: string, node: {name: string, version: string, uptime_seconds: number}, parts: Part[], traffic: Services,
  *   pools: {counters: Record<string, number>}[], ports: {drops: number}[], workers: {drops: Record<string, number>}[]}} Status
  * @typedef {{old: Status | null, grown: (now: number, then: number | undefined) => number}} Since
  * @typedef {{place: number, sections?: (status: Status, since: Since) => Node[], tiles?: (status: Status) => Node[]}} View
@@ -86,6 +86,8 @@ function draw() {
   update(byId("about"), [new Text(`SmartSwitch ${status.node.version}, up ${duration(status.node.uptime_seconds)}`)]);
   const link = (/** @type {string} */ href, /** @type {string} */ text) => node("a", { href, "aria-current": `${(href === "#node") === showsNode()}` }, text);
   update(byId("views"), isAlone() ? [] : [link("#fleet", "Fleet"), link("#node", "This node")]);
+  byId("unlock").hidden = status.right !== "monitor";
+  byId("locked").textContent = sessionStorage.token ? "The node does not accept this token:" : "Keys, paths and records are hidden. The admin token shows them:";
   const focused = document.activeElement;
   if (showsNode()) update(byId("main"), nodeView(status));
   else update(byId("main"), fleet ? fleetView(fleet, fleetRates) : [node("p", { class: "soft" }, "Asking all nodes …")]);
@@ -103,7 +105,8 @@ async function poll(path, { timeoutMs, isWanted = () => true, take }) {
   for (;;) {
     let pause = PERIOD_MS / 10;
     if (!document.hidden && isWanted()) {
-      const answer = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(timeoutMs) })
+      const headers = new Headers(sessionStorage.token ? { authorization: `Bearer ${sessionStorage.token}` } : {});
+      const answer = await fetch(path, { headers, cache: "no-store", signal: AbortSignal.timeout(timeoutMs) })
         .then(response => response.ok ? response.json() : null).catch(() => null);
       latest.failed[answer ? "delete" : "add"](path);
       pause = take(answer) ?? PERIOD_MS;
@@ -144,13 +147,18 @@ addEventListener("click", ({ target }) => {
 });
 
 addEventListener("input", ({ target }) => {
-  if (target instanceof HTMLInputElement) choices.search = target.value.trim();
+  if (target instanceof HTMLInputElement && target.id === "search") choices.search = target.value.trim();
   draw();
+});
+
+// The token lasts as long as the tab. It has only printable ASCII, and a header with other characters would throw.
+byId("token").addEventListener("change", ({ target }) => {
+  if (target instanceof HTMLInputElement) sessionStorage.token = target.value.trim().replace(/[^!-~]/g, "?");
 });
 
 addEventListener("keydown", event => {
   const search = document.getElementById("search");
-  if (event.key !== "/" || event.ctrlKey || event.metaKey || !search || event.target === search) return;
+  if (event.key !== "/" || event.ctrlKey || event.metaKey || !search || event.target instanceof HTMLInputElement) return;
   event.preventDefault();
   search.focus();
 });

@@ -1,14 +1,13 @@
-//! Who may change the node: root and the node's own user on this machine, and whoever has the token.
-//!
-//! A reload applies only what the owner of the configuration has written. So every user of this machine may ask for one, unless the
-//! node has a `token_file`.
+//! Finds the [`Right`] of a client. Root and the node's own user on this machine, and whoever has the token, may change the node and read
+//! its data. All others may only monitor it.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use axum::http::{HeaderMap, header};
+use node_part::config::machine::own_address;
 use node_part::http::Peer;
 use node_part::listen::local_user;
+use node_part::right::Right;
 use parking_lot::RwLock;
 use subtle::ConstantTimeEq as _;
 
@@ -16,7 +15,8 @@ use super::socket_user::socket_user;
 
 /// The least length of a token. Nothing limits how often a client guesses.
 const MIN_TOKEN_BYTES: usize = 16;
-/// Headers by which a proxy tells that it asks for somebody else. The proxy's user says nothing about that client.
+/// Headers by which a proxy tells that it asks for somebody else. The proxy's user says nothing about that client. The
+/// node's own HTTP cache sends `Via`, so neither its clients nor a redirect get the node's right.
 const FORWARDED: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
 /// The secret in `token_file`.
@@ -43,8 +43,6 @@ impl Token {
 #[derive(Default)]
 pub(crate) struct Rights {
     token: RwLock<Option<Token>>,
-    /// Whether the configuration names a `token_file`, usable or not.
-    has_token_file: AtomicBool,
 }
 
 impl Rights {
@@ -52,15 +50,16 @@ impl Rights {
     pub(crate) fn read_token(&self, path: Option<&Path>) {
         let read =
             |path| Token::read(path).inspect_err(|error| tracing::warn!(error, "no token is accepted")).ok();
-        let token = path.and_then(read);
-        self.has_token_file.store(path.is_some(), Relaxed);
-        *self.token.write() = token;
+        *self.token.write() = path.and_then(read);
     }
 
-    pub(super) async fn may_change(&self, peer: Peer, headers: &HeaderMap, is_reload: bool) -> bool {
-        let is_open = is_reload && !self.has_token_file.load(Relaxed);
-        let may = |user| is_open || user == 0 || user == nix::unistd::geteuid().as_raw();
-        self.has_token(headers) || user_of(peer, headers).await.is_some_and(may)
+    pub(super) async fn of(&self, peer: Peer, headers: &HeaderMap) -> Right {
+        let is_trusted = |user| user == 0 || user == nix::unistd::geteuid().as_raw();
+        if self.has_token(headers) || user_of(peer, headers).await.is_some_and(is_trusted) {
+            Right::Change
+        } else {
+            Right::Monitor
+        }
     }
 
     fn has_token(&self, headers: &HeaderMap) -> bool {
@@ -78,6 +77,7 @@ async fn user_of(peer: Peer, headers: &HeaderMap) -> Option<u32> {
     if let Some(user) = socket_user(client, server) {
         return Some(user);
     }
+    own_address(client).ok()?;
     // The kernel may lack the module `tcp_diag`. Its tables in `/proc` have all sockets of the machine, so they take far longer.
     tokio::task::spawn_blocking(move || local_user(client, server)).await.ok()?
 }

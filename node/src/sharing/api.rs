@@ -1,4 +1,4 @@
-//! The routes of `smartswitch config`. A dry run is a `POST` too, because its errors quote the node's files.
+//! The routes of `smartswitch config`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use naming_directory_part::{Directory, RecordError};
 use node_part::BoxError;
 use node_part::config::difference::Change;
 use node_part::config::{File, Problem};
+use node_part::right::Right;
 use node_sharing::{History, Sections, Version};
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -156,7 +157,7 @@ async fn check_releases(
     if requirements.is_empty() {
         return Ok(None);
     }
-    let fleet: Fleet = serde_json::from_slice(&gatherer.view(Arc::clone(node)).await?)?;
+    let fleet: Fleet = serde_json::from_slice(&gatherer.view(Arc::clone(node), Right::Change).await?)?;
     Ok(compatibility::check_fleet(&requirements, &fleet)?)
 }
 

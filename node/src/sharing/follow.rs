@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use naming_directory_part::Record;
 use node_part::metrics::Metrics;
 use node_part::report::{Report, SharedConfig};
+use node_part::right::private;
 use node_part::status::Status;
 use node_part::{BoxError, Draining, Part};
 use tokio::sync::watch;
@@ -47,6 +48,7 @@ pub(crate) struct Failure {
 
 impl Failure {
     pub(crate) fn unapplied(version: u64, reason: impl Display) -> Self {
+        let reason = private(reason);
         let remedy = "Fix that and run `smartswitch reload`, or run `smartswitch config rollback`";
         let fault =
             format!("cannot apply shared version {version}, and keeps its configuration: {reason}. {remedy}");

@@ -20,6 +20,7 @@ use naming::{NodeId, Rack};
 use naming_directory_part::registry::{Registered, age};
 use node_part::node::Node;
 use node_part::report::{Report, SharedConfig, Traffic};
+use node_part::right::Right;
 use serde::{Deserialize, Serialize};
 
 use tree::Tree;
@@ -145,6 +146,15 @@ impl Fleet {
         let mut zones: Vec<Zone> = zones.into_values().collect();
         zones.sort_by_key(|zone| std::cmp::Reverse(zone.unwell));
         Self { node: this.to_string(), nodes, zones, traffic, transfers, notes }
+    }
+
+    /// Returns the view as a client with this right sees it.
+    pub fn redacted(mut self, right: Right) -> Self {
+        for problem in self.nodes.iter_mut().flat_map(|node| &mut node.problems) {
+            right.redact_message(problem);
+        }
+        self.transfers.iter_mut().for_each(|tree| right.redact_name(&mut tree.label));
+        self
     }
 
     /// Describes the nodes that are down or silent by their registrations in the directory.

@@ -1,10 +1,15 @@
 //! Who may ask the admin server: the built program, real sockets.
 
+mod routes;
+
 use std::io::{BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use crate::support::{DEADLINE, Node, assert_has, connect, line, said, smartswitch, write_config};
+use crate::support::{
+    DEADLINE, Node, SMARTSWITCH, assert_has, connect, line, said, smartswitch, write_config,
+};
+use cluster_tests::scratch::Scratch;
 use socket2::{Domain, Socket, Type};
 
 /// Status and body of the answer to a request with these lines.
@@ -78,20 +83,25 @@ fn status_for(node: &Node, user: &str, request: &str, header: &str) -> String {
 }
 
 #[test]
-fn root_and_other_users_of_the_machine_reload_a_node_without_a_token_file() {
-    let node = Node::start_configured("open-reload", "", "");
-    for (request, header, status) in [
-        ("POST /api/reload", "a: b", "200"),
-        ("POST /api/reload?dry_run=true", "a: b", "200"),
-        ("POST /api/reload", "x-forwarded-for: 10.0.0.1", "401"),
-        ("POST /api/directory/split?prefix=/a", "a: b", "401"),
-    ] {
-        assert_eq!(status_for(&node, "nobody", request, header), status, "{request}, {header}");
+fn root_and_the_user_of_a_node_reload_it_without_a_token_file() {
+    let scratch = Scratch::new("own-user").unwrap();
+    let binary = scratch.path().join("smartswitch");
+    // The build may be in a folder that only its owner can enter.
+    std::fs::copy(SMARTSWITCH, &binary).unwrap();
+    let file = scratch.path().join("node.toml");
+    std::fs::write(&file, "admin.listen = '127.0.0.1:0'\nembedded.listen = '127.0.0.1:0'").unwrap();
+    said(Command::new("chmod").args(["-R", "a+rX"]).arg(scratch.path()), 0);
+    let mut command = Command::new("setpriv");
+    command.args(["--reuid", "daemon"]).arg(binary);
+    let node = Node::start_by(command, &["--config", file.to_str().unwrap()], Stdio::inherit());
+    for request in ["POST /api/reload", "POST /api/reload?dry_run=true"] {
+        let statuses = ["root", "daemon", "nobody"].map(|user| status_for(&node, user, request, "a: b"));
+        assert_eq!(statuses, ["200", "200", "401"], "{request}");
     }
 }
 
 #[test]
-fn root_and_the_token_change_the_node_and_other_users_only_read() {
+fn root_and_the_token_change_the_node_and_other_users_only_monitor() {
     let (old, new) = ("0123456789abcdef", "fedcba9876543210");
     let file = write_config("token", &format!("{old}\n"));
     let node = Node::start_configured("rights", &format!("token_file = {file:?}"), "");

@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::support::browser::Browser;
-use crate::support::{Node, assert_has, wait};
+use crate::support::{Node, agent, assert_has, wait};
 use racks::{MIB, Racks, fleet_of};
 
 /// WebDriver's codes of keys.
@@ -94,6 +94,9 @@ fn the_page_shows_a_transfer_and_unwell_nodes() {
         &["transfer of /slow/large.bin (256.0 MiB), readers: 3\n  origin\n    tor-", "\n      tor-"],
     );
     assert!(!racks.nodes[2].http("/api/fleet").1.contains("secret"));
+    let proxied = agent().get(format!("http://{}/api/fleet", racks.nodes[2].admin)).header("via", "proxy");
+    let redacted = proxied.call().unwrap().body_mut().read_to_string().unwrap();
+    assert!(redacted.contains("\"label\":\"#") && !redacted.contains("large.bin"), "{redacted}");
 
     browser.press(&[TAB, TAB, ENTER].concat());
     browser.wait_for_text(

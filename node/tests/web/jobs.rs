@@ -167,7 +167,7 @@ fn a_pin_outlasts_a_restart_and_ends_with_forget() {
     nodes.shell.run(&nodes.command(1, "forget folder-0/weights --nodes 2"));
     assert_eq!(pinned(&nodes, 1), 0);
 
-    // The route that needs no right to change the node pins nothing.
+    // The route of a plain prefetch pins nothing.
     let url = format!("http://{}/api/content/get?path=/web/a&nodes=2&pin_s=1000", nodes[1].admin);
     let reports = crate::client::send("POST", &url, &[("x-smartswitch", "1")], b"");
     assert_eq!((reports.status, pinned(&nodes, 1)), (200, 0));
@@ -207,8 +207,6 @@ fn ls_shows_what_is_cached_and_forget_purges_one_origin() {
         serde_json::from_str::<Value>(&list("--json web/a/1")).unwrap(),
         json!([{"name": "1", "size": 2 * MIB, "cached": 2 * MIB, "pinned_until": null}])
     );
-    let public = get(&format!("http://{}/api/content/cached?path=/web", nodes[1].admin), &[]).body;
-    assert_eq!(serde_json::from_slice::<Vec<Value>>(&public).unwrap().len(), 2);
 
     nodes.shell.run(&nodes.command(0, "forget web/long/"));
     assert_eq!(paths.map(|path| is_cached(&nodes, 1, path)), [true, true, false, true]);

@@ -8,7 +8,7 @@ api() {
     curl -fsS --connect-timeout 3 --max-time 20 --cacert $account/ca.crt --header @- "https://$host:${KUBERNETES_SERVICE_PORT:?}$1" "${@:2}"
 }
 
-# Succeeds if the cache at ADMIN serves, and is registered in the directory.
+# Succeeds if the cache at ADMIN serves, and is registered in the directory. Only root and the cache's user may list its names.
 has_joined() {
   local get=(curl -fs --max-time 3) id
   "${get[@]}" "${ADMIN:?}/healthz/content" >/dev/null &&

@@ -205,7 +205,9 @@ impl Part for Filters {
     }
 
     fn status(&self, status: &mut Status) {
-        status.set("filters", &self.describe());
+        let mut filters = self.describe();
+        filters.iter_mut().for_each(|filter| filter.redact(status.right()));
+        status.set("filters", &filters);
     }
 
     /// The switch shows the counters.

@@ -317,7 +317,11 @@ impl Part for KafkaPart {
     }
 
     fn status(&self, status: &mut Status) {
-        status.set("kafka", &self.describe());
+        let mut kafka = self.describe();
+        // These reasons may quote a record or a predicate.
+        let reasons = kafka.topics.iter_mut().flat_map(|topic| [&mut topic.failure, &mut topic.undecodable]);
+        reasons.flatten().for_each(|reason| status.right().redact(reason));
+        status.set("kafka", &kafka);
     }
 
     fn report(&self, report: &mut Report) {

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::get;
 use node_part::metrics::Metrics;
 use node_part::report::Traffic;
+use node_part::right::private;
 use serde::{Deserialize, Serialize};
 
 use crate::counts::TopicStatus;
@@ -98,7 +99,10 @@ impl KafkaPart {
         for view in reads.views.configured() {
             reasons.extend(reads.views.failure(&view).map(|reason| (view.topic.clone(), reason)));
         }
-        reasons.iter().map(|(topic, reason)| format!("`{topic}` is not served: {reason}")).collect()
+        reasons
+            .iter()
+            .map(|(topic, reason)| format!("`{topic}` is not served: {}", private(reason)))
+            .collect()
     }
 
     fn problems(&self) -> Vec<String> {

@@ -42,7 +42,6 @@ impl Kind for Content {
             name: "content",
             main_sections: &["content"],
             other_sections: &["origin"],
-            reading_routes: &["/api/content/get"],
             commands: Some(Commands::of::<Command>()),
             script: include_str!("page.js"),
             figures: &[
@@ -53,6 +52,7 @@ impl Kind for Content {
                 ("in memory", Unit::Bytes, "/store/memory/bytes"),
                 ("on disk", Unit::Bytes, "/store/disk/bytes"),
             ],
+            ..About::default()
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Query, State};
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Json, Response};
 use axum::routing::get;
 use fabric_content::arbiter::TREE_BYTES;
@@ -102,16 +102,12 @@ async fn whereabouts(State(part): State<Arc<ContentPart>>, Query(asked): Query<A
     }
 }
 
-/// Lists the cached files of an HTTP origin. `GET` lists only public ones. `POST` lists all, and needs the right to change the node.
-async fn cached(
-    State(part): State<Arc<ContentPart>>,
-    method: Method,
-    Query(query): Query<PathQuery>,
-) -> Response {
+/// Lists the cached files of an HTTP origin.
+async fn cached(State(part): State<Arc<ContentPart>>, Query(query): Query<PathQuery>) -> Response {
     let Some(request) = part.frontend.web_request(&query.path) else {
         return (StatusCode::NOT_FOUND, "no node has such an HTTP origin\n").into_response();
     };
-    match part.web.list(&part.store, &request, method == Method::POST).await {
+    match part.web.list(&part.store, &request).await {
         Some(entries) => Json(entries).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the disk does not answer; try again\n").into_response(),
     }

@@ -23,6 +23,7 @@ use hdfs_part::{HdfsPart, Opened};
 use naming::NameRef;
 use node_budget::Budget;
 use node_part::Part as _;
+use node_part::right::Right;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -128,7 +129,11 @@ impl Bridge {
 }
 
 fn status(part: &HdfsPart) -> serde_json::Value {
-    let mut status = node_part::status::Status::default();
+    status_for(part, Right::Change)
+}
+
+fn status_for(part: &HdfsPart, right: Right) -> serde_json::Value {
+    let mut status = node_part::status::Status::new(right);
     part.status(&mut status);
     serde_json::to_value(status).unwrap()["hdfs"].take()
 }
@@ -148,6 +153,8 @@ async fn any_range_is_read_over_one_connection() {
     }
     assert_eq!(bridge.cluster.reads.load(Ordering::Relaxed), 1, "one request brings all chunks");
     assert_eq!(status(&bridge.part)["files"][0]["path"], "/file");
+    let redacted = status_for(&bridge.part, Right::Monitor);
+    assert!(redacted["files"][0]["bytes"].is_u64() && !redacted.to_string().contains("/file"), "{redacted}");
 }
 
 #[tokio::test]

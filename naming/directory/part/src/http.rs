@@ -18,18 +18,19 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use futures_util::stream;
 use naming::{Name, NodeId};
 use naming_directory_client::client::Backup;
 use naming_directory_client::watch::Seen;
 use naming_directory_client::{Error, ShardId};
 use naming_directory_transport::wire::Freshness;
+use node_part::right::Right;
 use serde::Deserialize;
 use tokio::sync::{Mutex, mpsc};
 
@@ -45,7 +46,10 @@ const OVERVIEW_TTL: Duration = Duration::from_secs(1);
 pub(crate) fn router(directory: Arc<Directory>) -> Router {
     let cache = Arc::new(OverviewCache::default());
     Router::new()
-        .route("/api/directory", get(move |directory, query| overview(directory, query, Arc::clone(&cache))))
+        .route(
+            "/api/directory",
+            get(move |directory, right, query| overview(directory, right, query, Arc::clone(&cache))),
+        )
         .route("/api/directory/resolve", get(resolve))
         .route("/api/directory/ls", get(list))
         .route("/api/directory/watch", get(watch))
@@ -143,6 +147,7 @@ impl OverviewCache {
 
 async fn overview(
     directory: Shared,
+    Extension(right): Extension<Right>,
     Query(query): Query<OverviewQuery>,
     cache: Arc<OverviewCache>,
 ) -> Result<Response, Failed> {
@@ -152,7 +157,10 @@ async fn overview(
     let make =
         view::overview(&directory.client, directory.node, directory.peers().into_iter().chain(leaders));
     let overview = if query.cached { cache.get_or(make).await } else { make.await };
-    let overview = view::Overview { waits: directory.waits(), ..overview };
+    let mut overview = view::Overview { waits: directory.waits(), ..overview };
+    for shard in &mut overview.shards {
+        view::redact_range(right, &mut shard.from, &mut shard.until);
+    }
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(overview)).into_response())
 }
 

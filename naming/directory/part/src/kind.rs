@@ -55,6 +55,7 @@ impl Kind for Names {
         About {
             name: "directory",
             main_sections: &["directory"],
+            monitoring_routes: &["/api/directory"],
             commands: Some(Commands::of::<Command>()),
             script: include_str!("page.js"),
             figures: &[("replicas of shards", Unit::Count, "/replicas")],

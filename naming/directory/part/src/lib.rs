@@ -406,7 +406,11 @@ impl Part for Directory {
     }
 
     fn status(&self, status: &mut Status) {
-        status.set("directory", &self.describe());
+        let mut directory = self.describe();
+        for replica in &mut directory.replicas {
+            view::redact_range(status.right(), &mut replica.from, &mut replica.until);
+        }
+        status.set("directory", &directory);
     }
 
     fn metrics(&self, metrics: &mut Metrics) {

@@ -7,6 +7,7 @@ use naming_directory::catalog::{self, Change, Event};
 use naming_directory_client::watch::Seen;
 use naming_directory_client::{Client, ShardId};
 use naming_directory_transport::wire;
+use node_part::right::Right;
 use serde::{Deserialize, Serialize};
 
 use crate::registry::{self, Registered};
@@ -60,6 +61,13 @@ pub struct Shard {
     /// Whether its members change.
     #[serde(default)]
     pub moving: bool,
+}
+
+/// Redacts the bounds of a shard. All but the root may be names of cached objects.
+pub(crate) fn redact_range(right: Right, from: &mut String, until: &mut Option<String>) {
+    for bound in std::iter::once(from).chain(until).filter(|bound| *bound != "/") {
+        right.redact_name(bound);
+    }
 }
 
 /// A member of a shard.

@@ -17,6 +17,7 @@ use naming_directory_part::{Directory, NoReply};
 use node_part::kind::Wiring;
 use node_part::node::Node;
 use node_part::report::{self, Report};
+use node_part::right::Right;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::JoinError;
 use tokio::time::Instant;
@@ -42,8 +43,30 @@ pub(crate) struct Gatherer {
     node: NodeId,
     rack: Rack,
     directory: watch::Receiver<Option<Arc<Directory>>>,
-    /// The last view as JSON, and the time at which it expires. Locked during a gathering.
-    last: Mutex<Option<(Bytes, Instant)>>,
+    /// Locked during a gathering.
+    last: Mutex<Option<CachedView>>,
+}
+
+/// A view of the fleet as JSON, for each right.
+struct CachedView {
+    full: Bytes,
+    redacted: Bytes,
+    expires: Instant,
+}
+
+impl CachedView {
+    fn new(fleet: &Fleet, ttl: Duration) -> Self {
+        let json =
+            |right| Bytes::from(serde_json::to_vec(&fleet.clone().redacted(right)).unwrap_or_default());
+        Self { full: json(Right::Change), redacted: json(Right::Monitor), expires: Instant::now() + ttl }
+    }
+
+    fn json(&self, right: Right) -> Bytes {
+        match right {
+            Right::Change => self.full.clone(),
+            Right::Monitor => self.redacted.clone(),
+        }
+    }
 }
 
 impl Gatherer {
@@ -55,15 +78,19 @@ impl Gatherer {
     }
 
     /// Returns the view as JSON. A gathering goes on if its viewer leaves, so that hasty viewers cannot start more of them.
-    pub(crate) async fn view(self: Arc<Self>, reloader: Arc<Reloader>) -> Result<Bytes, JoinError> {
+    pub(crate) async fn view(
+        self: Arc<Self>,
+        reloader: Arc<Reloader>,
+        right: Right,
+    ) -> Result<Bytes, JoinError> {
         // Viewers wait here, and not in a task, so that those who leave cost nothing.
-        if let Some(json) = fresh(self.last.lock().await.as_ref()) {
-            return Ok(json);
+        if let Some(view) = fresh(self.last.lock().await.as_ref()) {
+            return Ok(view.json(right));
         }
         let gathering = tokio::spawn(async move {
             let mut last = self.last.lock().await;
-            if let Some(json) = fresh(last.as_ref()) {
-                return json;
+            if let Some(view) = fresh(last.as_ref()) {
+                return view.json(right);
             }
             let mut answers = self.ask_others().await;
             answers.push((self.node, self.rack.clone(), Answer::Report(self.own_report(&reloader))));
@@ -72,9 +99,7 @@ impl Gatherer {
             let is_revoked =
                 |node| self.directory.borrow().iter().any(|directory| directory.is_revoked(node));
             let fleet = Fleet::new(self.node, answers).with_registrations(registrations, is_revoked);
-            let json = Bytes::from(serde_json::to_vec(&fleet).unwrap_or_default());
-            *last = Some((json.clone(), Instant::now() + ttl));
-            json
+            last.insert(CachedView::new(&fleet, ttl)).json(right)
         });
         gathering.await
     }
@@ -135,8 +160,8 @@ impl Fleet {
     }
 }
 
-fn fresh(last: Option<&(Bytes, Instant)>) -> Option<Bytes> {
-    last.filter(|(_, expires)| Instant::now() < *expires).map(|(json, _)| json.clone())
+fn fresh(last: Option<&CachedView>) -> Option<&CachedView> {
+    last.filter(|view| Instant::now() < view.expires)
 }
 
 fn decode_answer(reply: Result<Bytes, NoReply>) -> Answer {

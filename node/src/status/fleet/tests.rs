@@ -93,3 +93,16 @@ fn a_damaged_report_is_refused_or_shown() {
     }
     assert!(accepted > 100, "{accepted}");
 }
+
+#[test]
+fn a_monitor_sees_no_data_of_other_nodes() {
+    let problem = format!("content: the pin of {} fails", node_part::right::private("/a/b"));
+    let fleet = fleet([Answer::Report(Report { problems: vec![problem], ..reader([0; 2]) })]);
+    let [full, redacted] = [Right::Change, Right::Monitor].map(|right| fleet.clone().redacted(right));
+    assert_eq!(
+        [&full.nodes[0].problems[0], &full.transfers[0].label],
+        ["content: the pin of /a/b fails", "/a"]
+    );
+    let json = serde_json::to_string(&redacted).unwrap();
+    assert!(json.contains("content: the pin of (hidden") && !json.contains("/a"), "{json}");
+}

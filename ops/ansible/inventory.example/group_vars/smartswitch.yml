@@ -3,7 +3,7 @@
 smartswitch_config:
   admin:
     listen: 0.0.0.0:9311           # 127.0.0.1:9311 must work: the playbooks use it.
-    allow: [127.0.0.0/8, 10.0.0.0/8]
+    allow: [127.0.0.0/8, 10.0.1.254]  # The node's own machine, and the host of Prometheus.
 
   # memcached clients of each rack use their node. It spreads the keys over these servers.
   pool:

@@ -2,6 +2,7 @@
 
 use fabric_dataplane::counters::CounterSet;
 use node_part::admin::say;
+use node_part::right::Right;
 use node_part::terminal::counted;
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +56,12 @@ impl FilterStatus {
             ipv6: count("ipv6"),
             bypassed: count("bypassed"),
         }
+    }
+
+    /// Redacts the predicate, and the last failure, which quotes a datagram.
+    pub(super) fn redact(&mut self, right: Right) {
+        right.redact(&mut self.r#where);
+        self.failure.iter_mut().for_each(|failure| right.redact(failure));
     }
 
     /// Prints the filter's lines of `stream status`.

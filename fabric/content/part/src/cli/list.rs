@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use httpdate::fmt_http_date;
 use indicatif::HumanBytes;
-use node_part::terminal::{say, say_error};
+use node_part::terminal::say;
 
 use super::{ListOptions, Location, encode};
 use crate::http::CachedEntry;
@@ -40,13 +40,8 @@ pub fn list(options: &ListOptions) -> Result<(), Box<dyn Error>> {
 }
 
 fn list_cached(options: &ListOptions, path: &str) -> Result<(), Box<dyn Error>> {
-    let admin = options.node.admin.client();
-    let query = [("path", encode(path))];
-    let entries: Vec<CachedEntry> = admin.post("/api/content/cached", &query).or_else(|refusal| {
-        admin
-            .get("/api/content/cached", &query)
-            .inspect(|_| say_error(format_args!("only public files are listed: {refusal}")))
-    })?;
+    let entries: Vec<CachedEntry> =
+        options.node.admin.client().post("/api/content/cached", &[("path", encode(path))])?;
     if options.json {
         say(format_args!("{}", serde_json::to_string(&entries)?));
         return Ok(());

@@ -86,12 +86,7 @@ impl Web {
     }
 
     /// Lists the cached file at a path, and the entries of the folder there. `None` if the disk does not answer.
-    pub(crate) async fn list(
-        &self,
-        store: &dyn Store,
-        request: &ClientRequest,
-        with_private: bool,
-    ) -> Option<Vec<CachedEntry>> {
+    pub(crate) async fn list(&self, store: &dyn Store, request: &ClientRequest) -> Option<Vec<CachedEntry>> {
         let (cache, folder) = (&self.cache, name::plain(request.http.path.trim_end_matches('/')));
         let origin = request.http.key.as_name().prefix(ORIGIN);
         let mut names = names_in_folder(store, origin, &folder).await?;
@@ -102,8 +97,7 @@ impl Web {
         let mut entries = BTreeMap::<String, CachedEntry>::new();
         for &key in &keys {
             let Some(name) = entry_name(name::path_of(key), &folder) else { continue };
-            let is_listed =
-                |record: &Arc<Record>| record.status == StatusCode::OK && (with_private || record.is_public);
+            let is_listed = |record: &Arc<Record>| record.status == StatusCode::OK;
             let Some(record) = cache.records.all(&key.to_name()).await.find(is_listed) else { continue };
             let object = &self.source(request, record).await.object;
             let cached = match keys.contains(&object.name.as_name().prefix(KEY)) {

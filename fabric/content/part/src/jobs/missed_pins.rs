@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fabric_content::job_log::{JobLog, MissedPin};
 use node_part::BoxError;
+use node_part::right::private;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -70,7 +71,9 @@ impl Dispatcher {
     }
 
     fn pin_fault(&self, pin: &MissedPin, error: &BoxError) -> String {
-        let (path, node) = (pin.path.escape_debug(), self.node);
+        let path = private(pin.path.escape_debug());
+        let error = private(error);
+        let node = self.node;
         format!(
             "the missed pin of {path} fails: {error}; correct that, or cancel it with `smartswitch forget PATH --nodes {node}`"
         )

@@ -54,7 +54,7 @@ pub(crate) struct OrderQuery {
     pin_s: u64,
 }
 
-/// `POST /api/content/get`. It pins nothing, because it needs no right to change the node.
+/// `POST /api/content/get`. It pins nothing.
 pub(crate) async fn get(
     dispatcher: State<Arc<Dispatcher>>,
     Query(query): Query<OrderQuery>,

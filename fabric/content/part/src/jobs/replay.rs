@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use fabric_content::job_log::{Cursor, EVERYTHING, JobLog};
 use node_part::barrier::Barrier;
+use node_part::right::private;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::{sleep, timeout};
 
@@ -92,7 +93,7 @@ impl Jobs {
                     let fault = |path: &String| {
                         format!(
                             "the purge of {} waits for a drive; repair it, or remove it from `disk`",
-                            path.escape_debug()
+                            private(path.escape_debug())
                         )
                     };
                     cursor.failed.first().map(fault)
