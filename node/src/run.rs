@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt as _;
 use futures_util::future::Fuse;
 use nix::sys::signal::{SIGTERM, kill};
+use nix::sys::stat::{Mode, umask};
 use nix::unistd::Pid;
 use node_budget::Budget;
 use node_part::barrier::Barrier;
@@ -43,6 +44,8 @@ pub(crate) use running::Running;
 /// # Errors
 /// If the node cannot start, or an upgrade leaves no process that serves. The message says what to do.
 pub fn run(options: &RunOptions, telemetry: Telemetry, version: &'static str) -> Result<(), BoxError> {
+    // Only the node's user may read what the node and its libraries store.
+    umask(Mode::S_IRWXG | Mode::S_IRWXO);
     match options.take_over {
         None => run_after(None, options, telemetry, version),
         Some(Stage::Detach) => Ok(predecessor::detach()?),

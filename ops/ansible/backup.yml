@@ -24,6 +24,14 @@
         src: /var/cache/smartswitch.backup
         dest: "{{ backup if backup is abs else lookup('env', 'PWD') ~ '/' ~ backup }}"
         flat: true
+      register: fetched
+    - name: Close the file to other users
+      ansible.builtin.file:
+        path: "{{ fetched.dest }}"
+        mode: "0600"
+      delegate_to: localhost
+      become: false
+      when: not ansible_check_mode
     - name: Remove it from the node
       ansible.builtin.file:
         path: /var/cache/smartswitch.backup

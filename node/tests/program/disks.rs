@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::Signal;
@@ -162,4 +162,34 @@ fn damage_to_the_files_of_memcached_costs_only_items() {
         assert_serves(&node);
     }
     assert_has(&node.run("status", 1), &["Is a directory"]);
+}
+
+#[test]
+fn only_the_nodes_user_reads_what_it_stores_also_in_existing_folders() {
+    let place = Place::new();
+    let file = place.configure("64MiB", "1GiB");
+    let sections = format!("[directory]\n[node]\ndata = {:?}\n", place.0.join("data"));
+    fs::write(&file, fs::read_to_string(&file).unwrap() + &sections).unwrap();
+    place.shell("mkdir data && echo notes > drive/notes && chmod -R go+rX .");
+    let run = || {
+        let mut node =
+            Node::start_after("umask 022", &["--config", file.to_str().unwrap()], Stdio::inherit());
+        assert_serves(&node);
+        node.wait_metric("smartswitch_directory_leads", 1.0);
+        let backup = place.0.join("backup");
+        _ = fs::remove_file(&backup);
+        node.run(&format!("directory backup {}", backup.display()), 0);
+        assert!(node.stop(Signal::SIGTERM).success());
+    };
+    // Lists what others can reach. A closed folder protects all that is in it.
+    let open_to_others = |paths: &str| {
+        let script = format!("find {paths} ! -perm /077 -prune -o -print | sort");
+        said(Command::new("sh").args(["-c", &script]).current_dir(&place.0), 0)
+    };
+    run();
+    assert_eq!(open_to_others("backup data drive"), "data\ndrive\ndrive/notes\n");
+
+    place.shell("cp -r data/directory data/directory.before-1 && chmod -R go+rX data/directory* drive");
+    run();
+    assert_eq!(open_to_others("data/directory* drive"), "drive\ndrive/notes\n");
 }

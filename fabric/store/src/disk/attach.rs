@@ -5,6 +5,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use node_budget::private_file;
+
 use super::index::{self, Condition};
 use super::{Device, Disk, FILES, file, pins};
 use crate::{OpenError, space};
@@ -61,6 +63,7 @@ impl Disk {
     /// Opens the disk. After an error, none of its files is open.
     pub(super) fn attach(&self) -> io::Result<()> {
         let file = file::open(&self.settings.path)?;
+        FILES.iter().try_for_each(|name| private_file::restrict(&self.settings.path.join(name)))?;
         let storage = Storage { device: (self.wrap)(&self.settings.path, Box::new(file.try_clone()?)), file };
         if let Err(problem) = self.restore(&storage) {
             self.index.close();

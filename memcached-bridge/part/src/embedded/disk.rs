@@ -325,6 +325,9 @@ fn allocate(folder: &Path, capacity: ByteSize) -> io::Result<(File, u64)> {
         Err(TryLockError::WouldBlock) => return Err(io::ErrorKind::ResourceBusy.into()),
         Err(TryLockError::Error(problem)) => return Err(problem),
     }
+    for path in [folder.join(ITEMS), folder.join(INDEX), folder.join(INDEX).with_extension("new")] {
+        node_budget::private_file::restrict(&path)?;
+    }
     // Saved items stay, even if the filesystem is below its floor.
     let saved = if folder.join(INDEX).exists() { file.metadata()?.len() } else { 0 };
     let (wanted, usable) = (capacity.0 / STEP, space::usable(folder, &[ITEMS], None)?.max(saved) / STEP);

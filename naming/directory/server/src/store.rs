@@ -90,6 +90,7 @@ impl Store {
     /// written.
     pub fn open(path: &Path, node: NodeId) -> Result<Self, StoreError> {
         let identity = identity::check(path, node)?;
+        replace::restrict_all(path)?;
         // A store that has begun asks no other node. With a new database it would vote, although it has forgotten its promises.
         let current = path.join(options::FOLDER).join("CURRENT");
         if identity.begun && matches!(current.try_exists(), Ok(false)) {

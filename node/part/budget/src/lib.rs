@@ -13,6 +13,7 @@
 //! | [`limit`] | the memory limit of the process, and the capacities that follow it |
 //! | [`machine`] | the part of the machine's memory that the file cache takes by default |
 //! | `pins` | counts the cached chunks that wait for slow clients |
+//! | [`private_file`] | closes a stored file to other users |
 //! | [`small_file`] | reads a whole file, up to a limit |
 //! | `striped` | [`Striped`]: state that each thread changes in a cache line of its own |
 //! | [`threads`] | the number of threads of the main runtime |
@@ -29,6 +30,7 @@ mod lane;
 pub mod limit;
 pub mod machine;
 mod pins;
+pub mod private_file;
 pub mod small_file;
 mod striped;
 pub mod threads;

@@ -4,6 +4,7 @@ use std::error::Error;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufReader};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use naming_directory_server::backup::{self, BackupError};
@@ -26,7 +27,7 @@ pub(super) fn take(admin: &Admin, path: &Path, json: bool) -> Result<(), Box<dyn
         ),
         _ => format!("cannot write {}: {error}", part.display()),
     };
-    let file = File::options().write(true).create_new(true).open(&part).map_err(failed)?;
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&part).map_err(failed)?;
     let (bytes, shards) = fetch(admin, &part, file).inspect_err(|_| {
         // Half a backup is none.
         _ = fs::remove_file(&part);

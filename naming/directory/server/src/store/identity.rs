@@ -89,6 +89,11 @@ pub(super) fn directories(path: &Path) -> Vec<DirectoryId> {
     values.filter_map(DirectoryId::parse).collect()
 }
 
+/// Returns whether a folder is a store.
+pub(super) fn exists(path: &Path) -> bool {
+    path.join(FILE).exists()
+}
+
 /// Removes the identity, if there is one.
 pub(super) fn remove(path: &Path) -> std::io::Result<()> {
     for file in [ASIDE, FILE].map(|name| path.join(name)) {

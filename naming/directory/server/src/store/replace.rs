@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use naming::NodeId;
 use naming_directory::DirectoryId;
-use node_budget::unix_time;
+use node_budget::{private_file, unix_time};
 
 use super::StoreError;
 use super::identity::{self, Identity};
@@ -89,14 +89,28 @@ pub(crate) fn set_aside(
     draft.commit(successor)
 }
 
-/// Returns the directories that a store and the old stores beside it, such as `directory.before-1`, have belonged to or heard of.
-pub(crate) fn known_directories(path: &Path) -> Vec<DirectoryId> {
+/// Returns a store and the old stores beside it, such as `directory.before-1`.
+fn with_old_stores(path: &Path) -> Vec<PathBuf> {
     let path = resolve(path);
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Vec::new() };
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
     let stores =
         entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(name.as_encoded_bytes()));
-    stores.flat_map(|entry| identity::directories(&entry.path())).collect()
+    stores.map(|entry| entry.path()).filter(|store| identity::exists(store)).collect()
+}
+
+/// Closes a store and the old stores beside it to other users. They have the names of cached objects.
+pub(super) fn restrict_all(path: &Path) -> Result<(), StoreError> {
+    for store in with_old_stores(path) {
+        // The node does not write to an old store, so it may belong to another user.
+        _ = private_file::restrict(&store).inspect_err(|error| tracing::warn!("{error}"));
+    }
+    private_file::restrict(path).map_err(|problem| StoreError::Io { path: path.to_owned(), problem })
+}
+
+/// Returns the directories that a store and the old stores beside it have belonged to or heard of.
+pub(crate) fn known_directories(path: &Path) -> Vec<DirectoryId> {
+    with_old_stores(path).iter().flat_map(|store| identity::directories(store)).collect()
 }
 
 /// Returns a generation of `source` that supersedes all that this machine knows of, even if its clock is behind.
