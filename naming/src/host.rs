@@ -1,7 +1,7 @@
 //! The address of a machine as people configure it: an IP address or a DNS name. Nothing here resolves a name.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
 /// Maximum length of a DNS name without its final dot (RFC 1035, section 2.3.4).
@@ -39,6 +39,12 @@ pub enum HostError {
     Host,
     #[error("the port is missing or invalid")]
     Port,
+}
+
+/// Returns whether a URL parser has guessed the IPv4 address `host`, which `url` does not contain. It reads `10.0.11` as 10.0.0.11,
+/// and `010.0.0.1` as 8.0.0.1.
+pub fn is_guessed(host: &str, url: &str) -> bool {
+    host.parse::<Ipv4Addr>().is_ok() && !url.contains(host)
 }
 
 impl DnsName {

@@ -176,13 +176,15 @@ fn namenodes(
     let listen = |index| SocketAddr::new(calls.ip(), port(index));
     let own: Vec<SocketAddr> = (0..namenodes.len()).map(listen).chain(web.map(|web| web.value)).collect();
     let namenode = |(index, given): (usize, &Located<String>)| {
-        let (host, port) = address::check(table, &given.value, &given.span, &own)?;
+        let rpc = address::check(table, &given.value, &given.span, &own)?;
+        let port = rpc.port();
         if HTTP_PORTS.contains(&port) {
             let message = format!("{port} is usually a NameNode's HTTP port, not its RPC port");
             table.warn(&given.span, message, "give the port of `dfs.namenode.rpc-address`, usually 8020");
         }
         let server = servers.as_ref().and_then(|servers| servers.value.get(index));
-        let http = server.map_or_else(|| format!("{host}:{}", HTTP_PORTS[0]), |server| server.value.clone());
+        let http = server
+            .map_or_else(|| rpc.host().with_port(HTTP_PORTS[0]).to_string(), |server| server.value.clone());
         if let Some(span) = server.map(|server| &server.span).or(web.map(|web| &web.span)) {
             address::check(table, &http, span, &own)?;
         }

@@ -19,6 +19,8 @@ pub enum BadUrl {
         "the URL has `@` after its host; write `@`, `/`, `?` and `#` in a password or a path as %40, %2F, %3F and %23"
     )]
     Ambiguous,
+    #[error("the URL's host is a mistyped IPv4 address; write four numbers without leading zeros")]
+    Address,
     #[error("the URL is not valid: {0}")]
     Syntax(String),
 }
@@ -49,7 +51,11 @@ impl FromStr for SecretUrl {
         if may_cut_login(rest.trim_start_matches(['/', '\\'])) {
             return Err(BadUrl::Ambiguous);
         }
-        Url::parse(text).map(Self).map_err(|error| BadUrl::Syntax(error.to_string()))
+        let url = Url::parse(text).map_err(|error| BadUrl::Syntax(error.to_string()))?;
+        if url.host_str().is_some_and(|host| naming::host::is_guessed(host, text)) {
+            return Err(BadUrl::Address);
+        }
+        Ok(Self(url))
     }
 }
 

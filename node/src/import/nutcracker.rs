@@ -14,6 +14,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
 use memcached_proxy::MAX_LANES;
+use naming::host::DnsName;
 use node_part::config::quote;
 use toml::Value;
 
@@ -264,6 +265,7 @@ fn listen(text: &str) -> Result<SocketAddr, String> {
         "localhost" => return Ok((Ipv4Addr::LOCALHOST, port).into()),
         _ => {}
     }
+    host.parse::<DnsName>().map_err(|_| shape())?;
     let first = (host, port).to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
     first.ok_or_else(|| {
         format!(

@@ -4,6 +4,9 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
+use naming::HostPort;
+use naming::host::HostError;
+
 /// A host and the port for `bootstrap.servers`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
@@ -28,15 +31,14 @@ impl FromStr for Address {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (host, port) = text.rsplit_once(':').ok_or("the port is missing")?;
-        let port =
-            port.parse().ok().filter(|port| *port > 0).ok_or("the port is not a number from 1 to 65535")?;
-        let is_name = (1..=253).contains(&host.len())
-            && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-        let address = match text.parse::<SocketAddr>() {
-            Ok(address) => address.into(),
-            Err(_) if is_name => Self { host: host.to_owned(), port },
-            Err(_) => return Err("the host is not a valid name or IP address"),
+        let address: HostPort = text.parse().map_err(|error| match error {
+            HostError::Host => "the host is not a valid name or IP address",
+            HostError::Port => "the port is missing or invalid",
+        })?;
+        let address = match address {
+            _ if address.port() == 0 => return Err("clients cannot connect to port 0"),
+            HostPort::Socket(address) => address.into(),
+            HostPort::Name(name, port) => Self { host: name.as_str().to_owned(), port },
         };
         if address.host.parse().is_ok_and(|host: IpAddr| host.is_unspecified()) {
             return Err("clients cannot connect to this host");

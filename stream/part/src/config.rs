@@ -131,13 +131,7 @@ impl Config {
         let clients = networks(&mut table, "clients").map_or_else(loopback, |clients| clients.value);
         let memory = size(&mut table, "memory", 16 << 20..=u64::MAX)
             .map_or(limit::capped(256 << 20, 8), |memory| memory.value.0);
-        let brokers = table.parsed_list::<String>("brokers", "addresses such as \"k1:9092\"");
-        let brokers = table.required("brokers", "[\"k1:9092\", \"k2:9092\"]", brokers);
-        let brokers: Option<Vec<_>> = brokers.map(|all| all.value.into_iter().map(|one| one.value).collect());
-        if let Some(brokers) = brokers.clone() {
-            // A wrong address does not keep the node from starting: another one may do.
-            table.probe("brokers", move || check_brokers(&brokers));
-        }
+        let brokers = brokers(&mut table);
         let tls = tls(&mut table, "kafka.");
         let server_tls = server_tls(&mut table, "kafka.");
         let user = user(&mut table);
@@ -193,20 +187,21 @@ impl Config {
     }
 }
 
-fn check_brokers(brokers: &[String]) -> Result<(), String> {
+fn brokers(table: &mut Reader<'_, '_>) -> Option<Vec<String>> {
+    let brokers = table.parsed_list::<String>("brokers", "addresses such as \"k1:9092\"");
+    let brokers = table.required("brokers", "[\"k1:9092\", \"k2:9092\"]", brokers)?;
     let remedy = "give hosts with ports, such as \"k1:9092\"";
-    if brokers.is_empty() {
-        return Err(format!("`brokers` is empty; {remedy}"));
+    if brokers.value.is_empty() {
+        table.error(&brokers.span, "`brokers` is empty", remedy);
     }
-    for broker in brokers {
+    for Located { value: broker, span } in &brokers.value {
         if broker.contains("://") {
-            return Err(format!("the broker `{broker}` begins with a protocol; {remedy}"));
+            table.error(span, format!("the broker `{broker}` begins with a protocol"), remedy);
+        } else if let Err(error) = broker.parse::<Address>() {
+            table.error(span, format!("`{broker}` is not a valid broker address: {error}"), remedy);
         }
-        broker
-            .parse::<Address>()
-            .map_err(|error| format!("`{broker}` is not a valid broker address: {error}; {remedy}"))?;
     }
-    Ok(())
+    Some(brokers.value.into_iter().map(|broker| broker.value).collect())
 }
 
 fn schema_registry(table: &mut Reader<'_, '_>) -> Option<SecretUrl> {
@@ -347,7 +342,6 @@ mod tests {
             let text = format!("[kafka]\nbrokers = [{brokers}]\n");
             let document = Document::parse("node.toml", &text);
             Config::read(&document);
-            document.check_machine();
             let found = document.finish().pop().map(|problem| problem.message);
             assert_eq!(
                 found.map(|found| found.contains(problem.unwrap())),

@@ -182,6 +182,9 @@ fn parse_url(text: &str) -> Result<Url, BadMirror> {
         Some(Host::Domain(name)) if !is_plain(name) || name.starts_with(['-', '.']) => {
             Err(url::ParseError::InvalidDomainCharacter.into())
         }
+        Some(host) if naming::host::is_guessed(&host.to_string(), rest) => {
+            Err(url::ParseError::InvalidIpv4Address.into())
+        }
         _ => Ok(url),
     }
 }

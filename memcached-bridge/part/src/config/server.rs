@@ -1,6 +1,7 @@
 //! `[[pool.server]]`.
 
 use fabric_switch::config::mac;
+use naming::HostPort;
 use node_part::config::values::{integer, name_with};
 use node_part::config::{Located, Reader, Span};
 use node_part::listen::unix_path;
@@ -55,19 +56,19 @@ pub(super) fn read(
 
 /// Reads the address of a server. Without `address`, its name is used if that is an address.
 fn address(table: &mut Reader<'_, '_>, pool: &Pool, name: Option<&Located<String>>) -> Option<String> {
-    let given = table.text("address");
-    let address = match &given {
-        Some(given) => {
-            let address = is_address(&given.value).then(|| given.value.clone());
-            if address.is_none() {
-                let message = format!("`{}` is not a valid server address", given.value);
-                let remedy = "give a host and a port, such as \"10.0.0.11:11211\", or a socket such as \"unix:/run/memcached.sock\"";
-                table.error(&given.span, message, remedy);
-            }
-            return address;
+    // A name with a colon is meant as an address, if the pool needs one.
+    let meant =
+        name.filter(|name| pool.tcp.is_some() && name.value.contains(':') && !table.has("address")).cloned();
+    if let Some(given) = table.text("address").or(meant) {
+        if !is_address(&given.value) {
+            let message = format!("`{}` is not a valid server address", given.value);
+            let remedy = "give a host and a port, such as \"10.0.0.11:11211\", or a socket such as \"unix:/run/memcached.sock\"";
+            table.error(&given.span, message, remedy);
+            return None;
         }
-        None => name.map(|name| name.value.clone()).filter(|name| is_address(name)),
-    };
+        return Some(given.value);
+    }
+    let address = name.map(|name| name.value.clone()).filter(|name| is_address(name));
     if pool.tcp.is_some() {
         return table.required("address", "\"10.0.0.11:11211\"", address);
     }
@@ -80,6 +81,5 @@ fn is_address(text: &str) -> bool {
         Ok(None) => {}
         path => return path.is_ok(),
     }
-    let Some((host, port)) = text.rsplit_once(':') else { return false };
-    !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok_and(|port| port > 0)
+    text.parse::<HostPort>().is_ok_and(|address| address.port() > 0)
 }

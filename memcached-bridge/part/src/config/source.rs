@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
+use naming::Host;
 use node_part::config::Reader;
 
 use super::types::{Pool, Server};
@@ -87,14 +88,9 @@ fn name(host: &str, rest: &str) -> Result<String, PlaceError> {
     self::host(host)
 }
 
-/// Returns `text` if it can be a name in DNS.
+/// Returns `text` if it is a DNS name or an IP address.
 fn host(text: &str) -> Result<String, PlaceError> {
-    let is_label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
-    };
-    let is_host = text.len() <= 253 && text.trim_suffix('.').split('.').all(is_label);
-    if is_host { Ok(text.to_owned()) } else { Err(PlaceError::Host(text.to_owned())) }
+    text.parse::<Host>().map(|_| text.to_owned()).map_err(|_| PlaceError::Host(text.to_owned()))
 }
 
 fn port(text: Option<&str>) -> Result<u16, PlaceError> {

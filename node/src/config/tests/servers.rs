@@ -74,3 +74,28 @@ fn servers_wait_for_the_restart_that_their_port_or_vip_needs() {
         assert_eq!(running.reloaded(new).pools, running.pools);
     }
 }
+
+#[test]
+fn each_section_refuses_a_mistyped_address() {
+    let origin = |keys: &str| format!("[content]\n[[origin]]\nname = 'web'\n{keys}");
+    let tcp = "127.0.0.1:11211";
+    for section in [
+        pool(tcp, "server = [{ name = 'a', address = 'HOST:7000' }]"),
+        pool(tcp, "server = [{ name = 'HOST:7000' }]"),
+        pool(tcp, "servers = 'elasticache://HOST:7000'"),
+        "[content]\n[hdfs]\ncluster = 'a'\nnamenodes = ['HOST:7000']".to_owned(),
+        "[kafka]\nbrokers = ['k1:9092', 'HOST:7000']".to_owned(),
+        "[kafka]\nbrokers = ['k1:9092']\nadvertised = 'HOST:7000'".to_owned(),
+        "[kafka]\nbrokers = ['k1:9092']\nschema_registry = 'http://HOST:7000'".to_owned(),
+        origin("url = 'http://robot:10@HOST:7000/'"),
+        origin("url = 'http://a/'\nproxy = 'http://HOST:7000'"),
+        "[embedded]\n[telemetry]\notlp = 'http://HOST:7000'".to_owned(),
+    ] {
+        for host in ["10.0.0.11", "server_1.example"] {
+            assert_eq!(problems(&section.replace("HOST", host)), [""; 0], "{section}");
+        }
+        for host in ["10.0.11", "10.0.1.256", "010.0.0.11", "0x7f", "167772171", "cache 1", "fd00::1"] {
+            assert_ne!(problems(&section.replace("HOST", host)), [""; 0], "{host} in {section}");
+        }
+    }
+}

@@ -1,12 +1,9 @@
 //! The key `node_names` of an `[[origin]]`: the host names by which clients call the node.
 
 use fabric_web::Place;
+use naming::host::DnsName;
 use node_part::config::Reader;
 
-/// Maximum length of a host name (RFC 1035, section 2.3.4).
-const MAX_NAME_BYTES: usize = 253;
-/// Maximum length of a part of a host name.
-const MAX_LABEL_BYTES: usize = 63;
 const EXPECTED: &str = "host names without a port, such as \"cache.rack.example\"";
 
 /// Returns the names in lower case, and without a final dot. `place` is the origin's `url`.
@@ -21,7 +18,7 @@ pub(super) fn read(table: &mut Reader<'_, '_>, place: Option<&Place>, host_of_cl
     let mut names = Vec::new();
     for item in items {
         let name = item.value.trim_suffix('.').to_ascii_lowercase();
-        if !is_host_name(&name) {
+        if item.value.parse::<DnsName>().is_err() || name == "localhost" {
             let remedy = format!("give {EXPECTED}; IP addresses and `localhost` need no entry");
             table.error(&item.span, "this entry of `node_names` is not valid", remedy);
         } else if place.is_some_and(|place| place.has_host(&name)) {
@@ -33,18 +30,6 @@ pub(super) fn read(table: &mut Reader<'_, '_>, place: Option<&Place>, host_of_cl
         names.push(name);
     }
     names
-}
-
-/// Whether a text is a host name other than `localhost`. Containers may have an underscore in their names.
-fn is_host_name(name: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=MAX_LABEL_BYTES).contains(&label.len())
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
-    let is_address = name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    name.len() <= MAX_NAME_BYTES && name.split('.').all(is_label) && !is_address && name != "localhost"
 }
 
 /// Whether a name is a subdomain of a place's host. Stores ignore the port when they look for a bucket in `Host`.
