@@ -5,7 +5,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::Span;
 use super::problem::Problems;
-use super::variables::{self, Doubt};
+use super::variables;
 
 /// Parses a file, and adds its keys to `all`.
 pub(super) fn add_file<'t>(all: &mut DeTable<'t>, name: &'t str, text: &'t str, problems: &mut Problems<'t>) {
@@ -45,8 +45,8 @@ impl<'t> Parsed<'_, 't> {
             DeValue::Table(table) => DeValue::Table(self.table(table)),
             DeValue::Array(items) => DeValue::Array(items.into_iter().map(|item| self.value(item)).collect()),
             DeValue::String(text) if has_double_quotes => {
-                let (expanded, doubts) = variables::expand(&text, variables::of_process);
-                for (message, remedy) in doubts.iter().map(explain) {
+                let (expanded, unset) = variables::expand(&text, variables::of_process);
+                for (message, remedy) in unset.into_iter().map(explain_unset) {
                     self.problems.warn(&span, message, remedy);
                 }
                 DeValue::String(expanded.into())
@@ -57,21 +57,14 @@ impl<'t> Parsed<'_, 't> {
     }
 }
 
-/// Returns the message and the remedy for a warning.
-fn explain(doubt: &Doubt<'_>) -> (String, String) {
-    match doubt {
-        Doubt::Unset(name) => (
-            format!("the environment variable `{name}` is not set, so `${{{name}}}` stays"),
-            format!(
-                "set it, give a default as in `${{{name}:-value}}`, or write `$${{{name}}}` for the \
-                 literal text"
-            ),
+/// Returns the message and the remedy for a variable that is not set.
+fn explain_unset(name: &str) -> (String, String) {
+    (
+        format!("the environment variable `{name}` is not set, so `${{{name}}}` stays"),
+        format!(
+            "set it, give a default as in `${{{name}:-value}}`, or write `$${{{name}}}` for the literal text"
         ),
-        Doubt::Encoded(name) => (
-            format!("the environment variable `{name}` looks percent-encoded, so it is decoded"),
-            "store the password without encoding; if it really has such a `%`, write that as %25".to_owned(),
-        ),
-    }
+    )
 }
 
 /// Joins tables, and lists of tables. Any other key may stand in one file only.

@@ -2,22 +2,13 @@
 //!
 //! In the login of a URL, a variable's value is percent-encoded, so a password may have any characters.
 
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 const ESCAPE: &str = "$${";
 /// The characters that end the login and host of a URL.
 const AUTHORITY_ENDS: [char; 4] = ['/', '\\', '?', '#'];
 /// The characters that a URL parser would misread or drop in a login. A colon stays, because one variable may hold `user:password`.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'/').add(b'\\').add(b'?').add(b'#').add(b'@').add(b'%').add(b' ');
-
-/// A variable that may not have the meaning that its user intends.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Doubt<'t> {
-    /// The variable has neither a value nor a default. It stays as it is written, because a predicate or a prefix may mean that text.
-    Unset(&'t str),
-    /// The variable is in a login, and its value is taken to be percent-encoded already.
-    Encoded(&'t str),
-}
 
 /// Writes a value as TOML, so that no part of a text is read as a variable.
 pub fn quote(value: &toml::Value) -> String {
@@ -32,19 +23,17 @@ pub(super) fn of_process(name: &str) -> Option<String> {
 }
 
 /// Replaces the variables in `text`. As in a shell, the default also stands for an empty value, and values are not searched again.
-pub(super) fn expand(text: &str, value_of: impl Fn(&str) -> Option<String>) -> (String, Vec<Doubt<'_>>) {
-    let mut doubts = Vec::new();
-    let pieces: Vec<String> =
-        text.split(ESCAPE).map(|piece| replace(piece, &value_of, &mut doubts)).collect();
-    (pieces.join("${"), doubts)
+///
+/// Also returns the variables that have neither a value nor a default. They stay as they are written, because a predicate or a prefix may
+/// mean that text.
+pub(super) fn expand(text: &str, value_of: impl Fn(&str) -> Option<String>) -> (String, Vec<&str>) {
+    let mut unset = Vec::new();
+    let pieces: Vec<String> = text.split(ESCAPE).map(|piece| replace(piece, &value_of, &mut unset)).collect();
+    (pieces.join("${"), unset)
 }
 
 /// Replaces the variables in a text without escapes.
-fn replace<'t>(
-    text: &'t str,
-    value_of: impl Fn(&str) -> Option<String>,
-    doubts: &mut Vec<Doubt<'t>>,
-) -> String {
+fn replace<'t>(text: &'t str, value_of: impl Fn(&str) -> Option<String>, unset: &mut Vec<&'t str>) -> String {
     let mut expanded = String::new();
     let mut rest = text;
     while let Some((before, behind)) = rest.split_once("${")
@@ -62,16 +51,11 @@ fn replace<'t>(
             Some(value) if is_in_login(&expanded, behind) => {
                 // A value that was made with `echo` ends with a line break.
                 let value = value.trim_end_matches(['\r', '\n']);
-                if is_encoded(value) {
-                    doubts.push(Doubt::Encoded(name));
-                    expanded += value;
-                } else {
-                    expanded.extend(utf8_percent_encode(value, ENCODED));
-                }
+                expanded.extend(utf8_percent_encode(value, ENCODED));
             }
             Some(value) => expanded += &value,
             None => {
-                doubts.extend(is_name(name).then_some(Doubt::Unset(name)));
+                unset.extend(is_name(name).then_some(name));
                 expanded += &format!("${{{variable}}}");
             }
         }
@@ -89,24 +73,14 @@ fn is_in_login(before: &str, behind: &str) -> bool {
         && behind.split(AUTHORITY_ENDS).next().is_some_and(|rest| rest.contains('@'))
 }
 
-/// Returns whether a value looks like the output of a percent-encoder, which earlier releases required. No encoder escapes a letter or digit.
-fn is_encoded(value: &str) -> bool {
-    let is_escape = |(at, _)| {
-        let decoded = Vec::from_iter(percent_decode_str(value.get(at..at + 3).unwrap_or_default()));
-        matches!(decoded[..], [byte] if !byte.is_ascii_alphanumeric() && !byte.is_ascii_control())
-    };
-    value.contains('%')
-        && !value.contains(AUTHORITY_ENDS)
-        && value.match_indices('%').all(is_escape)
-        && percent_decode_str(value).decode_utf8().is_ok()
-}
-
 fn is_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
 #[cfg(test)]
 mod tests {
+    use percent_encoding::percent_decode_str;
+
     use super::*;
     use crate::secret_url::{self, SecretUrl};
 
@@ -138,7 +112,7 @@ mod tests {
                 (0..4).map(|place| pieces[row / pieces.len().pow(place) % pieces.len()]).unzip();
             assert_eq!(expand(&text, value_of), (expanded, vec![]), "{text}");
         }
-        assert_eq!(expand("${A}${B}", value_of), ("${B}${B}".to_owned(), vec![Doubt::Unset("B")]));
+        assert_eq!(expand("${A}${B}", value_of), ("${B}${B}".to_owned(), vec!["B"]));
         assert_eq!(expand("${", value_of).0, "${");
     }
 
@@ -154,13 +128,13 @@ mod tests {
         }
     }
 
-    /// Returns the password that a server gets, and whether the node has a doubt about it.
-    fn sent_password(value: &str) -> (String, bool) {
-        let (text, doubts) = expand("https://robot:${P}@corp.example/a", |_| Some(value.to_owned()));
+    /// Returns the password that a server gets.
+    fn sent_password(value: &str) -> String {
+        let (text, _) = expand("https://robot:${P}@corp.example/a", |_| Some(value.to_owned()));
         let url: SecretUrl = text.parse().unwrap();
         assert_eq!(url.to_string(), "https://corp.example/a");
         let password = percent_decode_str(url.expose().password().unwrap());
-        (password.decode_utf8().unwrap().into_owned(), !doubts.is_empty())
+        password.decode_utf8().unwrap().into_owned()
     }
 
     #[test]
@@ -168,13 +142,15 @@ mod tests {
         for seed in 0..20_000 {
             let password = secret_url::tests::password(seed);
             let expected = password.trim_end_matches(['\r', '\n']).to_owned();
-            assert_eq!(sent_password(&password), (expected, false), "seed {seed}");
+            assert_eq!(sent_password(&password), expected, "seed {seed}");
         }
     }
 
     #[test]
-    fn a_password_that_was_encoded_by_hand_still_works() {
-        assert_eq!(sent_password("a%2Fb%25%c3%a4"), ("a/b%ä".to_owned(), true));
+    fn a_password_that_looks_encoded_is_not_decoded() {
+        for password in ["Xk7%2Bq9z", "a%2Fb%25%c3%a4"] {
+            assert_eq!(sent_password(password), password);
+        }
     }
 
     #[test]
