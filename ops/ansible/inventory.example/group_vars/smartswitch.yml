@@ -30,8 +30,8 @@ smartswitch_config:
 
   # HTTP servers that each node caches. docs/web.md#kinds lists the kinds.
   # origin:
-  #   - {name: pypi, url: "https://pypi.org/", kind: pypi, honor_max_age: true}
-  #   - {name: central, url: "https://repo1.maven.org/maven2/", kind: maven, honor_max_age: true}
+  #   - {name: pypi, url: "https://pypi.org/", kind: pypi}
+  #   - {name: central, url: "https://repo1.maven.org/maven2/", kind: maven}
 
   # Hadoop's clients read blocks from the node of their rack.
   # hdfs:
