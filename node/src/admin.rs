@@ -182,9 +182,12 @@ async fn check_right(
 ) -> Response {
     let right = admin.reloader.rights.of(peer, request.headers()).await;
     if right == Right::Monitor && !is_monitoring(&request) {
+        if part_of(request.uri()).is_none() {
+            return nothing_here(request.uri().clone()).await;
+        }
         let reason = format!(
             "you may monitor this node, but not read its data or change it: run the command on its machine as root or as its user, \
-             or set {TOKEN_VARIABLE} to the token in `token_file` of [admin]\n"
+             without a proxy, or set {TOKEN_VARIABLE} to the token in `token_file` of [admin]\n"
         );
         return (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], reason).into_response();
     }

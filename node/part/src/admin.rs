@@ -4,6 +4,7 @@ mod node_names;
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Read};
+use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -205,9 +206,21 @@ impl Admin {
         crate::tls::install_provider();
         let builder = Client::builder().timeout(None).pool_idle_timeout(IDLE_TIMEOUT);
         let builder = if url.scheme() == "https" { builder } else { builder.tls_certs_only([]) };
+        // A proxy would see the token, and would hide the user from the node.
+        let builder = if is_loopback(url) { builder.no_proxy() } else { builder };
         let client = builder.build()?;
         Ok(self.client.get_or_init(|| client))
     }
+}
+
+/// Returns whether a request has failed because its client may only monitor the node.
+pub fn lacks_right(error: &(dyn Error + 'static)) -> bool {
+    matches!(error.downcast_ref(), Some(Refusal { status: StatusCode::UNAUTHORIZED, .. }))
+}
+
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 fn json<T: DeserializeOwned>(response: Response) -> Result<T, Box<dyn Error>> {

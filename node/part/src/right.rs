@@ -59,6 +59,7 @@ impl Right {
 }
 
 /// Marks data in a fault, a trouble or a note. The marks reach other nodes with the message, so each admin server can redact it.
+/// The log shows them too.
 pub fn private(data: impl Display) -> String {
     format!("{START}{}{END}", data.to_string().replace(START, "<").replace(END, ">"))
 }

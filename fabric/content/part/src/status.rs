@@ -91,6 +91,7 @@ struct Asked {
 pub(crate) fn router(part: Arc<ContentPart>) -> Router {
     Router::new()
         .route("/api/content/where", get(whereabouts))
+        // Commands send `POST`, to which a node of 0.8.0 lists private files too.
         .route("/api/content/cached", get(cached).post(cached))
         .with_state(part)
 }

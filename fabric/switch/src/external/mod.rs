@@ -129,7 +129,11 @@ impl Part for ExternalFunctions {
     }
 
     fn status(&self, status: &mut Status) {
-        status.set("external_functions", &self.describe());
+        let mut functions = self.describe();
+        for rule in functions.iter_mut().flat_map(|function| &mut function.rules) {
+            status.right().redact(rule);
+        }
+        status.set("external_functions", &functions);
     }
 
     fn metrics(&self, metrics: &mut Metrics) {

@@ -11,7 +11,7 @@ const SHARED_BITS: u32 = 0o077;
 /// Takes all permissions for a file or a folder from everybody but its owner. Does nothing if it does not exist.
 ///
 /// # Errors
-/// If it stays open to others, because it belongs to another user or its filesystem has no permissions.
+/// If `chmod` fails, as for a file of another user.
 pub fn restrict(path: &Path) -> io::Result<()> {
     // Whoever opens the file next reports why it cannot be reached.
     let Ok(metadata) = fs::metadata(path) else { return Ok(()) };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::SocketAddrV4;
 use std::path::Path;
 use std::process::Command;
 
@@ -10,7 +11,9 @@ use cluster_tests::nginx::Nginx;
 
 use crate::support::browser::{Browser, curl};
 use crate::support::fleet::Fleet;
-use crate::support::{Node, agent, assert_has, fresh_directory, said, wait_true, write_config};
+use crate::support::{
+    Node, SMARTSWITCH, agent, assert_has, fresh_directory, said, smartswitch, wait_true, write_config,
+};
 
 /// A part of each key, path and private value of the configuration.
 const SECRET: &str = "secret";
@@ -49,6 +52,13 @@ fn as_nobody(node: &Node, method: &str, path: &str, header: &str) -> (u16, Strin
     let url = format!("http://{}{path}?{QUERY}", node.admin);
     let response = said(curl.args(["-X", method, "-H", header, &url]), 0);
     (response.split(' ').nth(1).unwrap().parse().unwrap(), response)
+}
+
+/// Starts a proxy for the admin server. Its clients have no right by their user.
+fn proxy_to(node: &Node) -> (SocketAddrV4, Nginx) {
+    let proxy = free_address().unwrap();
+    let location = format!("location / {{ proxy_pass http://{}; proxy_set_header Via proxy; }}", node.admin);
+    (proxy, Nginx::start(&fresh_directory(), proxy.into(), "", &location).unwrap())
 }
 
 #[test]
@@ -105,7 +115,8 @@ fn root_a_user_without_rights_finds_no_data_on_any_route() {
             assert!(!response.contains(SECRET), "{method} {path}: {response}");
             match status {
                 401 => assert_has(&response, &["as root", "SMARTSWITCH_TOKEN"]),
-                405 => {}
+                404 | 405
+                    if !path.starts_with("/api/") && !(method == "GET" && MONITORING.contains(&&**path)) => {}
                 _ => open.push(format!("{method} {path}")),
             }
         }
@@ -113,6 +124,29 @@ fn root_a_user_without_rights_finds_no_data_on_any_route() {
     assert_eq!(open, MONITORING.map(|path| format!("GET {path}")));
     let status = as_nobody(&node, "GET", "/api/status", "a: b").1;
     assert_has(&status, &["\"key\":\"#", "`errors` is not served: (hidden"]);
+}
+
+#[test]
+fn a_monitor_lists_a_folder_but_no_cached_files() {
+    let folder = fresh_directory();
+    fs::write(folder.join("listed.txt"), "text").unwrap();
+    let text = format!(
+        "admin.listen = '127.0.0.1:0'\ncontent.listen = '127.0.0.1:0'\n\
+         origin = [{{ name = 'files', path = {folder:?} }}, {{ name = 'web', url = 'http://127.0.0.1:1/' }}]"
+    );
+    let node = Node::start_file(&write_config("monitor-ls", &text));
+    let (proxy, _nginx) = proxy_to(&node);
+    let run = |words: &[&str], code| smartswitch(&[words, &["--admin", &proxy.to_string()]].concat(), code);
+    assert_has(&run(&["ls", "files"], 0), &["listed.txt"]);
+    assert_has(&run(&["get", "files/listed.txt", "-o", "-"], 0), &["text"]);
+    assert_has(&run(&["ls", "web"], 1), &["SMARTSWITCH_TOKEN"]);
+}
+
+#[test]
+fn a_command_on_the_nodes_machine_bypasses_the_proxy_of_its_environment() {
+    let node = Node::start_configured("no-proxy", "", "");
+    let proxy = format!("http://{}", free_address().unwrap());
+    said(node.command("reload").envs([("http_proxy", &*proxy), ("no_proxy", ""), ("NO_PROXY", "")]), 0);
 }
 
 #[test]
@@ -140,10 +174,7 @@ fn the_page_and_the_commands_show_keys_to_the_owner_of_the_token() {
         servers.servers[0].address()
     );
     let node = Node::start_file(&write_config("page-rights", &text));
-    // A client behind a proxy has no right by its user.
-    let proxy = free_address().unwrap();
-    let location = format!("location / {{ proxy_pass http://{}; proxy_set_header Via proxy; }}", node.admin);
-    let _nginx = Nginx::start(&fresh_directory(), proxy.into(), "", &location).unwrap();
+    let (proxy, _nginx) = proxy_to(&node);
     let browser = Browser::start();
     browser.open(&format!("http://{proxy}/"));
     let wait_for_key = |shown: &str| {
@@ -166,7 +197,7 @@ fn the_page_and_the_commands_show_keys_to_the_owner_of_the_token() {
     browser.wait("document.getElementById('unlock').hidden");
 
     let top = |token| {
-        let mut command = Command::new(crate::support::SMARTSWITCH);
+        let mut command = Command::new(SMARTSWITCH);
         command.args(["top", "--once", "--json", "--admin", &proxy.to_string()]);
         node.ask(&format!("get {KEY}\r\n").repeat(20));
         said(command.env("SMARTSWITCH_TOKEN", token), 0)

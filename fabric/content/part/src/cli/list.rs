@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use httpdate::fmt_http_date;
 use indicatif::HumanBytes;
+use node_part::admin::lacks_right;
 use node_part::terminal::say;
 
 use super::{ListOptions, Location, encode};
@@ -19,10 +20,18 @@ use crate::server::frontend::Listed;
 /// If the node does not list it.
 pub fn list(options: &ListOptions) -> Result<(), Box<dyn Error>> {
     let path = Location::find(&options.node.admin.client(), &options.path)?.path;
-    if let Some(Description::Http(_)) = options.node.describe(&path)? {
-        return list_cached(options, &path);
+    match options.node.describe(&path) {
+        Ok(Some(Description::Http(_))) => list_cached(options, &path),
+        Ok(_) => list_folder(options, &path),
+        // Each client of the node may list a folder.
+        Err(refusal) if lacks_right(&*refusal) => list_folder(options, &path)
+            .map_err(|error| format!("{error}\nas a path of an HTTP origin: {refusal}").into()),
+        Err(error) => Err(error),
     }
-    let folder = format!("{}/", encode(&path).trim_end_matches('/'));
+}
+
+fn list_folder(options: &ListOptions, path: &str) -> Result<(), Box<dyn Error>> {
+    let folder = format!("{}/", encode(path).trim_end_matches('/'));
     let accept = vec![("accept".to_owned(), "application/json".to_owned())];
     let response = options.node.client()?.get(&folder, &accept)?;
     let url = response.url().clone();
