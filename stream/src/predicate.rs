@@ -11,6 +11,7 @@ mod compiled;
 mod datagram;
 pub(crate) mod fields;
 mod functions;
+mod limits;
 mod matcher;
 mod names;
 mod needed;
@@ -52,6 +53,9 @@ pub enum NoPredicate {
     /// The text is no expression.
     #[error("{0}")]
     Syntax(String),
+    /// The expression could take too much memory or time.
+    #[error("{0}")]
+    TooLarge(String),
     /// The expression names a variable that does not exist.
     #[error("`{name}` is not known; there are {known}")]
     Variable {
@@ -74,12 +78,13 @@ impl Predicate {
     /// # Errors
     /// If it cannot be compiled. The message says where.
     pub fn compile(text: &str) -> Result<Self, NoPredicate> {
-        let program = Program::compile(text).map_err(|error| NoPredicate::Syntax(error.to_string()))?;
+        let program = limits::parse(text)?;
         let expression = program.expression();
+        limits::check(expression)?;
         let names = Names::of(expression);
         let variables = names.variables(&VARIABLES)?;
         let Names { fields, usage, calls, .. } = names;
-        let mut context = Context::default();
+        let mut context = limits::context();
         functions::complete(&mut context, &calls).map_err(NoPredicate::Call)?;
         let field = |name| Field { variable: format!("value.{name}"), name };
         let fields = fields.map(|names| names.into_iter().map(field).collect());
@@ -231,13 +236,6 @@ mod tests {
         assert!(!matches("value.id == 18446744073709551615u", value));
         assert!([value, r#"{"id": 4}"#].iter().all(|value| matches("uint(value.id) % 10u == 4u", value)));
         assert!(matches("value.id == 5u && value.id < 18446744073709551615u", r#"{"id": 5}"#));
-    }
-
-    #[test]
-    fn deep_predicates_fit_the_stack_or_are_refused() {
-        let nested = |depth| format!("{}value.a > 1{}", "(".repeat(depth), ")".repeat(depth));
-        assert!(matches(&nested(90), r#"{"a": 2}"#));
-        assert!(Predicate::compile(&nested(400)).is_err());
     }
 
     #[test]

@@ -113,6 +113,33 @@ fn consume(folder: &Path, server: &str, topic: &str, count: usize) -> String {
 }
 
 #[test]
+fn trials_and_requests_end_at_their_limits() {
+    enter_namespace();
+    let scratch = Scratch::new("kafka").unwrap();
+    let folder = scratch.path();
+    let _broker =
+        Broker::start(folder, Settings { namespace: None, address: "127.0.0.1", more: "" }).unwrap();
+    append("lists", 0, &format!("[{}1]", "1,".repeat(400_000)));
+    let _node = start_node(folder, "node", &format!("[kafka]\nbrokers = [\"{BROKER}\"]\n"));
+    let trial = |predicate| {
+        let arguments = ["stream", "try", "--source", "lists", "--where", predicate];
+        run(Command::new(smartswitch_binary().unwrap()).args(arguments), "")
+    };
+    let usual = wait::until("the topic", PATIENCE, || trial("size(value) > 1").ok()).unwrap();
+    assert!(usual.contains("1 of 1 record"), "{usual}");
+    // Each iteration reads the whole list, so this would take hours.
+    let refusal = trial("value.all(item, !(2 in value))").unwrap_err().to_string();
+    assert!(refusal.contains("more than 10 s"), "{refusal}");
+
+    // A fetch request that announces too many bytes closes its connection at once.
+    let mut client = TcpStream::connect(NODE).unwrap();
+    let head = [0, 1, 0, 11, 0, 0, 0, 1];
+    client.write_all(&[&((1u32 << 20) + 9).to_be_bytes()[..], &head].concat()).unwrap();
+    client.set_read_timeout(Some(PATIENCE)).unwrap();
+    assert_eq!(client.read(&mut [0]).unwrap(), 0);
+}
+
+#[test]
 fn views_show_matching_records_to_unmodified_clients() {
     enter_namespace();
     let scratch = Scratch::new("kafka").unwrap();

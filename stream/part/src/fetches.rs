@@ -35,8 +35,8 @@ pub(crate) struct Fetches {
     pub(crate) counts: Arc<Counts>,
     /// Responses to backlog requests count in it.
     budget: Budget,
-    /// Has a permit for each CPU, and so limits the views that are applied at a time.
-    filter_permits: Semaphore,
+    /// Has a permit for each CPU, and so limits the views and trials that run at a time.
+    filter_permits: Arc<Semaphore>,
     /// This lock is taken before those of the cluster and the neighbours.
     state: Mutex<State>,
 }
@@ -96,7 +96,7 @@ impl Fetches {
             registry,
             counts: Arc::default(),
             budget: budget.clone(),
-            filter_permits: Semaphore::new(available_parallelism().map_or(1, usize::from)),
+            filter_permits: Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from))),
             state: Mutex::new(state),
         })
     }

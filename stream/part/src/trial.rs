@@ -1,27 +1,30 @@
 //! Tries a predicate on the last records of a topic, before there is a view.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use serde::{Deserialize, Serialize};
 use stream::Predicate;
-use stream::batch::{Batch, batches, each_record};
+use stream::batch::{Batch, Record, batches, each_record};
 use stream::fetch::{ClientInfo, ConsumerId, TopicKey};
 use stream::predicate::Matcher;
-use stream::schema::{Id, Schemas};
 
 use crate::BoxError;
 use crate::cluster::topic_name;
 use crate::connection::NODE_CLIENT_ID;
+use crate::fetches::Fetches;
 use crate::offsets::End;
 use crate::reads::Reads;
 use crate::registry::Scope;
 
 /// Records that are looked at, at most.
 const MAX_RECORDS: u64 = 1_000_000;
+/// Maximum time for which a trial evaluates its predicate. It shares the CPUs with the views.
+const MAX_EVALUATION_TIME: Duration = Duration::from_secs(10);
 /// Answers without records after which a partition is left. A broker that throttles or names a replica sends one.
 const MAX_EMPTY_ANSWERS: u32 = 3;
 /// Bytes that are read at a time.
@@ -59,11 +62,12 @@ pub(crate) struct Match {
 /// Tries a predicate on the `last` records, the same number of each partition.
 ///
 /// # Errors
-/// If the text is no predicate, or the topic cannot be read.
+/// If the text is no predicate, the topic cannot be read, or the evaluation takes too long.
 pub(crate) async fn run(reads: &Reads, source: &str, text: &str, last: u64) -> Result<Trial, BoxError> {
-    let predicate =
-        Predicate::compile(text).map_err(|error| format!("`{text}` is not a valid predicate: {error}"))?;
     let Reads { fetches, views, .. } = reads;
+    let text = text.to_owned();
+    let predicate = fetches.on_filter_thread(move || Predicate::compile(&text)).await?;
+    let predicate = predicate.map_err(|error| format!("`--where` is not a valid predicate: {error}"))?;
     let cluster = &fetches.cluster;
     cluster.note_use([source]);
     cluster.refresh().await?;
@@ -73,6 +77,7 @@ pub(crate) async fn run(reads: &Reads, source: &str, text: &str, last: u64) -> R
     let mut contexts =
         views.iter().filter(|view| view.source == source).map(|view| &view.options.schema_context);
     let scope = Scope { topic: source.to_owned(), context: contexts.find_map(Clone::clone) };
+    let mut evaluation = Evaluation { predicate: Arc::new(predicate), scope, time_left: MAX_EVALUATION_TIME };
     let mut trial = Trial::default();
     let consumer = fetches.add_consumer();
     for partition in topic.partitions {
@@ -89,15 +94,7 @@ pub(crate) async fn run(reads: &Reads, source: &str, text: &str, last: u64) -> R
                 Some(next) => offset = next,
                 None => empty_answers += 1,
             }
-            let schemas = match &fetches.registry {
-                Some(registry) => {
-                    let missing = missing(&predicate, &registry.schemas(&scope), &records);
-                    Some(registry.load(&scope, missing).await?)
-                }
-                None => None,
-            };
-            let matcher = predicate.matcher().in_partition(partition).with_schemas(schemas.as_deref());
-            trial.add(&matcher, partition, &range, &records);
+            trial.append(evaluation.evaluate(fetches, partition, &range, &records).await?);
         }
     }
     Ok(trial)
@@ -135,35 +132,83 @@ async fn fetch(
     Ok(data.records.unwrap_or_default())
 }
 
-/// Returns the ids of the schemas that the predicate needs for these batches, besides those that are `known`.
-fn missing(predicate: &Predicate, known: &Schemas, batches: &[u8]) -> BTreeSet<Id> {
-    let matcher = predicate.matcher().with_schemas(Some(known));
-    each_record(batches, |record| _ = matcher.evaluate(record));
-    matcher.into_notes().missing
+/// The predicate of a trial, and the time that it may still take.
+struct Evaluation {
+    predicate: Arc<Predicate>,
+    scope: Scope,
+    time_left: Duration,
+}
+
+impl Evaluation {
+    /// Evaluates the records in `range`, and again after loading the schemas that were missing.
+    async fn evaluate(
+        &mut self,
+        fetches: &Fetches,
+        partition: i32,
+        range: &Range<i64>,
+        batches: &Bytes,
+    ) -> Result<Trial, BoxError> {
+        let mut schemas = fetches.registry.as_ref().map(|registry| registry.schemas(&self.scope));
+        loop {
+            let (predicate, range, batches) = (Arc::clone(&self.predicate), range.clone(), batches.clone());
+            let time_left = self.time_left;
+            let work = move || {
+                let start = Instant::now();
+                let is_over = || start.elapsed() >= time_left;
+                let matcher = predicate
+                    .matcher()
+                    .in_partition(partition)
+                    .with_schemas(schemas.as_deref())
+                    .interrupted_by(&is_over);
+                let mut trial = Trial::default();
+                each_record(&batches, |record| {
+                    if range.contains(&record.offset) && !is_over() {
+                        trial.add(&matcher, partition, record);
+                    }
+                });
+                (trial, matcher.into_notes().missing, start.elapsed())
+            };
+            let (trial, missing, elapsed) = fetches.on_filter_thread(work).await?;
+            self.time_left = time_left.saturating_sub(elapsed);
+            if self.time_left.is_zero() {
+                let seconds = MAX_EVALUATION_TIME.as_secs();
+                return Err(format!("the predicate takes more than {seconds} s for these records; simplify it, or give a smaller --last").into());
+            }
+            let Some(registry) = fetches.registry.as_ref().filter(|_| !missing.is_empty()) else {
+                return Ok(trial);
+            };
+            schemas = Some(registry.load(&self.scope, missing).await?);
+        }
+    }
 }
 
 impl Trial {
-    fn add(&mut self, matcher: &Matcher<'_>, partition: i32, range: &Range<i64>, batches: &[u8]) {
+    fn add(&mut self, matcher: &Matcher<'_>, partition: i32, record: Record<'_>) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(MAX_TEXT)]).into_owned();
-        each_record(batches, |record| {
-            if !range.contains(&record.offset) {
-                return;
-            }
-            self.records += 1;
-            match matcher.evaluate(record) {
-                Ok(false) => {}
-                Ok(true) => {
-                    self.matching += 1;
-                    if self.matches.len() < MAX_MATCHES {
-                        let (key, value) = (record.key.map(text), record.value.map(text));
-                        self.matches.push(Match { partition, offset: record.offset, key, value });
-                    }
-                }
-                Err(failure) => {
-                    self.failing += 1;
-                    self.failure = Some(failure);
+        self.records += 1;
+        match matcher.evaluate(record) {
+            Ok(false) => {}
+            Ok(true) => {
+                self.matching += 1;
+                if self.matches.len() < MAX_MATCHES {
+                    let (key, value) = (record.key.map(text), record.value.map(text));
+                    self.matches.push(Match { partition, offset: record.offset, key, value });
                 }
             }
-        });
+            Err(failure) => {
+                self.failing += 1;
+                self.failure = Some(failure);
+            }
+        }
+    }
+
+    /// Adds the results for later records.
+    fn append(&mut self, later: Self) {
+        self.records += later.records;
+        self.matching += later.matching;
+        self.matches.extend(later.matches);
+        self.matches.truncate(MAX_MATCHES);
+        self.failing += later.failing;
+        self.failure = later.failure.or(self.failure.take());
     }
 }

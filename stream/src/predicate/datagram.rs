@@ -9,12 +9,12 @@ use std::fmt::{self, Write as _};
 use std::net::Ipv4Addr;
 
 use cel::common::ast::{EntryExpr, Expr};
-use cel::{Context, ExecutionError, IdedExpr, Program, Value};
+use cel::{Context, ExecutionError, IdedExpr, Value};
 
 use super::compiled::{Compiled, Input, NoResult, Scalar, TextBuffer};
 use super::matcher::MAX_REASON;
 use super::names::{Names, SEARCHES};
-use super::{NoPredicate, fields, functions, payload};
+use super::{NoPredicate, fields, functions, limits, payload};
 use crate::syslog::Syslog;
 
 /// Number of a datagram's first bytes that a reason quotes.
@@ -75,7 +75,7 @@ impl DatagramPredicate {
     /// # Errors
     /// If it cannot be compiled, has a comparison that is never true, or could hold a worker for long.
     pub fn compile(text: &str) -> Result<Self, NoPredicate> {
-        let program = Program::compile(text).map_err(|error| NoPredicate::Syntax(error.to_string()))?;
+        let program = limits::parse(text)?;
         let mut expression = program.expression().clone();
         search_text_in_place_of_value(&mut expression);
         let names = Names::of(&expression);

@@ -6,17 +6,20 @@ use std::sync::Arc;
 use cel::common::ast::{CallExpr, Expr, LiteralValue};
 use cel::extractors::This;
 use cel::{Context, ExecutionError, IdedExpr};
-use regex_lite::Regex;
+use regex_lite::{Regex, RegexBuilder};
 
 use super::needed::text;
 
 pub(super) const MATCHES: &str = "matches";
+/// Maximum size in bytes of all compiled regular expressions of a predicate. Each has an equal share.
+const MAX_PATTERNS_SIZE: usize = 1 << 20;
 
 /// Adds the functions that these calls need to a context.
 ///
 /// # Errors
 /// If a function does not exist, or a pattern is no regular expression.
 pub(super) fn complete(context: &mut Context<'_, '_>, calls: &[&CallExpr]) -> Result<(), String> {
+    let max_size = MAX_PATTERNS_SIZE / calls.iter().filter(|call| call.func_name == MATCHES).count().max(1);
     let mut patterns = HashMap::new();
     for call in calls {
         if call.func_name == MATCHES {
@@ -24,7 +27,7 @@ pub(super) fn complete(context: &mut Context<'_, '_>, calls: &[&CallExpr]) -> Re
                 return Err("`matches` takes one pattern, as in `key.matches(\"^a\")`".to_owned());
             };
             if let Some(pattern) = text(pattern) {
-                patterns.insert(pattern.to_owned(), compile(pattern)?);
+                patterns.insert(pattern.to_owned(), compile(pattern, max_size)?);
             }
         } else if !exists(call, context) {
             return Err(format!("there is no function `{}`", call.func_name));
@@ -32,15 +35,18 @@ pub(super) fn complete(context: &mut Context<'_, '_>, calls: &[&CallExpr]) -> Re
     }
     let matches = move |This(text): This<Arc<String>>, pattern: Arc<String>| match patterns.get(&*pattern) {
         Some(known) => Ok(known.is_match(&text)),
-        None => compile(&pattern)
+        None => compile(&pattern, max_size)
             .map(|pattern| pattern.is_match(&text))
             .map_err(|error| ExecutionError::function_error(MATCHES, error)),
     };
     context.add_function(MATCHES, matches).map_err(|error| error.to_string())
 }
 
-fn compile(pattern: &str) -> Result<Regex, String> {
-    Regex::new(pattern).map_err(|error| format!("`{pattern}` is not a valid regular expression: {error}"))
+fn compile(pattern: &str, max_size: usize) -> Result<Regex, String> {
+    RegexBuilder::new(pattern)
+        .size_limit(max_size)
+        .build()
+        .map_err(|error| format!("`{pattern}` is not a valid regular expression: {error}"))
 }
 
 /// Returns whether a function exists. The crate does not list its functions, so this calls it without arguments.

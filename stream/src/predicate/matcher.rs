@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
-use cel::{Context, Value};
+use cel::{Context, Interrupt, Value};
 use chrono::DateTime;
 
 use super::Predicate;
@@ -58,6 +58,7 @@ pub struct Matcher<'p> {
     /// The offset of the first record that can stop the view.
     from: i64,
     passes_tombstones: bool,
+    interrupt: Option<&'p dyn Interrupt>,
     notes: RefCell<Notes>,
 }
 
@@ -82,7 +83,16 @@ enum Decoded<'p> {
 impl<'p> Matcher<'p> {
     pub(super) fn new(predicate: &'p Predicate) -> Self {
         let (on_error, notes) = Default::default();
-        Self { predicate, partition: 0, schemas: None, on_error, from: 0, passes_tombstones: false, notes }
+        Self {
+            predicate,
+            partition: 0,
+            schemas: None,
+            on_error,
+            from: 0,
+            passes_tombstones: false,
+            interrupt: None,
+            notes,
+        }
     }
 
     /// Sets the variable `partition`.
@@ -108,6 +118,12 @@ impl<'p> Matcher<'p> {
     #[must_use]
     pub fn passing_tombstones(self, passes_tombstones: bool) -> Self {
         Self { passes_tombstones, ..self }
+    }
+
+    /// Lets a loop of the predicate fail as soon as `is_over` returns `true`.
+    #[must_use]
+    pub fn interrupted_by(self, is_over: &'p (impl Fn() -> bool + Send + Sync)) -> Self {
+        Self { interrupt: Some(is_over), ..self }
     }
 
     /// Returns the notes on all records so far.
@@ -166,6 +182,9 @@ impl<'p> Matcher<'p> {
 
     fn interpret(&self, record: Record<'_>, value: Result<Decoded<'_>, String>) -> Result<bool, String> {
         let mut context = self.predicate.context.new_inner_scope();
+        if let Some(interrupt) = self.interrupt {
+            context.set_interrupt(interrupt);
+        }
         // `key == "a" || value.b` can be true without a value, or without a key.
         let mut undecodable = value.map(|value| value.bind(&mut context)).err();
         for (name, variable) in &self.predicate.variables {

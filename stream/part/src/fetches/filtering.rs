@@ -84,6 +84,19 @@ impl Fetches {
         Err(codes::UNKNOWN)
     }
 
+    /// Runs a predicate or a module beside the runtime, when a CPU is free for it. It holds that CPU to its end, even if the caller is dropped.
+    pub(crate) async fn on_filter_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BoxError> {
+        let permit = Arc::clone(&self.filter_permits).acquire_owned().await?;
+        let holding_permit = move || {
+            let _permit = permit;
+            work()
+        };
+        Ok(spawn_blocking(holding_permit).await?)
+    }
+
     /// Applies the rule of a view, and again after loading the schemas that it has missed.
     async fn apply(
         &self,
@@ -96,11 +109,10 @@ impl Fetches {
         let partition = read.log.partition;
         let offset = read.offset;
         loop {
-            let permit = self.filter_permits.acquire().await;
             let (view, data) = (Arc::clone(view), data.clone());
-            let (filtered, notes) =
-                spawn_blocking(move || view.apply(&data, partition, offset, schemas.as_deref())).await??;
-            drop(permit);
+            let (filtered, notes) = self
+                .on_filter_thread(move || view.apply(&data, partition, offset, schemas.as_deref()))
+                .await??;
             let Some(registry) = self.registry.as_ref().filter(|_| !notes.missing.is_empty()) else {
                 return Ok((filtered, notes));
             };
