@@ -28,6 +28,7 @@ mod connect;
 mod credentials;
 mod digests;
 mod downloads;
+mod input_limits;
 mod jobs;
 mod leaks;
 mod lifetimes;
