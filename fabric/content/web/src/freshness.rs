@@ -58,8 +58,12 @@ impl Freshness {
         let is_immutable = is_content && (is_manifest || immutable::is_immutable(request));
         let age = fields::age(response);
         let stated = fields::lifetime(control);
-        // An immutable URL outlasts an outage in any case.
-        let stale_if_error = if is_immutable { Duration::ZERO } else { fields::stale_if_error(control) };
+        // An immutable URL outlasts an outage in any case. The further time would make it a hit, even if it is a 404.
+        let stale_if_error = if is_manifest || immutable::is_immutable(request) {
+            Duration::ZERO
+        } else {
+            fields::stale_if_error(control)
+        };
         let left = match stated {
             None if is_immutable => MAX_TTL,
             None | Some(Duration::ZERO) if stale_if_error.is_zero() => return None,
@@ -223,6 +227,15 @@ mod tests {
         assert_eq!([59, 60, 9059, 9060].map(holds), [Some(true), Some(false), Some(false), None]);
         assert!(freshness(&request, "stale-if-error=9000").unwrap().is_due());
         assert_eq!(freshness(&request, "no-cache, stale-if-error=9000"), None);
+    }
+
+    #[test]
+    fn stale_if_error_does_not_prolong_the_404_of_a_release() {
+        let request = package("/a-1.0.whl", WEEK_S);
+        let mut record = Record::clone(&record(&request, &[]));
+        record.status = StatusCode::NOT_FOUND;
+        let response = headers(&[("cache-control", "max-age=60, stale-if-error=9000")]);
+        assert_eq!(Freshness::of(&request, &record, &response, time(0)).unwrap().lifetime_ms(), 60_000);
     }
 
     #[test]

@@ -388,7 +388,7 @@ impl Files {
         let parts = [name.as_bytes(), digest.as_bytes(), MARK, id.as_bytes()].map(Component::generic);
         let name =
             |len| Name::of(self.origins.as_name().components().chain(parts.into_iter().take(len))).ok();
-        let names = match (place, [2, 3, 4].map(name)) {
+        let names: Vec<Name> = match (place, [2, 3, 4].map(name)) {
             (Place::Web(web), [Some(plain), Some(marked), Some(own)]) => {
                 // Nodes without the section could not demand a certificate.
                 let allows_stale = web.rules.stale_if_error && web.client_ca().is_none();

@@ -2,6 +2,7 @@
 //!
 //! Stores send single errors in normal operation, and their clients retry. A client that gets an old version with status 200 cannot.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -28,6 +29,7 @@ where
     let state = &request.site.state;
     let key = &request.http.key;
     let attempt = &attempt;
+    let has_failed = &AtomicBool::new(false);
     let attempt = || async move {
         let result = attempt().await;
         let remedy = match result.as_ref().map(error_response) {
@@ -36,7 +38,14 @@ where
             // The client has waited long enough, and the request goes on in the background.
             Err(UpstreamError::Timeout(_)) => Remedy::GiveUp,
             Err(_) => Remedy::Retry(None),
-            Ok(Some(response)) => Remedy::Retry(retry_after(response.headers(), request.site.clock)),
+            Ok(Some(response)) => {
+                let is_first = !has_failed.swap(true, Ordering::Relaxed);
+                match retry_after(response.headers(), request.site.clock) {
+                    // No client would wait so long, but one error must not decide alone.
+                    Some(pause) if pause > TIMEOUT && is_first => Remedy::Retry(None),
+                    pause => Remedy::Retry(pause),
+                }
+            }
         };
         Err(AttemptError { error: Box::new(result), remedy })
     };

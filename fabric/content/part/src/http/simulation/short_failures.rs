@@ -34,7 +34,7 @@ async fn read_after_one_error(fleet: &Fleet, path: &str, error: Behavior) {
 fn one_error_brings_no_old_version_back() {
     with_keys(STALE, async |fleet, _| {
         cache_files(fleet, 1).await;
-        for pause in [None, Some("1")] {
+        for pause in [None, Some("1"), Some("60")] {
             read_after_one_error(fleet, "/0", Behavior::Limit(pause)).await;
             read_after_one_error(fleet, "/0", Behavior::Unavailable(pause)).await;
         }
@@ -56,12 +56,12 @@ fn an_outage_delays_only_its_first_clients() {
 }
 
 #[test]
-fn an_origin_that_asks_for_a_long_pause_gets_no_further_request() {
+fn an_origin_that_asks_for_a_long_pause_gets_one_further_request() {
     with_keys(STALE, async |fleet, _| {
         cache_files(fleet, 1).await;
         fleet.server.set_script(|_| Behavior::Limit(Some("60")));
         assert!(fleet.fetch(0, "/0").await < SECOND);
-        assert_eq!(fleet.server.requests(), 1);
+        assert_eq!(fleet.server.requests(), 2);
     });
 }
 
