@@ -52,7 +52,9 @@ fn an_origin_gets_the_password_after_its_401_and_after_no_other_status() {
 fn the_origins_of_other_nodes_count() {
     let [private, public] = [401, 404].map(private);
     let nodes = Nodes::start_each([&public.section("public", ""), &private.section("private", "")]);
-    assert_eq!(get(&nodes.url(0, "public/a"), ALICE).status, 404);
+    let refusal = get(&nodes.url(0, "public/a"), ALICE);
+    assert_eq!(refusal.status, 404);
+    assert!(refusal.header("x-smartswitch-password").contains("credentials = \"all\""));
     get(&nodes.url(0, "private/a"), ALICE).assert(200, b"page");
     assert_eq!(logins(&public), [false]);
 }

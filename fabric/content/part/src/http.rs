@@ -202,7 +202,7 @@ impl Web {
         request.placement = self.placement(&request);
         let request = Arc::new(request);
         let mut answer = self.respond(&request, body).await;
-        password::observe(&request, answer.response.status());
+        password::observe(&request, &answer.response);
         if let Some(rewrite) = rewrite {
             rewrite.apply(&request, &mut answer, self.cache.content.budget(), &self.page_decoders);
         }

@@ -6,6 +6,7 @@ use headers::authorization::Basic;
 use headers::{Authorization, HeaderMapExt as _};
 use http::{HeaderMap, Method, StatusCode, header};
 
+use crate::fields::words;
 use crate::mirror::Preset;
 use crate::{Request, registry};
 
@@ -49,7 +50,7 @@ impl Credentials {
     }
 }
 
-/// Whether a request has a Basic login that its origin must first [ask for](asks_for_login), if the client reaches several origins.
+/// Whether a request has a Basic login that its origin must first [ask for](Demand), if the client reaches several origins.
 pub fn may_be_for_other_origin(request: &Request) -> bool {
     request.rules.credentials == Credentials::WhenAsked
         && has_basic_login(&request.headers)
@@ -57,13 +58,39 @@ pub fn may_be_for_other_origin(request: &Request) -> bool {
         && !(request.rules.is_registry && registry::is_token_request(request))
 }
 
-/// Whether a response with `status` would show that the origin wants a login. A 404 does not, because a public index answers so for
-/// each private package.
-pub fn asks_for_login(request: &Request, status: StatusCode) -> bool {
-    let gets_credentials = || request.rules.link_credentials || request.rules.linked(&request.path).is_none();
-    status == StatusCode::UNAUTHORIZED
-        && !request.headers.contains_key(header::AUTHORIZATION)
-        && gets_credentials()
+/// The meaning of a response for a password that its origin has not got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Demand {
+    /// The origin wants no password. That includes a 404, because a public index answers so for each private package.
+    None,
+    /// The origin wants another kind of login for this request. Some servers take a password in its place.
+    OtherLogin,
+    /// The origin wants passwords.
+    Password,
+}
+
+impl Demand {
+    /// Reads the response to a request without an `Authorization`.
+    pub fn of(request: &Request, status: StatusCode, response: &HeaderMap) -> Self {
+        let rules = &request.rules;
+        if status != StatusCode::UNAUTHORIZED
+            || !rules.link_credentials && rules.linked(&request.path).is_some()
+        {
+            return Self::None;
+        }
+        let is_basic =
+            |word: &str| word.split(' ').next().is_some_and(|scheme| scheme.eq_ignore_ascii_case("basic"));
+        if !response.contains_key(header::WWW_AUTHENTICATE)
+            || words(response, header::WWW_AUTHENTICATE).any(is_basic)
+        {
+            Self::Password
+        } else if rules.is_registry {
+            // A public registry too wants a token with each request.
+            Self::None
+        } else {
+            Self::OtherLogin
+        }
+    }
 }
 
 /// Whether a request has a Basic login. It may be in Latin-1, which `typed_get` refuses.
@@ -123,21 +150,24 @@ mod tests {
     }
 
     #[test]
-    fn only_a_401_of_a_server_that_would_get_the_login_asks_for_it() {
-        for (path, fields, status, asks) in [
-            ("/a", &[][..], 401, true),
-            ("/a", &[], 403, false),
-            ("/a", &[], 404, false),
-            ("/a", &[("authorization", "Bearer expired")], 401, false),
-            ("/_link/files.example/a", &[], 401, false),
+    fn only_a_401_for_a_basic_login_asks_for_passwords() {
+        for (kind, path, status, challenge, expected) in [
+            ("pypi", "/a", 401, None, Demand::Password),
+            ("pypi", "/a", 401, Some("Basic realm=\"a\""), Demand::Password),
+            ("pypi", "/a", 401, Some("Negotiate, BASIC realm=\"a\""), Demand::Password),
+            ("pypi", "/a", 401, Some("Bearer"), Demand::OtherLogin),
+            ("pypi", "/a", 403, None, Demand::None),
+            ("pypi", "/a", 404, None, Demand::None),
+            ("pypi", "/_link/files.example/a", 401, None, Demand::None),
+            ("registry", "/v2/", 401, Some("Basic realm=\"a\""), Demand::Password),
+            ("registry", "/v2/", 401, Some("Bearer realm=\"https://a.example/basic\""), Demand::None),
         ] {
-            let mut request = request("pypi", path, fields);
+            let mut request = request(kind, path, &[]);
             Arc::make_mut(&mut request.rules).links.push("https://files.example".parse().unwrap());
-            assert_eq!(
-                asks_for_login(&request, status.try_into().unwrap()),
-                asks,
-                "{path} {fields:?} {status}"
-            );
+            let response =
+                HeaderMap::from_iter(challenge.map(|text| (header::WWW_AUTHENTICATE, text.parse().unwrap())));
+            let demand = Demand::of(&request, status.try_into().unwrap(), &response);
+            assert_eq!(demand, expected, "{kind} {path} {status} {challenge:?}");
         }
     }
 }

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::IntoResponse as _;
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
-use fabric_web::credentials;
+use fabric_web::credentials::{self, Demand};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use headers::{ContentLength, HeaderMapExt as _};
 use node_budget::{Reservation, guarded};
@@ -27,6 +27,8 @@ use super::sites::Sites;
 
 /// Maximum length of an upload that is kept in memory, so that it can be sent again after a 401.
 const MAX_BUFFERED_BYTES: u64 = 8 << 20;
+/// The header value that explains the refusal of a request without its password.
+const WITHHELD: &str = "withheld, because the origin had not asked for one; if it is meant for this origin, set credentials = \"all\" there";
 
 /// Whether a request first goes to its origin without its password.
 ///
@@ -42,17 +44,18 @@ pub(super) fn is_withheld(sites: &Sites, request: &ClientRequest) -> bool {
     };
     decides_here
         && credentials::may_be_for_other_origin(&request.http)
-        && !server.wants_login.load(Ordering::Relaxed)
+        && !server.wants_passwords.load(Ordering::Relaxed)
         && !request.has_host_of_origin()
         && sites.may_have_other_than(&request.site)
 }
 
-/// Notes whether the status of a response asks for a login.
-pub(super) fn observe(request: &ClientRequest, status: StatusCode) {
+/// Notes whether a response asks for passwords.
+pub(super) fn observe(request: &ClientRequest, response: &Response) {
     if let Some(server) = &request.site.server
-        && credentials::asks_for_login(&request.http, status)
+        && Demand::of(&request.http, response.status(), response.headers()) == Demand::Password
+        && !request.http.headers.contains_key(header::AUTHORIZATION)
     {
-        server.wants_login.store(true, Ordering::Relaxed);
+        server.wants_passwords.store(true, Ordering::Relaxed);
     }
 }
 
@@ -72,17 +75,19 @@ pub(super) async fn send_when_asked<F: Future<Output = PeerResponse>>(
         }
     };
     let mut anonymous = request.without_authorization();
-    let would_ask = credentials::asks_for_login(&anonymous.http, StatusCode::UNAUTHORIZED);
     if let Upload::Streamed(_) = upload {
         anonymous.http.headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
     }
-    let first = answer(anonymous, upload.first_body()).await;
-    if would_ask
-        && first.response.status() == StatusCode::UNAUTHORIZED
+    let mut first = answer(anonymous, upload.first_body()).await;
+    let status = first.response.status();
+    if Demand::of(&request.http, status, first.response.headers()) != Demand::None
         && let Some(body) = upload.into_second_body()
     {
         drop(first);
         return answer(request, body).await;
+    }
+    if status.is_client_error() {
+        first.response.headers_mut().insert("x-smartswitch-password", HeaderValue::from_static(WITHHELD));
     }
     first
 }

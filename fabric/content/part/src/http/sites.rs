@@ -22,6 +22,7 @@ use node_part::tls::ClientCa;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use percent_encoding::percent_decode_str;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::clock::WallClock;
 use super::members::Members;
@@ -182,6 +183,8 @@ pub(crate) struct Sites {
     members: Arc<dyn Members>,
     /// The identities of other nodes' origins, on this node's disk.
     noted: Descriptions,
+    /// When the directory was last searched for other HTTP origins than this node's only one, and whether it had any.
+    last_search: Mutex<Option<(Instant, bool)>>,
 }
 
 impl Sites {
@@ -204,6 +207,7 @@ impl Sites {
             budget,
             members,
             noted,
+            last_search: Mutex::default(),
         }
     }
 

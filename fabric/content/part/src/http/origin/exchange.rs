@@ -55,8 +55,8 @@ pub(crate) struct Server {
     pub(crate) refuses_head: AtomicBool,
     /// The challenge of a registry that wants a password with each request.
     pub(crate) basic_challenge: OnceLock<HeaderValue>,
-    /// Whether the origin has [asked for a login](fabric_web::credentials::asks_for_login).
-    pub(crate) wants_login: AtomicBool,
+    /// Whether the origin has [asked for passwords](fabric_web::credentials::Demand).
+    pub(crate) wants_passwords: AtomicBool,
     /// The advice for the last bucket that was requested in the wrong region.
     pub(crate) wrong_region: Recent,
     /// Limits the requests that wait for the headers of a response.
@@ -95,7 +95,7 @@ impl Server {
             checks: Cache::new(MAX_REPOSITORIES),
             refuses_head: AtomicBool::new(false),
             basic_challenge: OnceLock::new(),
-            wants_login: AtomicBool::new(false),
+            wants_passwords: AtomicBool::new(false),
             wrong_region: Recent::default(),
             waiting: Semaphore::new(MAX_WAITING),
             has_told_redirect: AtomicBool::new(false),

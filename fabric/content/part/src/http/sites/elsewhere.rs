@@ -6,9 +6,13 @@ use std::time::Duration;
 use axum::http::Uri;
 use fabric_web::{Rules, name};
 use naming::{Component, Digest, Name, NodeId};
+use tokio::time::Instant;
 
 use super::{Permits, Site, Sites, Target, split};
 use crate::peer::wire::{MARK, STALE_MARK};
+
+/// How long the result of a search for other origins is used. The search takes longer in a larger fleet.
+const SEARCH_TTL: Duration = Duration::from_millis(100);
 
 /// All that a node knows of another node's origin.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -108,9 +112,19 @@ impl Sites {
 
     /// Whether clients may reach another HTTP origin than `site` at this node. That includes the origins of other nodes.
     pub(in crate::http) fn may_have_other_than(&self, site: &Site) -> bool {
-        self.are_several()
-            || self.members.awaits_origins()
-            || self.listed(None).any(|entry| entry.mark == MARK && entry.name != site.name.as_bytes())
+        if self.are_several() || self.members.awaits_origins() {
+            return true;
+        }
+        let mut last = self.last_search.lock();
+        if let Some((time, has_other)) = *last
+            && time.elapsed() < SEARCH_TTL
+        {
+            return has_other;
+        }
+        let has_other =
+            self.listed(None).any(|entry| entry.mark == MARK && entry.name != site.name.as_bytes());
+        *last = Some((Instant::now(), has_other));
+        has_other
     }
 
     /// Returns the directory's entries for the HTTP origins with a name, or for all of them.
