@@ -58,7 +58,7 @@ impl Tls {
 
 /// Identifies a `client_ca` by its path, so that it stays the same when the file is renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClientCa(Digest);
+pub struct ClientCa(pub Digest);
 
 /// `[pool.server_tls]`: TLS to servers.
 #[derive(Clone, Debug, PartialEq)]

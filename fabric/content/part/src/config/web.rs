@@ -134,11 +134,8 @@ impl WebOrigin {
     /// Returns the digest that all origins of its `group` have. Origins with different `client_ca` share no bodies.
     pub(crate) fn group_identity(&self) -> Option<Digest> {
         let group = self.group.as_ref()?;
-        let text = match self.tls.as_ref().and_then(|tls| tls.client_ca.as_ref()) {
-            Some(ca) => format!("client_ca {ca:?} group {group}"),
-            None => format!("group {group}"),
-        };
-        Some(Digest::of(text.as_bytes()))
+        let guard = self.client_ca().map(|ca| format!("client_ca {} ", ca.0)).unwrap_or_default();
+        Some(Digest::of(format!("{guard}group {group}").as_bytes()))
     }
 
     /// Returns the CA of which each reader of the origin needs a certificate, at any port.

@@ -113,8 +113,12 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
+    // The bodies of a guarded origin must not pass a node that would give them to anybody.
+    if header.demands_certificate && site.client_ca.is_none() {
+        return None;
+    }
     // With this status, a peer that has another source uses that one. Any other peer passes the text on to its client.
-    if header.demands_certificate != site.client_ca.is_some() {
+    if site.client_ca.is_some() && !header.demands_certificate {
         return Some((StatusCode::MISDIRECTED_REQUEST, site.certificate_refusal()).into_response().into());
     }
     let by_name = match header.by_name.as_deref() {
