@@ -7,7 +7,7 @@ imagePullPolicy: IfNotPresent
 # Each entry is {name: SECRET}.
 imagePullSecrets: []
 
-# Registries that are mirrored with `honor_max_age` and `remember_s = 60`.
+# Registries that are mirrored with `honor_max_age`. Their private images are still authorized for each request.
 # In both lists, `*` stands for any text. Prefer hosts: with a pattern, containerd sends the pulls of all registries to the cache first.
 publicRegistries:
   - docker.io

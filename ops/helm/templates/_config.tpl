@@ -99,7 +99,6 @@ name = "public-registries"
 kind = "registry"
 registries = {{ toJson . }}
 honor_max_age = true
-remember_s = 60
 {{- end }}
 {{- range $name, $origin := .Values.origins }}
 {{- include "smartswitch.checkSize" (list (print "origins." $name ".bandwidth") (get $origin "bandwidth") 1) }}
