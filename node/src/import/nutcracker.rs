@@ -265,8 +265,8 @@ fn listen(text: &str) -> Result<SocketAddr, String> {
         "localhost" => return Ok((Ipv4Addr::LOCALHOST, port).into()),
         _ => {}
     }
-    host.parse::<DnsName>().map_err(|_| shape())?;
-    let first = (host, port).to_socket_addrs().ok().and_then(|mut addresses| addresses.next());
+    let name = host.parse::<DnsName>().ok();
+    let first = name.and_then(|name| (name.as_str(), port).to_socket_addrs().ok()?.next());
     first.ok_or_else(|| {
         format!(
             "`listen: {text}`: this machine does not know `{host}`; write its address in place of the name"
