@@ -46,11 +46,12 @@ fn an_outage_delays_only_its_first_clients() {
     with_keys(STALE, async |fleet, _| {
         let paths = cache_files(fleet, 30).await;
         fleet.server.set_script(|_| Behavior::Unavailable(None));
-        let began = Instant::now();
-        for path in &paths {
+        for (number, path) in paths.iter().enumerate() {
+            let began = Instant::now();
             assert!(matches!(fleet.get(0, path).await.outcome(), Outcome::Stale(_)));
+            let limit = if number < 2 { 3 * SECOND } else { SECOND / 5 };
+            assert!(began.elapsed() < limit, "client {number} has waited {:?}", began.elapsed());
         }
-        assert!(began.elapsed() < 6 * SECOND, "{:?}", began.elapsed());
         assert_eq!(fleet.server.requests(), 30 + 2 * 4);
     });
 }
