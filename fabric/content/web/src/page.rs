@@ -101,6 +101,10 @@ impl Page {
             0 => return Err(io::ErrorKind::WriteZero.into()),
             consumed => self.input.advance(consumed),
         }
+        // Otherwise the last text would stay in that buffer, and `finish` would rewrite it in one piece.
+        if self.input.is_empty() {
+            decoder.flush()?;
+        }
         Ok(take(decoder.get_mut()).into())
     }
 }
