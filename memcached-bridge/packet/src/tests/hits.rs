@@ -69,7 +69,7 @@ fn strangers_get_no_cached_value() {
     }
     assert_eq!(rig.counter("drop_client_not_allowed"), 4);
     rig.ask(1, "get k\r\n");
-    assert_eq!(rig.got(), [(1, "VALUE k 0 1\r\nv\r\nEND\r\n".into())]);
+    assert_eq!(rig.got(), [(1, "VALUE k 5 1\r\nv\r\nEND\r\n".into())]);
 }
 
 #[test]

@@ -168,8 +168,6 @@ fn hash_skip(table: &mut Reader<'_, '_>) -> Vec<String> {
 
 /// Names the replacement of a removed key. This is no error, because the key has allowed nothing that the node still does.
 pub(super) fn warn_of_amplification_limit(table: &mut Reader<'_, '_>) {
-    if let Some(limit) = table.float("amplification_limit", 0.0) {
-        let message = "`amplification_limit` has no effect: an address outside `clients` gets no reply";
-        table.warn(&limit.span, message, "remove the key, and list all readers in `clients`");
-    }
+    let remedy = "remove the key, and list all readers in `clients`";
+    table.warn_of_removed("amplification_limit", "an address outside `clients` gets no reply", remedy);
 }

@@ -85,6 +85,14 @@ impl<'a, 't> Reader<'a, 't> {
         }
     }
 
+    /// Warns of a key that has no effect any more. `remedy` names its replacement. No list of known keys shows it.
+    pub fn warn_of_removed(&mut self, key: &'static str, reason: &str, remedy: &str) {
+        if let Some(value) = self.take(key) {
+            self.warn(&value.span(), format!("`{key}` has no effect: {reason}"), remedy);
+        }
+        self.known.retain(|known| *known != key);
+    }
+
     /// Returns whether `key` was there, right or wrong.
     pub fn has(&self, key: &str) -> bool {
         self.present.iter().any(|(present, _)| *present == key)
