@@ -110,7 +110,7 @@ impl Setup {
         let configuration = format!(
             "[admin]\n{listen}\n[embedded]\n{listen}\n[directory]\n{KAFKA}listen = '{kafka}'\n\
              [hdfs]\ncluster = 'test'\nnamenodes = ['127.0.0.1:1']\nlisten = '{namenode}'\ndata = '{blocks}'\n\
-             [content]\n{listen}\nmemory = '32MiB'\n{}",
+             [content]\n{listen}\nmemory = '64MiB'\n{}",
             origins.concat()
         );
         let shell = Shell::new();

@@ -34,17 +34,21 @@ pub(crate) struct Access {
     idle: Mutex<HashMap<String, Vec<(Connection, Instant)>>>,
 }
 
+/// Reads the `password_file` of `[kafka.sasl]`.
+pub(crate) fn read_password(path: &std::path::Path) -> Result<String, String> {
+    let text = node_budget::small_file::read_to_string(path).map_err(|error| {
+        format!("cannot read {}, the `password_file` in [kafka.sasl]: {error}", path.display())
+    })?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
 impl Access {
     /// Reads the certificates and the password.
     pub(crate) fn open(config: &Config) -> Result<Self, BoxError> {
         let tls =
             config.server_tls.as_ref().map(|tls| Connector::open(tls, "[kafka.server_tls]")).transpose()?;
         let login = config.user.as_ref().map(|user| {
-            let path = &user.password_file;
-            let password = node_budget::small_file::read_to_string(path).map_err(|error| {
-                format!("cannot read {}, the `password_file` in [kafka.sasl]: {error}", path.display())
-            })?;
-            let password = password.trim_end_matches(['\r', '\n']).to_owned();
+            let password = read_password(&user.password_file)?;
             Ok::<_, String>(Login { mechanism: user.mechanism, user: user.user.clone(), password })
         });
         Ok(Self { tls, login: login.transpose()?, idle: Mutex::default() })

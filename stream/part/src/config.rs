@@ -235,6 +235,9 @@ fn user(table: &mut Reader<'_, '_>) -> Option<User> {
     let user = table.text("user");
     let user = table.required("user", "\"smartswitch\"", user);
     let password_file = file(&mut table, "password_file", "\"/etc/smartswitch/kafka.password\"");
+    if let Some(path) = password_file.clone() {
+        table.probe("password_file", move || crate::access::read_password(&path));
+    }
     table.finish_with(|_| {
         Some(User { mechanism: mechanism?.value, user: user?.value, password_file: password_file? })
     })
