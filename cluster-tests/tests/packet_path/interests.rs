@@ -70,6 +70,28 @@ fn a_node_beside_the_kernel_answers_interests() {
 }
 
 #[test]
+fn a_node_that_demands_client_certificates_answers_interests_with_a_nack() {
+    let scratch = Scratch::new("interests").unwrap();
+    fabric::certificates(scratch.path(), 1);
+    let [files, pki] = ["files", "pki"].map(|name| scratch.path().join(name));
+    std::fs::create_dir(&files).unwrap();
+    std::fs::write(files.join("a"), "a").unwrap();
+    let [certificate, key] = ["ca.crt", "ca.key"].map(|name| pki.join(name));
+    for (guard, is_served) in [(String::new(), true), (format!("client_ca = {certificate:?}"), false)] {
+        let sections = format!(
+            "[content]\nclients = ['10.77.0.0/24']\n[content.tls]\ncertificate = {certificate:?}\nkey = {key:?}\n{guard}\n\
+             [[origin]]\nname = 'site'\npath = {files:?}"
+        );
+        let rack = smart(Driver::AfXdp, 1).configure(move |config| {
+            config.dataplane.host_interface = Some("ss0".to_owned());
+            config.more = sections.parse().unwrap();
+        });
+        let rack = rack.build().unwrap();
+        assert_eq!(face::Face::open(rack.client(0)).ask("/files/site/a").is_some(), is_served);
+    }
+}
+
+#[test]
 fn the_nearest_node_answers_interests() {
     let scratch = Scratch::new("interests").unwrap();
     let folder = scratch.path().to_owned();
