@@ -130,12 +130,12 @@ pub(crate) fn read_early() {
 }
 
 /// Returns a ruleset that has at least the tables of `family`, or all tables, but not the node's own. It is empty if the kernel has none,
-/// or does not tell this process. The error says why `nft` has failed.
+/// or does not tell this process. The error says why the kernel or `nft` has failed to list it.
 pub(crate) fn read(family: Option<&str>) -> Result<Arc<Ruleset>, String> {
     if let Some(early) = EARLY.get() {
         return early.clone();
     }
-    let mut tables = active_tables().unwrap_or_default();
+    let mut tables = active_tables().or_else(empty_without_nftables).map_err(|error| error.to_string())?;
     tables.retain(|(found, name)| name != nftables::TABLE && family.is_none_or(|family| family == *found));
     if tables.is_empty() {
         return Ok(Arc::default());
@@ -169,6 +169,15 @@ fn active_tables() -> io::Result<Vec<(&'static str, String)>> {
     Netlink::open(NETLINK_NETFILTER)?
         .dump(GET_TABLES, &[0; HEADER_LEN], |reply| tables.extend(parse(reply)))?;
     Ok(tables)
+}
+
+/// Returns no tables if the error means that this process cannot use nftables at all. After any other error, there may be a firewall.
+fn empty_without_nftables(error: io::Error) -> io::Result<Vec<(&'static str, String)>> {
+    match error.raw_os_error() {
+        // The process lacks CAP_NET_ADMIN, the kernel lacks nfnetlink, or nfnetlink lacks nftables.
+        Some(libc::EPERM | libc::EPROTONOSUPPORT | libc::EINVAL) => Ok(Vec::new()),
+        _ => Err(error),
+    }
 }
 
 fn run_nft(family: Option<&str>) -> io::Result<Ruleset> {
@@ -329,4 +338,25 @@ fn list(value: &Value) -> &[Value] {
 
 fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_request_is_no_empty_firewall() {
+        for (error, is_empty) in [
+            (io::Error::from_raw_os_error(libc::EPERM), true),
+            (io::Error::from_raw_os_error(libc::EPROTONOSUPPORT), true),
+            (io::Error::from_raw_os_error(libc::EINVAL), true),
+            (io::Error::from_raw_os_error(libc::EMFILE), false),
+            (io::Error::from_raw_os_error(libc::ENOBUFS), false),
+            (io::Error::from_raw_os_error(libc::EAGAIN), false),
+            (io::ErrorKind::InvalidData.into(), false),
+        ] {
+            let name = error.to_string();
+            assert_eq!(empty_without_nftables(error).is_ok(), is_empty, "{name}");
+        }
+    }
 }
