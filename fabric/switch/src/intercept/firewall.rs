@@ -31,7 +31,7 @@ fn judge(ruleset: &Ruleset) -> Result<(), String> {
     let Some(chain) = skipped_filter(ruleset) else { return Ok(()) };
     Err(format!(
         "the firewall filters forwarded packets in the chain `{chain}`, which intercepted connections would skip; \
-         add `meta mark {MARK} accept` to an input chain, after rules that drop the denied clients"
+         add `meta mark {MARK} accept` to an input chain of the family `ip` or `inet`, after rules that drop the denied clients"
     ))
 }
 
@@ -67,11 +67,12 @@ impl FirewallGuard {
 /// Returns a chain that can drop forwarded packets, unless an input rule decides about the diverted ones.
 fn skipped_filter(ruleset: &Ruleset) -> Option<ChainName> {
     let names_mark = |condition: &Condition| {
-        matches!(condition, Condition::Field { field, values: Some(values), .. }
+        matches!(condition, Condition::Field { field, values: Some(values), is_negated: false }
             if field == "meta mark" && values.contains(&MARK.to_string()))
     };
     let input_chains = reachable_chains(ruleset, &["input"]);
-    let input_rules = input_chains.iter().flat_map(|name| ruleset.rules(name));
+    // Routed packets pass no chain of the family `bridge`.
+    let input_rules = input_chains.iter().filter(|name| is_ip(name)).flat_map(|name| ruleset.rules(name));
     if input_rules.flat_map(|rule| &rule.conditions).any(names_mark) {
         return None;
     }
@@ -79,6 +80,10 @@ fn skipped_filter(ruleset: &Ruleset) -> Option<ChainName> {
         ruleset.chains.get(name).is_some_and(|chain| chain.drops_by_default)
             || ruleset.rules(name).iter().any(|rule| matches!(rule.verdict, Verdict::Drop | Verdict::Unknown))
     })
+}
+
+fn is_ip(chain: &ChainName) -> bool {
+    matches!(chain.family.as_str(), "ip" | "inet")
 }
 
 /// Returns the chains that an IPv4 packet can reach from these hooks.
@@ -147,6 +152,10 @@ mod tests {
             (nft("ip", "input", "tcp dport 83 accept"), false),
             (nft("ip", "output", "meta mark 83 accept"), false),
             (nft("ip6", "input", "meta mark 83 accept"), false),
+            (nft("bridge", "input", "meta mark 83 accept"), false),
+            (nft("ip", "input", "meta mark != 83 drop"), false),
+            (nft("inet", "input", "meta mark != { 7, 83 } accept"), false),
+            ("iptables-nft -A INPUT -m mark ! --mark 83 -j DROP".to_owned(), false),
         ] {
             assert_eq!(!forbids(&format!("{filter}{script}")), permits, "{script}");
         }
