@@ -190,6 +190,21 @@ fn a_forward_chain_that_filters_ends_the_interception_until_an_input_rule_names_
 }
 
 #[test]
+fn long_the_packet_path_heeds_a_forward_chain_only_while_the_host_forwards() {
+    let site = Site::start(Some(DPDK));
+    add_chain(&site.machine, "filter", "forward", "drop");
+    set_ipv4(&site.machine, "ip_forward", "1");
+    wait_state(&site.admin, WEB, "firewall");
+
+    set_ipv4(&site.machine, "ip_forward", "0");
+    wait_state(&site.admin, WEB, "intercepted");
+    wait_answers(site.client(), true);
+
+    set_ipv4(&site.machine, "conf/lo/forwarding", "1");
+    wait_state(&site.admin, WEB, "firewall");
+}
+
+#[test]
 fn long_the_end_of_an_interception_resets_downloads_and_an_orderly_close_does_not() {
     for signal in [Signal::SIGTERM, Signal::SIGKILL, Signal::SIGHUP] {
         let mut site = Site::start(None);

@@ -4,10 +4,10 @@
 //! firewall filters there, the node intercepts only after the operator has written an input rule for the mark of diverted packets.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use fabric_dataplane::intercept::nftables::MARK;
+use fabric_dataplane::intercept::nftables::{Bridge, MARK};
 
+use super::linux;
 use crate::ruleset::{self, ChainName, Condition, ReadingBudget, Ruleset, Verdict};
 
 /// The hooks that a forwarded packet passes, and a diverted one skips.
@@ -15,47 +15,59 @@ const SKIPPED_HOOKS: [&str; 2] = ["forward", "postrouting"];
 
 /// Reads the firewall. The error says why it forbids interception, in the form `problem; remedy`.
 pub(super) fn check() -> Result<(), String> {
-    judge(&*read()?)
+    judge(&read_filters()?, linux::passes_ip_hooks(&linux::bridges()))
 }
 
-fn read() -> Result<Arc<Ruleset>, String> {
-    ruleset::read(None).map_err(|error| {
+fn read_filters() -> Result<Vec<ChainName>, String> {
+    let ruleset = ruleset::read(None).map_err(|error| {
         format!(
             "the firewall may deny some clients, and `nft` cannot list it: {error}; \
              check that `nft --json list ruleset` works"
         )
-    })
+    })?;
+    Ok(skipped_filters(&ruleset))
 }
 
-fn judge(ruleset: &Ruleset) -> Result<(), String> {
-    let Some(chain) = skipped_filter(ruleset) else { return Ok(()) };
+/// Refuses if packets that cross the machine pass one of the `filters`.
+fn judge(filters: &[ChainName], passes_ip_hooks: bool) -> Result<(), String> {
+    let Some(chain) = filters.iter().find(|chain| passes_ip_hooks || !is_ip(chain)) else { return Ok(()) };
     Err(format!(
         "the firewall filters forwarded packets in the chain `{chain}`, which intercepted connections would skip; \
          add `meta mark {MARK} accept` to an input chain of the family `ip` or `inet`, after rules that drop the denied clients"
     ))
 }
 
-/// Repeats [`check`] when the firewall has changed.
-#[derive(Default)]
+/// Repeats [`check`], but reads the firewall only when it has changed.
 pub(super) struct FirewallGuard {
-    /// The generation of the ruleset to which `refusal` applies.
+    /// The generation of the ruleset to which `filters` applies.
     generation: Option<u32>,
-    refusal: Option<String>,
+    /// The outcome of the last [`read_filters`].
+    filters: Result<Vec<ChainName>, String>,
     budget: ReadingBudget,
+}
+
+impl Default for FirewallGuard {
+    fn default() -> Self {
+        let filters = Err("the node has not read the firewall yet".to_owned());
+        Self { generation: None, filters, budget: ReadingBudget::default() }
+    }
 }
 
 impl FirewallGuard {
     /// Returns why the firewall forbids interception, or `None` if it permits it.
-    pub(super) fn refusal(&mut self) -> Option<&str> {
+    pub(super) fn refusal(&mut self, bridges: &[Bridge]) -> Option<String> {
         let generation = ruleset::generation();
         if (generation.is_none() || generation != self.generation)
-            && let Some(ruleset) = self.budget.spend(read)
+            && let Some(filters) = self.budget.spend(read_filters)
         {
             // A failure of `nft` may end without a change of the ruleset.
-            self.generation = if ruleset.is_ok() { generation } else { None };
-            self.refusal = ruleset.and_then(|ruleset| judge(&ruleset)).err();
+            self.generation = if filters.is_ok() { generation } else { None };
+            self.filters = filters;
         }
-        self.refusal.as_deref()
+        match &self.filters {
+            Ok(filters) => judge(filters, linux::passes_ip_hooks(bridges)).err(),
+            Err(error) => Some(error.clone()),
+        }
     }
 
     /// Notes that the node has renewed its own rules. That raises the generation, but is no reason to read the firewall.
@@ -64,8 +76,8 @@ impl FirewallGuard {
     }
 }
 
-/// Returns a chain that can drop forwarded packets, unless an input rule decides about the diverted ones.
-fn skipped_filter(ruleset: &Ruleset) -> Option<ChainName> {
+/// Returns the chains that can drop forwarded packets, unless an input rule decides about the diverted ones.
+fn skipped_filters(ruleset: &Ruleset) -> Vec<ChainName> {
     let names_mark = |condition: &Condition| {
         matches!(condition, Condition::Field { field, values: Some(values), is_negated: false }
             if field == "meta mark" && values.contains(&MARK.to_string()))
@@ -74,12 +86,13 @@ fn skipped_filter(ruleset: &Ruleset) -> Option<ChainName> {
     // Routed packets pass no chain of the family `bridge`.
     let input_rules = input_chains.iter().filter(|name| is_ip(name)).flat_map(|name| ruleset.rules(name));
     if input_rules.flat_map(|rule| &rule.conditions).any(names_mark) {
-        return None;
+        return Vec::new();
     }
-    reachable_chains(ruleset, &SKIPPED_HOOKS).into_iter().find(|name| {
+    let can_drop = |name: &ChainName| {
         ruleset.chains.get(name).is_some_and(|chain| chain.drops_by_default)
             || ruleset.rules(name).iter().any(|rule| matches!(rule.verdict, Verdict::Drop | Verdict::Unknown))
-    })
+    };
+    reachable_chains(ruleset, &SKIPPED_HOOKS).into_iter().filter(can_drop).collect()
 }
 
 fn is_ip(chain: &ChainName) -> bool {
@@ -120,7 +133,7 @@ mod tests {
     }
 
     fn forbids(script: &str) -> bool {
-        skipped_filter(&Ruleset::of_script(script)).is_some()
+        judge(&skipped_filters(&Ruleset::of_script(script)), true).is_err()
     }
 
     #[test]
@@ -137,6 +150,20 @@ mod tests {
             (nft("ip", "input", "policy drop"), false),
         ] {
             assert_eq!(forbids(&script), expected, "{script}");
+        }
+    }
+
+    #[test]
+    fn root_only_filters_of_bridges_count_if_no_packets_pass_the_ip_hooks() {
+        let filter = |family| nft(family, "forward", "policy drop");
+        for (script, permits) in [
+            (filter("ip"), true),
+            (filter("inet"), true),
+            (filter("bridge"), false),
+            (filter("inet") + &filter("bridge"), false),
+        ] {
+            let filters = skipped_filters(&Ruleset::of_script(&script));
+            assert_eq!(judge(&filters, false).is_ok(), permits, "{script}");
         }
     }
 

@@ -145,6 +145,19 @@ pub(super) fn forwards() -> bool {
     read(Path::new("/proc/sys/net/ipv4/ip_forward")) == Some(1)
 }
 
+/// Returns whether packets that cross the machine can pass the firewall's families `ip` and `inet`. Returns `true` if that is unknown.
+pub(super) fn passes_ip_hooks(bridges: &[Bridge]) -> bool {
+    // This folder exists only while `br_netfilter` is loaded.
+    if !bridges.is_empty() && fs::exists("/proc/sys/net/bridge").unwrap_or(true) {
+        return true;
+    }
+    // A single interface can forward although `ip_forward` is 0.
+    let Ok(mut interfaces) = fs::read_dir("/proc/sys/net/ipv4/conf") else { return true };
+    !interfaces.all(|interface| {
+        interface.is_ok_and(|interface| read::<i32>(&interface.path().join("forwarding")) == Some(0))
+    })
+}
+
 fn read<T: std::str::FromStr>(file: &Path) -> Option<T> {
     fs::read_to_string(file).ok()?.trim().parse().ok()
 }

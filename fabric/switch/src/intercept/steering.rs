@@ -145,9 +145,9 @@ impl Interceptor {
             }
         }
         if !rules.0.is_empty()
-            && let Some(refusal) = self.0.firewall.lock().refusal()
+            && let Some(refusal) = self.0.firewall.lock().refusal(&bridges)
         {
-            withdraw(&mut rules, &mut outcomes, &Why::Firewall(refusal.to_owned()));
+            withdraw(&mut rules, &mut outcomes, &Why::Firewall(refusal));
         }
         let bypass = self.review(&rules, netfilter.is_some());
         let host_interface =
