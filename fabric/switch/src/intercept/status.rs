@@ -47,7 +47,7 @@ pub(super) enum Why {
     )]
     Translated,
     #[error(
-        "the diverted connections of {0} do not reach the node, so they pass uncached; add `meta mark 83 accept` to the firewall's input chain, and check `rp_filter` and the route to the clients"
+        "the diverted connections of {0} do not reach the node, so they pass uncached; add `meta mark 83 accept` to the firewall's input chain, after rules that drop the clients that `forward` denies, and check `rp_filter` and the route to the clients"
     )]
     NotDelivered(String),
     #[error(
