@@ -145,7 +145,7 @@ pub struct EmbeddedPool {
     pub port: u16,
     /// The VLAN that the pool is on.
     pub vlan: Option<u16>,
-    /// Who is served without limits.
+    /// Who is served. Others get no reply.
     pub clients: Vec<IpNet>,
 }
 
@@ -170,7 +170,7 @@ pub struct Pool {
     pub hash_tag: Option<[u8; 2]>,
     /// Beginnings of keys that are not hashed.
     pub hash_skip: Vec<String>,
-    /// Who is served; on the packet path, without limits.
+    /// Who is served. Others get no reply.
     pub clients: Vec<IpNet>,
     /// Bytes of each worker's cache of hot keys; `None` switches it off.
     pub cache: Option<ByteSize>,
