@@ -204,7 +204,7 @@ impl Web {
         let mut answer = self.respond(&request, body).await;
         password::observe(&request, &answer.response);
         if let Some(rewrite) = rewrite {
-            rewrite.apply(&request, &mut answer, self.cache.content.budget(), &self.page_decoders);
+            rewrite.apply(&request, &mut answer, &self.page_decoders);
         }
         answer
     }

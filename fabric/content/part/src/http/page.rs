@@ -1,5 +1,7 @@
 //! Rewrites an index page on its way to the client. The cache and the peers have it as the origin sent it.
 
+use std::time::Duration;
+
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use fabric_web::fields;
@@ -7,8 +9,9 @@ use fabric_web::links::{Links, Rewriter};
 use fabric_web::page::{Coding, Page};
 use fabric_web::sha256::REPR_DIGEST;
 use futures_util::{Stream, TryFutureExt as _, TryStreamExt as _, stream};
-use node_budget::{Budget, Lane, Priority, limit};
+use node_budget::{Budget, Lane, Permit, Priority, limit};
 use node_part::BoxError;
+use tokio::time::timeout;
 
 use super::message::fetched::PeerResponse;
 use super::request::ClientRequest;
@@ -19,11 +22,20 @@ const ENCODER_BYTES: u64 = 512 << 10;
 const DECODER_BYTES: u64 = 256 << 10;
 /// Pages that are decompressed at a time while the budget is used up.
 const LANE_SLOTS: usize = 16;
+/// Pages may take this fraction of the budget, so that slow readers leave the rest to downloads.
+const LANE_DIVISOR: u64 = 4;
+/// A page fails after waiting this long for the memory of its decoder.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(15);
 static GZIP: HeaderValue = HeaderValue::from_static("gzip");
 
 /// Returns the lane in which pages wait for the memory of their decoders.
 pub(super) fn decoder_lane(budget: &Budget) -> Lane {
-    Lane::new(budget, limit::scaled_len(LANE_SLOTS))
+    Lane::new(budget, limit::scaled_len(LANE_SLOTS)).with_share(budget.capacity() / LANE_DIVISOR)
+}
+
+async fn decoder_memory(decoders: &Lane) -> Result<Permit, BoxError> {
+    let permit = timeout(MEMORY_TIMEOUT, decoders.acquire(DECODER_BYTES)).await;
+    Ok(permit.or(Err("slow readers hold all memory for compressed pages; raise `buffers` in [node]"))?)
 }
 
 /// The rewriting of the response to one request for a page.
@@ -50,13 +62,7 @@ impl Rewrite {
     }
 
     /// Rewrites a page, and decompresses any response for a client without gzip. It keeps its validators, and loses its length.
-    pub(super) fn apply(
-        self,
-        request: &ClientRequest,
-        answer: &mut PeerResponse,
-        budget: &Budget,
-        decoders: &Lane,
-    ) {
+    pub(super) fn apply(self, request: &ClientRequest, answer: &mut PeerResponse, decoders: &Lane) {
         let PeerResponse { response, facts } = answer;
         let is_gzip = match response.headers().get(header::CONTENT_ENCODING) {
             Some(encoding) if encoding != GZIP => return,
@@ -70,9 +76,10 @@ impl Rewrite {
             None
         };
         let Some(rewriter) = rewriter else { return };
+        // This covers the decoder too, so that a page holds nothing while it waits.
         let mut encoder_memory = None;
         if is_gzip && self.client_accepts_gzip {
-            encoder_memory = budget.try_reserve(ENCODER_BYTES, Priority::Speed);
+            encoder_memory = decoders.try_reserve(ENCODER_BYTES + DECODER_BYTES, Priority::Speed);
         }
         for name in [header::ACCEPT_RANGES, header::CONTENT_LENGTH, REPR_DIGEST] {
             response.headers_mut().remove(name);
@@ -91,11 +98,11 @@ impl Rewrite {
         let (body, decoders) = (std::mem::take(response.body_mut()), decoders.clone());
         let pieces = async move {
             let decoder_memory =
-                if coding == Coding::Plain { None } else { Some(decoders.acquire(DECODER_BYTES).await) };
+                if coding == Coding::Gunzip { Some(decoder_memory(&decoders).await?) } else { None };
             let hold_memory = move |_: &_| {
                 let _held = (&decoder_memory, &encoder_memory);
             };
-            Ok(rewritten(body, Page::new(rewriter, coding)).inspect_ok(hold_memory))
+            Ok::<_, BoxError>(rewritten(body, Page::new(rewriter, coding)).inspect_ok(hold_memory))
         };
         *response.body_mut() = Body::from_stream(pieces.try_flatten_stream());
         facts.may_be_rewritten = true;
@@ -132,4 +139,20 @@ fn rewritten(body: Body, page: Page) -> impl Stream<Item = Result<Vec<u8>, BoxEr
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_pages_take_a_quarter_of_the_budget_and_a_further_one_fails() {
+        let budget = Budget::new(32 << 20);
+        let decoders = decoder_lane(&budget);
+        let mut stalled: Vec<_> = std::iter::from_fn(|| decoders.try_acquire(DECODER_BYTES)).collect();
+        assert_eq!(budget.used(), 8 << 20);
+        assert!(decoder_memory(&decoders).await.is_err());
+        stalled.pop();
+        assert!(decoder_memory(&decoders).await.is_ok());
+    }
 }
