@@ -64,9 +64,12 @@ pub(super) fn expand(
     let first = format!("{root}/manifests{}", encode(reference.unwrap_or("latest")));
     let login = Login::new(origin, &place, &first)?;
     let (mut files, mut manifests, mut seen) = (Vec::new(), vec![first], BTreeSet::new());
-    let mut budget = 0..MAX_MANIFESTS;
+    let mut fetched = 0;
     while let Some(path) = manifests.pop() {
-        budget.next().ok_or("the image has too many manifests")?;
+        fetched += 1;
+        if fetched + manifests.len() > MAX_MANIFESTS {
+            return Err(format!("the image has more than {MAX_MANIFESTS} manifests").into());
+        }
         let body = login.origin.get(&path, &login, HINT)?.body;
         files.push(File { path, length: Some(body.len() as u64) });
         match Manifest::parse(&body)? {
