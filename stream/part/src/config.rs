@@ -258,7 +258,7 @@ fn view(mut table: Reader<'_, '_>) -> Option<Located<ViewConfig>> {
                         table.probe("where", move || Err::<(), _>(format!("{message}; correct the call")))
                     }
                     NoPredicate::TooLarge(_) => {
-                        table.error(&text.span, message, "simplify it, or give the view a module in `wasm`")
+                        table.error(&text.span, message, "simplify it, for example with `exists` or `all` in place of `map`, or give the view a module in `wasm`")
                     }
                     _ => table.error(&text.span, message, "give an expression such as 'value.status >= 500'"),
                 }

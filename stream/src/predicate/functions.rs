@@ -12,14 +12,14 @@ use super::needed::text;
 
 pub(super) const MATCHES: &str = "matches";
 /// Maximum size in bytes of all compiled regular expressions of a predicate. Each has an equal share.
-const MAX_PATTERNS_SIZE: usize = 1 << 20;
+const MAX_PATTERNS_BYTES: usize = 1 << 20;
 
 /// Adds the functions that these calls need to a context.
 ///
 /// # Errors
 /// If a function does not exist, or a pattern is no regular expression.
 pub(super) fn complete(context: &mut Context<'_, '_>, calls: &[&CallExpr]) -> Result<(), String> {
-    let max_size = MAX_PATTERNS_SIZE / calls.iter().filter(|call| call.func_name == MATCHES).count().max(1);
+    let max_size = MAX_PATTERNS_BYTES / calls.iter().filter(|call| call.func_name == MATCHES).count().max(1);
     let mut patterns = HashMap::new();
     for call in calls {
         if call.func_name == MATCHES {

@@ -11,8 +11,10 @@ use cel::{Context, Env, IdedExpr, Program, RuntimeOptions};
 use super::NoPredicate;
 use super::names::SEARCHES;
 
-/// Maximum length of a predicate in bytes. A list of two thousand ids fits.
-const MAX_TEXT_LEN: usize = 32 << 10;
+/// Maximum length of a predicate in bytes. A list of 800 UUIDs fits.
+const MAX_TEXT_BYTES: usize = 32 << 10;
+/// Maximum depth of an expression. This is the default of the crate `cel`, which `Program` does not let us set.
+const CEL_MAX_DEPTH: usize = 96;
 /// Maximum number of iterations of all loops for one record.
 const MAX_ITERATIONS: u64 = 1_000_000;
 /// Maximum number of loops inside each other.
@@ -23,6 +25,10 @@ const MAX_RECORD_COPIES: u64 = 32;
 const RECORD_BYTES: u64 = 1 << 20;
 /// The estimate assumes that a number, a boolean or an element of a list has at least this many bytes.
 const SCALAR_BYTES: u64 = 16;
+/// The size of the shortest element of a list in a record, as in `[1,1]`.
+const MIN_ELEMENT_BYTES: u64 = 2;
+/// Maximum size that a step of `map` may add to each element of a record's list. Such a list then stays within [`MAX_RECORD_COPIES`].
+const MAX_ADDED_BYTES: u64 = MAX_RECORD_COPIES * MIN_ELEMENT_BYTES;
 /// The operators and functions that return a number or a boolean, besides [`SEARCHES`].
 const SCALAR_FUNCTIONS: [&str; 21] = [
     operators::LOGICAL_AND,
@@ -53,15 +59,17 @@ const SCALAR_FUNCTIONS: [&str; 21] = [
 /// # Errors
 /// If the text is no expression, or is too long or too deep.
 pub(super) fn parse(text: &str) -> Result<Program, NoPredicate> {
-    if text.len() > MAX_TEXT_LEN {
+    if text.len() > MAX_TEXT_BYTES {
         return Err(NoPredicate::TooLarge(format!(
             "it is longer than the limit of {} KiB",
-            MAX_TEXT_LEN >> 10
+            MAX_TEXT_BYTES >> 10
         )));
     }
     Program::compile(text).map_err(|failure| {
         if failure.errors.iter().any(|error| error.msg.contains("Recursion limit")) {
-            return NoPredicate::TooLarge("it has more than 96 levels of brackets or operators".to_owned());
+            return NoPredicate::TooLarge(format!(
+                "it has more than {CEL_MAX_DEPTH} levels of brackets or operators"
+            ));
         }
         // Each error quotes its whole line, and there can be one for each character.
         NoPredicate::Syntax(failure.errors.first().map(ToString::to_string).unwrap_or_default())
@@ -204,8 +212,10 @@ impl<'e> Scope<'e> {
         let step = estimate_step(range.result)?;
         // Only `map` and `filter` collect a list. What a step adds besides its element is repeated in each iteration.
         let result = if matches!(comprehension.accu_init.expr, Expr::List(_)) {
-            let iterations = literal_len.unwrap_or(range.result / SCALAR_BYTES);
-            step.result.max(iterations * estimate_step(0)?.result)
+            let added = estimate_step(0)?.result;
+            // Counting the shortest elements for small steps too would refuse usual chains of `filter` and `map`.
+            let element_bytes = if added > MAX_ADDED_BYTES { MIN_ELEMENT_BYTES } else { SCALAR_BYTES };
+            step.result.max(literal_len.unwrap_or(range.result / element_bytes) * added)
         } else {
             SCALAR_BYTES
         };
@@ -262,9 +272,9 @@ mod tests {
     #[test]
     fn a_long_text_is_refused() {
         let padded = |len: usize| format!("true{}", " ".repeat(len - 4));
-        assert_eq!(evaluate(&padded(MAX_TEXT_LEN), ""), Ok(true));
-        assert_refused(&padded(MAX_TEXT_LEN + 1), "limit of 32 KiB");
-        assert!(DatagramPredicate::compile(&padded(MAX_TEXT_LEN + 1)).is_err());
+        assert_eq!(evaluate(&padded(MAX_TEXT_BYTES), ""), Ok(true));
+        assert_refused(&padded(MAX_TEXT_BYTES + 1), "limit of 32 KiB");
+        assert!(DatagramPredicate::compile(&padded(MAX_TEXT_BYTES + 1)).is_err());
     }
 
     /// A test's thread has as little stack as those of the node.
@@ -297,8 +307,8 @@ mod tests {
 
     #[test]
     fn many_mistakes_give_one_short_message() {
-        let error = Predicate::compile(&"$".repeat(MAX_TEXT_LEN)).err().unwrap().to_string();
-        assert!(error.len() < 3 * MAX_TEXT_LEN, "{}", error.len());
+        let error = Predicate::compile(&"$".repeat(MAX_TEXT_BYTES)).err().unwrap().to_string();
+        assert!(error.len() < 3 * MAX_TEXT_BYTES, "{}", error.len());
     }
 
     #[test]
@@ -312,6 +322,7 @@ mod tests {
             "[value].all(a, [[a, a, a, a]].all(b, [[b, b, b, b]].all(c, size([c, c]) > 0)))".to_owned(),
             "size(value.items.map(i, value)) > 0".to_owned(),
             format!("size(value.items.map(i, '{}')) > 0", "a".repeat(1000)),
+            format!("size(value.map(i, '{}' + string(i))) > 0", "a".repeat(50)),
         ] {
             assert_refused(&text, "more than 32 times");
         }

@@ -18,7 +18,7 @@ const SCALAR_LEN: usize = 8;
 /// Maximum cost of a predicate, as a number of passes over a datagram.
 const MAX_PASSES: usize = 100;
 /// Maximum size in bytes of all compiled regular expressions of a predicate. A match takes time for each state and each byte of the text.
-const MAX_PATTERNS_SIZE: usize = 8 << 10;
+const MAX_PATTERNS_BYTES: usize = 8 << 10;
 const EQUALITIES: [&str; 3] = [operators::EQUALS, operators::NOT_EQUALS, operators::IN];
 const ORDERS: [&str; 4] =
     [operators::LESS, operators::LESS_EQUALS, operators::GREATER, operators::GREATER_EQUALS];
@@ -37,7 +37,7 @@ pub(super) fn check(expression: &IdedExpr, calls: &[&CallExpr]) -> Result<(), St
     }
     let regex_calls: Vec<_> = calls.iter().filter(|call| call.func_name == MATCHES).collect();
     for call in &regex_calls {
-        check_regex(call, MAX_PATTERNS_SIZE / regex_calls.len())?;
+        check_regex(call, MAX_PATTERNS_BYTES / regex_calls.len())?;
     }
     for call in calls {
         check_payload_method(call)?;
