@@ -19,7 +19,8 @@ use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use crate::compression::decompress;
+use crate::allowance::{Allowance, Excess};
+use crate::compression::{Unreadable, decompress};
 
 /// Bytes in front of the records.
 const HEADER: usize = 61;
@@ -37,6 +38,13 @@ const CONTROL: i16 = 0x20;
 const COMMIT: &[u8] = &[0, 0, 0, 1];
 /// Bytes of filtered batches after which no further batch is begun. A megabyte of compressed batches can hold gigabytes.
 const MAX_FILTERED: usize = 16 << 20;
+/// Maximum size of a decompressed marker of a transaction, in bytes.
+const MAX_MARKER_BYTES: usize = 1 << 10;
+/// The bytes that a record counts at least in the batch of an operator, which has lists of all records.
+const LISTED_RECORD_BYTES: usize = 64;
+
+/// The reason why the records of a batch that cannot be read have no result.
+pub const UNREADABLE_BATCH: &str = "a batch is damaged, too long, or has an unknown codec";
 
 /// A whole batch.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +76,8 @@ pub struct Filtered {
     pub unreadable: usize,
     /// Bytes of the source that were filtered. Its last batches are left for another call if the result grows too long.
     pub consumed: usize,
+    /// Why the batch behind the consumed bytes could not be filtered.
+    pub excess: Option<Excess>,
 }
 
 /// Returns the whole batches in `data`. Brokers may cut off the last one, which is left out.
@@ -92,6 +102,16 @@ pub trait Filter {
 
     /// Learns of a batch that is left out because it cannot be read.
     fn cannot_read(&self, _batch: Batch<'_>) {}
+
+    /// Returns the memory that filtering may take.
+    fn allowance(&self) -> Allowance {
+        Allowance::FULL
+    }
+
+    /// Returns why the filter has given up. Its results for the current batch are not valid then.
+    fn excess(&self) -> Option<Excess> {
+        None
+    }
 }
 
 impl<F: Fn(Record<'_>) -> bool> Filter for F {
@@ -115,13 +135,8 @@ pub struct Change {
 
 /// Returns the batches in `data` with only the records that `filter` keeps. Marks of transactions stay.
 pub fn filter(data: &Bytes, filter: &impl Filter) -> Filtered {
-    let Ok(filtered) = rebuild(data, |batch| {
-        let chosen = batch.matching(filter);
-        if chosen.is_none() {
-            filter.cannot_read(batch);
-        }
-        Ok::<_, !>(chosen)
-    });
+    let choose = |batch: Batch<'_>| Ok::<_, !>(batch.matching(filter));
+    let Ok(filtered) = rebuild(data, filter.allowance(), choose, |batch| filter.cannot_read(batch));
     filtered
 }
 
@@ -132,9 +147,10 @@ pub fn filter(data: &Bytes, filter: &impl Filter) -> Filtered {
 /// Those of the operator.
 pub fn transform<E>(
     data: &Bytes,
+    allowance: Allowance,
     mut operator: impl FnMut(&[Record<'_>]) -> Result<Vec<Change>, E>,
 ) -> Result<Filtered, E> {
-    rebuild(data, |batch| batch.changed(&mut operator))
+    rebuild(data, allowance, |batch| batch.changed(allowance, &mut operator), |_| {})
 }
 
 /// The records of a batch that stay.
@@ -143,38 +159,59 @@ enum Chosen {
     All,
     /// A number of records, and their bytes as they are in a batch.
     Records(usize, Vec<u8>),
+    /// The filter has given up.
+    Unfinished(Excess),
 }
 
-/// Returns the batches in `data` with only the records that `choose` returns; it returns `None` for a batch that cannot be read. If no
-/// batch changes, the result shares the memory of `data`.
+/// Returns the batches in `data` with only the records that `choose` returns. `cannot_read` learns of the batches that are left out.
+/// If no batch changes, the result shares the memory of `data`.
 fn rebuild<E>(
     data: &Bytes,
-    mut choose: impl FnMut(Batch<'_>) -> Result<Option<Chosen>, E>,
+    allowance: Allowance,
+    mut choose: impl FnMut(Batch<'_>) -> Result<Result<Chosen, Unreadable>, E>,
+    cannot_read: impl Fn(Batch<'_>),
 ) -> Result<Filtered, E> {
     let (mut out, mut kept, mut unreadable, mut consumed) = (BytesMut::new(), 0, 0, 0);
     // Place of the last batch in `out` and its first offset, if it is empty.
     let mut gap = None;
     // Place in `data` of the unchanged batches that are not in `out` yet.
     let mut unchanged = 0;
+    let mut excess = None;
     for batch in batches(data) {
-        if out.len() >= MAX_FILTERED {
+        if out.len() >= MAX_FILTERED.min(allowance.max_batch_bytes()) {
             break;
         }
         let start = consumed;
-        consumed += batch.byte_len();
-        let upgraded = batch.upgraded();
-        let batch = upgraded.as_deref().map_or(batch, Batch);
-        let chosen = if batch.is_control() { Some(Chosen::All) } else { choose(batch)? };
-        unreadable += usize::from(chosen.is_none());
+        let end = start + batch.byte_len();
+        let upgraded = batch.upgraded(allowance);
+        let batch = upgraded.as_ref().ok().and_then(Option::as_deref).map_or(batch, Batch);
+        let chosen = match &upgraded {
+            Err(reason) => Err(*reason),
+            Ok(_) if batch.is_control() => Ok(Chosen::All),
+            Ok(_) => choose(batch)?,
+        };
         let (count, records) = match &chosen {
-            Some(Chosen::All) if upgraded.is_none() => {
-                (kept, gap) = (kept + batch.records(), None);
+            Ok(Chosen::All) if matches!(upgraded, Ok(None)) => {
+                (kept, gap, consumed) = (kept + batch.records(), None, end);
                 continue;
             }
-            Some(Chosen::All) => (batch.records(), &batch.0[HEADER..]),
-            Some(Chosen::Records(count, records)) => (*count, &records[..]),
-            None => (0, &[][..]),
+            Ok(Chosen::All) => (batch.records(), &batch.0[HEADER..]),
+            Ok(Chosen::Records(count, records)) => (*count, &records[..]),
+            Ok(Chosen::Unfinished(reason)) => {
+                excess = Some(*reason);
+                break;
+            }
+            Err(Unreadable::TooLarge) if allowance != Allowance::FULL => {
+                excess = Some(Excess::Memory);
+                break;
+            }
+            Err(_) => {
+                unreadable += 1;
+                cannot_read(batch);
+                (0, &[][..])
+            }
         };
+        consumed = end;
         out.extend_from_slice(&data[unchanged..start]);
         unchanged = consumed;
         if count > 0 {
@@ -192,10 +229,10 @@ fn rebuild<E>(
         gap = Some((place, first));
     }
     if out.is_empty() {
-        return Ok(Filtered { batches: data.slice(..consumed), kept, unreadable, consumed });
+        return Ok(Filtered { batches: data.slice(..consumed), kept, unreadable, consumed, excess });
     }
     out.extend_from_slice(&data[unchanged..consumed]);
-    Ok(Filtered { batches: out.freeze(), kept, unreadable, consumed })
+    Ok(Filtered { batches: out.freeze(), kept, unreadable, consumed, excess })
 }
 
 /// Returns an empty batch that tells a client to go on at the offset `next`.
@@ -255,11 +292,10 @@ pub(crate) fn last_offset(data: &[u8]) -> Option<i64> {
 }
 
 /// Calls `visit` for each record that can be read.
-pub fn each_record(data: &[u8], mut visit: impl FnMut(Record<'_>)) {
+#[cfg(test)]
+pub(crate) fn each_record(data: &[u8], mut visit: impl FnMut(Record<'_>)) {
     for batch in batches(data).filter(|batch| !batch.is_control()) {
-        let upgraded = batch.upgraded();
-        let batch = upgraded.as_deref().map_or(batch, Batch);
-        let Some(all) = batch.content() else { continue };
+        let Ok(all) = batch.content(Allowance::FULL.max_batch_bytes()) else { continue };
         let records = places(&all).map_while(|place| Record::read(place?.1, batch));
         records.for_each(&mut visit);
     }
@@ -314,7 +350,7 @@ impl<'a> Batch<'a> {
     /// Returns whether the batch is an intact marker that commits a transaction.
     pub(crate) fn is_commit(self) -> bool {
         let commits = |all: &[u8]| Some(Record::read(places(all).next()??.1, self)?.key? == COMMIT);
-        self.is_control() && self.content().is_some_and(|all| commits(&all) == Some(true))
+        self.is_control() && self.content(MAX_MARKER_BYTES).is_ok_and(|all| commits(&all) == Some(true))
     }
 
     /// Returns the number of records. Marks of transactions are none, and a message of an older format counts as one.
@@ -329,9 +365,9 @@ impl<'a> Batch<'a> {
         matches!(self.0.get(FORMAT), Some(0 | 1))
     }
 
-    /// Returns a message of an older format as a batch. `None` for a batch, and for a damaged message.
-    fn upgraded(self) -> Option<BytesMut> {
-        self.is_legacy().then(|| legacy::upgrade(self))?
+    /// Returns a message of an older format as a batch. `None` for a batch.
+    fn upgraded(self, allowance: Allowance) -> Result<Option<BytesMut>, Unreadable> {
+        self.is_legacy().then(|| legacy::upgrade(self, allowance.max_batch_bytes())).transpose()
     }
 
     /// Returns the timestamp of the first record, and the highest one.
@@ -339,14 +375,21 @@ impl<'a> Batch<'a> {
         [27, 35].map(|at| i64::from_be_bytes(self.field(at)))
     }
 
-    fn matching(self, filter: &impl Filter) -> Option<Chosen> {
-        let all = self.content()?;
+    fn matching(self, filter: &impl Filter) -> Result<Chosen, Unreadable> {
+        let all = self.content(filter.allowance().max_batch_bytes())?;
         let mut may_stay = filter.candidates(&all);
         // Consecutive matches are copied in one piece.
         let (mut count, mut kept, mut row) = (0, Vec::new(), 0..0);
         for place in places(&all) {
-            let (range, record) = place?;
-            if may_stay(range.clone()) && filter.keeps(Record::read(record, self)?) {
+            let (range, record) = place.ok_or(Unreadable::Damaged)?;
+            if !may_stay(range.clone()) {
+                continue;
+            }
+            let stays = filter.keeps(Record::read(record, self).ok_or(Unreadable::Damaged)?);
+            if let Some(excess) = filter.excess() {
+                return Ok(Chosen::Unfinished(excess));
+            }
+            if stays {
                 count += 1;
                 if row.end < range.start {
                     kept.extend_from_slice(&all[row.clone()]);
@@ -356,22 +399,32 @@ impl<'a> Batch<'a> {
             }
         }
         if count > 0 && count == self.records() && row.len() == all.len() && self.attributes() & CODEC == 0 {
-            return Some(Chosen::All);
+            return Ok(Chosen::All);
         }
         kept.extend_from_slice(&all[row]);
-        Some(Chosen::Records(count, kept))
+        Ok(Chosen::Records(count, kept))
     }
 
     fn changed<E>(
         self,
+        allowance: Allowance,
         operator: &mut impl FnMut(&[Record<'_>]) -> Result<Vec<Change>, E>,
-    ) -> Result<Option<Chosen>, E> {
-        let Some(all) = self.content() else { return Ok(None) };
+    ) -> Result<Result<Chosen, Unreadable>, E> {
+        let max_bytes = allowance.max_batch_bytes();
+        let all = match self.content(max_bytes) {
+            Ok(all) => all,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        if places(&all).map_while(|place| place).count() > max_bytes / LISTED_RECORD_BYTES {
+            return Ok(Err(Unreadable::TooLarge));
+        }
         let read = |place: Option<(Range<usize>, _)>| {
             let (range, record) = place?;
             Some((range, record, Record::read(record, self)?))
         };
-        let Some(records) = places(&all).map(read).collect::<Option<Vec<_>>>() else { return Ok(None) };
+        let Some(records) = places(&all).map(read).collect::<Option<Vec<_>>>() else {
+            return Ok(Err(Unreadable::Damaged));
+        };
         let changes = operator(&records.iter().map(|(.., record)| *record).collect::<Vec<_>>())?;
         let mut kept = Vec::new();
         for Change { index, value } in &changes {
@@ -381,17 +434,17 @@ impl<'a> Batch<'a> {
                 Some(value) => _ = with_value(record, value, &mut kept),
             }
         }
-        Ok(Some(Chosen::Records(changes.len(), kept)))
+        Ok(Ok(Chosen::Records(changes.len(), kept)))
     }
 
-    /// Returns the records without compression. `None` if they are damaged, or have a codec that is unknown here.
-    fn content(self) -> Option<Cow<'a, [u8]>> {
+    /// Returns the records without compression.
+    fn content(self, max_bytes: usize) -> Result<Cow<'a, [u8]>, Unreadable> {
         if self.is_legacy() || crc32c::crc32c(&self.0[ATTRIBUTES..]).to_be_bytes() != self.field(CRC) {
-            return None;
+            return Err(Unreadable::Damaged);
         }
         match (self.attributes() & CODEC, &self.0[HEADER..]) {
-            (0, data) => Some(data.into()),
-            (codec, data) => decompress(codec, data).map(Cow::from),
+            (0, data) => Ok(data.into()),
+            (codec, data) => decompress(codec, data, max_bytes).map(Cow::from),
         }
     }
 

@@ -5,6 +5,7 @@
 //! | [`fetch`] | how the fetch requests of consumers are answered |
 //! | [`codes`] | error codes |
 //! | [`batch`] | record batches: their offsets, and copies with fewer records |
+//! | [`allowance`] | the memory that one run of a view may take |
 //! | [`predicate`] | which records a view shows, and which datagrams a filter keeps, in the Common Expression Language |
 //! | [`schema`] | values in Avro and Protobuf |
 //! | [`tails`] | the offsets behind the last match of a view |
@@ -20,6 +21,7 @@
 //!
 //! Messages are those of the crate `kafka-protocol`. Sockets are in `stream-part`.
 
+pub mod allowance;
 pub mod batch;
 pub mod capture;
 pub mod codes;

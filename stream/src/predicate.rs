@@ -105,6 +105,7 @@ mod tests {
 
     use super::samples::{damaged, expression, object};
     use super::*;
+    use crate::allowance::{Allowance, Excess};
     use crate::batch::tests::batch;
     use crate::batch::{Filter as _, Record, each_record, filter};
 
@@ -198,6 +199,31 @@ mod tests {
             let (kept, notes) = (filter(&data, &matcher).kept, matcher.into_notes());
             assert_eq!((kept, notes.failures.records, notes.stop), outcome);
         }
+    }
+
+    #[test]
+    fn a_matcher_without_memory_or_time_ends_in_front_of_the_batch() {
+        let (first, long) = (batch(0, &["[1]"]), format!("[{}1]", "1,".repeat(1000)));
+        let data = [first.clone(), batch(1, &["[1]", &long])].concat().into();
+        let predicate = Predicate::compile("value.all(item, item == 1)").unwrap();
+        let outcome = |matcher: Matcher<'_>| {
+            let filtered = filter(&data, &matcher);
+            (filtered.kept, filtered.consumed, filtered.excess, matcher.into_notes().failures.records)
+        };
+        assert_eq!(outcome(predicate.matcher()), (3, data.len(), None, 0));
+        let small = predicate.matcher().within(Allowance(64_000));
+        assert_eq!(outcome(small), (1, first.len(), Some(Excess::Memory), 0));
+        assert_eq!(outcome(predicate.matcher().interrupted_by(&|| true)), (0, 0, Some(Excess::Time), 0));
+    }
+
+    #[test]
+    fn a_record_beyond_the_limit_cannot_be_evaluated() {
+        let predicate = Predicate::compile("size(value) > 0").unwrap();
+        let (matcher, value) = (predicate.matcher(), vec![b'a'; (16 << 20) + 1]);
+        let evaluate = |value| matcher.evaluate(Record { value: Some(value), ..Record::default() });
+        assert_eq!(evaluate(&value[1..]), Ok(true));
+        assert!(evaluate(&value[..]).unwrap_err().contains("limit of 16 MiB"));
+        assert_eq!(matcher.excess(), None);
     }
 
     #[test]

@@ -8,19 +8,19 @@ mod upstream;
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Weak};
-use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use node_budget::Budget;
 use parking_lot::Mutex;
 use stream::fetch::{Action, ConsumerId, Fetcher, Response, ResponseLimits, Subject, TopicKey, ViewInfo};
 use stream::predicate::OnError;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
 use crate::cluster::Cluster;
 use crate::connection::NodeRequest;
 use crate::counts::Counts;
+use crate::filter_threads::FilterThreads;
 use crate::neighbours::Neighbours;
 use crate::registry::Registry;
 use crate::view::View;
@@ -35,8 +35,7 @@ pub(crate) struct Fetches {
     pub(crate) counts: Arc<Counts>,
     /// Responses to backlog requests count in it.
     budget: Budget,
-    /// Has a permit for each CPU, and so limits the views and trials that run at a time.
-    filter_permits: Arc<Semaphore>,
+    pub(crate) filter_threads: FilterThreads,
     /// This lock is taken before those of the cluster and the neighbours.
     state: Mutex<State>,
 }
@@ -96,7 +95,7 @@ impl Fetches {
             registry,
             counts: Arc::default(),
             budget: budget.clone(),
-            filter_permits: Arc::new(Semaphore::new(available_parallelism().map_or(1, usize::from))),
+            filter_threads: FilterThreads::new(),
             state: Mutex::new(state),
         })
     }

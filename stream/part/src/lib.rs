@@ -18,6 +18,7 @@
 //! | `rights` | access rules for hosts |
 //! | `reads` | the topics and views that consumers read |
 //! | `fetches` | runs [`stream::fetch`], which decides how fetch requests are answered |
+//! | `filter_threads` | runs predicates and modules within the CPUs and the memory of the node |
 //! | `neighbours`, `peers` | nodes in other racks, and nodes for the same clients |
 //! | `cluster`, `offsets`, `health`, `hedge` | brokers, topics, and requests of the node itself |
 //! | `view`, `topics`, `registry` | views, the topics behind them, and the schemas of values |
@@ -37,6 +38,7 @@ pub mod config;
 mod connection;
 mod counts;
 mod fetches;
+mod filter_threads;
 pub mod filters;
 mod footprint;
 mod health;

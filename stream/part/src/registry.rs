@@ -198,3 +198,43 @@ fn qualified(context: Option<&str>, subject: &str) -> String {
 fn cause(error: reqwest::Error) -> String {
     root_cause(&error.without_url()).to_string()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns why a schema cannot be loaded from a registry that answers its nth request with `answer(n)`.
+    async fn failure(answer: fn(usize) -> String) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for (index, client) in listener.incoming().enumerate() {
+                let mut client = client.unwrap();
+                BufReader::new(&client).lines().map_while(Result::ok).find(String::is_empty);
+                let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{}", answer(index));
+                _ = client.write_all(response.as_bytes());
+            }
+        });
+        node_part::tls::install_provider();
+        let registry = Registry::open(url.parse().unwrap()).unwrap();
+        let scope = Scope { topic: "clicks".into(), context: None };
+        registry.load(&scope, [Id::Value(1)].into()).await.err().unwrap().to_string()
+    }
+
+    #[tokio::test]
+    async fn a_long_answer_and_endless_references_are_refused() {
+        let long = failure(|_| " ".repeat(MAX_ANSWER + 1)).await;
+        assert!(long.contains("longer than 8388608 bytes"), "{long}");
+        let endless = failure(|index| {
+            let link = json!({ "name": index.to_string(), "subject": "next", "version": 1 });
+            json!({ "schema": "{}", "references": [link] }).to_string()
+        })
+        .await;
+        assert!(endless.contains("more than 256 schemas"), "{endless}");
+    }
+}

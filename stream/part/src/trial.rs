@@ -1,5 +1,6 @@
 //! Tries a predicate on the last records of a topic, before there is a view.
 
+use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,7 +10,8 @@ use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use serde::{Deserialize, Serialize};
 use stream::Predicate;
-use stream::batch::{Batch, Record, batches, each_record};
+use stream::allowance::{Allowance, Excess};
+use stream::batch::{Batch, Filter, Record, UNREADABLE_BATCH, batches, filter};
 use stream::fetch::{ClientInfo, ConsumerId, TopicKey};
 use stream::predicate::Matcher;
 
@@ -66,7 +68,7 @@ pub(crate) struct Match {
 pub(crate) async fn run(reads: &Reads, source: &str, text: &str, last: u64) -> Result<Trial, BoxError> {
     let Reads { fetches, views, .. } = reads;
     let text = text.to_owned();
-    let predicate = fetches.on_filter_thread(move || Predicate::compile(&text)).await?;
+    let predicate = fetches.filter_threads.run(move || Predicate::compile(&text)).await?;
     let predicate = predicate.map_err(|error| format!("`--where` is not a valid predicate: {error}"))?;
     let cluster = &fetches.cluster;
     cluster.note_use([source]);
@@ -152,33 +154,72 @@ impl Evaluation {
         loop {
             let (predicate, range, batches) = (Arc::clone(&self.predicate), range.clone(), batches.clone());
             let time_left = self.time_left;
-            let work = move || {
+            let work = move |allowance| {
                 let start = Instant::now();
                 let is_over = || start.elapsed() >= time_left;
                 let matcher = predicate
                     .matcher()
+                    .within(allowance)
                     .in_partition(partition)
                     .with_schemas(schemas.as_deref())
                     .interrupted_by(&is_over);
-                let mut trial = Trial::default();
-                each_record(&batches, |record| {
-                    if range.contains(&record.offset) && !is_over() {
-                        trial.add(&matcher, partition, record);
-                    }
-                });
-                (trial, matcher.into_notes().missing, start.elapsed())
+                let counter = Counter { matcher, partition, range, trial: RefCell::default() };
+                let excess = filter(&batches, &counter).excess;
+                (excess, counter.trial.into_inner(), counter.matcher.into_notes().missing, start.elapsed())
             };
-            let (trial, missing, elapsed) = fetches.on_filter_thread(work).await?;
+            let (excess, trial, missing, elapsed) =
+                fetches.filter_threads.run_with_allowance(work, |outcome| outcome.0).await?;
             self.time_left = time_left.saturating_sub(elapsed);
             if self.time_left.is_zero() {
                 let seconds = MAX_EVALUATION_TIME.as_secs();
                 return Err(format!("the predicate takes more than {seconds} s for these records; simplify it, or give a smaller --last").into());
+            }
+            if let Some(excess) = excess {
+                return Err(excess.into());
             }
             let Some(registry) = fetches.registry.as_ref().filter(|_| !missing.is_empty()) else {
                 return Ok(trial);
             };
             schemas = Some(registry.load(&self.scope, missing).await?);
         }
+    }
+}
+
+/// A filter that keeps nothing, and counts the results for the records in `range`.
+struct Counter<'p> {
+    matcher: Matcher<'p>,
+    partition: i32,
+    range: Range<i64>,
+    trial: RefCell<Trial>,
+}
+
+impl Filter for Counter<'_> {
+    fn candidates<'a>(&'a self, _records: &'a [u8]) -> impl FnMut(Range<usize>) -> bool + 'a {
+        |_| true
+    }
+
+    fn keeps(&self, record: Record<'_>) -> bool {
+        if self.range.contains(&record.offset) {
+            self.trial.borrow_mut().add(&self.matcher, self.partition, record);
+        }
+        false
+    }
+
+    fn cannot_read(&self, batch: Batch<'_>) {
+        let offsets = batch.base_offset().max(self.range.start)..batch.next_offset().min(self.range.end);
+        if !offsets.is_empty() {
+            let records = offsets.end.abs_diff(offsets.start).min(batch.records() as u64);
+            let failure = Some(UNREADABLE_BATCH.to_owned());
+            self.trial.borrow_mut().append(Trial { records, failing: records, failure, ..Trial::default() });
+        }
+    }
+
+    fn allowance(&self) -> Allowance {
+        self.matcher.allowance()
+    }
+
+    fn excess(&self) -> Option<Excess> {
+        self.matcher.excess()
     }
 }
 
@@ -210,5 +251,23 @@ impl Trial {
         self.matches.truncate(MAX_MATCHES);
         self.failing += later.failing;
         self.failure = later.failure.or(self.failure.take());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_records_of_an_unreadable_batch_count_as_failing() {
+        // The header of a batch with the offsets 0 to 2: its length, format, last offset and number of records. Its checksum is wrong.
+        let mut batch = vec![0; 61];
+        (batch[11], batch[16], batch[26], batch[60]) = (49, 2, 2, 3);
+        let predicate = Predicate::compile("true").unwrap();
+        let counter =
+            Counter { matcher: predicate.matcher(), partition: 0, range: 1..9, trial: RefCell::default() };
+        filter(&batch.into(), &counter);
+        let trial = counter.trial.into_inner();
+        assert_eq!((trial.records, trial.failing, trial.failure.as_deref()), (2, 2, Some(UNREADABLE_BATCH)));
     }
 }

@@ -3,10 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use stream::Predicate;
+use stream::allowance::Allowance;
 use stream::batch::{Filtered, filter, transform};
 use stream::predicate::{NoPredicate, Notes, OnError};
 use stream::schema::Schemas;
@@ -19,6 +21,8 @@ use crate::offsets::Partition;
 pub(crate) const MODULE: &str = "wasm:";
 /// Failed requests for a source's policy after which its views are served without it. Some services do not offer `DescribeConfigs`.
 const POLICY_TRIES: u32 = 6;
+/// Maximum time for which one run of a view evaluates its predicate. All views share the CPUs.
+const MAX_RUN_TIME: Duration = Duration::from_secs(10);
 const OCCUPIED: &str = "a topic with the name of the view has records, and consumers get those; rename the view, or delete the records";
 
 /// A view that consumers can read.
@@ -68,11 +72,16 @@ impl View {
         partition: i32,
         offset: i64,
         schemas: Option<&Schemas>,
+        allowance: Allowance,
     ) -> Result<(Filtered, Notes), BoxError> {
         match &*self.rule {
             Rule::Predicate(predicate) => {
+                let start = Instant::now();
+                let is_over = || start.elapsed() >= MAX_RUN_TIME;
                 let matcher = predicate
                     .matcher()
+                    .within(allowance)
+                    .interrupted_by(&is_over)
                     .in_partition(partition)
                     .with_schemas(schemas)
                     .on_error(self.options.on_error, offset)
@@ -81,7 +90,7 @@ impl View {
             }
             Rule::Operator(operator) => {
                 let mut run = operator.start();
-                Ok((transform(data, |records| run.select(records))?, Notes::default()))
+                Ok((transform(data, allowance, |records| run.select(records))?, Notes::default()))
             }
             Rule::Broken(mistake) => Err(mistake.as_str().into()),
         }
@@ -249,7 +258,38 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::records::{
+        Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+    };
+    use stream::allowance::Excess;
+
     use super::*;
+
+    #[test]
+    fn a_view_that_would_take_hours_gives_up_and_drops_nothing() {
+        let record = Record {
+            transactional: false,
+            control: false,
+            delete_horizon: false,
+            partition_leader_epoch: 0,
+            producer_id: -1,
+            producer_epoch: -1,
+            timestamp_type: TimestampType::Creation,
+            offset: 0,
+            sequence: 0,
+            timestamp: 0,
+            key: None,
+            value: Some(format!("[{}1]", "1,".repeat(400_000)).into()),
+            headers: kafka_protocol::indexmap::IndexMap::new(),
+        };
+        let mut data = bytes::BytesMut::new();
+        let options = RecordEncodeOptions { version: 2, compression: Compression::None };
+        RecordBatchEncoder::encode(&mut data, &[record], &options).unwrap();
+        let rule = Rule::predicate("value.all(item, !(2 in value))").unwrap();
+        let view = View::new("view".into(), "source".into(), String::new(), rule, Options::default());
+        let (filtered, notes) = view.apply(&data.freeze(), 0, 0, None, Allowance::FULL).unwrap();
+        assert_eq!((filtered.excess, filtered.consumed, notes.failures.records), (Some(Excess::Time), 0, 0));
+    }
 
     #[test]
     fn tombstones_follow_the_last_policy_that_was_read() {

@@ -11,7 +11,7 @@
 use bytes::{Buf as _, BytesMut};
 
 use super::{APPEND_TIME, Batch, CODEC, FORMAT, Plain, Record, batches, write_varint};
-use crate::compression::decompress;
+use crate::compression::{Unreadable, decompress};
 
 /// Bytes of a message of format 0 without key and value.
 pub(super) const SHORTEST: usize = 26;
@@ -19,21 +19,27 @@ pub(super) const SHORTEST: usize = 26;
 const LZ4: i16 = 3;
 const LZ4_CHECKSUM: usize = 6;
 
-/// Returns a batch of format 2 with the records of a message. `None` if the message is damaged.
-pub(super) fn upgrade(message: Batch<'_>) -> Option<BytesMut> {
-    let (attributes, outer) = read(message)?;
+/// Returns a batch of format 2 with the records of a message.
+pub(super) fn upgrade(message: Batch<'_>, max_bytes: usize) -> Result<BytesMut, Unreadable> {
+    let (attributes, outer) = read(message).ok_or(Unreadable::Damaged)?;
     if attributes & CODEC == 0 {
-        return write(&[outer], attributes);
+        return write(&[outer], attributes).ok_or(Unreadable::Damaged);
     }
+    let value = outer.value.ok_or(Unreadable::Damaged)?;
     let inner = match (message.0[FORMAT], attributes & CODEC) {
-        (0, LZ4) => early_lz4(outer.value?)?,
-        (_, codec) => decompress(codec, outer.value?)?,
+        (0, LZ4) => early_lz4(value, max_bytes)?,
+        (_, codec) => decompress(codec, value, max_bytes)?,
     };
+    upgrade_inner(&inner, outer, attributes).ok_or(Unreadable::Damaged)
+}
+
+/// Returns a batch with the messages inside a compressed one. `None` if they are damaged.
+fn upgrade_inner(inner: &[u8], outer: Record<'_>, attributes: i16) -> Option<BytesMut> {
     // The offsets are counted back from the last message, so none may be missing.
-    if batches(&inner).map(Batch::byte_len).sum::<usize>() != inner.len() {
+    if batches(inner).map(Batch::byte_len).sum::<usize>() != inner.len() {
         return None;
     }
-    let mut records = batches(&inner).map(|inner| Some(read(inner)?.1)).collect::<Option<Vec<_>>>()?;
+    let mut records = batches(inner).map(|inner| Some(read(inner)?.1)).collect::<Option<Vec<_>>>()?;
     // Inner offsets are relative in format 1. In format 0 the difference is 0.
     let shift = outer.offset.checked_sub(records.last()?.offset)?;
     for record in &mut records {
@@ -46,12 +52,16 @@ pub(super) fn upgrade(message: Batch<'_>) -> Option<BytesMut> {
 }
 
 /// Decompresses LZ4 of format 0, whose header has a wrong checksum (KIP-57). The checksum is one byte, so this tries all.
-fn early_lz4(frame: &[u8]) -> Option<Vec<u8>> {
+fn early_lz4(frame: &[u8], max_bytes: usize) -> Result<Vec<u8>, Unreadable> {
     let mut frame = frame.to_vec();
-    (0..=u8::MAX).find_map(|checksum| {
-        *frame.get_mut(LZ4_CHECKSUM)? = checksum;
-        decompress(LZ4, &frame)
-    })
+    for checksum in 0..=u8::MAX {
+        *frame.get_mut(LZ4_CHECKSUM).ok_or(Unreadable::Damaged)? = checksum;
+        let inner = decompress(LZ4, &frame, max_bytes);
+        if inner != Err(Unreadable::Damaged) {
+            return inner;
+        }
+    }
+    Err(Unreadable::Damaged)
 }
 
 /// Returns the attributes and the content of a message.

@@ -7,6 +7,7 @@ use kafka_protocol::records::{
 use proptest::prelude::*;
 
 use super::*;
+use crate::compression::tests::zstd_zeros;
 
 fn made(offset: i64, sequence: i32, value: &str, control: bool) -> Made {
     Made {
@@ -96,7 +97,7 @@ fn batches_that_match_as_a_whole_are_not_copied() {
 fn an_operator_changes_values() {
     let long = "long ".repeat(100);
     let data = [batch(10, &["a", "b", "c"]), batch(13, &["d"])].concat();
-    let transformed = transform(&Bytes::copy_from_slice(&data), |records| {
+    let transformed = transform(&Bytes::copy_from_slice(&data), Allowance::FULL, |records| {
         let changes =
             [(1, None), (2, Some(long.clone().into_bytes()))].map(|(index, value)| Change { index, value });
         Ok::<_, ()>(changes.into_iter().filter(|change| change.index < records.len()).collect())
@@ -105,7 +106,8 @@ fn an_operator_changes_values() {
     assert_eq!((transformed.kept, batches(&transformed.batches).last().unwrap().next_offset()), (2, 14));
     assert_eq!(values(transformed.batches), [(11, "b".to_owned()), (12, long.clone())]);
     assert_eq!(
-        transform(&Bytes::copy_from_slice(&data), |_| Err::<Vec<Change>, _>("broken")).unwrap_err(),
+        transform(&Bytes::copy_from_slice(&data), Allowance::FULL, |_| Err::<Vec<Change>, _>("broken"))
+            .unwrap_err(),
         "broken"
     );
 }
@@ -200,8 +202,23 @@ fn a_message_that_is_cut_off_inside_gives_no_record_a_wrong_offset() {
 fn filtering_ends_when_the_result_is_long() {
     let data = [0, 1, 2].map(|offset| batch(offset, &["a"]));
     let grow = |_: &[Record<'_>]| Ok::<_, !>(vec![Change { index: 0, value: Some(vec![0; 9 << 20]) }]);
-    let Ok(filtered) = transform(&data.concat().into(), grow);
+    let Ok(filtered) = transform(&data.concat().into(), Allowance::FULL, grow);
     assert_eq!((filtered.kept, filtered.consumed), (2, data[..2].concat().len()));
+}
+
+#[test]
+fn a_batch_beyond_the_limit_is_left_out_only_with_the_full_allowance() {
+    let mut large = BytesMut::new();
+    Plain { attributes: 4, ..Plain::at(1) }.write(1, &zstd_zeros(2049), &mut large);
+    let first = batch(0, &["a"]);
+    let data = Bytes::from([first.clone(), large.freeze(), batch(2, &["a"])].concat());
+    let outcome = |allowance| {
+        let keep = |_: &[Record<'_>]| Ok::<_, !>(vec![Change { index: 0, value: None }]);
+        let Ok(filtered) = transform(&data, allowance, keep);
+        (filtered.kept, filtered.unreadable, filtered.consumed, filtered.excess)
+    };
+    assert_eq!(outcome(Allowance(16 << 20)), (1, 0, first.len(), Some(Excess::Memory)));
+    assert_eq!(outcome(Allowance::FULL), (2, 1, data.len(), None));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Evaluates a predicate for the records of a partition.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
@@ -10,7 +10,8 @@ use chrono::DateTime;
 use super::Predicate;
 use super::compiled::{Input, NoResult, Scalar, TextBuffer};
 use super::fields::{self, Field};
-use crate::batch::{Batch, Filter, Record};
+use crate::allowance::{Allowance, Excess};
+use crate::batch::{Batch, Filter, Record, UNREADABLE_BATCH};
 use crate::ranges::Failures;
 use crate::schema::{self, Framed, Schemas, Side};
 
@@ -18,6 +19,8 @@ use crate::schema::{self, Framed, Schemas, Side};
 const YEAR_10000: i64 = 253_402_300_800_000;
 /// Characters of a reason, at most. It may quote a value.
 pub(super) const MAX_REASON: usize = 200;
+/// Compiled tests ask the interrupt once for this many records, because reading a clock can take as long as a test.
+const RECORDS_PER_INTERRUPT: u64 = 64;
 pub(super) const VARIABLES: [(&str, Variable); 5] = [
     ("key", Variable::Key),
     ("headers", Variable::Headers),
@@ -59,6 +62,10 @@ pub struct Matcher<'p> {
     from: i64,
     passes_tombstones: bool,
     interrupt: Option<&'p dyn Interrupt>,
+    allowance: Allowance,
+    excess: Cell<Option<Excess>>,
+    /// The number of records that compiled tests have seen.
+    tested: Cell<u64>,
     notes: RefCell<Notes>,
 }
 
@@ -91,6 +98,9 @@ impl<'p> Matcher<'p> {
             from: 0,
             passes_tombstones: false,
             interrupt: None,
+            allowance: Allowance::FULL,
+            excess: Cell::new(None),
+            tested: Cell::new(0),
             notes,
         }
     }
@@ -120,7 +130,13 @@ impl<'p> Matcher<'p> {
         Self { passes_tombstones, ..self }
     }
 
-    /// Lets a loop of the predicate fail as soon as `is_over` returns `true`.
+    /// Gives up with [`Excess::Memory`] at a batch or a record that needs more than this.
+    #[must_use]
+    pub fn within(self, allowance: Allowance) -> Self {
+        Self { allowance, ..self }
+    }
+
+    /// Gives up with [`Excess::Time`], also inside a loop of the predicate, as soon as `is_over` returns `true`.
     #[must_use]
     pub fn interrupted_by(self, is_over: &'p (impl Fn() -> bool + Send + Sync)) -> Self {
         Self { interrupt: Some(is_over), ..self }
@@ -136,17 +152,49 @@ impl<'p> Matcher<'p> {
     /// # Errors
     /// The reason why it has none.
     pub fn evaluate(&self, record: Record<'_>) -> Result<bool, String> {
-        match record.value {
+        self.check_size(record)?;
+        let result = match record.value {
             Some(_) => self.interpret(record, self.decode(record)),
             None if self.passes_tombstones => Ok(self.may_delete_a_match(record)),
             // That a tombstone has no fields is no fault of its producer.
             None => Ok(self.interpret(record, Ok(Decoded::Whole(Value::Null))) == Ok(true)),
+        };
+        self.check_time();
+        result
+    }
+
+    /// Checks the size of the parts of a record that the predicate reads.
+    fn check_size(&self, record: Record<'_>) -> Result<(), String> {
+        let variables = self.predicate.variables.values().map(|variable| match variable {
+            Variable::Key => record.key.unwrap_or_default().len(),
+            Variable::Headers => record.headers.len(),
+            Variable::Timestamp | Variable::Partition | Variable::Offset => 0,
+        });
+        let bytes = variables.sum::<usize>() + self.needed_value(record).unwrap_or_default().len();
+        if bytes <= self.allowance.max_record_bytes() {
+            return Ok(());
         }
+        let max_bytes = Allowance::FULL.max_record_bytes();
+        if bytes <= max_bytes {
+            self.excess.set(Some(Excess::Memory));
+        }
+        Err(format!("a record is larger than the limit of {} MiB", max_bytes >> 20))
+    }
+
+    fn check_time(&self) {
+        if self.interrupt.is_some_and(Interrupt::is_interrupted) {
+            self.excess.set(Some(Excess::Time));
+        }
+    }
+
+    /// Returns the value of a record, if the predicate reads it.
+    fn needed_value<'r>(&self, record: Record<'r>) -> Option<&'r [u8]> {
+        record.value.filter(|_| self.predicate.fields.as_ref().is_none_or(|fields| !fields.is_empty()))
     }
 
     fn decode(&self, record: Record<'_>) -> Result<Decoded<'p>, String> {
         let named = self.predicate.fields.as_deref();
-        let Some(value) = record.value.filter(|_| named.is_none_or(|fields| !fields.is_empty())) else {
+        let Some(value) = self.needed_value(record) else {
             return Ok(Decoded::Whole(Value::Null));
         };
         let json = |json| match named {
@@ -205,6 +253,9 @@ impl<'p> Matcher<'p> {
     /// Returns whether an earlier record with the key of this tombstone may have matched. Only the key and the partition are the same.
     fn may_delete_a_match(&self, record: Record<'_>) -> bool {
         let mut context = self.predicate.context.new_inner_scope();
+        if let Some(interrupt) = self.interrupt {
+            context.set_interrupt(interrupt);
+        }
         for (name, variable) in &self.predicate.variables {
             if matches!(variable, Variable::Key | Variable::Partition)
                 && let Ok(value) = self.variable(*variable, record)
@@ -263,6 +314,10 @@ impl<'p> Matcher<'p> {
         let Some(bytes) = record.value else { return self.evaluate(record) };
         if self.is_ruled_out(record, bytes) {
             return Ok(false);
+        }
+        self.tested.update(|tested| tested + 1);
+        if self.tested.get().is_multiple_of(RECORDS_PER_INTERRUPT) {
+            self.check_time();
         }
         // The interpreter also runs for a failure, to find its reason.
         let input = RecordInput { record, partition: self.partition, has_schemas: self.schemas.is_some() };
@@ -330,7 +385,9 @@ impl Filter for Matcher<'_> {
             return false;
         }
         self.result(record).unwrap_or_else(|reason| {
-            self.fail(record.offset, 1, &reason);
+            if self.excess().is_none() {
+                self.fail(record.offset, 1, &reason);
+            }
             self.on_error == OnError::Pass
         })
     }
@@ -339,8 +396,16 @@ impl Filter for Matcher<'_> {
         let first = batch.base_offset().max(self.from);
         let has_stopped = self.notes.borrow().stop.is_some_and(|stop| stop < first);
         if first < batch.next_offset() && !has_stopped {
-            self.fail(first, batch.records() as u64, "a batch is damaged, too long, or has an unknown codec");
+            self.fail(first, batch.records() as u64, UNREADABLE_BATCH);
         }
+    }
+
+    fn allowance(&self) -> Allowance {
+        self.allowance
+    }
+
+    fn excess(&self) -> Option<Excess> {
+        self.excess.get()
     }
 }
 

@@ -8,7 +8,6 @@ use stream::batch::{Filtered, batches, before, gap_before};
 use stream::fetch::{FilterJob, Read};
 use stream::predicate::Notes;
 use stream::ranges::{Amount, Chunk};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::Fetches;
@@ -84,19 +83,6 @@ impl Fetches {
         Err(codes::UNKNOWN)
     }
 
-    /// Runs a predicate or a module beside the runtime, when a CPU is free for it. It holds that CPU to its end, even if the caller is dropped.
-    pub(crate) async fn on_filter_thread<T: Send + 'static>(
-        &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, BoxError> {
-        let permit = Arc::clone(&self.filter_permits).acquire_owned().await?;
-        let holding_permit = move || {
-            let _permit = permit;
-            work()
-        };
-        Ok(spawn_blocking(holding_permit).await?)
-    }
-
     /// Applies the rule of a view, and again after loading the schemas that it has missed.
     async fn apply(
         &self,
@@ -110,9 +96,19 @@ impl Fetches {
         let offset = read.offset;
         loop {
             let (view, data) = (Arc::clone(view), data.clone());
+            let work = move |allowance| view.apply(&data, partition, offset, schemas.as_deref(), allowance);
             let (filtered, notes) = self
-                .on_filter_thread(move || view.apply(&data, partition, offset, schemas.as_deref()))
+                .filter_threads
+                .run_with_allowance(work, |result| result.as_ref().ok()?.0.excess)
                 .await??;
+            // The consumer gets the batches in front of the one that was given up, and the failure with its next fetch.
+            if let Some(excess) = filtered.excess
+                && filtered.consumed == 0
+            {
+                return Err(
+                    format!("the view stops at offset {offset} of partition {partition}: {excess}").into()
+                );
+            }
             let Some(registry) = self.registry.as_ref().filter(|_| !notes.missing.is_empty()) else {
                 return Ok((filtered, notes));
             };
