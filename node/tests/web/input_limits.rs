@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::SocketAddr;
 
 use cluster_tests::loopback::free_address;
+use serde_json::json;
 
 use crate::MIB;
 use crate::client::{Shell, get};
@@ -22,7 +23,7 @@ const KAFKA: &str = "[kafka]\nbrokers = ['127.0.0.1:1']\n";
 type Test = fn(&Setup);
 
 /// The rows of the table, each with its test.
-const INPUTS: [(&str, Test); 18] = [
+const INPUTS: [(&str, Test); 20] = [
     ("configuration", |setup| setup.assert_check_fails(&"\n".repeat(4 * MIB + 1), "at most 4MiB")),
     ("certificate, key, token or password file", named_files),
     ("module of a view", |setup| {
@@ -33,6 +34,16 @@ const INPUTS: [(&str, Test); 18] = [
     ("line of `--files-from`", |setup| {
         setup.shell.write("list", "a".repeat(8 * KIB + 1));
         setup.assert_get_fails("web/ --files-from list", "more than 8192 bytes");
+    }),
+    ("packet or block of a capture", |setup| {
+        // The header of a file in pcap, and that of a packet.
+        let len = MIB as u32 + 1;
+        let headers = [0xa1b2_c3d4, 0x0004_0002, 0, 0, len, 1, 0, 0, len, len].map(u32::to_le_bytes);
+        setup.shell.write("large.pcap", [headers.concat(), vec![0; 2 * MIB]].concat());
+        setup.assert_fails(
+            "stream try --file large.pcap --port 514 --where 'severity <= 4'",
+            "more than 1048576 bytes",
+        );
     }),
     ("length of `where`", |setup| {
         setup.assert_refuses(&format!("true{}", " ".repeat(32 * KIB - 3)), "limit of 32 KiB");
@@ -78,13 +89,30 @@ const INPUTS: [(&str, Test); 18] = [
         assert_eq!(get(&format!("http://{}/web/headers", setup.files), &[]).status, 502);
     }),
     ("manifest of an image, in `get`", |setup| setup.assert_get_fails("images/team/app:1", "limit of 4 MiB")),
+    ("manifests of an image, in `get`", |setup| {
+        setup.assert_get_fails("images/team/app:many", "more than 1024 manifests");
+    }),
     ("page of a listing, in `get`", |setup| setup.assert_get_fails("hub/team/model", "limit of 256 MiB")),
 ];
-/// The rows that need a broker. `cluster-tests/tests/kafka` has the first two, and `stream/src/compression.rs` the last one.
-const TESTED_ELSEWHERE: [&str; 3] = [
+/// The rows that need a broker or another server, each with the file of its test.
+const TESTED_ELSEWHERE: [&str; 10] = [
+    // cluster-tests/tests/kafka/main.rs
     "evaluation in `stream try --source`",
     "Kafka request that the node decodes, such as a fetch",
+    // stream/part/src/view.rs
+    "evaluation in a view",
+    // stream/src/batch/tests.rs
     "Kafka batch, in a view",
+    // stream/src/predicate.rs
+    "Kafka record that `where` decodes",
+    "Kafka batch or record, under a memory limit",
+    // stream/part/src/registry.rs
+    "answer of a schema registry",
+    "references of a schema",
+    // node/tests/web/passwords.rs
+    "upload that the node repeats with a password",
+    // fabric/content/part/src/http/page.rs
+    "readers of compressed pages",
 ];
 
 /// A node with all parts that take these inputs.
@@ -100,6 +128,13 @@ impl Setup {
     fn start() -> Self {
         let origin = Origin::start(|request| match request.target.as_str() {
             "/headers" => (0..257).fold(Reply::new(200, "a"), |reply, index| reply.with("x-many", index)),
+            target if target.ends_with("/manifests/many") => {
+                let entry = |index| json!({ "digest": format!("sha256:{index:064x}"), "size": 1 });
+                Reply::new(
+                    200,
+                    json!({ "manifests": (0..1024_u32).map(entry).collect::<Vec<_>>() }).to_string(),
+                )
+            }
             target if target.contains("/manifests/") => Reply::new(200, vec![b' '; 4 * MIB + 1]),
             _ => Reply::new(200, vec![0; 256 * MIB + 1]).with("cache-control", "no-store"),
         });
