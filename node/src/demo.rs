@@ -12,12 +12,14 @@ use std::error::Error;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use node_part::admin::Admin;
 use node_part::terminal::{say, say_lines};
 use node_part::tls;
 use reqwest::{Client, Response};
 use serde_json::Value;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::spawn_blocking;
 
 use crate::telemetry::Telemetry;
 use fleet::{Fleet, Node};
@@ -113,11 +115,12 @@ async fn show(once: bool) -> Result<(), Box<dyn Error>> {
     ));
     let nodes = fleet.wait_ready().await?;
     for node in &nodes {
-        fleet
-            .wait(node.id, "find the other nodes", async || {
-                knows_all(&client, &node.admin, nodes.len()).await
-            })
-            .await?;
+        let has_peers = async || {
+            let admin = node.admin.clone();
+            let count = nodes.len();
+            spawn_blocking(move || knows_all(&admin, count)).await.ok()?
+        };
+        fleet.wait(node.id, "find the other nodes", has_peers).await?;
     }
     read_through_each(&client, &origin, &nodes).await?;
     if once {
@@ -131,10 +134,11 @@ async fn show(once: bool) -> Result<(), Box<dyn Error>> {
 }
 
 /// Returns `Some` if a node knows that all `count` nodes are up and have the origin. Before that it might not use its peers.
-async fn knows_all(client: &Client, admin: &str, count: usize) -> Option<()> {
-    let url = format!("{admin}/api/content/where?name=/files/{ORIGIN}/{MODEL}");
-    let found: Value =
-        serde_json::from_slice(&client.get(url).send().await.ok()?.bytes().await.ok()?).ok()?;
+///
+/// Only a caller on the node's own machine has the right to ask this. The call blocks while the node asks the origin, so it needs a thread.
+fn knows_all(admin: &str, count: usize) -> Option<()> {
+    let query = [("name", format!("/files/{ORIGIN}/{MODEL}"))];
+    let found: Value = Admin::new(admin).get("/api/content/where", &query).ok()?;
     (found["origins"].as_array()?.len() == count).then_some(())
 }
 

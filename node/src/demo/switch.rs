@@ -24,6 +24,7 @@ use fabric_switch::programs;
 use nix::unistd::geteuid;
 use node_part::terminal::{say, say_lines};
 use reqwest::Client;
+use tokio::task::spawn_blocking;
 
 use super::fleet::Fleet;
 use super::origin::{MODEL, MODEL_BYTES, Origin};
@@ -49,8 +50,12 @@ pub(super) async fn show(once: bool) -> Result<(), Failure> {
     say_lines(PICTURE);
     racks.start_nodes(&mut fleet).await?;
     for rack in &racks.racks {
-        let admin = rack.admin();
-        let has_peer = async || knows_all(&client, &admin, racks.racks.len()).await;
+        let has_peer = async || {
+            let host = rack.node.clone();
+            let count = racks.racks.len();
+            let ask = move || host.run(|| Ok(knows_all("127.0.0.1:9311", count)));
+            spawn_blocking(ask).await.ok()?.ok()?
+        };
         fleet.wait(rack.number.into(), "find the other node", has_peer).await?;
     }
     let steps = async {

@@ -4,15 +4,17 @@
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::AsRawFd as _;
+use std::sync::Arc;
 use std::{io, panic, process, thread};
 
 use fabric_switch::programs;
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::net::UdpSocket;
 
+#[derive(Clone)]
 pub(super) struct Host {
     pub(super) name: String,
-    namespace: File,
+    namespace: Arc<File>,
 }
 
 impl Host {
@@ -26,7 +28,7 @@ impl Host {
             })?;
             File::open("/proc/thread-self/ns/net")
         })?;
-        let host = Self { name: name.to_owned(), namespace };
+        let host = Self { name: name.to_owned(), namespace: Arc::new(namespace) };
         host.ip("link set lo up")?;
         // Only the demo's own packets are to show in the counters. The kernel may have no IPv6.
         _ = host.set("ipv6/conf/default/disable_ipv6", "1");
