@@ -182,6 +182,12 @@ fn assert_caches_and_directories(release: &str) {
             "[[origin]]\nname = \"web\"\nurl = \"http://127.0.0.1:{port}/files/\"\nproxy = \"http://{proxy}\"\nstale_if_error = true\n"
         )
     };
+    // Only a note on its disk tells node 2 of this origin. An unknown one would be 404, and the note allows no stale file.
+    let alone = data.start(2, "");
+    let url = format!("http://{}/web/{}", alone.address("files http://"), SMALL.0);
+    wait("the noted origin", || (agent().get(&url).call().ok()?.status() == 502).then_some(()));
+    drop(alone);
+
     // Without the directory, node 1 and the origin, node 2 has only its disk.
     let alone = data.start(2, &web(free_address().unwrap().into()));
     let copies =
