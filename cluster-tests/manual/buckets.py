@@ -44,7 +44,7 @@ def examples(client: Client, store: Store) -> dict[str, tuple[str, str]]:
     found = {"S3A": (hadoop, store.run("cat sets/table/*.parquet | cksum"))}
 
     query = f"SELECT sum(c3) FROM '{store.home}/sets/table/*.parquet'"
-    client.write("local.py", f"import duckdb\nprint(duckdb.sql({query!r}).fetchone()[0])")
+    client.write("local.py", f"import duckdb\nprint(duckdb.sql({query!r}).fetchall()[0][0])")
     column_sum = client.run("python3 local.py")
     length = store.run("cat sets/table/*.parquet | wc -c")
     outputs = {"DuckDB": column_sum, "Polars": column_sum, "pyarrow": column_sum, "boto3": length}

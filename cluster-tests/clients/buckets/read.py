@@ -38,7 +38,7 @@ def with_duckdb(proxy: str | None) -> Job:
     if proxy:
         database.execute(f"SET http_proxy = '{proxy}'")
     sums = " + ".join(f"sum({column})" for column in COLUMNS)
-    return lambda: database.sql(f"SELECT {sums} FROM 's3://{TABLE}/*.parquet'").fetchone()[0]
+    return lambda: database.sql(f"SELECT {sums} FROM 's3://{TABLE}/*.parquet'").fetchall()[0][0]
 
 
 def with_polars(proxy: str | None) -> Job:
