@@ -32,6 +32,7 @@ PLAIN_RACK = {
         "pool": [
             {
                 "name": "local",
+                "coherence": "fabric",
                 "vip": network.PLAIN_RACK_VIP,
                 "port": PLAIN_RACK_POOL[1],
                 "listen": f"{network.PLAIN_RACK_VIP}:{PLAIN_RACK_POOL[1]}",

@@ -140,7 +140,7 @@ class Node(BaseNode):
         return [
             *self.fabric_sections(rack),
             f'memory = "64MiB"\ndisk = {json.dumps(caches if len(caches) > 1 else caches[0])}\ncapacity = "1GiB"',
-            f'[[pool]]\nname = "pool"\nlisten = "{self.address}:{POOL_PORT}"\n{CLIENTS}\nserver = [{servers}]',
+            f'[[pool]]\nname = "pool"\nlisten = "{self.address}:{POOL_PORT}"\n{CLIENTS}\ncoherence = "fabric"\nserver = [{servers}]',
         ]
 
     def configure(self, variant: int) -> None:

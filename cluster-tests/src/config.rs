@@ -105,11 +105,12 @@ pub struct Pool {
     pub hash: String,
     /// Networks that may use the pool.
     pub clients: Vec<String>,
-    /// Bytes of the cache, such as `16MiB`.
-    pub cache: String,
+    /// `node`, `fabric` or `strict`. Without it, the pool caches nothing.
+    pub coherence: Option<&'static str>,
     /// Lease of a cached value, in milliseconds.
     pub lease_ms: u64,
-    /// Requests within a lease that make a key hot.
+    /// Requests within a lease that make a key hot. The default is not written, because a pool without `coherence` warns of the key.
+    #[serde(skip_serializing_if = "is_default_hot_threshold")]
     pub hot_threshold: u32,
     /// Whether servers are ejected at all.
     pub auto_eject: bool,
@@ -117,6 +118,13 @@ pub struct Pool {
     pub flush_on_return: bool,
     /// The servers.
     pub server: Vec<PoolServer>,
+}
+
+/// The node's default for `hot_threshold`.
+pub(crate) const DEFAULT_HOT_THRESHOLD: u32 = 8;
+
+fn is_default_hot_threshold(threshold: &u32) -> bool {
+    *threshold == DEFAULT_HOT_THRESHOLD
 }
 
 /// A server of a pool.

@@ -13,7 +13,7 @@ use support::{IN_TIME, get, heat, pool_client, set, smart};
 const ROUNDS: u32 = 100;
 
 fn rack(driver: Driver, listen: Ipv4Addr) -> Rack {
-    let rack = smart(driver, 2).configure(move |config| {
+    let rack = smart(driver, 2).caching().configure(move |config| {
         config.dataplane.host_interface = Some("ss0".to_owned());
         let pool = &mut config.pool[0];
         pool.listen = Some(format!("{listen}:{MEMCACHED_PORT}"));

@@ -17,10 +17,7 @@ fn in_kernel(rack: &Rack, name: &str) -> f64 {
 
 #[test]
 fn the_kernel_redirects_gets() {
-    let rack = smart(Driver::AfXdp, 2).configure(|config| {
-        config.dataplane.kernel_path = "require";
-        config.pool[0].cache = "0".to_owned();
-    });
+    let rack = smart(Driver::AfXdp, 2).configure(|config| config.dataplane.kernel_path = "require");
     let rack = rack.build().unwrap();
     rack.client(0).run(|| {
         let mut udp = pool_client(&rack);
@@ -41,8 +38,10 @@ fn the_kernel_redirects_gets() {
 fn the_kernel_redirects_cold_keys_in_each_form() {
     const GETS: usize = 2000;
     for form in [Form::Switch, Form::OnePort, Form::BesideBridge, Form::Interface] {
-        let rack =
-            smart(Driver::AfXdp, 2).form(form).configure(|config| config.dataplane.kernel_path = "require");
+        let rack = smart(Driver::AfXdp, 2)
+            .form(form)
+            .caching()
+            .configure(|config| config.dataplane.kernel_path = "require");
         let rack = rack.build().unwrap();
         rack.client(0).run(|| {
             let mut udp = pool_client(&rack);
@@ -58,7 +57,7 @@ fn the_kernel_redirects_cold_keys_in_each_form() {
 
 #[test]
 fn the_kernel_answers_hot_keys() {
-    let rack = smart(Driver::AfXdp, 2).configure(|config| config.dataplane.kernel_path = "require");
+    let rack = smart(Driver::AfXdp, 2).caching().configure(|config| config.dataplane.kernel_path = "require");
     let rack = rack.build().unwrap();
     rack.client(0).run(|| {
         let mut udp = pool_client(&rack);
@@ -88,7 +87,6 @@ fn the_kernel_spreads_keys_as_the_workers_do() {
         let rack = smart(Driver::AfXdp, 3).configure(move |config| {
             config.dataplane.kernel_path = "require";
             (config.pool[0].distribution, config.pool[0].hash) = (distribution.to_owned(), hash.to_owned());
-            config.pool[0].cache = "0".to_owned();
         });
         let rack = rack.build().unwrap();
         rack.client(0).run(|| {
@@ -106,8 +104,7 @@ fn the_kernel_spreads_keys_as_the_workers_do() {
 /// A host without GRO takes no frames from the kernel's program: the worker sends them.
 #[test]
 fn a_host_that_takes_no_redirected_frames_is_served_by_the_worker() {
-    let rack = smart(Driver::AfXdp, 2).configure(|config| config.pool[0].cache = "0".to_owned());
-    let rack = rack.build().unwrap();
+    let rack = smart(Driver::AfXdp, 2).build().unwrap();
     let answered = || {
         let of_kernel = in_kernel(&rack, "smartswitch_pool_redirected_total");
         rack.client(0).run(|| {

@@ -14,6 +14,7 @@ smartswitch:
         - name: web
           listen: "{{ ansible_host }}:11212"
           clients: [10.77.0.0/24]
+          coherence: fabric  # All writes pass these nodes.
           server: [{name: "10.77.0.1:11211"}, {name: "10.77.0.2:11211"}, {name: "10.77.0.3:11211"}]
       content: {listen: "{{ ansible_host }}:9340", clients: [10.77.0.0/24]}
   children:

@@ -24,7 +24,8 @@ fn main() -> ExitCode {
 }
 
 fn stand(driver: Driver) -> Result<(), RackError> {
-    let rack = Rack::builder("rack").clients(2).servers(2).driver(driver).beside_others().build()?;
+    let rack =
+        Rack::builder("rack").clients(2).servers(2).driver(driver).caching().beside_others().build()?;
     // Only now: children inherit blocked signals, and the switch is to end by one.
     let mut ends = SigSet::empty();
     for signal in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {

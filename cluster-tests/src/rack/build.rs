@@ -125,6 +125,11 @@ impl RackBuilder {
         self
     }
 
+    /// Lets the pool cache hot keys, with `coherence = "node"`.
+    pub fn caching(self) -> Self {
+        self.configure(|config| config.pool[0].coherence = Some("node"))
+    }
+
     /// Changes SmartSwitch's configuration from what the rack would write.
     pub fn configure(mut self, edit: impl FnOnce(&mut NodeConfig) + 'static) -> Self {
         self.edits.push(Box::new(edit));
@@ -274,9 +279,9 @@ impl RackBuilder {
                 distribution: "ketama".to_owned(),
                 hash: "fnv1a_64".to_owned(),
                 clients: vec!["10.77.0.0/24".to_owned()],
-                cache: "16MiB".to_owned(),
+                coherence: None,
                 lease_ms: 1000,
-                hot_threshold: 8,
+                hot_threshold: crate::config::DEFAULT_HOT_THRESHOLD,
                 auto_eject: true,
                 flush_on_return: false,
                 server: servers.iter().enumerate().map(server).collect(),

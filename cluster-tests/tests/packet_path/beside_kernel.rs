@@ -153,7 +153,7 @@ fn the_kernel_answers_a_hot_key() {
 
 /// The client's kernel checks each checksum, unless the client has left that of its request to the NIC.
 fn answer_hot_keys(form: Form) {
-    let rack = smart(Driver::AfXdp, 1).form(form);
+    let rack = smart(Driver::AfXdp, 1).form(form).caching();
     let rack = rack.configure(|config| config.dataplane.kernel_path = "require").build().unwrap();
     let hits_in_kernel = || {
         let metrics = rack.admin().get("/metrics").unwrap();

@@ -178,7 +178,7 @@ fn change_servers(rack: &Rack, serves_tcp: bool) {
 #[test]
 fn reloads_change_the_servers_and_lose_no_request() {
     for serves_tcp in [false, true] {
-        let rack = smart(Driver::AfXdp, 3).configure(move |config| {
+        let rack = smart(Driver::AfXdp, 3).caching().configure(move |config| {
             config.dataplane.host_interface = serves_tcp.then(|| "ss0".to_owned());
             config.pool[0].listen = serves_tcp.then(|| format!("0.0.0.0:{MEMCACHED_PORT}"));
         });

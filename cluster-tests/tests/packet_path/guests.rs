@@ -91,7 +91,7 @@ fn a_firewall_sees_the_gets_that_the_kernel_would_answer() {
     let more = function(&socket)
         + "if_gone = \"drop\"\n[[function.match]]\nport = 11211\nnetwork = \"10.77.0.2/31\"\n";
     // With this MTU, buffers are no larger than they have to be.
-    let rack = smart(Driver::AfXdp, 1).mtu(2000).configure(move |config| {
+    let rack = smart(Driver::AfXdp, 1).mtu(2000).caching().configure(move |config| {
         config.dataplane.kernel_path = "require";
         config.more = more.parse().unwrap();
     });

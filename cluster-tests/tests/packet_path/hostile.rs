@@ -74,7 +74,7 @@ fn is_well(rack: &Rack, process: Option<u32>) {
 
 #[test]
 fn each_malformed_request_is_counted_under_its_reason() {
-    let rack = smart(Driver::AfXdp, 2).build().unwrap();
+    let rack = smart(Driver::AfXdp, 2).caching().build().unwrap();
     let process = rack.switch_process_id();
     let mut attacker = Attacker::new(&rack);
     malformed_requests(&mut attacker);
@@ -128,7 +128,7 @@ fn malformed_requests(attacker: &mut Attacker) {
 /// A reply that no server sent, in fragments, of which all but the first name no port.
 #[test]
 fn a_reply_forged_in_fragments_reaches_no_client() {
-    let rack = smart(Driver::AfXdp, 2).build().unwrap();
+    let rack = smart(Driver::AfXdp, 2).caching().build().unwrap();
     let process = rack.switch_process_id();
     let mut attacker = Attacker::new(&rack);
     attacker.head.to = rack.client(0).mac;
@@ -200,7 +200,7 @@ fn malformed_datagrams(attacker: &mut Attacker) {
 /// A request that would make memcached answer with megabytes, under the address of a victim.
 #[test]
 fn strangers_get_no_reply() {
-    let rack = smart(Driver::AfXdp, 2).build().unwrap();
+    let rack = smart(Driver::AfXdp, 2).caching().build().unwrap();
     let process = rack.switch_process_id();
     rack.client(0).run(|| {
         let mut udp = pool_client(&rack);
@@ -256,7 +256,7 @@ fn strangers_get_no_reply() {
 #[test]
 fn random_frames_do_no_harm() {
     for driver in [Driver::AfXdp, Driver::AfPacket] {
-        let rack = smart(driver, 2).build().unwrap();
+        let rack = smart(driver, 2).caching().build().unwrap();
         let process = rack.switch_process_id();
         let mut attacker = Attacker::new(&rack);
         let mut random = Random::new(5);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 fn rack_with_lease(driver: Driver, lease: Duration) -> Rack {
     let lease_ms = lease.as_millis() as u64;
     smart(driver, 2)
+        .caching()
         .configure(move |config| {
             config.pool[0].lease_ms = lease_ms;
             // A paused server stays in the ring.

@@ -329,7 +329,7 @@ fn memcached(switching: Switching) {
     };
     let mut processes = [1, 2].map(|number| start(&racks, number));
     let pool = format!(
-        "[[pool]]\nname = \"web\"\nintercept = true\nclients = [\"{NETWORK}\"]\nhot_threshold = 2\n\
+        "[[pool]]\nname = \"web\"\nintercept = true\nclients = [\"{NETWORK}\"]\ncoherence = \"fabric\"\nhot_threshold = 2\n\
          server = [{{ name = \"{first}\" }}, {{ name = \"{second}\" }}]\n[proxy]\nthreads = 2\n"
     );
     RACKS.into_iter().for_each(|rack| racks.start(rack, &pool));

@@ -16,10 +16,7 @@ use crate::intercept::ip;
 use crate::support::{IN_TIME, get, ping, pool_client, set, smart};
 
 fn rack(driver: Driver) -> Rack {
-    let rack = smart(driver, 1).configure(|config| {
-        config.dataplane.host_interface = Some("ss0".to_owned());
-        config.pool[0].cache = "0".to_owned();
-    });
+    let rack = smart(driver, 1).configure(|config| config.dataplane.host_interface = Some("ss0".to_owned()));
     rack.build().unwrap()
 }
 

@@ -16,6 +16,7 @@ const LEASE_MS: u64 = 100;
 
 fn hot_rack(driver: Driver, server_threads: u16) -> Rack {
     smart(driver, 2)
+        .caching()
         .server_threads(server_threads)
         .configure(|config| {
             config.pool[0].lease_ms = LEASE_MS;
@@ -89,7 +90,7 @@ fn over_af_packet() {
 /// Writes that reach a server past the virtual address, over TCP, are seen too.
 #[test]
 fn with_tcp_to_the_servers_own_address() {
-    let rack = Rack::builder("one server").clients(2).servers(1).configure(|config| {
+    let rack = Rack::builder("one server").clients(2).servers(1).caching().configure(|config| {
         config.pool[0].lease_ms = LEASE_MS;
         config.pool[0].hot_threshold = 2;
     });
@@ -126,7 +127,7 @@ fn with_a_switch_that_is_killed_and_comes_back() {
 #[test]
 fn with_clients_of_the_node_over_tcp() {
     let listen = SocketAddrV4::new(NODE_ADDRESS, MEMCACHED_PORT);
-    let rack = smart(Driver::AfXdp, 2).configure(move |config| {
+    let rack = smart(Driver::AfXdp, 2).caching().configure(move |config| {
         config.dataplane.host_interface = Some("ss0".to_owned());
         let pool = &mut config.pool[0];
         pool.listen = Some(listen.to_string());
@@ -158,7 +159,7 @@ fn with_the_node_at_an_interface() {
 /// a fill can overtake a write that has waited for longer than a lease.
 fn without_seeing_replies(form: Form) {
     const SHORT_LEASE_MS: u64 = 50;
-    let rack = smart(Driver::AfXdp, 2).form(form).configure(move |config| {
+    let rack = smart(Driver::AfXdp, 2).form(form).caching().configure(move |config| {
         config.dataplane.host_interface = (form == Form::OnePort).then(|| "ss0".to_owned());
         let pool = &mut config.pool[0];
         pool.listen = Some(format!("0.0.0.0:{MEMCACHED_PORT}"));

@@ -27,6 +27,7 @@ fn clients_of_both_nodes_agree_over_udp_and_tcp() {
         config.dataplane.host_interface = Some("ss0".to_owned());
         let pool = &mut config.pool[0];
         pool.listen = Some(format!("0.0.0.0:{MEMCACHED_PORT}"));
+        pool.coherence = Some("fabric");
         (pool.hot_threshold, pool.lease_ms, pool.auto_eject) = (2, LEASE_MS, false);
         config.more = first.parse().unwrap();
     });
@@ -36,7 +37,7 @@ fn clients_of_both_nodes_agree_over_udp_and_tcp() {
     let far_address = far.address.to_string();
     let mut pool = format!(
         "[[pool]]\nname = \"web\"\nlisten = \"{far_address}:{MEMCACHED_PORT}\"\nclients = [\"10.77.0.0/24\"]\nhot_threshold = 2\n\
-         lease_ms = {LEASE_MS}\nauto_eject = false\n"
+         coherence = \"fabric\"\nlease_ms = {LEASE_MS}\nauto_eject = false\n"
     );
     for server in rack.servers() {
         let address = SocketAddrV4::new(server.host.address, MEMCACHED_PORT);

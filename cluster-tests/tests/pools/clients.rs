@@ -144,7 +144,7 @@ fn serves(language: &Language, script: &str, protocol: &str) {
     let embedded = embedded(scratch.path()).unwrap();
     run("the embedded node", &embedded);
     // Every key that is read twice is hot.
-    let pool = Proxied::start(&format!("{name}-pool"), 2, "hot_threshold = 2").unwrap();
+    let pool = Proxied::start(&format!("{name}-pool"), 2, "coherence = 'node'\nhot_threshold = 2").unwrap();
     run("a pool of two servers", &pool.node);
     for server in &pool.servers {
         assert!(server.stat("cmd_set").unwrap() > Some(0), "a server was not asked: {}", server.address());

@@ -12,24 +12,27 @@ const STREAMS: usize = 300;
 /// Replies leave after two commands at the latest: what the streams need for memcached to count alike.
 const ONE_BY_ONE: [&str; 2] = ["-R", "1"];
 
+/// The keys of a pool that caches each key at its second read.
+const HOT: &str = "coherence = 'node'\nhot_threshold = 2";
+
 #[test]
 fn text_streams() {
-    compare("text", "cache = 0", text::LAST_REPLY, text::without_unsteady, text_stream(true));
+    compare("text", "", text::LAST_REPLY, text::without_unsteady, text_stream(true));
 }
 
 #[test]
 fn text_streams_of_hot_keys() {
-    compare("text-hot", "hot_threshold = 2", text::LAST_REPLY, text::without_unsteady, text_stream(false));
+    compare("text-hot", HOT, text::LAST_REPLY, text::without_unsteady, text_stream(false));
 }
 
 #[test]
 fn binary_streams() {
-    compare("binary", "cache = 0", binary::LAST_REPLY, <[u8]>::to_vec, binary_stream);
+    compare("binary", "", binary::LAST_REPLY, <[u8]>::to_vec, binary_stream);
 }
 
 #[test]
 fn binary_streams_of_hot_keys() {
-    compare("binary-hot", "hot_threshold = 2", binary::LAST_REPLY, <[u8]>::to_vec, binary_stream);
+    compare("binary-hot", HOT, binary::LAST_REPLY, <[u8]>::to_vec, binary_stream);
 }
 
 /// Requests about a whole server, and how their replies end. `mn` is sent behind those that memcached answers in turn.

@@ -19,9 +19,8 @@ const IN_TIME: Duration = Duration::from_secs(40);
 
 fn pool(name: &str, auto_eject: bool) -> Proxied {
     // The cache is off, so that each request reaches a server.
-    let keys = format!(
-        "cache = 0\nauto_eject = {auto_eject}\nreply_timeout_ms = {REPLY_TIMEOUT_MS}\nprobe_interval_ms = 50"
-    );
+    let keys =
+        format!("auto_eject = {auto_eject}\nreply_timeout_ms = {REPLY_TIMEOUT_MS}\nprobe_interval_ms = 50");
     Proxied::start(name, 3, &keys).unwrap()
 }
 
@@ -100,7 +99,8 @@ fn survives(
 #[test]
 fn a_node_that_is_killed_and_started_again_serves_at_once() {
     // A node that waited for a lease or for a probe would miss the client's deadline.
-    let mut pool = Proxied::start("restarted", 3, "lease_ms = 60000\nprobe_interval_ms = 60000").unwrap();
+    let keys = "coherence = 'node'\nlease_ms = 60000\nprobe_interval_ms = 60000";
+    let mut pool = Proxied::start("restarted", 3, keys).unwrap();
     fill(&pool);
     let mut before = TcpClient::connect(pool.address()).unwrap();
     assert_eq!(before.execute(Encoding::Text, b"0-key", &Command::Get).unwrap(), value());

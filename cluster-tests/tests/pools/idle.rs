@@ -94,7 +94,7 @@ fn the_first_request_after_idle_does_not_fail() {
 impl Request {
     fn is_answered_after_idle(&self) {
         let name = format!("idle-{}", self.name);
-        let keys = "cache = 0\nmiss_on_error = \"never\"";
+        let keys = "miss_on_error = \"never\"";
         let pool = Proxied::start_with(&name, 2, &["-o", "idle_timeout=1"], keys).unwrap();
         let kicks =
             || pool.servers.iter().map(|server| server.stat("idle_kicks").unwrap().unwrap()).sum::<u64>();

@@ -32,7 +32,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 fn pool(port: u16, server: u16, mode: &str, more: &str) -> String {
     format!(
         "[proxy]\nthreads = 2\nkernel_path = \"{mode}\"\n[[pool]]\nname = \"web\"\nlisten = \"0.0.0.0:{port}\"\nclients = [\"{NETWORK}\"]\n\
-         hot_threshold = 2\nreply_timeout_ms = 30000\nserver = [{{ name = \"127.0.0.1:{server}\" }}]\n{more}\n"
+         coherence = \"node\"\nhot_threshold = 2\nreply_timeout_ms = 30000\nserver = [{{ name = \"127.0.0.1:{server}\" }}]\n{more}\n"
     )
 }
 
@@ -317,7 +317,8 @@ fn a_write_through_another_node_ends_the_kernels_answers() {
         fabric += &fabric_section(id, format!("127.0.0.{id}:6364"), &hosts.path("pki"));
         fabric += &peer_section(peer, format!("127.0.0.{peer}:6364"));
         // On an emulated machine, the reads of one second do not pay for a lease.
-        hosts.node(port, &pool(port, SERVER, "auto", &format!("lease_ms = 5000\n{fabric}"))).unwrap()
+        let sections = pool(port, SERVER, "auto", &format!("lease_ms = 5000\n{fabric}"));
+        hosts.node(port, &sections.replace("coherence = \"node\"", "coherence = \"fabric\"")).unwrap()
     });
     let setup = Setup { node, server, hosts };
     let [mut reader, mut writer] = [POOL, OTHER].map(|port| (port, setup.connect(port)));

@@ -28,7 +28,7 @@ pub(crate) const COUNTERS: [&str; 2] = ["hits", "gets_shared"];
 fn hot_pool(name: &str) -> Proxied {
     // No server is ejected, because it would come back with old values.
     let keys = format!(
-        "lease_ms = {LEASE_MS}\nhot_threshold = 2\nauto_eject = false\nreply_timeout_ms = {REPLY_TIMEOUT_MS}\nprobe_interval_ms = 20"
+        "coherence = 'node'\nlease_ms = {LEASE_MS}\nhot_threshold = 2\nauto_eject = false\nreply_timeout_ms = {REPLY_TIMEOUT_MS}\nprobe_interval_ms = 20"
     );
     Proxied::start(name, 2, &keys).unwrap()
 }

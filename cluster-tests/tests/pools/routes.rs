@@ -20,7 +20,7 @@ const IN_TIME: Duration = Duration::from_secs(20);
 /// Rounds of each client between two events.
 const ROUNDS: u64 = 5;
 /// Nothing of a pool is answered from a cache, and no key moves within it.
-const BARE: &str = "cache = 0\nauto_eject = false\nprobe_interval_ms = 50\nreply_timeout_ms = 300\n";
+const BARE: &str = "auto_eject = false\nprobe_interval_ms = 50\nreply_timeout_ms = 300\n";
 
 fn client(address: SocketAddrV4) -> TcpClient {
     TcpClient::connect(address).unwrap()
@@ -86,7 +86,7 @@ fn no_request_fails_while_copies_die_one_after_another() {
 
 #[test]
 fn nodes_that_read_different_replicas_use_the_same_deciding_replica() {
-    let (route, keys) = ("pool = \"near\"\nreplicas = [\"far\"]", "cache = 0\nreply_timeout_ms = 20000");
+    let (route, keys) = ("pool = \"near\"\nreplicas = [\"far\"]", "reply_timeout_ms = 20000");
     let first = Proxied::routed("decider", &[("near", 1, keys), ("far", 1, keys)], route).unwrap();
     let replica = |name, server: usize| pool(name, keys, name, [first.servers[server].address()].into_iter());
     let (listen, admin) = (free_address().unwrap(), free_address().unwrap());
@@ -156,7 +156,7 @@ fn a_write_with_an_older_cas_value_is_stale_in_all_replicas() {
 #[test]
 fn reads_of_the_fastest_copy_are_linearizable() {
     let route = "pool = \"a\"\nreplicas = [\"b\"]\nreads = \"fastest\"";
-    for (name, keys) in [("fastest-hot", "hot_threshold = 20"), ("fastest-cold", "hot_threshold = 65535")] {
+    for (name, keys) in [("fastest-hot", "coherence = 'node'\nhot_threshold = 20"), ("fastest-cold", "")] {
         let routed = Proxied::routed(name, &[("a", 2, keys), ("b", 2, keys)], route).unwrap();
         for seed in 1..=3 {
             let workload = Workload {

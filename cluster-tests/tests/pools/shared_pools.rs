@@ -21,6 +21,8 @@ use test_kit::size::sized;
 
 const NODES: [u64; 3] = [1, 2, 3];
 const LEASE: Duration = Duration::from_millis(200);
+/// The key of a pool whose writes all pass these nodes.
+const FABRIC: &str = "coherence = 'fabric'";
 
 fn at(node: u64) -> SocketAddrV4 {
     SocketAddrV4::new(address(node), 11_211)
@@ -34,7 +36,7 @@ struct Shared {
 
 impl Shared {
     fn start(name: &str) -> Self {
-        let mut shared = Self::prepare(name, LEASE, "");
+        let mut shared = Self::prepare(name, LEASE, FABRIC);
         NODES.iter().for_each(|node| shared.fleet.start(*node));
         shared
     }
@@ -179,7 +181,7 @@ fn the_spine_carries_a_hot_value_once_for_each_lease() {
             node,
             &format!(
                 "[proxy]\nthreads = 1\nkernel_path = \"auto\"\n[[pool]]\nname = \"web\"\nlisten = \"{}\"\nclients = [\"10.64.0.0/24\"]\nhot_threshold = 2\n\
-                 lease_ms = {}\n[[pool.server]]\nname = \"mc\"\naddress = \"{server}\"\n",
+                 {FABRIC}\nlease_ms = {}\n[[pool.server]]\nname = \"mc\"\naddress = \"{server}\"\n",
                 at(node),
                 LONG_LEASE.as_millis()
             ),
@@ -292,7 +294,7 @@ fn a_cached_miss_ends_with_a_write_through_another_node() {
 ///
 /// With the binary of an earlier release in `SMARTSWITCH_OLD_BIN`, the nodes are of both releases, and change them when they restart.
 fn run_with_faults(seed: u64) -> [u64; 2] {
-    let mut shared = Shared::prepare(&format!("shared-{seed}"), LEASE, "");
+    let mut shared = Shared::prepare(&format!("shared-{seed}"), LEASE, FABRIC);
     NODES.iter().for_each(|node| start(&mut shared.fleet, *node, *node == 1 + seed % 3));
     // A new fleet caches nothing at first.
     set(1, "a", "v");
@@ -347,7 +349,7 @@ fn run_with_faults(seed: u64) -> [u64; 2] {
 
 #[test]
 fn one_node_fetches_a_hot_key_for_all_and_others_that_stop_or_lack_the_pool_are_not_asked() {
-    let mut shared = Shared::prepare("shared-members", Duration::from_secs(1), "");
+    let mut shared = Shared::prepare("shared-members", Duration::from_secs(1), FABRIC);
     NODES.iter().for_each(|node| shared.fleet.start(*node));
     shared.fleet.join(4, &NODES);
     shared.fleet.wait("the names of the node without pools", |fleet| {
@@ -408,14 +410,14 @@ fn long_a_node_whose_registration_has_lapsed_lets_nobody_read_an_old_value() {
 
 #[test]
 fn long_a_node_that_reaches_no_voter_but_its_readers_lets_nobody_read_an_old_value() {
-    let Shared { mut fleet, servers } = Shared::prepare("shared-unlisted", LEASE, "");
+    let Shared { mut fleet, servers } = Shared::prepare("shared-unlisted", LEASE, FABRIC);
     for voter in NODES {
         fleet.configure(voter, &NODES, &format!("founders = {:?}", NODES.map(id)));
         fleet.start(voter);
     }
     for node in [4, 5] {
         fleet.configure(node, &NODES, "");
-        fleet.add_sections(node, &pool(node, &servers, Duration::from_secs(3), ""));
+        fleet.add_sections(node, &pool(node, &servers, Duration::from_secs(3), FABRIC));
         fleet.start(node);
     }
     let shared = Shared { fleet, servers };
@@ -433,7 +435,7 @@ fn long_a_node_that_reaches_no_voter_but_its_readers_lets_nobody_read_an_old_val
 fn the_status_names_a_node_that_keeps_the_pool_from_being_cached() {
     let mut shared = Shared::start("shared-refusing");
     shared.fleet.configure(4, &NODES, "");
-    shared.fleet.add_sections(4, &pool(4, &shared.servers, LEASE, ""));
+    shared.fleet.add_sections(4, &pool(4, &shared.servers, LEASE, FABRIC));
     shared.fleet.start(4);
     // A node gives no promises around the time of a flush, and its clock may differ from the servers' by a minute.
     let flush = format!("flush_all {}\r\n", UNIX_EPOCH.elapsed().unwrap().as_secs() + 59);

@@ -136,6 +136,7 @@ fn check_counts_the_cache_of_a_pool_for_each_worker() {
         name = "web"
         vip = "10.0.0.100"
         clients = ["10.0.0.0/24"]
+        coherence = "node"
         cache = "1GiB"
         server = [{ name = "10.0.0.11:11211", mac = "02:00:00:00:00:01" }]
     "#;

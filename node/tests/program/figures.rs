@@ -23,7 +23,7 @@ fn read_all(fleet: &Fleet, keys: &[String]) {
 
 #[test]
 fn a_key_stands_once_among_the_hot_keys() {
-    let fleet = Fleet::start("hot-once", 1, "hot_threshold = 2");
+    let fleet = Fleet::start("hot-once", 1, "coherence = 'node'\nhot_threshold = 2");
     let keys: Vec<String> = (0..12).map(|number| format!("product:{number}")).collect();
     for key in &keys {
         assert_eq!(fleet.node.ask(&format!("set {key} 0 0 1\r\n1\r\n")), "STORED\r\n");
@@ -40,7 +40,7 @@ fn a_key_stands_once_among_the_hot_keys() {
 
 #[test]
 fn a_pool_without_a_cache_names_the_key_that_is_hot_now() {
-    let fleet = Fleet::start("hot-now", 1, "cache = 0");
+    let fleet = Fleet::start("hot-now", 1, "");
     let shown = || fleet.node.status()["pools"][0]["hot_keys"].as_array().unwrap().clone();
     let hot = wait("the key to be shown", || {
         read_all(&fleet, &["<b>é".to_owned()]);
@@ -61,7 +61,7 @@ fn samples(fleet: &Fleet, metric: &str) -> Vec<(String, f64)> {
 
 #[test]
 fn a_server_has_one_figure_for_all_threads() {
-    let fleet = Fleet::start("one-figure", 2, "cache = 0");
+    let fleet = Fleet::start("one-figure", 2, "");
     let keys = fleet.key_of_each();
     let requests = || samples(&fleet, "smartswitch_server_requests_total");
     let before = requests();

@@ -45,6 +45,7 @@ filter = [{ name = "errors", port = 514, contains = "error" }]
 name = "web"
 listen = "127.0.0.1:0"
 vip = "192.0.2.100"
+coherence = "fabric"
 clients = ["127.0.0.0/8", "192.0.2.0/24"]
 server = [{ name = "127.0.0.1:11211", mac = "02:00:00:00:01:01" }]
 

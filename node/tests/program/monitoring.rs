@@ -30,7 +30,7 @@ fn the_alerts_and_the_dashboard_name_metrics_that_exist() {
          [hdfs]\ncluster = \"test\"\nnamenodes = [\"127.0.0.1:1\"]\nlisten = \"127.0.0.1:0\"\ndata = \"127.0.0.1:0\"\n\
          [kafka]\nlisten = \"127.0.0.1:0\"\nbrokers = [\"127.0.0.1:1\"]\n\
          [[kafka.view]]\ntopic = \"errors\"\nsource = \"clicks\"\nwhere = \"true\"\n\
-         [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\n[[pool.server]]\nname = \"127.0.0.1:1\"\n"
+         [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\ncoherence = \"fabric\"\n[[pool.server]]\nname = \"127.0.0.1:1\"\n"
     );
     let node = Node::start_file(&write_config("monitoring", &config));
     // Metrics of requests exist after the first one, and those of shards once the node leads one.

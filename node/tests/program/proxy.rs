@@ -42,7 +42,7 @@ fn fetched(fleet: &Fleet) -> f64 {
 
 /// A pool of one server with the value of `big`, 1 MB long.
 fn fleet_with_large_value(name: &str) -> Fleet {
-    let fleet = Fleet::start(name, 1, "cache = 0");
+    let fleet = Fleet::start(name, 1, "");
     let value = "v".repeat(1_000_000);
     assert_eq!(fleet.node.ask(&format!("set big 0 0 1000000\r\n{value}\r\n")), "STORED\r\n");
     fleet
@@ -91,7 +91,7 @@ fn clients_that_read_nothing_hold_up_nobody() {
 #[test]
 fn large_values_are_not_held() {
     const LEN: usize = 100 << 20;
-    let fleet = Fleet::start("large", 2, "cache = 0\nreply_timeout_ms = 10000");
+    let fleet = Fleet::start("large", 2, "reply_timeout_ms = 10000");
     let before = resident_bytes(fleet.node.pid());
     let mut stream = fleet.node.connect();
     let mut writer = stream.try_clone().unwrap();
@@ -151,7 +151,7 @@ fn a_stranger_is_refused() {
 
 #[test]
 fn hot_keys_are_answered_here_and_never_from_before_a_write() {
-    let fleet = Fleet::start("hot", 2, "hot_threshold = 3");
+    let fleet = Fleet::start("hot", 2, "coherence = 'node'\nhot_threshold = 3");
     let mut stream = fleet.node.connect();
     let mut ask = |request: &str| {
         stream.write_all(request.as_bytes()).unwrap();
@@ -182,7 +182,7 @@ fn hot_keys_are_answered_here_and_never_from_before_a_write() {
 
 #[test]
 fn a_stale_item_is_made_anew_by_a_client_and_not_by_the_node() {
-    let fleet = Fleet::start("stale", 1, "cache = \"1MiB\"\nhot_threshold = 2");
+    let fleet = Fleet::start("stale", 1, "coherence = 'node'\nhot_threshold = 2");
     assert_eq!(fleet.node.ask("set k 0 0 1\r\n1\r\nmd k I T60\r\n"), "STORED\r\nHD\r\n");
     let item = fleet.node.ask("gets k\r\n");
     wait("a fill that wins", || {

@@ -73,7 +73,7 @@ fn a_paused_server_holds_up_only_its_keys() {
 
 #[test]
 fn no_first_request_fails_after_the_server_was_restarted() {
-    let mut fleet = Fleet::start("restarted", 1, "cache = 0");
+    let mut fleet = Fleet::start("restarted", 1, "");
     let mut client = Client::new(&fleet);
     for _ in 0..20 {
         assert_eq!(client.ask("set k 0 0 1\r\n1\r\n"), "STORED\r\n");
@@ -85,7 +85,8 @@ fn no_first_request_fails_after_the_server_was_restarted() {
 
 #[test]
 fn a_write_that_a_paused_server_still_has_is_never_behind_a_cached_value() {
-    let mut fleet = Fleet::start("lingering", 1, "reply_timeout_ms = 500\nlease_ms = 100\nhot_threshold = 2");
+    let keys = "coherence = 'node'\nreply_timeout_ms = 500\nlease_ms = 100\nhot_threshold = 2";
+    let mut fleet = Fleet::start("lingering", 1, keys);
     let mut client = Client::new(&fleet);
     for round in 0..5 {
         assert_eq!(client.ask(&format!("set k 0 0 5\r\n{round:04}a\r\n")), "STORED\r\n");

@@ -109,8 +109,13 @@ fn no_request_is_lost_while_pools_change() {
     let web = |count, more: &str| servers.pool("web", "127.0.0.1:0", count, more);
     let proxy = Proxy::start("reload-load", &web(1, ""));
     let address = proxy.node.pool("web");
-    let shapes =
-        [web(2, ""), web(3, "connections = 2"), web(1, "cache = 0"), web(3, "lease_ms = 200"), web(2, "")];
+    let shapes = [
+        web(2, ""),
+        web(3, "connections = 2"),
+        web(1, "coherence = 'node'"),
+        web(3, "coherence = 'node'\nlease_ms = 200"),
+        web(2, ""),
+    ];
     reload_under_load(&proxy, address, 6, shapes.iter().cycle().take(20));
     assert_eq!(ask_line(&mut connect(address), "version\r\n"), "VERSION 1.6.18\r\n");
 }
@@ -172,12 +177,12 @@ fn the_difference_is_shown_first() {
     let web = |count, more: &str| servers.pool("web", "127.0.0.1:0", count, more);
     let proxy = Proxy::start("reload-shown", &web(1, ""));
     assert!(proxy.node.run("reload --dry-run", 0).contains("nothing has changed"));
-    proxy.write(&(web(2, "cache = 0") + "[telemetry]\nsample = 0.5\n"));
+    proxy.write(&(web(2, "connections = 2") + "[telemetry]\nsample = 0.5\n"));
     for command in ["reload --dry-run", "reload --dry-run", "reload"] {
         assert_has(
             &proxy.node.run(command, 0),
             &[
-                "+ pool.web.cache = 0\n",
+                "+ pool.web.connections = 2\n",
                 "+ pool.web.server.mc1.address = ",
                 "+ telemetry.sample = 0.5   (needs a restart)\n",
                 "effect: 2, that wait for a restart: 1\n",

@@ -170,9 +170,12 @@ fn keys_of_the_cache() {
         }
         (0..5).any(|_| !has(pool, &key))
     };
+    let caching = "coherence = 'node'";
+    let is_uncached = || (0..3).all(|_| is_fetched());
     for key in ["hot_threshold = 200", "cache = 0"] {
-        setup.assert_applies(Section::Pool, "", key, || (0..3).all(|_| is_fetched()));
+        setup.assert_applies(Section::Pool, caching, key, is_uncached);
     }
+    setup.assert_changes(Section::Pool, [caching, ""].map(str::to_owned), is_uncached);
 }
 
 #[test]

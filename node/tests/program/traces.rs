@@ -298,7 +298,7 @@ fn seen(span: &Span, keys: &[&str]) -> Vec<String> {
 fn a_request_to_a_pool_has_a_span_and_each_of_its_servers_one_in_it() {
     let (port, batches) = collector();
     let plain = telemetry(port) + "\nkeys = \"plain\"\n";
-    let mut fleet = Fleet::start_beside("pool-traces", 2, "cache = \"1MiB\"\nhot_threshold = 2", &plain);
+    let mut fleet = Fleet::start_beside("pool-traces", 2, "coherence = 'node'\nhot_threshold = 2", &plain);
     let keys = fleet.key_of_each();
     let node = &fleet.node;
     wait("a hit", || {

@@ -123,7 +123,7 @@ fn a_pool_is_cached_once_the_fabric_has_its_port() {
     let fabric = fabric_section(1, address, &place);
     let text = format!(
         "[directory]\n{fabric}\
-         [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\nserver = [{{ name = \"{}\" }}]\n",
+         [[pool]]\nname = \"web\"\nlisten = \"127.0.0.1:0\"\ncoherence = \"fabric\"\nserver = [{{ name = \"{}\" }}]\n",
         server.memcached
     );
     let node = Node::start_configured("late-fabric", "", &text);

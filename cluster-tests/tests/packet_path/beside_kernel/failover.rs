@@ -45,7 +45,7 @@ fn the_node_serves_a_vip_only_while_its_host_has_it() {
 
 #[test]
 fn a_node_that_gets_its_vip_back_serves_no_value_from_before() {
-    let rack = builder(Form::Interface).servers(1).configure(|config| {
+    let rack = builder(Form::Interface).servers(1).caching().configure(|config| {
         config.dataplane.manage_vips = Some(false);
         config.pool[0].lease_ms = 10_000;
         // The built-in server listens at an address that the host lacks.

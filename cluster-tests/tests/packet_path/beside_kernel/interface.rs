@@ -49,7 +49,7 @@ fn a_filter_applies_to_what_arrives_at_the_interface() {
 
 #[test]
 fn the_kernel_answers_hot_keys_over_tcp() {
-    let rack = builder(Form::Interface).configure(|config| {
+    let rack = builder(Form::Interface).caching().configure(|config| {
         config.more = "[proxy]\nkernel_path = 'auto'".parse().unwrap();
     });
     let rack = rack.build().unwrap();
@@ -101,6 +101,7 @@ fn a_get_for_another_station_is_not_redirected() {
 /// Returns a rack whose node waits for the device `upper`.
 fn rack_for_upper_device() -> Rack {
     builder(Form::Interface)
+        .caching()
         .configure(|config| config.dataplane.interface = Some("upper".to_owned()))
         .build()
         .unwrap()

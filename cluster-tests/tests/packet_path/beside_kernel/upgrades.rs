@@ -62,7 +62,7 @@ fn write_and_read(rack: &Rack, rounds: &AtomicU64, is_done: impl Fn() -> bool) {
 }
 
 fn upgrade_under_load(form: Form) {
-    let rack = &builder(form).build().unwrap();
+    let rack = &builder(form).caching().build().unwrap();
     let addresses = rack.switch_host().start("ip", &["monitor", "address"]).unwrap();
     let flow = Flow::to_host(rack, SYSLOG);
     let rounds = &AtomicU64::new(0);

@@ -7,17 +7,17 @@ use cluster_tests::fleet::{Fleet, address, id};
 use cluster_tests::rack::{run, smartswitch_binary};
 use nix::sys::signal::Signal;
 
-use super::{NODES, Shared, assert_writes_are_seen, pool, set};
+use super::{FABRIC, NODES, Shared, assert_writes_are_seen, pool, set};
 
 const LEASE: Duration = Duration::from_secs(1);
 const WRITES: u32 = 20;
 
 /// Starts the nodes, with the first one as the only voter. Returns when the second one caches the key `a`.
 fn start(name: &str) -> Shared {
-    let mut shared = Shared::prepare(name, LEASE, "");
+    let mut shared = Shared::prepare(name, LEASE, FABRIC);
     for node in NODES {
         shared.fleet.configure(node, &[1], "");
-        shared.fleet.add_sections(node, &pool(node, &shared.servers, LEASE, ""));
+        shared.fleet.add_sections(node, &pool(node, &shared.servers, LEASE, FABRIC));
         shared.fleet.start(node);
     }
     NODES.iter().for_each(|node| shared.fleet.registered(1, *node));
@@ -59,7 +59,7 @@ fn a_node_that_starts_cut_off_writes_and_says_so() {
 #[test]
 fn a_node_that_takes_no_leases_still_recalls_those_of_others() {
     let mut shared = start("shared-mixed");
-    for keys in ["cache = 0", "coherence = 'node'"] {
+    for keys in ["", "coherence = 'fabric'\ncache = 0", "coherence = 'node'"] {
         reload(&shared.fleet, 3, &pool(3, &shared.servers, LEASE, keys));
         assert_writes_are_seen(3, 2, WRITES);
         shared.fleet.stop(3, Signal::SIGTERM);
@@ -74,7 +74,11 @@ fn a_node_that_takes_no_leases_still_recalls_those_of_others() {
 fn a_rolling_rename_is_a_fault_until_it_is_complete() {
     let shared = start("shared-rename");
     let rename = |node| {
-        reload(&shared.fleet, node, &pool(node, &shared.servers, LEASE, "").replace("\"web\"", "\"shop\""))
+        reload(
+            &shared.fleet,
+            node,
+            &pool(node, &shared.servers, LEASE, FABRIC).replace("\"web\"", "\"shop\""),
+        )
     };
     rename(3);
     assert_writes_are_seen(3, 2, WRITES);

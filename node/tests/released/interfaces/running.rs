@@ -27,6 +27,7 @@ listen = "127.0.0.1:8001"
 [[pool]]
 name = "web"
 listen = "127.0.0.1:0"
+coherence = "fabric"
 server = [{ name = "mc1", address = "127.0.0.1:11211" }]
 [[pool]]
 name = "secure"
@@ -74,6 +75,7 @@ listen = "127.0.0.1:11212"
 [[pool]]
 name = "web"
 listen = "127.0.0.1:0"
+coherence = "fabric"
 server = [{ name = "127.0.0.1:11212" }]
 "#;
 
@@ -82,7 +84,7 @@ node = { address = "192.0.2.254/24" }
 admin = { listen = "127.0.0.1:0" }
 content = { listen = "127.0.0.1:0", clients = ["192.0.2.0/24", "127.0.0.1"] }
 origin = [{ name = "docs", path = "FOLDER/files" }]
-pool = [{ name = "web", vip = "192.0.2.100", clients = ["192.0.2.0/24"], server = [{ name = "mc1", mac = "02:00:00:00:01:01" }] }]
+pool = [{ name = "web", vip = "192.0.2.100", coherence = "node", clients = ["192.0.2.0/24"], server = [{ name = "mc1", mac = "02:00:00:00:01:01" }] }]
 filter = [{ name = "errors", port = 514, contains = "error" }]
 function = [{ name = "firewall", socket = "FOLDER/f.sock", match = [{ protocol = "udp", port = 53 }] }]
 [dataplane]

@@ -11,6 +11,8 @@ smartswitch_config:
       listen: "{{ ansible_host }}:11211"
       clients: [10.0.0.0/8]
       hash: one_at_a_time
+      # Caches hot keys. Set this only if all writes to these servers pass these nodes. Otherwise, clients can read old values.
+      coherence: fabric
       server:
         - {name: 10.0.0.11:11211}
         - {name: 10.0.0.12:11211}

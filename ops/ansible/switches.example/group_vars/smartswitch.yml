@@ -52,6 +52,8 @@ smartswitch_config:
       listen: 0.0.0.0:11211
       clients: ["{{ rack_network }}.0/24"]
       hash: one_at_a_time
+      # Caches hot keys. Set this only if all writes to these servers pass these nodes. Otherwise, clients can read old values.
+      coherence: fabric
       server:
         - {name: cache1, address: 10.0.1.11:11211}
         - {name: cache2, address: 10.0.1.12:11211}

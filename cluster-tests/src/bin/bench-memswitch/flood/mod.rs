@@ -119,9 +119,7 @@ fn run(way: Way, length: Duration) -> Result<f64, Failure> {
         _ => rack.configure(move |config| {
             config.dataplane.kernel_path = "require";
             config.pool[0].auto_eject = false;
-            if way == Way::Redirect {
-                config.pool[0].cache = "0".to_owned();
-            }
+            config.pool[0].coherence = (way == Way::Hit).then_some("node");
         }),
     };
     let rack = rack.build()?;

@@ -61,9 +61,7 @@ impl Arm {
         };
         let builder = builder.configure(move |config| {
             (config.dataplane.idle, config.dataplane.kernel_path) = (idle, kernel_path);
-            if !self.has_cache() {
-                config.pool[0].cache = "0".to_owned();
-            }
+            config.pool[0].coherence = self.has_cache().then_some("node");
         });
         builder.build()
     }
