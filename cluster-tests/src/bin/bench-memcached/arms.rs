@@ -12,21 +12,26 @@ pub(crate) enum Arm {
     Direct,
     /// Through twemproxy, with the keys of `miss`.
     Twemproxy,
-    /// Through SmartSwitch without its cache; no key is read twice in a short time.
+    /// Through a default pool, which has no cache. No key is read twice in a short time.
     Miss,
+    /// Like `miss`, but with `idle = "poll"`. It is measured only with a lone get.
+    Poll,
     /// Through twemproxy, with the keys of `hit`.
     TwemproxyHot,
-    /// Through SmartSwitch with its cache; every key is hot.
+    /// Through a default pool, with the keys of `hit`. Gets that wait together share a request.
+    Shared,
+    /// Through a pool with `coherence`, which caches. Every key is hot.
     Hit,
 }
 
 impl Arm {
     /// All, in the order in which they are measured.
-    pub(crate) const ALL: [Arm; 5] = [Arm::Direct, Arm::Twemproxy, Arm::Miss, Arm::TwemproxyHot, Arm::Hit];
+    pub(crate) const ALL: [Arm; 7] =
+        [Arm::Direct, Arm::Twemproxy, Arm::Miss, Arm::Poll, Arm::TwemproxyHot, Arm::Shared, Arm::Hit];
 
     /// Whether the clients read the few hot keys, and not the many cold ones.
     pub(crate) fn has_hot_keys(self) -> bool {
-        matches!(self, Arm::TwemproxyHot | Arm::Hit)
+        matches!(self, Arm::TwemproxyHot | Arm::Shared | Arm::Hit)
     }
 
     /// Returns the arm of twemproxy that has the same keys.
@@ -40,9 +45,11 @@ impl fmt::Display for Arm {
         f.pad(match self {
             Arm::Direct => "direct",
             Arm::Twemproxy => "twemproxy",
-            Arm::Miss => "SmartSwitch, miss",
+            Arm::Miss => "default, cold keys",
+            Arm::Poll => "polling, cold keys",
             Arm::TwemproxyHot => "twemproxy, hot keys",
-            Arm::Hit => "SmartSwitch, hit",
+            Arm::Shared => "default, hot keys",
+            Arm::Hit => "cache, hot keys",
         })
     }
 }

@@ -32,8 +32,20 @@ const SLICE: Duration = Duration::from_millis(1);
 /// As much time a forwarder may make up for that woke up late.
 const CREDIT: Duration = Duration::from_millis(5);
 
-/// The index of the slow copy.
-const SLOW: [(&str, Option<usize>); 3] = [("none", None), ("nearest", Some(0)), ("another", Some(1))];
+#[derive(Clone, Copy)]
+struct Row {
+    /// The index of the slow copy.
+    slow: Option<usize>,
+    /// Whether the pools have `coherence`, and so cache hot keys.
+    has_cache: bool,
+}
+
+const ROWS: [(&str, Row); 4] = [
+    ("none", Row { slow: None, has_cache: false }),
+    ("nearest", Row { slow: Some(0), has_cache: false }),
+    ("another", Row { slow: Some(1), has_cache: false }),
+    ("nearest, with a cache", Row { slow: Some(0), has_cache: true }),
+];
 const SHEET: Sheet<5> = Sheet {
     title: "Reads of keys with three copies, one of them three times slower (median, least..greatest)",
     arm: ("slow", "slow copy"),
@@ -47,8 +59,8 @@ const SHEET: Sheet<5> = Sheet {
 };
 
 pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
-    SHEET.measure(plan.rounds, &SLOW, |slow, _| {
-        let (nearest, fastest) = (sample(slow, "nearest", plan)?, sample(slow, "fastest", plan)?);
+    SHEET.measure(plan.rounds, &ROWS, |row, _| {
+        let (nearest, fastest) = (sample(row, "nearest", plan)?, sample(row, "fastest", plan)?);
         let ratio = fastest.rate() / nearest.rate();
         Ok([nearest.rate(), fastest.rate(), ratio, nearest.latency_us(0.99), fastest.latency_us(0.99)])
     })
@@ -57,10 +69,10 @@ pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
 /// Compares each kind of reads with an older binary.
 pub(crate) fn compare(versus: &mut Versus<'_>) {
     let order = Order::zipf(KEYS, 0.99, 1);
-    for (name, slow) in SLOW {
+    for (name, row) in ROWS {
         for reads in ["nearest", "fastest"] {
             versus.compare(&format!("copies: {reads}, slow copy: {name}"), versus.plan.warm_up, |binary| {
-                let (route, load) = start(slow, reads, binary, &order)?;
+                let (route, load) = start(row, reads, binary, &order)?;
                 Ok(Contender::with_closed_loop(vec![route.node.process_id()], route, load))
             });
         }
@@ -75,7 +87,7 @@ struct Route {
 }
 
 fn start<'a>(
-    slow: Option<usize>,
+    row: Row,
     reads: &str,
     binary: &Binary,
     order: &'a Order,
@@ -84,29 +96,31 @@ fn start<'a>(
     let mut copies = Vec::new();
     for index in 0..COPIES {
         let server = Service::memcached(&format!("copy{index}"), scratch.path())?;
-        let paced = paced(server.address(), if slow == Some(index) { SLOW_REPLY } else { REPLY })?;
+        let paced = paced(server.address(), if row.slow == Some(index) { SLOW_REPLY } else { REPLY })?;
         copies.push((server, paced));
     }
     let addresses: Vec<SocketAddrV4> = copies.iter().map(|(_, paced)| *paced).collect();
-    let node = node(reads, binary, scratch.path(), &addresses)?;
+    let keys = if row.has_cache { "coherence = \"node\"" } else { binary.uncached_pool() };
+    let node = node(reads, keys, binary, scratch.path(), &addresses)?;
     prefill(node.address(), KEYS)?;
     let target = Target { transport: Transport::Tcp, addresses: vec![node.address()], sockets: CONNECTIONS };
     let load = Closed::open(&target, order, CONNECTIONS)?;
     Ok((Route { node, _copies: copies, _scratch: scratch }, load))
 }
 
-fn sample(slow: Option<usize>, reads: &str, plan: &Plan) -> Result<Measured, Box<dyn Error>> {
+fn sample(row: Row, reads: &str, plan: &Plan) -> Result<Measured, Box<dyn Error>> {
     let order = Order::zipf(KEYS, 0.99, 1);
-    let (_route, mut load) = start(slow, reads, &Binary::measured()?, &order)?;
+    let (_route, mut load) = start(row, reads, &Binary::measured()?, &order)?;
     load.run(plan.warm_up + Duration::from_millis(500))?;
     let measured = load.run(plan.measure)?;
     load.finish()?;
     Ok(measured)
 }
 
-/// A node with a route to the copies. No key is hot, so that servers answer all reads.
+/// Starts a node with a route to the copies. Each pool gets the further `keys`.
 fn node(
     reads: &str,
+    keys: &str,
     binary: &Binary,
     folder: &Path,
     copies: &[SocketAddrV4],
@@ -118,7 +132,7 @@ fn node(
     );
     for (index, address) in copies.iter().enumerate() {
         config += &format!(
-            "[[pool]]\nname = \"copy{index}\"\nhot_threshold = 65535\nserver = [{{ name = \"mc\", address = \"{address}\" }}]\n"
+            "[[pool]]\nname = \"copy{index}\"\n{keys}\nserver = [{{ name = \"mc\", address = \"{address}\" }}]\n"
         );
     }
     Ok(binary.start("node", folder, listen, &config)?)

@@ -113,10 +113,10 @@ fn start_middle_box(
     servers: &[SocketAddrV4],
 ) -> Result<Option<Service>, RackError> {
     let (listen, side) = (free_address()?, free_address()?);
-    let node = |name: &str, keys| {
+    let node = |name: &str, keys: &str, sections: &str| {
         let keys = format!("listen = \"{listen}\"\nhash = \"{HASH}\"\n{keys}");
         let pool = proxied::pool("web", &keys, "mc", servers.iter().copied());
-        binary.start(name, directory, listen, &format!("[admin]\nlisten = \"{side}\"\n{pool}"))
+        binary.start(name, directory, listen, &format!("[admin]\nlisten = \"{side}\"\n{sections}\n{pool}"))
     };
     let service = match arm {
         Arm::Direct => return Ok(None),
@@ -129,9 +129,11 @@ fn start_middle_box(
             let arguments = ["-c", &file, "-a", "127.0.0.1", "-s", &side.port().to_string()];
             Service::start(&name, directory, listen, &find_program("nutcracker")?, &arguments)
         }
-        Arm::Miss => node("miss", "cache = 0"),
+        Arm::Miss => node("miss", binary.uncached_pool(), ""),
+        Arm::Poll => node("poll", binary.uncached_pool(), "[proxy]\nidle = \"poll\""),
+        Arm::Shared => node("shared", binary.uncached_pool(), ""),
         // Every key turns hot at its second request.
-        Arm::Hit => node("hit", "cache = \"256MiB\"\nhot_threshold = 2"),
+        Arm::Hit => node("hit", "coherence = \"node\"\ncache = \"256MiB\"\nhot_threshold = 2", ""),
     };
     service.map(Some)
 }

@@ -1,5 +1,5 @@
-//! `bench-memcached`: what memcached clients over TCP pay for a middle box on one core: twemproxy, or SmartSwitch with
-//! and without its cache, in front of two memcached servers; and no middle box at all. Besides: the node's own store beside
+//! `bench-memcached`: what memcached clients over TCP pay for a middle box on one core: twemproxy, or SmartSwitch by
+//! default and with its cache, in front of two memcached servers; and no middle box at all. Besides: the node's own store beside
 //! memcached's, when there is more data than memory; a pool that four racks share; reads of keys with copies of different
 //! strength; hot keys that the kernel answers; the hit ratio with a million keys; and all these workloads beside an older binary.
 //!
@@ -35,7 +35,7 @@ use indicatif::ProgressBar;
 use arms::Arm;
 use cores::Cores;
 use ground::{Ground, Servers};
-use point::Point;
+use point::{LONE_GET, Point};
 use results::{Results, Samples};
 use versus::Versus;
 
@@ -50,7 +50,7 @@ struct Arguments {
     /// Every combination of keys, values, connections and depth, not only chosen ones: about half an hour.
     #[arg(long)]
     full: bool,
-    /// Only this arm; may be repeated. The ratio of `miss` needs `twemproxy`, and that of `hit` needs `twemproxy-hot`.
+    /// Only this arm; may be repeated. The ratio of `miss` needs `twemproxy`, and those of `shared` and `hit` need `twemproxy-hot`.
     #[arg(long, value_enum)]
     only: Vec<Arm>,
     /// Only this part of it.
@@ -177,17 +177,25 @@ fn compare(
 fn measure(plan: &Plan, selection: &Selection, cores: &Cores) -> Result<Samples, Box<dyn Error>> {
     let points =
         Vec::from_iter(plan.points.iter().copied().filter(|point| selection.chooses(&point.to_string())));
-    let steps = plan.rounds * points.len() * plan.arms.len();
+    let arms = Vec::from_iter(plan.arms.iter().copied().filter(|arm| *arm != Arm::Poll));
+    let has_polling = plan.arms.contains(&Arm::Poll) && points.contains(&LONE_GET);
+    let steps = plan.rounds * (points.len() * arms.len() + usize::from(has_polling));
     let bar = Progress.bar("memcached", steps as u64);
     let mut samples = Samples::default();
     bar.set_message("filling the servers");
     let servers = Servers::start(&points, cores)?;
     for round in 0..plan.rounds {
         bar.set_message("starting middle boxes");
-        let ground =
-            Ground::build(&servers, &plan.arms, cores, |arm, error| samples.failures.add(arm, error))?;
+        let ground = Ground::build(&servers, &arms, cores, |arm, error| samples.failures.add(arm, error))?;
         for point in &points {
-            measure_point(round, *point, plan, &ground, &bar, &mut samples);
+            measure_point(round, *point, &arms, plan, &ground, &bar, &mut samples);
+            if has_polling && *point == LONE_GET {
+                // A polling node would take the core from the other middle boxes, so it runs only for its own measurement.
+                let arms = [Arm::Poll];
+                let ground =
+                    Ground::build(&servers, &arms, cores, |arm, error| samples.failures.add(arm, error))?;
+                measure_point(round, *point, &arms, plan, &ground, &bar, &mut samples);
+            }
         }
     }
     bar.finish_and_clear();
@@ -197,6 +205,7 @@ fn measure(plan: &Plan, selection: &Selection, cores: &Cores) -> Result<Samples,
 fn measure_point(
     round: usize,
     point: Point,
+    arms: &[Arm],
     plan: &Plan,
     ground: &Ground<'_>,
     bar: &ProgressBar,
@@ -204,7 +213,7 @@ fn measure_point(
 ) {
     let hot_order = point.order(true, round as u64);
     let cold_order = point.order(false, round as u64);
-    for arm in &plan.arms {
+    for arm in arms {
         let order = if arm.has_hot_keys() { &hot_order } else { &cold_order };
         bar.set_message(format!("{point}: {arm}"));
         if let Some(subject) = ground.subject(*arm) {

@@ -86,8 +86,8 @@ pub(crate) fn compare(versus: &mut Versus<'_>, cores: &Cores) -> Result<(), Box<
     let plan = versus.plan;
     let mut workloads = Vec::new();
     for &point in &plan.points {
-        for &arm in plan.arms.iter().filter(|arm| matches!(arm, Arm::Miss | Arm::Hit)) {
-            let name = format!("proxy: {point}: {}", if arm == Arm::Hit { "hit" } else { "miss" });
+        for &arm in plan.arms.iter().filter(|arm| matches!(arm, Arm::Miss | Arm::Shared | Arm::Hit)) {
+            let name = format!("proxy: {point}: {arm}");
             if versus.chooses(&name) {
                 workloads.push((name, point, arm));
             }

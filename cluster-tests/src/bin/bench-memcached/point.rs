@@ -26,6 +26,9 @@ const EXPONENT: f64 = 0.99;
 /// memory.
 const BYTES_UNDER_WAY: usize = 64 << 20;
 
+/// One client that waits for each reply.
+pub(crate) const LONE_GET: Point = Point::new(1, 32, 1, 1);
+
 /// One kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Point {

@@ -1,4 +1,5 @@
-//! One pool behind one or four proxies, as if each rack had its own: twemproxies, coherent nodes, or nodes with `coherence = "node"`.
+//! One pool behind one or four proxies, as if each rack had its own: twemproxies, default nodes, or nodes that cache with
+//! `coherence = "fabric"` or `"node"`.
 //!
 //! The total load is the same in all rows. All processes share the machine's cores, and the links between them have no delay.
 
@@ -29,11 +30,15 @@ const VOTERS: u64 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Twemproxy,
-    Node { coherence: &'static str },
+    /// A node without `coherence` caches nothing.
+    Node {
+        coherence: Option<&'static str>,
+    },
 }
 
-const COHERENT: Kind = Kind::Node { coherence: "fabric" };
-const FAST: Kind = Kind::Node { coherence: "node" };
+const DEFAULT: Kind = Kind::Node { coherence: None };
+const COHERENT: Kind = Kind::Node { coherence: Some("fabric") };
+const FAST: Kind = Kind::Node { coherence: Some("node") };
 
 /// How the requests are spread over the keys.
 #[derive(Clone, Copy, Debug)]
@@ -47,30 +52,35 @@ enum Popularity {
 /// The keys, the sets, the number of proxies, and their kind.
 type Row = (Popularity, Sets, u64, Kind);
 
-const ROWS: [(&str, Row); 19] = [
+const ROWS: [(&str, Row); 24] = [
     ("Zipf 1.0, sets after misses, 4 twemproxies", (Zipf(1.0), Sets::AfterMisses, 4, Kind::Twemproxy)),
     ("Zipf 1.0, sets after misses, 4 nodes", (Zipf(1.0), Sets::AfterMisses, 4, COHERENT)),
     ("Zipf 1.0, sets after misses, 4 nodes in the fast mode", (Zipf(1.0), Sets::AfterMisses, 4, FAST)),
     ("Zipf 1.0, 5 % sets, 1 twemproxy", (Zipf(1.0), MIXED, 1, Kind::Twemproxy)),
+    ("Zipf 1.0, 5 % sets, 1 node without a cache (default)", (Zipf(1.0), MIXED, 1, DEFAULT)),
     ("Zipf 1.0, 5 % sets, 1 node", (Zipf(1.0), MIXED, 1, COHERENT)),
     ("Zipf 1.0, 5 % sets, 4 twemproxies", (Zipf(1.0), MIXED, 4, Kind::Twemproxy)),
+    ("Zipf 1.0, 5 % sets, 4 nodes without a cache (default)", (Zipf(1.0), MIXED, 4, DEFAULT)),
     ("Zipf 1.0, 5 % sets, 4 nodes", (Zipf(1.0), MIXED, 4, COHERENT)),
     ("Zipf 1.0, 5 % sets, 4 nodes in the fast mode", (Zipf(1.0), MIXED, 4, FAST)),
     ("Zipf 1.2, 5 % sets, 1 twemproxy", (Zipf(1.2), MIXED, 1, Kind::Twemproxy)),
+    ("Zipf 1.2, 5 % sets, 1 node without a cache (default)", (Zipf(1.2), MIXED, 1, DEFAULT)),
     ("Zipf 1.2, 5 % sets, 1 node", (Zipf(1.2), MIXED, 1, COHERENT)),
     ("Zipf 1.2, 5 % sets, 4 twemproxies", (Zipf(1.2), MIXED, 4, Kind::Twemproxy)),
+    ("Zipf 1.2, 5 % sets, 4 nodes without a cache (default)", (Zipf(1.2), MIXED, 4, DEFAULT)),
     ("Zipf 1.2, 5 % sets, 4 nodes", (Zipf(1.2), MIXED, 4, COHERENT)),
     ("Zipf 1.2, 5 % sets, 4 nodes in the fast mode", (Zipf(1.2), MIXED, 4, FAST)),
     ("Zipf 1.2, sets after misses, 4 twemproxies", (Zipf(1.2), Sets::AfterMisses, 4, Kind::Twemproxy)),
     ("Zipf 1.2, sets after misses, 4 nodes", (Zipf(1.2), Sets::AfterMisses, 4, COHERENT)),
     ("Zipf 1.2, sets after misses, 4 nodes in the fast mode", (Zipf(1.2), Sets::AfterMisses, 4, FAST)),
     ("one key takes a third, 5 % sets, 4 twemproxies", (HotKey, MIXED, 4, Kind::Twemproxy)),
+    ("one key takes a third, 5 % sets, 4 nodes without a cache (default)", (HotKey, MIXED, 4, DEFAULT)),
     ("one key takes a third, 5 % sets, 4 nodes", (HotKey, MIXED, 4, COHERENT)),
     ("one key takes a third, 5 % sets, 4 nodes in the fast mode", (HotKey, MIXED, 4, FAST)),
 ];
 const SHEET: Sheet<5> = Sheet {
-    title: "One pool for one and four racks: a million keys of 100 bytes, 50,000 requests a second in all \
-            (median, least..greatest)",
+    title: "One pool for one and four racks: a million keys of 100 bytes, 50,000 requests a second in all; \
+            nodes have `coherence = \"fabric\"` unless the row says otherwise (median, least..greatest)",
     arm: ("kind", "load and proxies"),
     figures: [
         ("requests_per_s", "requests/s", 0),
@@ -140,7 +150,7 @@ struct Racks {
     fleet: Fleet,
 }
 
-/// Starts the processes of a row in a new network namespace, and loads them until all nodes cache.
+/// Starts the processes of a row in a new network namespace, and loads them until each node with a cache has a hit.
 fn start(
     (popularity, sets, count, kind): Row,
     binary: &Binary,
@@ -157,7 +167,11 @@ fn start(
         match kind {
             Kind::Twemproxy => twemproxies.push(start_twemproxy(&fleet, number, listen, &server)?),
             Kind::Node { coherence } => {
-                let keys = format!("listen = \"{listen}\"\ncoherence = \"{coherence}\"");
+                let cache = match coherence {
+                    Some(mode) => format!("coherence = \"{mode}\""),
+                    None => binary.uncached_pool().to_owned(),
+                };
+                let keys = format!("listen = \"{listen}\"\n{cache}");
                 start_node(&mut fleet, binary, number, &founders, &keys, &server);
             }
         }
@@ -178,7 +192,9 @@ fn start(
     clients.has_hot_key = matches!(popularity, HotKey);
     // A node caches only once it knows the other members of the pool.
     let deadline = Instant::now() + PATIENCE;
-    while let Some(node) = nodes.iter().find(|node| fleet.metric(**node, "hits") == 0.0) {
+    while kind != DEFAULT
+        && let Some(node) = nodes.iter().find(|node| fleet.metric(**node, "hits") == 0.0)
+    {
         if Instant::now() > deadline {
             return Err(format!("node {} caches nothing", id(*node)).into());
         }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::arms::Arm;
 use crate::hot_tcp;
 use crate::measure::Sample;
-use crate::point::{Point, bytes};
+use crate::point::{LONE_GET, Point, bytes};
 
 /// All rounds of everything.
 #[derive(Debug, Default)]
@@ -48,12 +48,14 @@ pub(crate) struct Results {
     pub(crate) failures: Vec<String>,
 }
 
-/// Both arms of SmartSwitch.
+/// The arms of SmartSwitch that are measured at each point.
 #[derive(Debug, Serialize)]
 pub(crate) struct Ratios {
-    /// Without its cache.
+    /// Cold keys, by default.
     pub(crate) miss: Option<Ratio>,
-    /// With its cache.
+    /// Hot keys, by default.
+    pub(crate) shared: Option<Ratio>,
+    /// Hot keys, with the cache.
     pub(crate) hit: Option<Ratio>,
 }
 
@@ -82,6 +84,8 @@ pub(crate) struct Row {
     pub(crate) rate: Spread,
     /// Median latency in microseconds.
     pub(crate) p50_us: Spread,
+    /// The median latency, relative to that of twemproxy in the same round.
+    pub(crate) p50_of_twemproxy: Option<Spread>,
     /// 99th percentile.
     pub(crate) p99_us: Spread,
     /// 99.9th percentile.
@@ -106,7 +110,8 @@ impl Samples {
     pub(crate) fn summarize(self, run: Run) -> Results {
         let rows: Vec<Row> = self.samples.iter().filter_map(|entry| self.row(entry)).collect();
         let ratio = |arm| Ratio::of(rows.iter().filter(|row| row.arm == arm));
-        let ratio_to_twemproxy = Ratios { miss: ratio(Arm::Miss), hit: ratio(Arm::Hit) };
+        let ratio_to_twemproxy =
+            Ratios { miss: ratio(Arm::Miss), shared: ratio(Arm::Shared), hit: ratio(Arm::Hit) };
         let failures = self.failures.lines();
         Results {
             run,
@@ -124,17 +129,18 @@ impl Samples {
 
     fn row(&self, ((point, arm), rounds): (&(Point, Arm), &Rounds<Sample>)) -> Option<Row> {
         let per_cpu_second = |sample: &Sample| Some(sample.middle_box?.per_cpu_second);
-        let relative = |base| rounds.relative(self.samples.get(&(*point, base))?, per_cpu_second);
+        let twemproxy = self.samples.get(&(*point, arm.baseline()));
         Some(Row {
             point: *point,
             arm: *arm,
             rate: rounds.spread(|sample| sample.rate)?,
             p50_us: rounds.spread(|sample| sample.p50_us)?,
+            p50_of_twemproxy: twemproxy.and_then(|base| rounds.relative(base, |sample| sample.p50_us)),
             p99_us: rounds.spread(|sample| sample.p99_us)?,
             p999_us: rounds.spread(|sample| sample.p999_us)?,
             hit_share: rounds.spread(|sample| sample.hit_share)?,
             per_cpu_second: rounds.spread(per_cpu_second),
-            of_twemproxy: relative(arm.baseline()),
+            of_twemproxy: twemproxy.and_then(|base| rounds.relative(base, per_cpu_second)),
             core_share: rounds.spread(|sample| Some(sample.middle_box?.core_share)),
         })
     }
@@ -157,7 +163,10 @@ impl Report for Results {
 
     fn sections(&self) -> Vec<Section> {
         vec![
-            Section::new("memcached-proxy", [self.ratio_table(), self.cost_table(), self.whole_table()]),
+            Section::new(
+                "memcached-proxy",
+                [self.ratio_table(), self.cost_table(), self.lone_get_table(), self.whole_table()],
+            ),
             Section::new("memcached-disk", self.disk.as_ref().map(Comparison::table)),
             Section::new("memcached-racks", self.racks.as_ref().map(Comparison::table)),
             Section::new("memcached-copies", self.copies.as_ref().map(Comparison::table)),
@@ -181,8 +190,8 @@ impl Results {
     fn ratio_table(&self) -> Table {
         let title = "Requests per CPU-second, relative to twemproxy, over all points";
         let mut table = Table::new(title, &["arm", "least", "at", "median", "points"]);
-        let Ratios { miss, hit } = &self.ratio_to_twemproxy;
-        for (arm, ratio) in [(Arm::Miss, miss), (Arm::Hit, hit)] {
+        let Ratios { miss, shared, hit } = &self.ratio_to_twemproxy;
+        for (arm, ratio) in [(Arm::Miss, miss), (Arm::Shared, shared), (Arm::Hit, hit)] {
             let Some(Ratio { min, min_at, median, points }) = ratio else { continue };
             table.row([
                 arm.to_string(),
@@ -203,10 +212,12 @@ impl Results {
             "conn",
             "depth",
             "twemproxy",
-            "miss",
+            "default, cold keys",
             "ratio",
             "twemproxy, hot keys",
-            "hit",
+            "default, hot keys",
+            "ratio",
+            "cache, hot keys",
             "ratio",
         ];
         let mut table = Table::new(title, &heads);
@@ -220,10 +231,26 @@ impl Results {
                 cost(Arm::Miss),
                 ratio(Arm::Miss),
                 cost(Arm::TwemproxyHot),
+                cost(Arm::Shared),
+                ratio(Arm::Shared),
                 cost(Arm::Hit),
                 ratio(Arm::Hit),
             ];
             table.row(cells(point).into_iter().chain(costs));
+        }
+        table
+    }
+
+    fn lone_get_table(&self) -> Table {
+        let title = "Median latency of a lone get (one connection, one get at a time, 32 B values)";
+        let mut table = Table::new(title, &["arm", "p50, us", "of twemproxy", "core"]);
+        for row in self.rows.iter().filter(|row| row.point == LONE_GET) {
+            table.row([
+                row.arm.to_string(),
+                row.p50_us.show(0),
+                show(row.p50_of_twemproxy.as_ref(), 2),
+                show(row.core_share.as_ref(), 2),
+            ]);
         }
         table
     }

@@ -43,6 +43,11 @@ impl Binary {
         Ok(Self { label: "new", path: smartswitch_binary()? })
     }
 
+    /// Returns the keys of a `[[pool]]` without a cache. The measured binary needs none, but release 0.8.0 caches by default.
+    pub(crate) fn uncached_pool(&self) -> &'static str {
+        if self.label == "old" { "cache = 0" } else { "" }
+    }
+
     /// Starts a node of this binary, like [`Service::node`].
     pub(crate) fn start(
         &self,

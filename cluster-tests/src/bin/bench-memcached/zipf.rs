@@ -1,4 +1,4 @@
-//! A million keys that are read by Zipf's law and sometimes written, through a node with the default cache: its hit ratio and CPU time.
+//! A million keys that are read by Zipf's law and sometimes written, through a default pool and through one that caches.
 
 use std::error::Error;
 use std::net::SocketAddrV4;
@@ -23,7 +23,8 @@ struct Load {
     exponent: f64,
     threads: usize,
     sets_percent: usize,
-    hot_threshold: u16,
+    /// The `hot_threshold` of a pool that caches. `None` for the default pool.
+    hot_threshold: Option<u16>,
 }
 
 impl Load {
@@ -35,7 +36,11 @@ impl Load {
         scratch: &Scratch,
     ) -> Result<Service, RackError> {
         let listen = free_address()?;
-        let keys = format!("listen = \"{listen}\"\nhot_threshold = {}\n", self.hot_threshold);
+        let cache = match self.hot_threshold {
+            Some(threshold) => format!("coherence = \"node\"\nhot_threshold = {threshold}"),
+            None => binary.uncached_pool().to_owned(),
+        };
+        let keys = format!("listen = \"{listen}\"\n{cache}");
         let pool = proxied::pool("web", &keys, "mc", [server.address()].into_iter());
         let config = format!(
             "[admin]\nlisten = \"{admin}\"\n[proxy]\nthreads = {}\nkernel_path = \"never\"\n{pool}",
@@ -49,24 +54,38 @@ impl Load {
     }
 }
 
-/// Has the default `hot_threshold`.
+/// Returns a load with 5 % sets, through a default pool.
 const fn mixed(exponent: f64, threads: usize) -> Load {
-    Load { exponent, threads, sets_percent: 5, hot_threshold: 8 }
+    Load { exponent, threads, sets_percent: 5, hot_threshold: None }
 }
 
-/// The last two rows compare a forwarded get with a set. Their keys are equally popular, so that hardly any is hot.
-const LOADS: [(&str, Load); 8] = [
-    ("Zipf 1.0, 5 % sets, 1 thread", mixed(1.0, 1)),
-    ("Zipf 1.0, 5 % sets, 8 threads", mixed(1.0, 8)),
-    ("Zipf 1.0, 5 % sets, 1 thread, hot_threshold = 3", Load { hot_threshold: 3, ..mixed(1.0, 1) }),
-    ("Zipf 1.0, 5 % sets, 8 threads, hot_threshold = 3", Load { hot_threshold: 3, ..mixed(1.0, 8) }),
-    ("Zipf 1.2, 5 % sets, 1 thread", mixed(1.2, 1)),
-    ("Zipf 1.2, 5 % sets, 8 threads", mixed(1.2, 8)),
-    ("uniform, only gets, 1 thread", Load { sets_percent: 0, ..mixed(0.0, 1) }),
-    ("uniform, only sets, 1 thread", Load { sets_percent: 100, ..mixed(0.0, 1) }),
+/// Like [`mixed`], but the pool caches, with the default `hot_threshold`.
+const fn cached(exponent: f64, threads: usize) -> Load {
+    Load { hot_threshold: Some(8), ..mixed(exponent, threads) }
+}
+
+/// The last three rows compare a forwarded get with a set. Their keys are equally popular, so that hardly any is hot.
+const LOADS: [(&str, Load); 11] = [
+    ("Zipf 1.0, 5 % sets, 1 thread, default", mixed(1.0, 1)),
+    ("Zipf 1.0, 5 % sets, 1 thread, cache", cached(1.0, 1)),
+    ("Zipf 1.0, 5 % sets, 8 threads, cache", cached(1.0, 8)),
+    (
+        "Zipf 1.0, 5 % sets, 1 thread, cache, hot_threshold = 3",
+        Load { hot_threshold: Some(3), ..mixed(1.0, 1) },
+    ),
+    (
+        "Zipf 1.0, 5 % sets, 8 threads, cache, hot_threshold = 3",
+        Load { hot_threshold: Some(3), ..mixed(1.0, 8) },
+    ),
+    ("Zipf 1.2, 5 % sets, 1 thread, default", mixed(1.2, 1)),
+    ("Zipf 1.2, 5 % sets, 1 thread, cache", cached(1.2, 1)),
+    ("Zipf 1.2, 5 % sets, 8 threads, cache", cached(1.2, 8)),
+    ("uniform, only gets, 1 thread, default", Load { sets_percent: 0, ..mixed(0.0, 1) }),
+    ("uniform, only gets, 1 thread, cache", Load { sets_percent: 0, ..cached(0.0, 1) }),
+    ("uniform, only sets, 1 thread, default", Load { sets_percent: 100, ..mixed(0.0, 1) }),
 ];
 const SHEET: Sheet<4> = Sheet {
-    title: "A million keys of 100 bytes, 50,000 requests a second, the default cache (median, least..greatest)",
+    title: "A million keys of 100 bytes, 50,000 requests a second; `cache` has `coherence = \"node\"` (median, least..greatest)",
     arm: ("load", "load"),
     figures: [
         ("requests_per_s", "requests/s", 0),

@@ -11,11 +11,11 @@ use serde::Serialize;
 use crate::Plan;
 use crate::replay::KeyLength::{Bytes, Mixed};
 use crate::replay::Traffic::{Hits, Redirects, Replies, Syslog};
-use crate::replay::{Case, NEVER_HOT, Replay, Samples};
+use crate::replay::{CACHE, Case, NEVER_HOT, Replay, Samples};
 
-const REDIRECT: Case =
-    Case::new("redirect, keys of 16 B", Redirects(Bytes(16))).with_setting("cache = \"0\"");
-const HIT: Case = Case::new("hit, keys of 16 B", Hits { keys: Bytes(16), value_bytes: 32 });
+const REDIRECT: Case = Case::new("redirect, keys of 16 B", Redirects(Bytes(16)));
+const HIT: Case =
+    Case::new("hit, keys of 16 B", Hits { keys: Bytes(16), value_bytes: 32 }).with_setting(CACHE);
 const FILTER: Case = Case::new("datagrams of syslog, filtered by a text", Syslog).with_pools(0);
 
 const CASES: [Case; 11] = [
@@ -23,12 +23,13 @@ const CASES: [Case; 11] = [
     Case::new("redirect, keys of 8 B", Redirects(Bytes(8))).with_setting(NEVER_HOT),
     Case::new("redirect, keys of 20 to 60 B", Redirects(Mixed)).with_setting(NEVER_HOT),
     Case::new("a server's reply passes", Replies),
-    Case::new("hit, keys of 8 B", Hits { keys: Bytes(8), value_bytes: 32 }),
+    Case::new("hit, keys of 8 B", Hits { keys: Bytes(8), value_bytes: 32 }).with_setting(CACHE),
     HIT,
-    Case::new("hit, keys of 20 to 60 B", Hits { keys: Mixed, value_bytes: 32 }),
-    Case::new("hit, keys of 100 B", Hits { keys: Bytes(100), value_bytes: 32 }),
-    Case::new("hit, keys of 250 B", Hits { keys: Bytes(250), value_bytes: 32 }),
-    Case::new("hit, keys of 16 B, values of 1024 B", Hits { keys: Bytes(16), value_bytes: 1024 }),
+    Case::new("hit, keys of 20 to 60 B", Hits { keys: Mixed, value_bytes: 32 }).with_setting(CACHE),
+    Case::new("hit, keys of 100 B", Hits { keys: Bytes(100), value_bytes: 32 }).with_setting(CACHE),
+    Case::new("hit, keys of 250 B", Hits { keys: Bytes(250), value_bytes: 32 }).with_setting(CACHE),
+    Case::new("hit, keys of 16 B, values of 1024 B", Hits { keys: Bytes(16), value_bytes: 1024 })
+        .with_setting(CACHE),
     FILTER,
 ];
 

@@ -14,18 +14,19 @@ use crate::replay::{Case, KeyLength, NEVER_HOT, Replay, Samples, Traffic};
 
 const GETS: Traffic = Traffic::Redirects(KeyLength::Mixed);
 
-const CASES: [Case; 4] = [
-    Case::new("redirect, cache on, keys of 20 to 60 B", GETS).with_setting(NEVER_HOT),
+const CASES: [Case; 5] = [
+    Case::new("redirect, keys of 20 to 60 B", GETS),
+    Case::new("redirect, keys of 20 to 60 B", GETS).with_setting(NEVER_HOT),
     Case::new("other traffic, no pool", Traffic::Other).with_pools(0),
     Case::new("other traffic, 1 pool", Traffic::Other),
     Case::new("other traffic, 8 pools", Traffic::Other).with_pools(8),
 ];
 /// The index of the case that other traffic is compared with.
-const ONE_POOL: usize = 2;
+const ONE_POOL: usize = 3;
 
 /// Times are for one packet, and figures that combine two times take them from the same round.
 const SHEET: Sheet<8> = Sheet {
-    title: "A node with default settings: nanoseconds of one core for a packet (net_pcap, 4096 frames, huge pages)",
+    title: "A node with default settings, unless the row names others: nanoseconds of one core for a packet (net_pcap, 4096 frames, huge pages)",
     arm: ("name", "traffic"),
     figures: [
         ("ns", "node", 0),

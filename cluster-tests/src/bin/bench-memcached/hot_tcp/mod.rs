@@ -44,11 +44,11 @@ const TURN: Duration = Duration::from_millis(40);
 /// Cold keys are measured this many times as long, because their differences are small.
 const COLD_TIMES: u32 = 3;
 
-/// The servers that are compared: memcached, twemproxy, and the node with each value of `kernel_path`.
-const ARMS: [&str; 5] = ["memcached", "twemproxy", "never", "auto", "xdp"];
+/// The servers that are compared: memcached, twemproxy, a default node, and a node that caches with each value of `kernel_path`.
+const ARMS: [&str; 6] = ["memcached", "twemproxy", "default", "never", "auto", "xdp"];
 
 const SHEET: Sheet<8> = Sheet {
-    title: "Gets over a link, with each `kernel_path` of the node (median, least..greatest)",
+    title: "Gets over a link: a default node, and one that caches with each `kernel_path` (median, least..greatest)",
     arm: ("arm", "answered by"),
     figures: [
         ("hot_cpu_us", "hot, CPU us", 2),
@@ -117,7 +117,7 @@ pub(crate) fn compare(versus: &mut Versus<'_>, cores: &Cores) {
         ("mixed", Order::zipf(COLD, 0.99, 1)),
         ("cold", Order::zipf(COLD, 0.0, 1)),
     ];
-    for mode in ["never", "auto", "xdp"] {
+    for mode in ["default", "never", "auto", "xdp"] {
         for (keys, order) in &orders {
             versus.compare_pair(&format!("hot-tcp: {mode}, {keys} keys"), HEATING, |[old, new]| {
                 // The first hosts go to the contender that ends last, because they hold the lock that makes other racks wait.
@@ -277,6 +277,12 @@ impl Arm {
 
 fn start(arm: &str, binary: &Binary, hosts: &Linked) -> Result<Process, Box<dyn Error>> {
     let [listen, server] = [&hosts.nodes, &hosts.clients].map(|host| SocketAddrV4::new(host.address, PORT));
+    let pool = |keys: &str| {
+        format!(
+            "[[pool]]\nname = \"web\"\nlisten = \"{listen}\"\nclients = [\"{NETWORK}\"]\n{keys}\n\
+             server = [{{ name = \"{server}\" }}]\n"
+        )
+    };
     Ok(match arm {
         "memcached" => hosts.memcached(&hosts.nodes, PORT)?,
         "twemproxy" => {
@@ -284,12 +290,10 @@ fn start(arm: &str, binary: &Binary, hosts: &Linked) -> Result<Process, Box<dyn 
             fs::write(&file, twemproxy::config(listen, [server]))?;
             hosts.serve(&hosts.nodes, PORT, "nutcracker", &["-c", &file.display().to_string()])?
         }
+        "default" => hosts.node_of(&binary.path, PORT, &pool(binary.uncached_pool()))?,
         mode => {
-            let sections = format!(
-                "[proxy]\nkernel_path = \"{mode}\"\n[[pool]]\nname = \"web\"\nlisten = \"{listen}\"\nclients = [\"{NETWORK}\"]\n\
-                 hot_threshold = 32\nserver = [{{ name = \"{server}\" }}]\n"
-            );
-            hosts.node_of(&binary.path, PORT, &sections)?
+            let pool = pool("coherence = \"node\"\nhot_threshold = 32");
+            hosts.node_of(&binary.path, PORT, &format!("[proxy]\nkernel_path = \"{mode}\"\n{pool}"))?
         }
     })
 }

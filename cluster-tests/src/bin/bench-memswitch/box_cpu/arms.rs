@@ -27,7 +27,6 @@ pub(super) enum MiddleBox {
     TwemproxyOnOwnHost,
     /// twemproxy on the host that also runs the rack's bridge.
     TwemproxyBesideBridge,
-    /// A node with default settings.
     Node(Form),
 }
 
@@ -57,9 +56,10 @@ impl MiddleBox {
     }
 
     /// Builds a rack with one client and two servers. A node already runs in it, but twemproxy does not.
-    pub(super) fn build_rack(self) -> Result<Rack, RackError> {
+    fn build_rack(self, has_cache: bool) -> Result<Rack, RackError> {
         let builder = Rack::builder("box-cpu").clients(1).servers(2);
         match self {
+            Self::Node(form) if has_cache => default_node::add_to(builder, form).caching().build(),
             Self::Node(form) => default_node::add_to(builder, form).build(),
             Self::TwemproxyOnOwnHost => builder.host(twemproxy::HOST).switch(SwitchProgram::Bridge).build(),
             Self::BridgeAlone | Self::TwemproxyBesideBridge => builder.switch(SwitchProgram::Bridge).build(),
@@ -132,28 +132,43 @@ impl Client {
 pub(super) struct Arm {
     pub(super) middle_box: MiddleBox,
     pub(super) client: Client,
+    /// Whether a node's pool has `coherence`. All other settings are the defaults.
+    pub(super) has_cache: bool,
 }
 
 impl Arm {
     /// All arms, in the order of their rows. Each twemproxy precedes the boxes that are compared with it.
-    const ALL: [Arm; 13] = [
+    const ALL: [Arm; 17] = [
         Arm::new(MiddleBox::TwemproxyOnOwnHost, Client::PipelinedTcp),
         Arm::new(MiddleBox::TwemproxyOnOwnHost, Client::Tcp),
         Arm::new(MiddleBox::Node(Form::Interface), Client::Tcp),
         Arm::new(MiddleBox::Node(Form::Interface), Client::Udp),
+        Arm::new(MiddleBox::Node(Form::Interface), Client::Tcp).with_cache(),
+        Arm::new(MiddleBox::Node(Form::Interface), Client::Udp).with_cache(),
         Arm::new(MiddleBox::Node(Form::OnePort), Client::Tcp),
         Arm::new(MiddleBox::Node(Form::OnePort), Client::Udp),
         Arm::new(MiddleBox::TwemproxyBesideBridge, Client::PipelinedTcp),
         Arm::new(MiddleBox::TwemproxyBesideBridge, Client::Tcp),
         Arm::new(MiddleBox::Node(Form::BesideBridge), Client::Tcp),
         Arm::new(MiddleBox::Node(Form::BesideBridge), Client::Udp),
+        Arm::new(MiddleBox::Node(Form::BesideBridge), Client::Tcp).with_cache(),
+        Arm::new(MiddleBox::Node(Form::BesideBridge), Client::Udp).with_cache(),
         Arm::new(MiddleBox::Node(Form::Switch), Client::Tcp),
         Arm::new(MiddleBox::Node(Form::Switch), Client::Udp),
         Arm::new(MiddleBox::BridgeAlone, Client::Udp),
     ];
 
     pub(super) const fn new(middle_box: MiddleBox, client: Client) -> Self {
-        Self { middle_box, client }
+        Self { middle_box, client, has_cache: false }
+    }
+
+    const fn with_cache(self) -> Self {
+        Self { has_cache: true, ..self }
+    }
+
+    /// Builds the rack of this arm's middle box.
+    pub(super) fn build_rack(self) -> Result<Rack, RackError> {
+        self.middle_box.build_rack(self.has_cache)
     }
 
     /// Returns the arms whose names contain one of the `patterns`, and the twemproxy without pipelining that each is compared with.
@@ -185,8 +200,9 @@ impl Arm {
 
     /// Returns the arm's name in a table that has only one transport.
     pub(super) fn row_name(self) -> String {
-        let name = self.middle_box.name();
-        if self.client == Client::PipelinedTcp { format!("{name}, with pipelining") } else { name.to_owned() }
+        let cache = if self.has_cache { ", with a cache" } else { "" };
+        let pipelining = if self.client == Client::PipelinedTcp { ", with pipelining" } else { "" };
+        format!("{}{cache}{pipelining}", self.middle_box.name())
     }
 
     /// Returns where the client sends its gets.

@@ -66,7 +66,7 @@ fn measure_arm(
     round: usize,
     samples: &mut Samples,
 ) -> Result<(), Box<dyn Error>> {
-    let rack = arm.middle_box.build_rack()?;
+    let rack = arm.build_rack()?;
     fill(&rack, &[COLD_KEYS])?;
     let twemproxy = arm.middle_box.start_twemproxy(&rack)?;
     let node = rack.switch_process_id();
@@ -79,7 +79,7 @@ fn measure_arm(
     control::slow_down_other_hosts(&rack)?;
     samples.control.insert(round, bench.cost(&workloads.cold, warm_up)?);
     control::restore_other_hosts(&rack)?;
-    let zipf_warm_up = if node.is_some() { CACHE_WARM_UP } else { warm_up };
+    let zipf_warm_up = if arm.has_cache { CACHE_WARM_UP } else { warm_up };
     samples.zipf.insert(round, bench.cost(&workloads.zipf, zipf_warm_up)?);
     Ok(())
 }

@@ -101,8 +101,8 @@ impl Flood {
         let mut table = Table::new(title, &heads);
         table.row(["no switch".to_owned(), self.direct.show(2), "-".to_owned(), "-".to_owned()]);
         for (name, all, alone) in [
-            ("redirect", &self.redirected, &self.redirect_capacity),
-            ("hit, 32 B values", &self.answered, &self.hit_capacity),
+            ("redirect, default", &self.redirected, &self.redirect_capacity),
+            ("hit, with a cache, 32 B values", &self.answered, &self.hit_capacity),
         ] {
             let ratio =
                 twemproxy.map_or("-".to_owned(), |capacity| format!("{:.1}", alone.median / capacity));

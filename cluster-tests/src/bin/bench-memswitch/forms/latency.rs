@@ -5,7 +5,7 @@ use std::net::SocketAddrV4;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cluster_tests::load::{Keys, Transport, ping};
+use cluster_tests::load::{Keys, Measured, Transport, ping};
 use cluster_tests::rack::{MEMCACHED_PORT, Rack};
 
 use super::bulk;
@@ -43,21 +43,28 @@ pub(super) struct BesideBulk {
 
 /// Returns the median latency of a get for a hot key over UDP. Without a node, the gets go straight to a server.
 pub(super) fn hot_get_us(rack: &Rack) -> Result<f64, Box<dyn Error>> {
-    let send_gets = |address, gets| rack.client(0).run(|| ping(Transport::Udp, address, HOT_KEYS, gets));
-    if rack.switch_process_id().is_none() {
-        let server = SocketAddrV4::new(rack.server(0).host.address, MEMCACHED_PORT);
-        send_gets(server, WARM_UP_GETS)?;
-        return Ok(send_gets(server, HOT_GETS)?.latency_us(0.5));
-    }
+    let address = match rack.switch_process_id() {
+        Some(_) => rack.vip(),
+        None => SocketAddrV4::new(rack.server(0).host.address, MEMCACHED_PORT),
+    };
+    send_hot_gets(rack, address, WARM_UP_GETS)?;
+    Ok(send_hot_gets(rack, address, HOT_GETS)?.latency_us(0.5))
+}
 
-    send_gets(rack.vip(), WARM_UP_GETS)?;
+/// Like [`hot_get_us`], but fails unless the node answers the gets from its cache.
+pub(super) fn cached_get_us(rack: &Rack) -> Result<f64, Box<dyn Error>> {
+    send_hot_gets(rack, rack.vip(), WARM_UP_GETS)?;
     let admin = rack.admin();
     let min_hits = admin.metrics()?.sum("pool_hits") + MIN_HIT_SHARE * HOT_GETS as f64;
-    let measured = send_gets(rack.vip(), HOT_GETS)?;
+    let measured = send_hot_gets(rack, rack.vip(), HOT_GETS)?;
     admin.wait_metrics("hits for the hot keys", METRICS_TIMEOUT, |metrics| {
         metrics.sum("pool_hits") >= min_hits
     })?;
     Ok(measured.latency_us(0.5))
+}
+
+fn send_hot_gets(rack: &Rack, address: SocketAddrV4, gets: usize) -> std::io::Result<Measured> {
+    rack.client(0).run(|| ping(Transport::Udp, address, HOT_KEYS, gets))
 }
 
 /// Measures gets over TCP at [`PROXY`], while the same client sends a plain transfer.

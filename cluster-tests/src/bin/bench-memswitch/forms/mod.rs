@@ -15,12 +15,11 @@ mod outage;
 
 use std::error::Error;
 
-use cluster_tests::RackError;
 use cluster_tests::bench::comparison::{Comparison, Sheet};
 use cluster_tests::bench::progress::Progress;
 use cluster_tests::bench::rounds::Rounds;
 use cluster_tests::bench::spread::Spread;
-use cluster_tests::rack::{Form, Rack, SwitchProgram};
+use cluster_tests::rack::{Form, Rack, RackBuilder, SwitchProgram};
 
 use crate::rack::fill;
 use crate::{Plan, default_node, twemproxy};
@@ -28,12 +27,24 @@ use crate::{Plan, default_node, twemproxy};
 /// The host that receives the plain traffic.
 const RECEIVER: &str = "receiver";
 
-/// The name of each arm, and the form of its node. The first arm has no node, and the others are compared with it.
-const ARMS: [(&str, Option<Form>); 4] = [
-    ("a Linux bridge alone", None),
-    ("the node as the switch", Some(Form::Switch)),
-    ("the node beside a bridge", Some(Form::BesideBridge)),
-    ("the node at an interface", Some(Form::Interface)),
+/// What serves the pool of a rack.
+#[derive(Clone, Copy)]
+enum Arm {
+    BridgeAlone,
+    Default(Form),
+    /// A node whose pool has `coherence`. Only its hot gets are measured.
+    Caching(Form),
+}
+
+/// The other arms are compared with the first one.
+const ARMS: [(&str, Arm); 7] = [
+    ("a Linux bridge alone", Arm::BridgeAlone),
+    ("the node as the switch", Arm::Default(Form::Switch)),
+    ("the node as the switch, with a cache", Arm::Caching(Form::Switch)),
+    ("the node beside a bridge", Arm::Default(Form::BesideBridge)),
+    ("the node beside a bridge, with a cache", Arm::Caching(Form::BesideBridge)),
+    ("the node at an interface", Arm::Default(Form::Interface)),
+    ("the node at an interface, with a cache", Arm::Caching(Form::Interface)),
 ];
 
 const SHEET: Sheet<9> = Sheet {
@@ -54,9 +65,9 @@ const SHEET: Sheet<9> = Sheet {
 
 /// The figures of one arm in one round.
 struct Sample {
-    /// `None` if the arm has no node.
+    /// `None` if the arm has no node, or one that caches.
     outages: Option<outage::Outages>,
-    /// `None` if plain traffic does not pass the host of the node.
+    /// `None` if plain traffic does not pass the host of the node, or if the node caches.
     plain: Option<PlainTraffic>,
     hot_get_us: f64,
 }
@@ -75,9 +86,14 @@ pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
     let bar = Progress.bar("forms", (plan.rounds * ARMS.len()) as u64);
     let mut samples = ARMS.map(|_| Rounds::default());
     for round in 0..plan.rounds {
-        for ((name, form), rounds) in ARMS.into_iter().zip(&mut samples) {
+        for ((name, arm), rounds) in ARMS.into_iter().zip(&mut samples) {
             bar.set_message(name);
-            rounds.insert(round, sample(form).map_err(|error| format!("{name}: {error}"))?);
+            let sample = match arm {
+                Arm::BridgeAlone => sample(None),
+                Arm::Default(form) => sample(Some(form)),
+                Arm::Caching(form) => sample_with_cache(form),
+            };
+            rounds.insert(round, sample.map_err(|error| format!("{name}: {error}"))?);
             bar.inc(1);
         }
     }
@@ -88,7 +104,7 @@ pub(crate) fn measure(plan: &Plan) -> Result<Comparison, Box<dyn Error>> {
 }
 
 fn sample(form: Option<Form>) -> Result<Sample, Box<dyn Error>> {
-    let rack = build_rack(form)?;
+    let rack = builder(form).build()?;
     fill(&rack, &[latency::COLD_KEYS, latency::HOT_KEYS])?;
     // Without a node, twemproxy serves the pool over TCP, on the same host and at the same address.
     let _twemproxy = match form {
@@ -109,11 +125,17 @@ fn sample(form: Option<Form>) -> Result<Sample, Box<dyn Error>> {
     Ok(Sample { outages, plain, hot_get_us })
 }
 
-fn build_rack(form: Option<Form>) -> Result<Rack, RackError> {
+fn sample_with_cache(form: Form) -> Result<Sample, Box<dyn Error>> {
+    let rack = builder(Some(form)).caching().build()?;
+    fill(&rack, &[latency::HOT_KEYS])?;
+    Ok(Sample { outages: None, plain: None, hot_get_us: latency::cached_get_us(&rack)? })
+}
+
+fn builder(form: Option<Form>) -> RackBuilder {
     let builder = Rack::builder("forms").clients(1).servers(2).host(RECEIVER);
     match form {
-        Some(form) => default_node::add_to(builder, form).build(),
-        None => builder.switch(SwitchProgram::Bridge).build(),
+        Some(form) => default_node::add_to(builder, form),
+        None => builder.switch(SwitchProgram::Bridge),
     }
 }
 

@@ -29,15 +29,19 @@ const TESTPMD_PERIODS: usize = 2;
 /// Enough pages of 2 MiB for each of the programs.
 const HUGE_PAGES: u32 = 320;
 
+/// The setting with which a pool caches hot keys.
+pub(crate) const CACHE: &str = "coherence = \"node\"";
 /// The setting with which the cache counts gets, but no key becomes hot. The file repeats each key hundreds of times a second.
-pub(crate) const NEVER_HOT: &str = "hot_threshold = 65535";
+pub(crate) const NEVER_HOT: &str = "coherence = \"node\"\nhot_threshold = 65535";
+/// Release 0.8.0 caches by default. With this setting, it does the work of today's default.
+const OLD_DEFAULT: &str = "cache = 0";
 
 /// A configuration and its traffic.
 pub(crate) struct Case {
     pub(crate) label: &'static str,
     pub(crate) traffic: Traffic,
     pub(crate) pools: u8,
-    /// A line for each `[[pool]]` that replaces a default.
+    /// Lines for each `[[pool]]` that replace defaults.
     pub(crate) setting: Option<&'static str>,
 }
 
@@ -58,7 +62,7 @@ impl Case {
     /// Returns the name of the case's row, which includes its setting.
     pub(crate) fn name(&self) -> String {
         match self.setting {
-            Some(setting) => format!("{}, `{setting}`", self.label),
+            Some(setting) => format!("{}, `{}`", self.label, setting.replace('\n', "`, `")),
             None => self.label.to_owned(),
         }
     }
@@ -112,15 +116,17 @@ impl Replay {
         if let Traffic::Hits { keys, value_bytes } = case.traffic {
             self.store_values(keys, value_bytes)?;
         }
-        let configuration = node::configuration(case, [&source, &sink], &self.rack.server(0).host);
-        let measure_node = |binary| {
+        let measure_node = |binary, default_setting| {
+            let setting = case.setting.unwrap_or(default_setting);
+            let configuration =
+                node::configuration(case, setting, [&source, &sink], &self.rack.server(0).host);
             node::measure(&self.rack, binary, &configuration, case.traffic.counter())
                 .map_err(|error| format!("{}: {error}", case.label))
         };
         samples.floor_ns.push(self.floor.measure(case.traffic, [&source, &sink])?);
-        samples.node.push(measure_node(&self.binary)?);
+        samples.node.push(measure_node(&self.binary, "")?);
         if let Some(old_binary) = &self.old_binary {
-            samples.old_ns.push(measure_node(old_binary)?.ns);
+            samples.old_ns.push(measure_node(old_binary, OLD_DEFAULT)?.ns);
         }
         Ok(())
     }

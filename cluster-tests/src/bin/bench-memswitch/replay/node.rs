@@ -31,8 +31,8 @@ pub(crate) struct Period {
     pub(crate) counters: BTreeMap<String, u64>,
 }
 
-/// Returns the node's configuration. Hits need the real `server`, whose link then replaces the device `sink`.
-pub(super) fn configuration(case: &Case, [source, sink]: [&str; 2], server: &Host) -> String {
+/// Returns the node's configuration, with `setting` in each pool. Hits need the real `server`, whose link then replaces the device `sink`.
+pub(super) fn configuration(case: &Case, setting: &str, [source, sink]: [&str; 2], server: &Host) -> String {
     let has_server = matches!(case.traffic, Traffic::Hits { .. });
     let out = if has_server { format!("net_af_packet0,iface={}", server.port) } else { sink.to_owned() };
     let server_port = if matches!(case.traffic, Traffic::Replies) { "in" } else { "out" };
@@ -44,7 +44,6 @@ pub(super) fn configuration(case: &Case, [source, sink]: [&str; 2], server: &Hos
     );
     for pool in 0..case.pools {
         let vip = Ipv4Addr::from_bits(VIP.to_bits() + u32::from(pool));
-        let setting = case.setting.unwrap_or_default();
         text +=
             &format!("[[pool]]\nname = 'pool{pool}'\nvip = '{vip}'\nclients = ['10.77.0.0/24']\n{setting}\n");
         let numbers = pool * SERVERS_PER_POOL..(pool + 1) * SERVERS_PER_POOL;
