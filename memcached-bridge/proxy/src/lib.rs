@@ -59,7 +59,8 @@
 //! | requests of a client without a reply | [`MAX_PIPELINE`] | its next requests are not read |
 //! | keys whose values a client waits for | [`FIRST_KEYS`] to [`MAX_KEYS`], or those of one request | its next requests are not read |
 //! | unsent output of a client | [`MAX_UNSENT`] | its next requests are not read, and the server's connection is detached (`reply::flow_control`) |
-//! | buffered replies of a thread | half of [`MAX_HELD_REPLIES`] | gets of large values wait, and clients that read nothing are closed (`clients::memory`): `cut_slow` |
+//! | buffered and expected replies of a thread | half of [`MAX_HELD_REPLIES`] | gets with large replies wait, and clients that read nothing are closed (`clients::memory`): `cut_slow` |
+//! | buffered replies of a thread | three quarters of [`MAX_HELD_REPLIES`] | servers are read only as fast as clients can take their replies (`reply::early`) |
 //! | buffered replies of a thread, if waiting does not help | [`MAX_HELD_REPLIES`] | the client with the most bytes for the longest time is closed: `cut_slow` |
 //! | total size of the replies to one shared request | [`MAX_HELD_REPLIES`] | further gets wait for the next request |
 //! | keys whose gets are shared, by connection | 1,024 | gets of others are sent one by one |
@@ -424,7 +425,7 @@ impl Proxy {
         );
         // Count at most one tick against clients that do not read. If this tick is late, the thread was stalled, which is not their fault.
         self.clients.disconnect_non_readers(TICK.saturating_sub(self.next_tick.since(now)));
-        self.clients.recheck_deferred();
+        self.clients.recheck_memory_waiters();
         if self.clients.has_ample_memory() {
             self.servers.large_keys.clear();
         }
@@ -466,7 +467,7 @@ impl Proxy {
                 self.resume_client(id, sink);
             } else if self.routes.refills.is_due(self.servers.now) {
                 self.router(sink).begin_refill();
-            } else if !self.clients.resume_memory_waiter(sink) {
+            } else if !self.flow_control().resume_early() && !self.clients.resume_memory_waiter(sink) {
                 break;
             }
         }

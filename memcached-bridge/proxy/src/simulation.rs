@@ -7,6 +7,7 @@
 mod crowd;
 mod history;
 mod impatient;
+mod multi_gets;
 mod world;
 
 use test_kit::size::sized;

@@ -14,6 +14,7 @@ use super::late_writes::WriteTimer;
 use super::long_get::LongGet;
 use super::lookahead::Lookahead;
 use super::queue::Queue;
+use super::reservation::ReplySizes;
 use crate::buffer::{Buffer, BufferPool};
 use crate::failure::Failure;
 use crate::frontend::Frontend;
@@ -90,6 +91,8 @@ pub(crate) struct Reply {
     held: Vec<u8>,
     /// The number of keys that the request fetches from servers.
     keys: u32,
+    /// The position of the request among those of all clients of the thread. It is 0 while the request is being sent.
+    number: u64,
     done: bool,
 }
 
@@ -163,8 +166,10 @@ pub(crate) struct Client {
     pub(super) unread_for: Duration,
     /// The last time at which the client accepted some output, however little.
     pub(crate) last_sent: Nanos,
-    /// The memory in bytes that is reserved for the reply to a get that had to wait for memory. It is released when the reply arrives.
+    /// The memory in bytes that is [reserved](super::reservation) for the replies to the client's pending gets.
     pub(super) reserved_bytes: usize,
+    /// The total size of the values that are known to be large, if the next request is a get that has had to wait for memory.
+    pub(super) large_bytes: usize,
     /// The rate limiter for the client's requests, if it has one.
     pub(crate) bucket: Option<Arc<TokenBucket>>,
     /// The state of the client's login.
@@ -195,11 +200,15 @@ pub(crate) struct ClientContext {
     /// The total size of the replies that are buffered for all clients.
     pub(crate) held_bytes: usize,
     /// The limit for `held_bytes`. Above it, clients are disconnected.
-    pub(super) max_held_bytes: usize,
+    pub(crate) max_held_bytes: usize,
     /// The part of `held_bytes` that is in output buffers, ready to be sent.
     pub(super) unsent_bytes: usize,
-    /// The memory that is reserved for the replies of clients that have waited for memory.
-    pub(super) reserved_bytes: usize,
+    /// The memory that is [reserved](super::reservation) for the replies to pending gets.
+    pub(crate) reserved_bytes: usize,
+    /// The recent sizes of the replies to multi-gets, indexed by the client's pool.
+    pub(super) reply_sizes: Vec<ReplySizes>,
+    /// The number of the latest request of any client.
+    pub(super) last_request: u64,
     /// Clients that may be ready to be closed or handed over.
     pub(crate) finished: Vec<ClientId>,
     /// Whether the node is shutting down. Clients are then closed as soon as they are idle.
@@ -246,6 +255,7 @@ impl Client {
             unread_for: Duration::ZERO,
             last_sent: now,
             reserved_bytes: 0,
+            large_bytes: 0,
             bucket: None,
             sasl: SaslState::default(),
             is_counted: false,
@@ -283,8 +293,16 @@ impl Client {
         self.input_state = if len > 0 { InputState::Discard(len) } else { InputState::Requests };
     }
 
-    /// Resets the per-request state after a request has been consumed.
-    pub(crate) fn finish_request(&mut self, now: Nanos) {
+    /// Notes that a request has been consumed. If its reply is pending, numbers the request and reserves memory for the reply.
+    #[inline]
+    pub(crate) fn finish_request(&mut self, now: Nanos, context: &mut ClientContext) {
+        let mut keys = 0;
+        if let Some(reply) = self.queue.back_mut().filter(|reply| reply.number == 0) {
+            context.last_request += 1;
+            reply.number = context.last_request;
+            keys = reply.keys;
+        }
+        self.reserve_memory(keys, context);
         self.is_counted = false;
         self.clearing = None;
         self.progress = Progress::new(now);
@@ -300,9 +318,19 @@ impl Client {
         slot.behind(self.front) < self.queue.len()
     }
 
-    /// Whether the reply in `slot` is the oldest pending one, and the output buffer has room.
-    pub(super) fn is_ready_for(&self, slot: ReplySlot) -> bool {
-        slot == self.front && !self.is_full()
+    /// Whether the reply in `slot` is the oldest pending one.
+    pub(super) fn is_next(&self, slot: ReplySlot) -> bool {
+        slot == self.front
+    }
+
+    /// Returns the position among all requests of the thread of the one whose reply is pending in `slot`.
+    pub(crate) fn request_number(&self, slot: ReplySlot) -> Option<u64> {
+        self.queue.get(slot.behind(self.front)).map(|reply| reply.number)
+    }
+
+    /// Returns the number of keys that the client's pending requests fetch from servers.
+    pub(super) fn pending_keys(&self) -> u32 {
+        self.keys
     }
 
     /// Whether the client has reached its limit of pending requests, pending keys or unsent bytes.
@@ -346,9 +374,6 @@ impl Client {
     pub(crate) fn hold_bytes(&mut self, bytes: usize, context: &mut ClientContext) {
         self.held_bytes += bytes;
         context.held_bytes += bytes;
-        if self.has_backlog() {
-            self.end_reservation(context);
-        }
     }
 
     /// Subtracts `bytes` from the memory that the client's buffered replies use.
@@ -475,6 +500,8 @@ impl Client {
         if !self.is_full() {
             return Flow::Continue;
         }
+        // Flow control bounds the rest of a slow client's replies. A reservation would keep others waiting for as long as it reads.
+        self.end_reservation(context);
         self.window = FIRST_KEYS;
         if self.wait == Wait::No {
             self.wait = Wait::Replies;
@@ -533,8 +560,8 @@ impl Client {
 
     /// Removes the completed replies from the front of the queue, and moves the buffered bytes of the following ones to the output.
     fn advance(&mut self, id: ClientId, context: &mut ClientContext) {
-        self.end_reservation(context);
         while let Some(done) = self.queue.pop_front_if(|reply| reply.done) {
+            self.release_reservation(done.keys, self.front_bytes, context);
             self.keys -= done.keys;
             self.window = MAX_KEYS.min(self.window + u32::from(done.keys > 0));
             self.front = self.front.next();

@@ -1,23 +1,23 @@
 //! Backpressure for many clients at once: replies wait while a thread buffers too much for its clients.
 //!
 //! The hot-key cache and shared gets can produce replies much faster than clients read them, and so can a server with a fast link. So the
-//! total size of the buffered replies decides what has to wait:
+//! total size of the buffered replies, and of the memory that is [reserved](super::reservation) for expected ones, decides what has to wait:
 //!
-//! | buffered share of [`max_held_replies`](crate::max_held_replies) | effect above that share |
+//! | share of [`max_held_replies`](crate::max_held_replies) | effect above that share |
 //! |---|---|
-//! | a half | a get waits if its value is known to be large, or if its client has a backlog; a large reply to a joined get is deferred |
-//! | three quarters | multi-gets wait too, and a server's connection is paused when it adds to a client's backlog |
-//! | all | clients are closed |
+//! | a half, buffered or reserved | a multi-get waits if its reply is likely to be large, or if its client has a backlog |
+//! | a half, buffered | so does a lone get; a large reply to a joined get is deferred |
+//! | three quarters, reserved | all multi-gets wait |
+//! | three quarters, buffered | all multi-gets wait; a server's connection is paused when it adds to a client's backlog, or its reply is [early](crate::reply::early) |
+//! | all, buffered | clients are closed |
 //!
 //! A client has a *backlog* if at least `LARGE_REPLY` bytes are buffered for it. A *joined* get is one that shares the reply to another
 //! get. A *deferred* reply has been read from its server but not delivered, so the requests behind it do not wait. All deferred replies
 //! with the same value share one copy of it.
 //!
-//! A client that resumes reserves the expected size of its reply. Otherwise all waiting clients would resume before the first reply used any memory.
-//!
-//! Replies that wait behind an earlier reply use memory too, but no client can read them yet, so waiting would not free that memory. Paused
-//! connections and deferred replies therefore always resume while little output is ready to be sent. Clients that read nothing for
-//! [`MAX_UNREAD`] are closed if they keep others waiting.
+//! Replies that wait behind an earlier reply use memory too, but no client can read them yet. So connections that are paused for a backlog,
+//! and deferred replies, always resume while little output is ready to be sent. Clients that read nothing for [`MAX_UNREAD`] are closed if
+//! they keep others waiting.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -39,7 +39,10 @@ const MAX_CHECKS_PER_EVENT: usize = 32;
 /// The server connections, replies and clients that wait until the thread buffers less for its clients.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryWaiters {
+    /// The connections that are paused until clients have read.
     backends: Vec<BackendId>,
+    /// The connections that are paused because their next reply is [early](crate::reply::early).
+    pub(crate) early_backends: Vec<BackendId>,
     /// The replies whose delivery is postponed until memory is free. One that cannot be delivered yet moves to the back. That does not
     /// reorder a client's replies, because [`Clients::is_due`] accepts only the client's next one.
     replies: VecDeque<Box<DeferredReply>>,
@@ -49,8 +52,8 @@ pub(crate) struct MemoryWaiters {
     end_of_pass: usize,
     /// The distinct values in `replies`, each stored once. They count towards the thread's buffered bytes.
     values: BTreeSet<Arc<[u8]>>,
-    /// The clients whose get waits, each with the expected size of its reply in bytes.
-    clients: VecDeque<(ClientId, usize)>,
+    /// The clients whose get waits.
+    clients: VecDeque<ClientId>,
 }
 
 /// A reply whose delivery is postponed until there is memory for its client's copy. Only gets that share one server request have such replies.
@@ -70,7 +73,10 @@ struct DeferredReply {
 impl MemoryWaiters {
     #[inline]
     fn is_empty(&self) -> bool {
-        self.backends.is_empty() && self.replies.is_empty() && self.clients.is_empty()
+        self.backends.is_empty()
+            && self.early_backends.is_empty()
+            && self.replies.is_empty()
+            && self.clients.is_empty()
     }
 }
 
@@ -82,7 +88,7 @@ impl DeferredReply {
 
 impl ClientContext {
     #[inline]
-    fn is_half_full(&self) -> bool {
+    pub(crate) fn is_half_full(&self) -> bool {
         self.held_bytes > self.max_held_bytes / 2
     }
 
@@ -97,6 +103,10 @@ impl ClientContext {
         self.held_bytes > self.max_held_bytes / 4 * 3
     }
 
+    pub(super) fn is_nearly_reserved(&self) -> bool {
+        self.reserved_bytes > self.max_held_bytes / 4 * 3
+    }
+
     /// Whether so much output is unsent that waiting for clients to read it will free memory.
     fn has_much_unsent(&self) -> bool {
         self.unsent_bytes > self.max_held_bytes / 8
@@ -107,26 +117,21 @@ impl Client {
     pub(crate) fn has_backlog(&self) -> bool {
         self.held_bytes >= LARGE_REPLY
     }
-
-    pub(super) fn end_reservation(&mut self, context: &mut ClientContext) {
-        context.reserved_bytes -= std::mem::take(&mut self.reserved_bytes);
-    }
 }
 
 impl Clients {
-    /// Whether memory is so short that a client's get may have to wait. If memory is reserved for this client, only buffered replies count,
-    /// and reserved memory does not.
+    /// Whether memory is so short that a get may have to wait.
     #[inline]
-    pub(crate) fn is_short_of_memory(&self, id: ClientId) -> bool {
-        self.context.is_half_taken() && (self.table[id].reserved_bytes == 0 || self.context.is_half_full())
+    pub(crate) fn is_short_of_memory(&self) -> bool {
+        self.context.is_half_taken()
     }
 
-    /// Stops reading a client until the thread has memory for a reply of `reply_len` bytes.
-    pub(crate) fn wait_for_memory(&mut self, id: ClientId, reply_len: usize) {
+    /// Stops reading a client until the thread has memory for its get. `large_bytes` is the total size of the values that are known to be large.
+    pub(crate) fn wait_for_memory(&mut self, id: ClientId, large_bytes: usize) {
         let client = &mut self.table[id];
         client.wait = Wait::Memory;
-        client.end_reservation(&mut self.context);
-        self.memory_waiters.clients.push_back((id, reply_len));
+        client.large_bytes = large_bytes;
+        self.memory_waiters.clients.push_back(id);
     }
 
     /// Returns `true` if the caller must pause `backend`, because memory is nearly full and much is buffered for client `id`. The
@@ -206,19 +211,16 @@ impl Clients {
         if self.context.is_half_taken() {
             return false;
         }
-        let Some((id, reply_len)) = self.memory_waiters.clients.pop_front() else { return false };
-        if let Some(client) = self.table.get_mut(id) {
-            client.reserved_bytes += reply_len;
-            self.context.reserved_bytes += reply_len;
-        }
+        let Some(id) = self.memory_waiters.clients.pop_front() else { return false };
         self.wake(id, Wait::Memory);
         true
     }
 
     /// Makes the next search check all postponed replies instead of a few. It is called on each timer tick, so a deliverable reply waits at
-    /// most one tick.
-    pub(crate) fn recheck_deferred(&mut self) {
+    /// most one tick. Also makes the connections with an early reply check again whether they may stay paused.
+    pub(crate) fn recheck_memory_waiters(&mut self) {
         let waiters = &mut self.memory_waiters;
+        self.context.released.append(&mut waiters.early_backends);
         waiters.end_of_pass = waiters.checked_replies + waiters.replies.len();
     }
 
@@ -239,15 +241,19 @@ impl Clients {
 
     /// Whether a postponed reply can leave the list: its client needs it next and has buffer space, or has disconnected.
     fn is_due(&self, reply: &DeferredReply) -> bool {
-        let Some(client) = self.get(reply.client) else { return true };
-        match reply.request.owner {
-            Owner::Client { slot, .. } => client.is_ready_for(slot),
-            Owner::Part(part) => self
-                .gathers
-                .get(part.gather)
-                .is_none_or(|gather| client.is_ready_for(gather.slot) && gather.is_ready_for(part.part)),
-            _ => true,
-        }
+        self.get(reply.client).is_none_or(|client| !client.is_full() && !self.is_early(reply.request.owner))
+    }
+
+    /// Whether a reply for `owner` would have to be buffered, because its client needs another reply first.
+    pub(crate) fn is_early(&self, owner: Owner) -> bool {
+        let (client, slot, is_parts_turn) = match owner {
+            Owner::Client { client, slot } => (client, slot, true),
+            Owner::Part(part) if let Some(gather) = self.gathers.get(part.gather) => {
+                (gather.client, gather.slot, gather.is_ready_for(part.part))
+            }
+            _ => return false,
+        };
+        self.get(client).is_some_and(|client| !(client.is_next(slot) && is_parts_turn))
     }
 
     fn pass_deferred(&mut self, reply: DeferredReply, sink: &mut dyn Transmit) {
@@ -294,7 +300,9 @@ impl Clients {
                 still_bytes += client.held_bytes;
             }
         }
-        if self.memory_waiters.is_empty() || still_bytes <= self.context.unsent_bytes / 4 * 3 {
+        // If others wait for reserved memory, closing a client with little output would not help them.
+        let is_cause = self.context.is_half_full() || still_bytes > self.context.max_held_bytes / 16;
+        if self.memory_waiters.is_empty() || !is_cause || still_bytes <= self.context.unsent_bytes / 4 * 3 {
             return;
         }
         for id in still {

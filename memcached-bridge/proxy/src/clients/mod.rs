@@ -11,6 +11,7 @@ pub(crate) mod lookahead;
 pub(crate) mod memory;
 pub(crate) mod misses;
 mod queue;
+pub(crate) mod reservation;
 pub(crate) mod sasl;
 
 use std::borrow::Cow;
@@ -31,6 +32,7 @@ use crate::{Action, max_held_replies};
 use client::{Client, ClientContext, ClientId, Flow, InputState, Transmit, Wait};
 use gather::{Gathers, HalfItem};
 use memory::MemoryWaiters;
+use reservation::ReplySizes;
 
 /// The interval between two searches for stalled clients.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,9 +84,12 @@ impl IndexMut<ClientId> for Clients {
 
 impl Clients {
     pub(crate) fn new(requests: Vec<Arc<RequestCounts>>) -> Self {
-        let misses_on_error = vec![0; requests.len()];
-        let context =
-            ClientContext { misses_on_error, max_held_bytes: max_held_replies(), ..ClientContext::default() };
+        let context = ClientContext {
+            misses_on_error: vec![0; requests.len()],
+            reply_sizes: vec![ReplySizes::default(); requests.len()],
+            max_held_bytes: max_held_replies(),
+            ..ClientContext::default()
+        };
         Self { requests, context, ..Self::default() }
     }
 
@@ -121,7 +126,7 @@ impl Clients {
     /// Notes that a request has been consumed. A client with too many pending replies then waits until it has read some.
     pub(crate) fn finish_request(&mut self, id: ClientId) {
         let Some(client) = self.table.get_mut(id) else { return };
-        client.finish_request(self.now);
+        client.finish_request(self.now, &mut self.context);
         if client.wait == Wait::No
             && !matches!(client.input_state, InputState::Value { .. })
             && client.is_saturated()

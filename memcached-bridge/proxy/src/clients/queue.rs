@@ -22,6 +22,13 @@ impl<T> Queue<T> {
         self.first.is_none()
     }
 
+    pub(super) fn get(&self, index: usize) -> Option<&T> {
+        match index {
+            0 => self.first.as_ref(),
+            _ => self.rest.get(index - 1),
+        }
+    }
+
     pub(super) fn get_mut(&mut self, index: usize) -> Option<&mut T> {
         match index {
             0 => self.first.as_mut(),
@@ -73,6 +80,7 @@ mod tests {
                 assert_eq!(queue.pop_front_if(|_| is_due), model.pop_front_if(|_| is_due));
             }
             let index = random.below(4) as usize;
+            assert_eq!(queue.get(index), model.get(index));
             assert_eq!(queue.get_mut(index), model.get_mut(index));
             assert_eq!(queue.back_mut(), model.back_mut());
             assert_eq!((queue.len(), queue.is_empty()), (model.len(), model.is_empty()));

@@ -38,7 +38,7 @@ pub(crate) struct FlowControl<'a> {
 }
 
 impl FlowControl<'_> {
-    fn client_slot_of(&self, owner: Owner) -> Option<(ClientId, ReplySlot)> {
+    pub(super) fn client_slot_of(&self, owner: Owner) -> Option<(ClientId, ReplySlot)> {
         super::client_slot_of(self.routes, self.clients, owner)
     }
 
@@ -105,12 +105,9 @@ impl FlowControl<'_> {
             return false;
         }
         self.detach_for(id, client);
-        if self.servers.backends.get(id).is_some_and(|backend| backend.is_detached) {
-            self.move_entries(id, |entry| {
-                matches!(entry.owner, Owner::Part(_))
-                    && is_another_part(entry.owner, owner)
-                    && may_move(entry)
-            });
+        if let Some(backend) = self.servers.backends.get(id).filter(|backend| backend.is_detached) {
+            let moves = indices_of(backend, |entry| is_another_part(entry.owner, owner) && may_move(entry));
+            self.move_entries(id, &moves, Servers::retry);
         }
         !self.has_another_part(id, owner)
     }
@@ -178,7 +175,7 @@ impl FlowControl<'_> {
 
     /// Marks a shared connection as detached: it gets no new requests, and the next request opens a replacement. Returns `false` if the
     /// connection is not shared, or if too many are already detached.
-    fn leave_lane(&mut self, id: BackendId) -> bool {
+    pub(super) fn leave_lane(&mut self, id: BackendId) -> bool {
         let Some(backend) = self.servers.backends.get(id) else { return false };
         let server = backend.server;
         if backend.is_detached || !matches!(backend.role, Role::Shared { .. }) {
@@ -211,34 +208,40 @@ impl FlowControl<'_> {
         staying.sort_unstable();
         let is_free =
             |client| self.clients.table.contains_key(client) && staying.binary_search(&client).is_err();
-        let moves =
-            Vec::from_iter(backend.in_flight.iter().map(|entry| client_of(entry).is_some_and(is_free)));
-        let mut moves = moves.into_iter();
-        self.move_entries(id, |_| moves.next() == Some(true));
+        let moves = indices_of(backend, |entry| client_of(entry).is_some_and(is_free));
+        self.move_entries(id, &moves, Servers::retry);
     }
 
-    /// Resends the requests for which `moves` returns `true` on the connection that replaces this one. Their replies on this connection are
-    /// discarded. `moves` is called for each request, oldest first.
-    fn move_entries(&mut self, id: BackendId, mut moves: impl FnMut(&InFlight) -> bool) {
-        let Some(backend) = self.servers.backends.get_mut(id) else { return };
+    /// Resends the requests at `indices` of a connection's queue with `send`, in that order, on the connection that replaces it. Their replies
+    /// on this connection are discarded. Returns `false` if one has to stay.
+    pub(super) fn move_entries(
+        &mut self,
+        id: BackendId,
+        indices: &[usize],
+        send: fn(&mut Servers, &Backend, &InFlight, u64) -> bool,
+    ) -> bool {
+        let Some(backend) = self.servers.backends.get_mut(id) else { return false };
         let mut from = Backend::new(backend.server, backend.protocol, backend.role, self.servers.now);
         from.outgoing = std::mem::take(&mut backend.outgoing);
         let mut in_flight = std::mem::take(&mut backend.in_flight);
-        let mut start = 0;
-        for entry in &mut in_flight {
-            let begins = std::mem::replace(&mut start, entry.end);
-            if moves(entry) && self.servers.retry(&from, entry, begins) {
+        let mut moved = 0;
+        for &index in indices {
+            let begins = index.checked_sub(1).map_or(0, |before| in_flight[before].end);
+            let entry = &mut in_flight[index];
+            if send(self.servers, &from, entry, begins) {
                 (entry.owner, entry.may_fail_over) = (Owner::Nobody, false);
+                moved += 1;
             }
         }
         if let Some(backend) = self.servers.backends.get_mut(id) {
             (backend.outgoing, backend.in_flight) = (from.outgoing, in_flight);
         }
+        moved == indices.len()
     }
 
     /// Makes each client with requests on connection `id` wait for their replies before its next request. That request will use another
     /// connection, and could otherwise overtake them.
-    fn set_barriers(&mut self, id: BackendId) {
+    pub(super) fn set_barriers(&mut self, id: BackendId) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let clients = backend.in_flight.iter().filter_map(|entry| self.client_slot_of(entry.owner));
         let clients: Vec<ClientId> = clients.map(|(client, _)| client).collect();
@@ -281,9 +284,19 @@ impl FlowControl<'_> {
     }
 }
 
+/// Returns the indices in a connection's queue of the requests that `selects` accepts.
+fn indices_of(backend: &Backend, selects: impl Fn(&InFlight) -> bool) -> Vec<usize> {
+    (0..backend.in_flight.len()).filter(|index| selects(&backend.in_flight[*index])).collect()
+}
+
 /// Whether a request may be moved to another connection. Only reads may: a repeated write could undo a later write of another client.
+pub(super) fn is_movable(entry: &InFlight) -> bool {
+    entry.repeatable && entry.verb.fetches() && !entry.begun
+}
+
+/// Whether a request [is movable](is_movable), and has a retry left.
 fn may_move(entry: &InFlight) -> bool {
-    entry.repeatable && entry.verb.fetches() && !entry.begun && entry.repeats < MAX_REPEATS
+    is_movable(entry) && entry.repeats < MAX_REPEATS
 }
 
 /// Whether two owners stand for different server requests whose replies are merged into one reply for a client.

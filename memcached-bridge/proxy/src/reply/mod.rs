@@ -1,6 +1,7 @@
 //! Reads the servers' replies, and passes each to whoever sent the request: a client, a route, the cache or a probe. A reply is handled in
 //! *pieces*: lines, items, or sections of a large item.
 
+pub(crate) mod early;
 pub(crate) mod flow_control;
 mod lost;
 mod shared;
@@ -130,6 +131,13 @@ impl Proxy {
                 return at;
             }
             match backend.in_flight.front().copied() {
+                Some(front)
+                    if self.clients.context.is_nearly_full()
+                        && (front.is_joined || !rest.is_empty())
+                        && self.flow_control().pause_if_early(id, &front) =>
+                {
+                    return at;
+                }
                 Some(front) if front.is_joined => self.repeat_reply(id, front, sink),
                 _ if rest.is_empty() => return at,
                 None => self.garbled(id, sink),

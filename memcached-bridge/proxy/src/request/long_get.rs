@@ -88,8 +88,8 @@ impl Proxy {
                 self.clients.reply(id, &last, sink);
             }
         }
-        let client = &mut self.clients[id];
-        client.finish_request(self.servers.now);
+        let client = &mut self.clients.table[id];
+        client.finish_request(self.servers.now, &mut self.clients.context);
         if end.is_some() {
             client.input_state = InputState::Requests;
             client.wait_for_replies();

@@ -147,16 +147,14 @@ impl Proxy {
     /// Makes a get wait if the thread has no [memory](crate::clients::memory) for its reply. Returns `true` if it waits.
     #[inline]
     fn must_wait_for_memory(&mut self, request: &ClientRequest<'_>) -> bool {
-        if !self.clients.is_short_of_memory(request.client) || !request.parsed.returns_values() {
+        if !self.clients.is_short_of_memory() || !request.parsed.returns_values() {
             return false;
         }
-        let client = &self.clients[request.client];
         let large_bytes = self.servers.large_bytes(&request.parsed);
-        let is_multi_get = request.parsed.keys().nth(1).is_some();
-        let must_wait =
-            large_bytes > 0 || client.has_backlog() || is_multi_get && self.clients.context.is_nearly_full();
+        let must_wait = self.clients.must_wait(request.client, request.parsed.keys().count(), large_bytes);
         if must_wait {
-            self.servers.pools[usize::from(client.pool)].counters.waits_for_memory += 1;
+            let pool = usize::from(self.clients[request.client].pool);
+            self.servers.pools[pool].counters.waits_for_memory += 1;
             self.clients.wait_for_memory(request.client, large_bytes);
         }
         must_wait

@@ -150,6 +150,11 @@ impl Servers {
     /// Sends the request `entry` again, on the shared connection that replaces `from`. `begins` is the request's offset in the output of
     /// `from`. Returns `false` if it cannot be sent again.
     pub(crate) fn retry(&mut self, from: &Backend, entry: &InFlight, begins: u64) -> bool {
+        self.resend(from, &InFlight { repeats: entry.repeats + 1, ..*entry }, begins)
+    }
+
+    /// Like [`Self::retry`], but does not use up one of the request's retries.
+    pub(crate) fn resend(&mut self, from: &Backend, entry: &InFlight, begins: u64) -> bool {
         let Role::Shared { lane } = from.role else { return false };
         let pool_lane = PoolLane { pool: from.server.pool, lane };
         if matches!(entry.owner, Owner::Fill | Owner::Nobody) {
@@ -161,11 +166,7 @@ impl Servers {
             return false;
         };
         self.pools[pool_lane.pool_index()].counters.requests_repeated += 1;
-        self.send_or_join(
-            connection,
-            InFlight { repeats: entry.repeats + 1, sent: self.now, ..*entry },
-            bytes,
-        );
+        self.send_or_join(connection, InFlight { sent: self.now, ..*entry }, bytes);
         true
     }
 }

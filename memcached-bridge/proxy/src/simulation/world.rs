@@ -1,5 +1,6 @@
 //! The world: clients, network, servers, time.
 
+mod pressure;
 mod warming;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -325,3 +325,66 @@ fn a_due_reply_is_found_behind_many_that_are_not() {
     rig.silent.clear();
     read_all(&mut rig, readers, &[b"END\r\n", &reply[..]].concat(), |_| {});
 }
+
+/// Returns a rig with two servers, and a multi-get of 50 values of `len` bytes from both. The proxy has seen its reply, which is returned too.
+fn two_servers(len: usize) -> (Rig, Vec<u8>, Vec<u8>) {
+    let mut rig = Rig::with(never_ejecting(pool(2, false)));
+    let keys = Vec::from_iter((0..50).map(|number| format!("k{number}")));
+    keys.iter().for_each(|key| store(&rig, rig.home(key), key, len));
+    let request = format!("gat 0 {}\r\n", keys.join(" ")).into_bytes();
+    heat(&mut rig, str::from_utf8(&request).unwrap());
+    let reply = reply_to(&mut rig, &request);
+    (rig, request, reply)
+}
+
+#[test]
+fn multi_gets_of_small_values_do_not_wait() {
+    let (mut rig, request, reply) = two_servers(20);
+    let readers = Vec::from_iter((0..2000).map(|_| reader(&mut rig, &request)));
+    read_all(&mut rig, readers, &reply, |_| {});
+    assert_eq!(rig.published("waits_for_memory"), 0);
+}
+
+#[test]
+fn multi_gets_that_wait_for_a_paused_server_harm_no_other_client() {
+    let (mut rig, request, reply) = two_servers(2000);
+    let key = rig.key_of(0);
+    store(&rig, 0, &key, LEN);
+    let lone_get = format!("get {key}\r\n");
+    let lone_reply = reply_to(&mut rig, lone_get.as_bytes());
+    rig.silent = vec![1];
+    let readers = Vec::from_iter((0..1000).map(|_| reader(&mut rig, &request)));
+    rig.run();
+    assert!(rig.proxy.clients.context.held_bytes <= MAX_HELD_REPLIES / 2);
+    assert!(reply_to(&mut rig, lone_get.as_bytes()) == lone_reply);
+    rig.pass(Duration::from_millis(400));
+    rig.silent.clear();
+    read_all(&mut rig, readers, &reply, |_| {});
+}
+
+#[test]
+fn a_client_with_little_output_stays_while_others_wait_for_reserved_memory() {
+    let (mut rig, request, _) = two_servers(2000);
+    reader(&mut rig, b"version\r\n");
+    rig.silent = vec![0, 1];
+    for _ in 0..1000 {
+        let client = rig.open();
+        rig.send(client, &request);
+    }
+    rig.pass(Duration::from_secs(2));
+    assert!(rig.published("waits_for_memory") > 0);
+    assert_eq!(rig.closed, []);
+}
+
+#[test]
+fn slow_readers_of_long_replies_keep_no_memory_reserved() {
+    let (mut rig, request, reply) = two_servers(2000);
+    rig.step = 16 << 10;
+    let long = format!("get{}\r\n", " k1".repeat(3000));
+    for _ in 0..8 {
+        reader(&mut rig, long.as_bytes());
+        rig.run();
+    }
+    assert!(reply_to(&mut rig, &request) == reply);
+    assert_eq!(rig.closed, []);
+}

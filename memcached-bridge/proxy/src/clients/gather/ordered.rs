@@ -206,7 +206,7 @@ impl OrderedItems {
 
     /// Whether a value from the server reply `part` could be delivered now, without waiting for another server's value.
     pub(super) fn is_ready_for(&self, part: u16) -> bool {
-        self.current.is_none() && self.order.turn().is_none_or(|turn| turn == part || turn == CACHED_PART)
+        self.current.or(self.order.turn()).is_none_or(|turn| turn == part || turn == CACHED_PART)
     }
 
     /// Returns the number of value sources, not counting the cache.
