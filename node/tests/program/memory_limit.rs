@@ -1,12 +1,19 @@
 //! The defaults follow the machine and a memory limit, and `check` says whether a configuration fits it.
 
 use std::fs::{self, File};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::support::{Node, SMARTSWITCH, agent, assert_has, fresh_directory, peak_resident_bytes, said};
+use crate::support::daemon::Daemon;
+use crate::support::{
+    Node, SMARTSWITCH, agent, assert_has, fresh_directory, peak_resident_bytes, said, wait_true, write_config,
+};
 
 const MIB: u64 = 1 << 20;
 
@@ -137,4 +144,63 @@ fn long_a_file_that_is_larger_than_the_limit_is_served_within_it() {
     drop(node);
     fs::remove_dir_all(folder).unwrap();
     assert!(peak < 256 * MIB, "{} MiB", peak / MIB);
+}
+
+const CROWD: usize = 500;
+const PAGES: usize = 1000;
+const PAGES_PER_GET: usize = 20;
+
+fn store_pages(node: &Node, len: usize) {
+    let value = "x".repeat(len);
+    let sets = (0..PAGES).map(|page| format!("set page:{page:04} 0 0 {len} noreply\r\n{value}\r\n"));
+    assert_eq!(node.ask(&(sets.collect::<String>() + "mn\r\n")), "MN\r\n");
+}
+
+/// Sends a multi-get for each client of a crowd, and checks that each gets all its values of `len` bytes. `meanwhile` runs while they read.
+fn assert_crowd_is_served(node: &Node, len: usize, meanwhile: impl FnOnce()) {
+    let item_len = format!("VALUE page:0000 0 {len}\r\n\r\n").len() + len;
+    let clients = Vec::from_iter((0..CROWD).map(|_| node.connect()));
+    thread::scope(|scope| {
+        let readers = Vec::from_iter(
+            clients.iter().map(|mut client| scope.spawn(move || io::copy(&mut client, &mut io::sink()).ok())),
+        );
+        for (number, mut client) in clients.iter().enumerate() {
+            let keys = (0..PAGES_PER_GET).map(|key| format!(" page:{:04}", (number * 7 + key * 31) % PAGES));
+            client.write_all(format!("get{}\r\nquit\r\n", keys.collect::<String>()).as_bytes()).unwrap();
+        }
+        meanwhile();
+        let whole = Some((PAGES_PER_GET * item_len + "END\r\n".len()) as u64);
+        let received = readers.into_iter().map(|reader| reader.join().unwrap());
+        assert_eq!(received.filter(|bytes| *bytes == whole).count(), CROWD, "values of {len} bytes");
+    });
+}
+
+#[test]
+fn a_crowd_of_multi_gets_is_slowed_down_and_not_disconnected() {
+    let servers = [(); 3].map(|()| Daemon::memcached("-m 128"));
+    let mut text = "[admin]\nlisten = '127.0.0.1:0'\n[proxy]\nthreads = 1\n\
+                    [[pool]]\nname = 'web'\nlisten = '127.0.0.1:0'\nreply_timeout_ms = 20000\n"
+        .to_owned();
+    text.extend(servers.iter().map(|(_, address)| format!("[[pool.server]]\nname = '{address}'\n")));
+    let node = start("512MiB", &write_config("crowd", &text));
+    let slow_server = Pid::from_raw(servers[0].0.id() as i32);
+
+    // The sizes are unknown at first. Later they are known to be small, and have grown.
+    for is_first in [true, false] {
+        if !is_first {
+            store_pages(&node, 10);
+            assert_crowd_is_served(&node, 10, || {});
+        }
+        store_pages(&node, 30_000);
+        let counters = ["waits_for_memory", "set_apart", "cut_slow"]
+            .map(|name| format!("smartswitch_proxy_{name}_total"));
+        let reactions = || counters.iter().map(|name| node.metric(name)).sum::<f64>();
+        let before = reactions();
+        kill(slow_server, Signal::SIGSTOP).unwrap();
+        assert_crowd_is_served(&node, 30_000, || {
+            wait_true("the buffers fill", || reactions() > before);
+            kill(slow_server, Signal::SIGCONT).unwrap();
+        });
+    }
+    assert!(peak_resident_bytes(node.pid()) < 512 * MIB);
 }

@@ -388,3 +388,28 @@ fn slow_readers_of_long_replies_keep_no_memory_reserved() {
     assert!(reply_to(&mut rig, &request) == reply);
     assert_eq!(rig.closed, []);
 }
+
+#[test]
+fn a_get_behind_an_early_reply_has_the_value_from_before_its_clients_write() {
+    let mut rig = Rig::with(never_ejecting(pool(2, false)));
+    let hot = rig.key_of(0);
+    store(&rig, 0, &hot, 1);
+    let get = format!("get {hot}\r\n");
+    let old_value = reply_to(&mut rig, get.as_bytes());
+    rig.silent = vec![0, 1];
+    for _ in 0..4 {
+        reader(&mut rig, get.as_bytes());
+        rig.run();
+    }
+    // The writer's get waits to be shared, and so is sent behind the younger multi-get.
+    let writer = rig.open();
+    rig.send(writer, get.as_bytes());
+    let multi_get = format!("gat 0 {} {hot}\r\n", rig.key_of(1));
+    reader(&mut rig, multi_get.as_bytes());
+    rig.send(writer, format!("delete {hot}\r\n").as_bytes());
+
+    rig.proxy.clients.context.held_bytes += MAX_HELD_REPLIES / 4 * 3;
+    rig.silent = vec![1];
+    rig.run();
+    assert_eq!(rig.take_bytes(writer), [&old_value[..], b"DELETED\r\n"].concat());
+}
