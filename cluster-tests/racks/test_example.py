@@ -37,7 +37,7 @@ PLAIN_RACK = {
                 "port": PLAIN_RACK_POOL[1],
                 "listen": f"{network.PLAIN_RACK_VIP}:{PLAIN_RACK_POOL[1]}",
                 "clients": ["10.0.4.0/24"],
-                "server": [{"name": f"{network.PLAIN_RACK_CACHE}:{PLAIN_RACK_POOL[1]}", "mac": "02:00:00:00:04:0b"}],
+                "server": [{"name": f"{network.PLAIN_RACK_CACHE}:{PLAIN_RACK_POOL[1]}"}],
             }
         ],
     },

@@ -134,8 +134,8 @@ pub struct PoolServer {
     pub name: String,
     /// Its own address and port, for TCP.
     pub address: String,
-    /// Its MAC address.
-    pub mac: String,
+    /// Its MAC address. A node beside the kernel needs none.
+    pub mac: Option<String>,
     /// The switch port it is behind.
     pub port: Option<String>,
 }

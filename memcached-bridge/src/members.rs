@@ -1,11 +1,13 @@
 //! Which servers are alive, and the ring their keys are spread over.
 //!
-//! Whoever finds a server dead or alive marks it; [`Members::apply`] builds a new ring when a mark changed; every
-//! worker and thread adopts it when it sees the generation grow. Building a ring allocates and takes milliseconds, so
-//! no worker of the packet path does it.
+//! A pool has one [`Members`], also if it is served over both UDP and TCP. So both send a key to the same server. The probes of each
+//! [`Transport`] mark the servers, and a server is alive while it answers over both.
+//!
+//! [`Members::apply`] builds a new ring when a mark has changed. Every worker and thread adopts it when it sees the generation grow.
+//! Building a ring allocates and takes milliseconds, so no worker of the packet path does it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
@@ -28,6 +30,15 @@ pub struct Probing {
     pub flush_on_return: bool,
 }
 
+/// The protocol over which a server is probed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// The packet path.
+    Udp = 1,
+    /// The proxy.
+    Tcp = 2,
+}
+
 /// The liveness of a pool's servers and the ring over those that live.
 #[derive(Debug)]
 pub struct Members {
@@ -36,7 +47,8 @@ pub struct Members {
     auto_eject: bool,
     /// The lease of the pool's cache, if it has one.
     lease: Option<Duration>,
-    alive: Box<[AtomicBool]>,
+    /// For each server, the bits of the [`Transport`]s over which it does not answer.
+    failing: Box<[AtomicU8]>,
     /// How many servers are dead.
     dead: AtomicUsize,
     ring: Mutex<Current>,
@@ -71,33 +83,75 @@ impl Members {
         probing: Probing,
         cache: Option<CacheLimits>,
     ) -> Result<Arc<Self>, RingError> {
-        let servers = Member::list(servers);
+        let lease = cache.map(|cache| cache.lease);
+        Self::with(placement, Member::list(servers), probing.auto_eject, lease)
+    }
+
+    fn with(
+        placement: &Placement,
+        servers: Vec<Member>,
+        auto_eject: bool,
+        lease: Option<Duration>,
+    ) -> Result<Arc<Self>, RingError> {
         let built_from = vec![true; servers.len()];
         let ring = Arc::new(ring(placement, &servers, &built_from)?);
-        let alive = built_from.iter().map(|alive| AtomicBool::new(*alive)).collect();
         Ok(Arc::new(Self {
             placement: placement.clone(),
+            failing: servers.iter().map(|_| AtomicU8::new(0)).collect(),
             servers,
-            auto_eject: probing.auto_eject,
-            lease: cache.map(|cache| cache.lease),
-            alive,
+            auto_eject,
+            lease,
             dead: AtomicUsize::new(0),
             ring: Mutex::new(Current { ring, built_from, _previous: None }),
             generation: AtomicU64::new(0),
         }))
     }
 
-    /// Whether server `index` answered its last probes.
-    pub fn is_alive(&self, index: usize) -> bool {
-        self.alive[index].load(Ordering::Relaxed)
+    /// Returns the members after a reload that changes only the servers. That is `self` if their names and weights stay. Otherwise each
+    /// server that stays keeps its marks, and the cache closes as in [`apply`](Self::apply) if one is ejected.
+    ///
+    /// # Errors
+    /// If no ring can be built over `servers`.
+    pub fn successor<'a>(
+        self: &Arc<Self>,
+        servers: impl Iterator<Item = (&'a String, u32)>,
+        coherence: &Coherence,
+        now: Nanos,
+    ) -> Result<Arc<Self>, RingError> {
+        let servers = Member::list(servers);
+        if servers == self.servers {
+            return Ok(Arc::clone(self));
+        }
+        let successor = Self::with(&self.placement, servers, self.auto_eject, self.lease)?;
+        for (index, server) in successor.servers.iter().enumerate() {
+            let Some(old) = self.servers.iter().position(|old| old.name == server.name) else { continue };
+            for transport in [Transport::Udp, Transport::Tcp] {
+                successor.mark(index, transport, self.answers(old, transport));
+            }
+        }
+        successor.apply(coherence, now, || ());
+        Ok(successor)
     }
 
-    /// Says whether server `index` answers its probes.
-    pub fn mark(&self, index: usize, alive: bool) {
-        match (self.alive[index].swap(alive, Ordering::Relaxed), alive) {
-            (true, false) => _ = self.dead.fetch_add(1, Ordering::Relaxed),
-            (false, true) => _ = self.dead.fetch_sub(1, Ordering::Relaxed),
-            _ => {}
+    /// Whether server `index` answers its probes over each transport of the pool.
+    pub fn is_alive(&self, index: usize) -> bool {
+        self.failing[index].load(Ordering::Relaxed) == 0
+    }
+
+    /// Whether server `index` answers its probes over `transport`. It does if the pool does not use that transport.
+    pub fn answers(&self, index: usize, transport: Transport) -> bool {
+        self.failing[index].load(Ordering::Relaxed) & transport as u8 == 0
+    }
+
+    /// Says whether server `index` answers its probes over `transport`.
+    pub fn mark(&self, index: usize, transport: Transport, answers: bool) {
+        let bit = transport as u8;
+        if answers {
+            if self.failing[index].fetch_and(!bit, Ordering::Relaxed) == bit {
+                self.dead.fetch_sub(1, Ordering::Relaxed);
+            }
+        } else if self.failing[index].fetch_or(bit, Ordering::Relaxed) == 0 {
+            self.dead.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -125,30 +179,53 @@ impl Members {
     /// Builds and publishes a new ring if servers died or returned since the last one. Not for a worker of the packet path.
     ///
     /// A key that moves to another server may be cached from the old one, and workers adopt the ring one after the
-    /// other; hence the cache closes for one lease before the ring is published. If no server is left the last
-    /// ring stays. `retire` is called before the new one is published.
+    /// other; hence the cache closes for one lease before the ring is published.
+    ///
+    /// `retire` is called just before that, and must not use `self`. Whoever asks for the ring after `retire` has begun gets the new one.
     pub fn apply(&self, coherence: &Coherence, now: Nanos, retire: impl FnOnce()) -> Vec<Change> {
         if !self.auto_eject {
             return Vec::new();
         }
-        let alive: Vec<bool> = (0..self.alive.len()).map(|index| self.is_alive(index)).collect();
         let built_from = self.current().built_from.clone();
-        if alive == built_from {
+        let wanted = self.wanted(&built_from);
+        if wanted == built_from {
             return Vec::new();
         }
         // Without the lock: building takes milliseconds, and a worker may want the ring in force meanwhile.
-        let Ok(ring) = ring(&self.placement, &self.servers, &alive) else { return Vec::new() };
+        let Ok(ring) = ring(&self.placement, &self.servers, &wanted) else { return Vec::new() };
         if let Some(lease) = self.lease {
             coherence.close(now, now + lease);
             coherence.bump_pool();
         }
+        let changes = changes(&built_from, &wanted);
+        let next = Current { ring: Arc::new(ring), built_from: wanted, _previous: Some(self.ring()) };
+        let mut current = self.current();
         retire();
-        let changes = changes(&built_from, &alive);
-        let next = Current { ring: Arc::new(ring), built_from: alive, _previous: Some(self.ring()) };
-        let retired = std::mem::replace(&mut *self.current(), next);
         self.generation.fetch_add(1, Ordering::Release);
+        let retired = std::mem::replace(&mut *current, next);
+        drop(current);
         drop(retired);
         changes
+    }
+
+    /// Returns which servers belong into the ring, whose servers are `in_ring` now.
+    ///
+    /// If none is alive, one transport may still work. The ring then keeps those of its servers that answer over that one, or else stays as
+    /// it is. No ejected server returns in that way, because it may still have to be flushed.
+    fn wanted(&self, in_ring: &[bool]) -> Vec<bool> {
+        let indexes = 0..in_ring.len();
+        let alive: Vec<bool> = indexes.clone().map(|index| self.is_alive(index)).collect();
+        if alive.contains(&true) {
+            return alive;
+        }
+        for transport in [Transport::Tcp, Transport::Udp] {
+            let stays = |index: usize| in_ring[index] && self.answers(index, transport);
+            let staying: Vec<bool> = indexes.clone().map(stays).collect();
+            if staying.contains(&true) {
+                return staying;
+            }
+        }
+        in_ring.to_vec()
     }
 
     fn current(&self) -> MutexGuard<'_, Current> {
@@ -168,4 +245,70 @@ fn changes(before: &[bool], after: &[bool]) -> Vec<Change> {
     changed
         .map(|(index, (_, alive))| if *alive { Change::Returned(index) } else { Change::Ejected(index) })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Transport::{Tcp, Udp};
+    use super::*;
+    use crate::coherence::{CoherenceLimits, Tracking};
+
+    fn names(names: &[&str]) -> Vec<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    fn three() -> (Arc<Members>, Arc<Coherence>) {
+        let names = names(&["a", "b", "c"]);
+        let probing =
+            Probing { interval: Duration::ZERO, failures: 1, auto_eject: true, flush_on_return: false };
+        let members = Members::new(&Placement::default(), names.iter().map(|name| (name, 1)), probing, None);
+        (members.unwrap(), Tracking::new("web", CoherenceLimits::default(), None).coherence)
+    }
+
+    #[test]
+    fn a_server_is_in_the_ring_while_it_answers_over_both_transports() {
+        let (members, coherence) = three();
+        for (transport, answers, expected) in [
+            (Udp, false, vec![Change::Ejected(1)]),
+            (Tcp, true, vec![]),
+            (Tcp, false, vec![]),
+            (Udp, true, vec![]),
+            (Tcp, true, vec![Change::Returned(1)]),
+        ] {
+            members.mark(1, transport, answers);
+            assert_eq!(members.apply(&coherence, Nanos(0), || ()), expected, "{transport:?} {answers}");
+            assert_eq!(members.all_alive(), !members.is_ejected(1));
+        }
+    }
+
+    #[test]
+    fn one_transport_still_ejects_while_the_other_reaches_no_server() {
+        for (broken, working) in [(Udp, Tcp), (Tcp, Udp)] {
+            let (members, coherence) = three();
+            let apply = || members.apply(&coherence, Nanos(0), || ());
+            members.mark(0, broken, false);
+            assert_eq!(apply(), [Change::Ejected(0)]);
+            members.mark(1, broken, false);
+            members.mark(2, broken, false);
+            assert_eq!(apply(), [], "the ejected server has missed writes");
+            members.mark(1, working, false);
+            assert_eq!(apply(), [Change::Ejected(1)]);
+            members.mark(2, working, false);
+            assert_eq!(apply(), []);
+        }
+    }
+
+    #[test]
+    fn a_successor_keeps_the_marks_of_both_transports() {
+        let (members, coherence) = three();
+        members.mark(0, Udp, false);
+        members.mark(1, Tcp, false);
+        let successor = |list: &[&str]| {
+            members.successor(names(list).iter().map(|name| (name, 1)), &coherence, Nanos(0)).unwrap()
+        };
+        assert!(Arc::ptr_eq(&successor(&["a", "b", "c"]), &members));
+        let next = successor(&["d", "b", "a"]);
+        assert_eq!([0, 1, 2].map(|index| next.is_ejected(index)), [false, true, true]);
+        assert!(next.answers(1, Udp) && next.answers(2, Tcp));
+    }
 }

@@ -247,7 +247,7 @@ impl RackBuilder {
         let server = |(index, server): (usize, &Server)| PoolServer {
             name: format!("mc{}", index + 1),
             address: format!("{}:{}", server.host.address, super::MEMCACHED_PORT),
-            mac: server.host.mac.to_string(),
+            mac: Some(server.host.mac.to_string()),
             port: match self.form {
                 Form::Switch => Some(server.host.port.clone()),
                 Form::OnePort => Some(RACK_LINK.to_owned()),

@@ -16,6 +16,7 @@ mod memcached_over_udp;
 mod other_traffic;
 mod rack;
 mod routed;
+mod same_server;
 mod shared_path;
 #[path = "../support/mod.rs"]
 mod support;

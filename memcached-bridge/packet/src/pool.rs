@@ -14,12 +14,21 @@ use memcached_bridge::members::Probing;
 pub struct Server {
     /// The name the key distribution hashes (`host:port` or an alias, as twemproxy has it).
     pub name: String,
-    /// Where requests for its keys are sent.
+    /// Where requests for its keys are sent. It is all zeros while it is unknown.
     pub mac: MacAddr,
+    /// `false` if `mac` is unknown, or is not the machine that has the server's keys over TCP. The server then gets no datagram.
+    pub is_identified: bool,
     /// The switch port it is attached to, if the operator pinned it there.
     pub port: Option<PortId>,
     /// Its share of the keys, relative to the others'.
     pub weight: u32,
+}
+
+impl Server {
+    /// Returns `mac`, unless it is unknown.
+    pub fn known_mac(&self) -> Option<MacAddr> {
+        (self.mac != MacAddr::default()).then_some(self.mac)
+    }
 }
 
 /// The node's own address on the pool's network, from which it asks servers itself.

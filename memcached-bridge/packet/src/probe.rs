@@ -2,7 +2,7 @@
 //!
 //! Worker 0 asks every server for its version, one interval after the other. So many probes without an answer in a
 //! row, and the server is marked dead; one answer, and it is alive again. What follows from a mark is decided in
-//! [`members`](memcached_bridge::members).
+//! [`members`](memcached_bridge::members). A server that is not identified gets no probes, and each one that is due counts as lost.
 //!
 //! A worker that stalls may read a reply too late, or lose it in a full queue. So the first probe that is lost after a stall does not count.
 //!
@@ -17,6 +17,7 @@ use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::packet::MacAddr;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::{NotYet, WriteId};
+use memcached_bridge::members::Transport;
 
 use super::MemcachedSwitch;
 use super::upstream::{Purpose, RequestId};
@@ -37,6 +38,10 @@ pub(super) struct ProbeState {
 }
 
 impl ProbeState {
+    pub(super) fn with_failures(failures: u32) -> Self {
+        Self { failures: failures.into(), ..Self::default() }
+    }
+
     /// Returns the number of probes that were lost in a row.
     pub(super) fn failures(&self) -> u32 {
         self.failures.load(Relaxed)
@@ -66,6 +71,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             }
             probes.next.store(next.0, Relaxed);
             let empties = probes.may_be_emptied.swap(false, Relaxed);
+            if !self.servers.is_identified(member) {
+                self.set_failures(member.0.into(), probes.failures().saturating_add(1));
+                continue;
+            }
             let server = self.servers.mac(member);
             let Some(id) = self.upstream.open(next, server) else { return };
             // If other nodes have values of the pool in their caches, the server is asked for its version once more.
@@ -108,10 +117,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let Some(index) = self.servers.index_of(server) else { return };
         self.servers.probes()[index].is_excused.store(false, Relaxed);
         // A server that is emptied has no old values, and its flush must not wait for the marker again and again.
-        if !self.servers.members().is_alive(index) && !self.pool().probing.flush_on_return {
+        if !self.servers.is_up(index) && !self.pool().probing.flush_on_return {
             self.state.coherence().restart_marker(now);
         }
-        if self.pool().probing.flush_on_return && !self.servers.members().is_alive(index) {
+        if self.pool().probing.flush_on_return && !self.servers.is_up(index) {
             self.servers.probes()[index].may_be_emptied.store(true, Relaxed);
         } else {
             self.set_failures(index, 0);
@@ -138,6 +147,6 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
 
     fn set_failures(&self, index: usize, failures: u32) {
         self.servers.probes()[index].failures.store(failures, Relaxed);
-        self.servers.members().mark(index, failures < self.pool().probing.failures);
+        self.servers.members().mark(index, Transport::Udp, failures < self.pool().probing.failures);
     }
 }

@@ -169,8 +169,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             self.counters.refused_invalid += 1;
             return Route::Error("CLIENT_ERROR flush_all delay beyond 30 days");
         }
-        let living =
-            self.servers.indexes().filter(|server| self.servers.members().is_alive(usize::from(server.0)));
+        let living = self.servers.indexes().filter(|server| self.servers.is_up(usize::from(server.0)));
         let parts = living.count().min(MAX_PARTS);
         let merge = Merge::AllOk(flush_reply(request));
         let Some(id) = self.begin_gather(client, parts, merge, context.now()) else { return Route::Ended };
@@ -229,9 +228,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             .servers
             .indexes()
             .take_while(|other| *other != server)
-            .filter(|other| self.servers.members().is_alive(usize::from(other.0)))
+            .filter(|other| self.servers.is_up(usize::from(other.0)))
             .count();
-        let living = self.servers.members().is_alive(usize::from(server.0)) && part < parts;
+        let living = self.servers.is_up(usize::from(server.0)) && part < parts;
         let Some(id) = self.upstream.open(context.now() + GATHER_PATIENCE, self.servers.mac(server)) else {
             return;
         };

@@ -1,7 +1,8 @@
 //! The servers of a pool between two reloads.
 //!
-//! A reload makes a new list, which shares two things with the list before it. A server with the same name keeps its counters, because
-//! metrics are labelled by name. A server with the same MAC address keeps its health, because probes go to that address.
+//! A reload or a new MAC address makes a new list, which shares two things with the list before it. A server with the same name keeps its
+//! counters, because metrics are labelled by name. A server with the same MAC address keeps its probes, because they go to that address.
+//! A server that was down stays down at a new MAC address, until it answers there.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,8 +10,8 @@ use std::time::Duration;
 
 use fabric_dataplane::packet::ethernet::MacAddr;
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::hashing::{MemberIndex, RingError};
-use memcached_bridge::members::{Members, Probing};
+use memcached_bridge::hashing::MemberIndex;
+use memcached_bridge::members::{Members, Probing, Transport};
 
 use super::pool::{Pool, Server};
 use super::probe::ProbeState;
@@ -31,7 +32,9 @@ pub struct ServerList {
     requests: Vec<Arc<[Counter]>>,
     probes: Vec<Arc<ProbeState>>,
     probing: Probing,
+    /// The proxy has the same ones, if the pool is served over TCP too.
     members: Arc<Members>,
+    has_unidentified: bool,
     /// Removed servers, each with the end of its [`DRAIN_TIME`].
     draining: Vec<(MacAddr, Nanos)>,
 }
@@ -42,14 +45,15 @@ pub struct ServerList {
 struct Counter(AtomicU64);
 
 impl ServerList {
-    /// Returns a list in which all servers are alive and have had no requests.
-    pub(super) fn new(pool: &Pool, configured: Vec<Server>, workers: u16) -> Result<Self, RingError> {
-        let weights = configured.iter().map(|server| (&server.name, server.weight));
+    /// Returns a list whose servers have had no requests. `members` must have the same servers in the same order.
+    pub(super) fn new(pool: &Pool, configured: Vec<Server>, members: Arc<Members>, workers: u16) -> Self {
         let macs: Vec<MacAddr> = configured.iter().map(|server| server.mac).collect();
-        let mut sorted_macs: Vec<u64> = macs.iter().map(|mac| mac.to_u64()).collect();
+        let mut sorted_macs: Vec<u64> =
+            configured.iter().filter_map(Server::known_mac).map(MacAddr::to_u64).collect();
         sorted_macs.sort_unstable();
-        Ok(Self {
-            members: Members::new(&pool.placement, weights, pool.probing, pool.cache)?,
+        Self {
+            members,
+            has_unidentified: configured.iter().any(|server| !server.is_identified),
             mac_filter: macs.iter().fold(0, |filter, mac| filter | filter_bit(&mac.0)),
             requests: macs.iter().map(|_| (0..=workers).map(|_| Counter::default()).collect()).collect(),
             probes: macs.iter().map(|_| Arc::default()).collect(),
@@ -58,7 +62,7 @@ impl ServerList {
             macs,
             sorted_macs,
             configured,
-        })
+        }
     }
 
     /// Takes over the counters and the health of the servers that stay, and lets the other servers of `old` drain.
@@ -66,20 +70,22 @@ impl ServerList {
         for (index, server) in self.configured.iter().enumerate() {
             if let Some(same) = old.configured.iter().position(|old| old.name == server.name) {
                 self.requests[index] = Arc::clone(&old.requests[same]);
+                self.probes[index] = Arc::new(ProbeState::with_failures(old.probes[same].failures()));
             }
-            if let Some(same) = old.index_of(server.mac) {
+            if let Some(same) = server.known_mac().and_then(|mac| old.index_of(mac)) {
                 self.probes[index] = Arc::clone(&old.probes[same]);
             }
         }
         self.mark_members();
-        let known = old.macs.iter().map(|mac| (*mac, now + DRAIN_TIME)).chain(old.draining.iter().copied());
+        let known = old.configured.iter().filter_map(Server::known_mac).map(|mac| (mac, now + DRAIN_TIME));
+        let known = known.chain(old.draining.iter().copied());
         self.draining = known.filter(|(mac, until)| now < *until && !self.contains(&mac.0)).collect();
     }
 
     /// Marks each server as alive or dead, according to its probes.
     pub(super) fn mark_members(&self) {
         for (index, probes) in self.probes.iter().enumerate() {
-            self.members.mark(index, probes.failures() < self.probing.failures);
+            self.members.mark(index, Transport::Udp, probes.failures() < self.probing.failures);
         }
     }
 
@@ -89,8 +95,17 @@ impl ServerList {
     }
 
     /// Returns the liveness of the servers, and the ring.
-    pub fn members(&self) -> &Members {
+    pub fn members(&self) -> &Arc<Members> {
         &self.members
+    }
+
+    /// Whether server `index` is identified, and answers its probes over UDP.
+    pub fn is_up(&self, index: usize) -> bool {
+        self.configured[index].is_identified && self.members.answers(index, Transport::Udp)
+    }
+
+    pub(super) fn is_identified(&self, server: MemberIndex) -> bool {
+        self.configured[usize::from(server.0)].is_identified
     }
 
     /// Returns how many requests a worker has sent to each server. `worker` is an index into [`published`](crate::PoolState::published).
@@ -108,16 +123,19 @@ impl ServerList {
         &self.probes
     }
 
-    /// Whether no requests may go to dead servers, because these are to be emptied first, and there are some.
+    /// Whether some servers may get no requests: those that are not identified, and dead ones that are to be emptied first.
     #[inline]
     pub(super) fn spares_dead_servers(&self) -> bool {
-        self.probing.flush_on_return && !self.members.all_alive()
+        self.has_unidentified || self.probing.flush_on_return && !self.members.all_alive()
     }
 
     /// Whether requests may go to this server now.
     #[inline]
     pub(super) fn may_ask(&self, server: MemberIndex) -> bool {
-        !self.spares_dead_servers() || self.members.is_alive(usize::from(server.0))
+        if !self.spares_dead_servers() {
+            return true;
+        }
+        if self.probing.flush_on_return { self.is_up(server.0.into()) } else { self.is_identified(server) }
     }
 
     #[inline]
@@ -131,7 +149,7 @@ impl ServerList {
 
     /// The first server that lives: for requests that any server can answer.
     pub(super) fn any_server(&self) -> MemberIndex {
-        let index = (0..self.macs.len()).find(|index| self.members.is_alive(*index)).unwrap_or(0);
+        let index = (0..self.macs.len()).find(|index| self.is_up(*index)).unwrap_or(0);
         MemberIndex(index as u16)
     }
 

@@ -11,7 +11,7 @@ use fabric_dataplane::time::Nanos;
 use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking, WriteId};
 use memcached_bridge::hashing::RingError;
 use memcached_bridge::hot::WorkerStatus;
-use memcached_bridge::members::Change;
+use memcached_bridge::members::{Change, Members};
 
 use super::counters::PoolCounters;
 use super::kernel::KernelPool;
@@ -75,7 +75,8 @@ impl PoolState {
         seed: u64,
         kernel: Option<KernelPool>,
     ) -> Result<Arc<Self>, RingError> {
-        let servers = ServerList::new(&pool, pool.servers.clone(), workers)?;
+        let members = Members::new(&pool.placement, weights(&pool.servers), pool.probing, pool.cache)?;
+        let servers = ServerList::new(&pool, pool.servers.clone(), members, workers);
         let mut limits = CoherenceLimits { seed, ..CoherenceLimits::default() };
         if let Some(cache) = pool.cache {
             limits.lease = cache.lease;
@@ -180,33 +181,43 @@ impl PoolState {
         retired.retain(|list| Arc::strong_count(list) > 1);
         let servers = self.servers();
         // Nobody may be sent to a server by the old ring once a write can have gone to another by the new one.
-        let pause = || self.kernel().into_iter().for_each(|kernel| upkeep.pause(kernel, now));
-        let changes = servers.members().apply(self.coherence(), now, pause);
-        if !changes.is_empty() {
+        let retire = || {
+            self.kernel().into_iter().for_each(|kernel| upkeep.pause(kernel, now));
             self.generation.fetch_add(1, Ordering::Release);
-        }
+        };
+        let changes = servers.members().apply(self.coherence(), now, retire);
         if let Some(kernel) = self.kernel() {
             upkeep.update(kernel, &servers, now);
         }
         (changes, servers)
     }
 
-    /// Replaces the servers. Each request that arrives after this call goes to the new ones. Not for a worker.
+    /// Replaces the servers. Each request that arrives after this call goes to the new ones. Not for a worker, nor for two threads at once.
     ///
-    /// The cache is invalidated, because keys move. The epochs, the writes in flight and the leases of other nodes stay, because they are
-    /// kept by key. The XDP program pauses until a later [`apply_members`](Self::apply_members).
+    /// The cache is invalidated, because keys move to other machines. The epochs, the writes in flight and the leases of other nodes stay,
+    /// because they are kept by key. The XDP program pauses until a later [`apply_members`](Self::apply_members).
+    ///
+    /// If the pool is served over TCP too, `members` are the ones that the proxy has for these servers.
     ///
     /// # Errors
     /// If no ring can be built over `servers`. Nothing changes then.
-    pub fn replace_servers(&self, servers: Vec<Server>, now: Nanos) -> Result<(), RingError> {
-        if self.servers().configured() == servers {
+    pub fn replace_servers(
+        &self,
+        servers: Vec<Server>,
+        members: Option<Arc<Members>>,
+        now: Nanos,
+    ) -> Result<(), RingError> {
+        let old = self.servers();
+        let members = match members {
+            Some(members) => members,
+            None => old.members().successor(weights(&servers), self.coherence(), now)?,
+        };
+        if old.configured() == servers && Arc::ptr_eq(old.members(), &members) {
             return Ok(());
         }
-        let mut new = ServerList::new(&self.pool, servers, self.workers())?;
+        let mut new = ServerList::new(&self.pool, servers, members, self.workers());
         let Control { upkeep, retired } = &mut *lock(&self.control);
-        let old = self.servers();
         new.inherit(&old, now);
-        new.members().apply(self.coherence(), now, || ());
         if let Some(kernel) = self.kernel() {
             upkeep.pause(kernel, now + RELOAD_PAUSE);
             upkeep.collect(kernel, &old, self.workers());
@@ -243,6 +254,10 @@ impl PoolState {
         let own_port = port.wrapping_sub(self.address.upstream_port) < self.workers();
         ip == self.address.vip || (ip == self.address.node && own_port)
     }
+}
+
+fn weights(servers: &[Server]) -> impl Iterator<Item = (&String, u32)> {
+    servers.iter().map(|server| (&server.name, server.weight))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -119,7 +119,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         self.send_reply(client, line.len() + 2, stretches.into_iter(), context);
     }
 
-    /// Sends a request of the node's own to a server. `false` if there was no packet buffer.
+    /// Sends a request of the node's own to a server. `false` if there was no packet buffer, or the server is not identified.
     pub(super) fn send_upstream(
         &mut self,
         server: MemberIndex,
@@ -127,6 +127,9 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         body: &[&[u8]],
         context: &mut dyn Context<P>,
     ) -> bool {
+        if !self.servers.is_identified(server) {
+            return false;
+        }
         let at = self.state.address();
         let spec = Udp4Spec {
             dst_mac: self.servers.mac(server),

@@ -1,6 +1,7 @@
 //! Reads the configuration of the memcached service and starts it.
 //! The service also runs on a node without pools, because other nodes send it requests about theirs.
 
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -50,7 +51,7 @@ impl Memcached {
         let (config, store, pools) = match &self.on_path {
             Some(on_path) => {
                 let (config, store) = on_path.merge(new)?;
-                on_path.pools.reload(&config, fabric_switch::kind::clock(wiring))?;
+                on_path.pools.reload(&config, &HashMap::new(), fabric_switch::kind::clock(wiring))?;
                 (config, store, Some(Arc::clone(&on_path.pools)))
             }
             None => {

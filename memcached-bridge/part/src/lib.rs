@@ -118,7 +118,7 @@ impl Memcached {
             clock,
             kernel: Arc::clone(&kernel),
             interceptor,
-            tracking: tracking.clone(),
+            on_path: path.as_ref().map_or_else(HashMap::new, |path| path.shared_state()),
             returned: neighbours.returned(),
             spans: wiring.tracer.clone().map(|tracer| Spans::new(tracer, sampling, wiring.traced_keys)),
             barrier: barrier.for_lists(&["pool", "route"]),
@@ -252,6 +252,7 @@ impl Part for Memcached {
             .filter_map(|embedded| embedded.disk_fault())
             .chain(self.neighbours.faults())
             .chain(self.discovery.faults())
+            .chain(self.path.iter().flat_map(|path| path.faults()))
             .chain(self.proxies.get().and_then(Proxies::fault))
             .collect()
     }
@@ -259,6 +260,7 @@ impl Part for Memcached {
     fn notes(&self) -> Vec<String> {
         let pools = self.pools();
         let servers = pools.iter().filter_map(PoolStatus::note);
+        let servers = servers.chain(self.path.iter().flat_map(|path| path.notes()));
         let kernel = [self.kernel.fault(), self.kernel.note(), self.idle_kernel_note()];
         servers.chain(self.neighbours.note()).chain(kernel.into_iter().flatten()).collect()
     }
@@ -329,10 +331,17 @@ impl Part for Memcached {
         let merged = config.reloaded(new);
         // Only a starting node waits for a new pool before it reports healthy. Otherwise a reload of all nodes would fail all health checks at once.
         let is_starting = self.starting().is_some() || self.serves().is_empty();
+        if let Some(path) = &self.path {
+            path.await_servers(&merged);
+        }
         if let Some(proxies) = self.proxies.get() {
             proxies.reload(&merged)?;
         } else if let Some(proxies) = Proxies::start(&merged, &self.shared)? {
             self.proxies.get_or_init(|| proxies);
+        }
+        if let Some(path) = &self.path {
+            let members = self.proxies.get().map(Proxies::members).unwrap_or_default();
+            path.reload(&merged, &members, self.clock)?;
         }
         if let Some(proxies) = self.proxies.get() {
             self.neighbours.add(proxies.tracking(), &merged);
@@ -343,9 +352,6 @@ impl Part for Memcached {
         }
         self.digests.send_replace(merged.placement_digests());
         *config = merged;
-        if let Some(path) = &self.path {
-            path.reload(&config, self.clock)?;
-        }
         Ok(())
     }
 

@@ -252,7 +252,7 @@ impl PoolStatus {
         let remedy = if first.mac.is_empty() {
             "start them, or check the network to them"
         } else {
-            "start them with UDP, check their `mac`, and check that they have the pool's `vip`"
+            "start them with UDP, check any `mac` of theirs, and check that they have the pool's `vip`"
         };
         Some(format!(
             "pool {} has {} of {} servers down, such as {} ({why}); {remedy}",
@@ -349,7 +349,7 @@ mod tests {
         assert!(note("").ends_with("start them, or check the network to them"));
         assert!(
             note("02:00:00:00:01:01")
-                .ends_with("check their `mac`, and check that they have the pool's `vip`")
+                .ends_with("check any `mac` of theirs, and check that they have the pool's `vip`")
         );
     }
 

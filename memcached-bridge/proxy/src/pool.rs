@@ -10,7 +10,7 @@ use memcached_bridge::coherence::{Coherence, CoherenceLimits, Tracking};
 use memcached_bridge::hashing::{Placement, RingError};
 use memcached_bridge::hot::{CacheLimits, WorkerStatus};
 use memcached_bridge::login::credentials::Credentials;
-use memcached_bridge::members::{Members, Probing};
+use memcached_bridge::members::{Members, Probing, Transport};
 use memcached_bridge::protocol::Protocol;
 
 use crate::counters::{ProxyCounters, RequestCounts};
@@ -75,12 +75,20 @@ pub struct Pool {
     pub credentials: Option<Arc<Credentials>>,
 }
 
+impl Pool {
+    fn weights(&self) -> impl Iterator<Item = (&String, u32)> {
+        self.servers.iter().map(|server| (&server.name, server.weight))
+    }
+}
+
 /// The state of a pool that all threads share.
 #[derive(Debug)]
 pub struct SharedPool {
     pool: Pool,
     tracking: Tracking,
     members: Arc<Members>,
+    /// Whether the packet path serves the pool too, with the same `members`.
+    is_on_path: bool,
     health: Health,
     threads: Vec<ThreadView>,
     frontend: Arc<Frontend>,
@@ -111,7 +119,7 @@ impl SharedPool {
     pub fn new(pool: Pool, threads: usize, seed: u64) -> Result<Arc<Self>, RingError> {
         let tracking = Self::own_tracking(&pool, seed);
         let health = Health::new(&pool);
-        Self::with(pool, threads, tracking, health, Arc::default())
+        Self::with(pool, threads, tracking, None, health, Arc::default())
     }
 
     fn own_tracking(pool: &Pool, seed: u64) -> Tracking {
@@ -139,7 +147,9 @@ impl SharedPool {
         let keeps_tracking =
             lease(&pool).is_some() && pool.shared == was_shared && (was_shared || keeps_lease);
         let tracking = if keeps_tracking { self.tracking.clone() } else { Self::own_tracking(&pool, seed) };
-        let successor = Self::with(pool, threads, tracking, health, Arc::clone(&self.tokens))?;
+        let on_path = self.is_on_path.then(|| self.members.successor(pool.weights(), self.coherence(), now));
+        let tokens = Arc::clone(&self.tokens);
+        let successor = Self::with(pool, threads, tracking, on_path.transpose()?, health, tokens)?;
         if !keeps_tracking {
             successor.coherence().close(now, apart);
         }
@@ -147,6 +157,9 @@ impl SharedPool {
             |pool: &Pool| Vec::from_iter(pool.servers.iter().map(|server| server.address.clone()));
         if addresses(&successor.pool) != addresses(&self.pool) {
             successor.coherence().restart_marker(now);
+        }
+        if self.is_on_path {
+            return Ok(successor);
         }
         // Ejected servers stay ejected.
         for (index, server) in successor.pool.servers.iter().enumerate() {
@@ -158,27 +171,35 @@ impl SharedPool {
                     .is_some_and(|old| self.members.is_ejected(old))
             };
             if !successor.health.is_up(index) && was_ejected() {
-                successor.members.mark(index, false);
+                successor.members.mark(index, Transport::Tcp, false);
             }
         }
         successor.members.apply(successor.coherence(), now, || ());
         Ok(successor)
     }
 
-    /// Like [`Self::new`], but uses the existing cache and write tracking in `tracking`. Other parts of the node that serve this pool share
-    /// it, so that a write through any of them invalidates the caches of all. They must all use the same clock.
+    /// Like [`Self::new`], for a pool that the packet path serves too, with the same clock. Both share `tracking`, so that a write through
+    /// either invalidates the caches of both. They also share `members`, which must have the servers of `pool` in their order.
+    ///
+    /// The proxy only marks servers. The packet path builds the rings, because its program in the kernel must stop before each new one.
     ///
     /// # Errors
     /// If no ring can be built over the pool's servers.
-    pub fn tracked(pool: Pool, threads: usize, tracking: Tracking) -> Result<Arc<Self>, RingError> {
+    pub fn on_path(
+        pool: Pool,
+        threads: usize,
+        tracking: Tracking,
+        members: Arc<Members>,
+    ) -> Result<Arc<Self>, RingError> {
         let health = Health::new(&pool);
-        Self::with(pool, threads, tracking, health, Arc::default())
+        Self::with(pool, threads, tracking, Some(members), health, Arc::default())
     }
 
     fn with(
         pool: Pool,
         threads: usize,
         tracking: Tracking,
+        path_members: Option<Arc<Members>>,
         health: Health,
         tokens: Arc<Tokens>,
     ) -> Result<Arc<Self>, RingError> {
@@ -189,10 +210,14 @@ impl SharedPool {
             latencies: Arc::new(Latencies::new(pool.servers.len(), Arc::clone(&ends))),
             status: Arc::new(WorkerStatus::new(pool.servers.len())),
         };
-        let servers = pool.servers.iter().map(|server| (&server.name, server.weight));
-        let members = Members::new(&pool.placement, servers, pool.probing, pool.cache)?;
+        let is_on_path = path_members.is_some();
+        let members = match path_members {
+            Some(members) => members,
+            None => Members::new(&pool.placement, pool.weights(), pool.probing, pool.cache)?,
+        };
         Ok(Arc::new(Self {
             members,
+            is_on_path,
             health,
             tracking,
             tokens,
@@ -226,6 +251,11 @@ impl SharedPool {
     /// Returns which servers are ejected, and the hash ring of the remaining servers.
     pub fn members(&self) -> &Arc<Members> {
         &self.members
+    }
+
+    /// Whether the packet path serves the pool too, and builds its rings.
+    pub(crate) fn is_on_path(&self) -> bool {
+        self.is_on_path
     }
 
     /// The protocol by which servers are probed.

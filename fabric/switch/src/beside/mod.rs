@@ -6,6 +6,7 @@
 //! | module | what it has |
 //! |---|---|
 //! | `filtered` | the ports whose datagrams the filters get, and the counts of those that they miss |
+//! | [`neighbours`] | the kernel's neighbour table, which has the MAC addresses of other hosts |
 //! | `diversion` | follows the interface, and keeps the programs on it (feature `dpdk`) |
 //! | `generation` | lets two processes use one interface, but only for an upgrade (feature `dpdk`) |
 //! | `veth` | the interface pair that leads to the worker (feature `dpdk`) |
@@ -27,6 +28,7 @@ mod handback;
 pub(crate) mod inspection;
 #[cfg(feature = "dpdk")]
 mod interfaces;
+pub mod neighbours;
 #[cfg(feature = "dpdk")]
 mod veth;
 

@@ -192,7 +192,7 @@ impl Plan {
 pub fn feeds_cache(pool: &Pool, pools: &[Pool]) -> bool {
     let has_server_of = |other: &Pool| {
         let has = |mac| other.servers.iter().any(|server| server.mac == mac);
-        other.service_port == pool.service_port && pool.servers.iter().any(|server| has(server.mac))
+        other.service_port == pool.service_port && pool.servers.iter().filter_map(Server::known_mac).any(has)
     };
     pool.cache.is_none() && pools.iter().any(|other| other.cache.is_some() && has_server_of(other))
 }
@@ -257,7 +257,10 @@ impl KernelPool {
 
     /// Has the program redirect to `servers` by `ring`, if it can. The pool must be closed.
     fn open(&self, servers: &[Server], ring: &Ring) {
-        let stations = servers.iter().map(|server| station(server.mac, self.vlan));
+        // The program leaves the requests for a server without a station to the workers.
+        let stations = servers
+            .iter()
+            .map(|server| if server.is_identified { station(server.mac, self.vlan) } else { 0 });
         store(&self.words[self.plan.servers..self.plan.counters], stations.chain([0]));
         let Some(table) = ring.table().filter(|_| servers.len() <= MAX_SERVERS) else { return };
         store(&self.words[self.plan.ring..], table.entries.iter().copied());

@@ -33,7 +33,11 @@ impl Upkeep {
     /// Has the program redirect to `servers`, if it may.
     pub(crate) fn update(&mut self, kernel: &KernelPool, servers: &ServerList, now: Nanos) {
         // The program would send requests to the dead servers of its ring.
-        let is_spared = |server| !servers.may_ask(server) && !servers.members().is_ejected(server.0.into());
+        let is_spared = |server| {
+            servers.is_identified(server)
+                && !servers.may_ask(server)
+                && !servers.members().is_ejected(server.0.into())
+        };
         if servers.indexes().any(is_spared) {
             self.pause(kernel, now);
         } else if !self.is_open && now >= self.paused_until {

@@ -92,3 +92,45 @@ fn health_and_counters_follow_a_server_to_its_new_index() {
     rig.pass(INTERVAL * 2);
     assert!(servers.members().all_alive());
 }
+
+#[test]
+fn a_server_that_is_not_identified_gets_no_datagram() {
+    const INTERVAL: Duration = Duration::from_millis(20);
+    let mut pool = pool(2, true);
+    pool.probing.interval = INTERVAL;
+    pool.probing.auto_eject = false;
+    let mut servers = pool.servers.clone();
+    let mut rig = Rig::with(pool);
+    let key = rig.key_of(0, 0);
+    servers[0].is_identified = false;
+    rig.state.replace_servers(servers, None, rig.now).unwrap();
+    for request in [format!("get {key}\r\n"), format!("delete {key}\r\n"), "flush_all\r\n".to_owned()] {
+        rig.ask(1, &request);
+    }
+    rig.pass(INTERVAL * 5);
+    assert_eq!(rig.sent(server_port(0)).len(), 0);
+    assert!(!rig.state.servers().members().is_alive(0));
+    let other = rig.key_of(1, 0);
+    assert!(reaches(&mut rig, &other, 1));
+}
+
+#[test]
+fn a_dead_server_is_emptied_at_its_new_mac_address() {
+    const INTERVAL: Duration = Duration::from_millis(20);
+    let mut pool = pool(2, false);
+    pool.probing.interval = INTERVAL;
+    pool.probing.flush_on_return = true;
+    let mut servers = pool.servers[..1].to_vec();
+    let mut rig = Rig::with(pool);
+    rig.reload(&[0]);
+    rig.pass(INTERVAL * 5);
+    servers[0].mac = server_mac(1);
+    rig.state.replace_servers(servers, None, rig.now).unwrap();
+    rig.step();
+    assert!(!reaches(&mut rig, "k", 1));
+    rig.pass(INTERVAL);
+    let probe = rig.sent(server_port(1)).pop().unwrap();
+    rig.reply(1, &probe, "VERSION 1.6.18\r\n");
+    rig.pass(INTERVAL);
+    assert_eq!(rig.sent(server_port(1))[0].text(), "flush_all\r\n");
+}

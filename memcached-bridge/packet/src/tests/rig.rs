@@ -131,7 +131,7 @@ impl<S> Switch<S> {
 }
 
 fn server(index: usize) -> Server {
-    Server { name: format!("mc{index}"), mac: server_mac(index), port: None, weight: 1 }
+    Server { name: format!("mc{index}"), mac: server_mac(index), is_identified: true, port: None, weight: 1 }
 }
 
 pub(super) fn pool(servers: usize, cache: bool) -> Pool {
@@ -181,7 +181,7 @@ impl Rig {
 
     /// Replaces the pool's servers by those with these numbers, and runs one tick.
     pub(super) fn reload(&mut self, servers: &[usize]) {
-        self.state.replace_servers(servers.iter().copied().map(server).collect(), self.now).unwrap();
+        self.state.replace_servers(servers.iter().copied().map(server).collect(), None, self.now).unwrap();
         self.pass(Duration::from_millis(1));
     }
 

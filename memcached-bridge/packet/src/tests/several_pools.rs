@@ -128,7 +128,7 @@ fn a_write_straight_to_a_server_that_a_reload_has_added_is_noticed() {
     let mut write = request(CLIENT, Frame::single(1), b"delete key\r\n");
     write[..6].copy_from_slice(&server_mac(3).0);
     write[33] = 13;
-    rig.state[1].replace_servers(pool(4, true).servers.split_off(3), rig.now).unwrap();
+    rig.state[1].replace_servers(pool(4, true).servers.split_off(3), None, rig.now).unwrap();
     rig.arrive(CLIENTS, &write);
     rig.worker.publish();
     assert_eq!(rig.state[1].counters().totals()["direct_frames"], 1);

@@ -259,6 +259,14 @@ fn servers(pool: &Pool, earlier: &[Pool], spans: &PoolPlaces, document: &Documen
                 "give each server its own name, because keys are placed by its hash",
             );
         }
+        if let Some(ip) = server.ipv4().filter(|_| pool.vip.is_some())
+            && let Some(other) = before.iter().find(|other| other.ipv4() == Some(ip))
+            && (server.mac.is_none() || other.mac.is_none())
+        {
+            let message = format!("servers `{}` and `{}` are both at {ip}", other.name, server.name);
+            let remedy = "give each server its own machine, because a pool with a `vip` tells them apart by MAC address";
+            document.error(&place.name, message, remedy);
+        }
         let (Some(mac), Some(mac_place)) = (server.mac, &place.mac) else { continue };
         if let Some(other) = before.iter().find(|other| other.mac == server.mac) {
             let message = format!("servers `{}` and `{}` both have {mac}", other.name, server.name);

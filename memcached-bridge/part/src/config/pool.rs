@@ -97,6 +97,9 @@ pub(super) fn read(
             pool.servers = vec![source.awaited()];
         } else if pool.servers.is_empty() && !table.has("servers") {
             let remedy = match &pool.vip {
+                Some(_) if switch.is_some_and(|switch| switch.beside.is_some()) => {
+                    "add [[pool.server]] with `name` and `address`"
+                }
                 Some(_) => "add [[pool.server]] with `name` and `mac`",
                 None => {
                     "add [[pool.server]] with `name` and `address`, or `servers` with the URL of a server list"

@@ -1,5 +1,7 @@
 //! `[[pool.server]]`.
 
+use std::net::{Ipv4Addr, SocketAddrV4};
+
 use fabric_switch::config::mac;
 use naming::HostPort;
 use node_part::config::values::{integer, name_with};
@@ -26,14 +28,28 @@ pub(super) fn read(
     let name = name_with(&mut table, "`.`, `_`, `:`, `/` and `-`", MAX_NAME);
     let name = table.required("name", "\"mc1\"", name);
     let mut mac = mac(&mut table);
-    if pool.vip.is_some() {
-        mac = Some(table.required("mac", "\"02:00:00:00:00:01\"", mac)?);
-    }
     let address = address(&mut table, pool, name.as_ref());
+    if pool.vip.is_some() && !table.has("mac") {
+        match switch.filter(|switch| switch.beside.is_some()).and_then(|switch| switch.address) {
+            // The kernel's neighbour table has the MAC address.
+            Some(network) if address.as_deref().and_then(ipv4).is_some_and(|ip| network.contains(&ip)) => {}
+            Some(network) => {
+                let message = "the node cannot find this server's MAC address";
+                let remedy = format!("give it an `address` in {}, or add its `mac`", network.trunc());
+                table.error(&table.span.clone(), message, remedy);
+                return None;
+            }
+            None => mac = Some(table.required("mac", "\"02:00:00:00:00:01\"", mac)?),
+        }
+    }
     let port = table.text("port").and_then(|port| {
         if let Some(beside) = switch.and_then(|switch| switch.beside.as_ref()) {
             let message = format!("a server has no `port` on a node with `{}`", beside.key());
-            table.error(&port.span, message, "remove `port`: the network finds the server by its `mac`");
+            table.error(
+                &port.span,
+                message,
+                "remove `port`: the network finds the server by its MAC address",
+            );
             return None;
         }
         let ports = switch.map_or(&[][..], |switch| &switch.ports);
@@ -52,6 +68,17 @@ pub(super) fn read(
         let places = ServerPlaces { name: name.span, mac: mac_place };
         Some((Server { name: name.value, mac, address, port, weight }, places))
     })
+}
+
+impl Server {
+    /// Returns the host of `address`, if that is an IPv4 address.
+    pub(crate) fn ipv4(&self) -> Option<Ipv4Addr> {
+        ipv4(self.address.as_deref()?)
+    }
+}
+
+fn ipv4(address: &str) -> Option<Ipv4Addr> {
+    address.parse::<SocketAddrV4>().ok().map(|address| *address.ip())
 }
 
 /// Reads the address of a server. Without `address`, its name is used if that is an address.

@@ -338,7 +338,7 @@ impl Destination {
 pub struct Server {
     /// Its name, which the distribution hashes; unique in its pool.
     pub name: String,
-    /// Its MAC address; there if the pool is on the packet path.
+    /// Its MAC address; there if the pool is on the packet path, unless the node takes it from the kernel.
     pub mac: Option<MacAddr>,
     /// `HOST:PORT` or `unix:/PATH`, where the node connects to it; there if the pool is served over TCP.
     pub address: Option<String>,

@@ -1,5 +1,8 @@
 //! Pools on the packet path: the functions that the switch runs for them, and their upkeep.
 
+mod identity;
+mod resolver;
+mod roster;
 pub(crate) mod status;
 
 use std::collections::HashMap;
@@ -10,7 +13,6 @@ use std::time::{Duration, SystemTime};
 
 use fabric_dataplane::counters::CounterSet;
 use fabric_dataplane::function::{NetworkFunction, WorkerId};
-use fabric_dataplane::io::PortId;
 use fabric_dataplane::named::NamedFlow;
 use fabric_dataplane::time::Nanos;
 use fabric_switch::config::KernelPath;
@@ -19,7 +21,7 @@ use ipnet::{IpNet, Ipv4Net};
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
 use memcached_bridge::hot::kernel::{MAX_SLOTS, MIN_SLOTS};
-use memcached_bridge::members::Change;
+use memcached_bridge::members::{Change, Members};
 use memcached_packet::embedded::{EmbeddedPool, EmbeddedServer, EmbeddedState};
 use memcached_packet::kernel::{self, KernelPool, Memory, Plan};
 use memcached_packet::pool::{NodeAddress, Pool, Server};
@@ -29,6 +31,8 @@ use nix::time::{ClockId, clock_gettime};
 use node_budget::unix_time;
 use parking_lot::Mutex;
 
+use self::resolver::Link;
+use self::roster::Roster;
 use crate::config::{self, Config};
 
 /// The node's first source port toward servers. Each pool and worker has one, below the range from which the host's kernel chooses.
@@ -44,10 +48,22 @@ pub enum PathError {
     Kernel(#[from] KernelError),
 }
 
+/// The state that a pool over TCP shares with the pool of the same name on the packet path.
+#[derive(Clone)]
+pub struct SharedState {
+    /// The cache, and the writes that either sees.
+    pub tracking: Tracking,
+    /// The servers' health, and the ring.
+    pub members: Arc<Members>,
+}
+
 /// The pools on the packet path.
 pub struct PathPools {
     pub(crate) pools: Vec<Arc<PoolState>>,
     pub(crate) embedded_pools: Vec<Arc<EmbeddedState>>,
+    link: Link,
+    /// Locked throughout a change of the servers of `pools`.
+    roster: Mutex<Roster>,
     /// The virtual addresses at which pools with servers accept TCP connections.
     tcp_addresses: Vec<Ipv4Addr>,
     /// What the kernel runs for the pools, until the switch takes it.
@@ -67,9 +83,14 @@ impl PathPools {
     ) -> Result<Self, PathError> {
         let workers = switch.cores.len() as u16;
         let upstream_ports = (UPSTREAM_PORT..).step_by(usize::from(workers));
-        let pools = config.pools_on_path().zip(upstream_ports);
-        let pools = pools
-            .filter_map(|((config, vip), port)| Some(pool(config, vip, node_on(config.vlan, switch)?, port)));
+        let link = Link::new(switch);
+        let configured = configured_pools(config);
+        link.await_servers(&configured);
+        let roster = Roster::new(link.clone(), configured);
+        let pools = config.pools_on_path().zip(upstream_ports).enumerate();
+        let pools = pools.filter_map(|(index, ((config, vip), port))| {
+            Some(pool(config, roster.servers(index), vip, node_on(config.vlan, switch)?, port))
+        });
         let pools: Vec<Pool> = pools.collect();
         let (program, memory, in_kernel) = match load(&pools, switch)? {
             Some((program, memory, pools)) => (Some(program), Some(memory), pools),
@@ -94,19 +115,43 @@ impl PathPools {
         Ok(Self {
             pools,
             embedded_pools: embedded_pools.collect(),
+            link,
+            roster: Mutex::new(roster),
             tcp_addresses: tcp_addresses(config, switch),
             program: Mutex::new(program),
             memory,
         })
     }
 
-    /// Gives each pool the servers that it has in `config`.
-    pub(crate) fn reload(&self, config: &Config, clock: Clock) -> Result<(), PathError> {
-        let reloaded = |state: &Arc<PoolState>| {
-            let configured = config.pools.iter().filter(|pool| pool.name == state.pool().name);
-            Pool { servers: configured.flat_map(servers).collect(), ..state.pool().clone() }
+    /// Waits briefly for the MAC addresses of the servers in `config`. Call it before a reload.
+    pub(crate) fn await_servers(&self, config: &Config) {
+        self.link.await_servers(&configured_pools(config));
+    }
+
+    /// Gives each pool the servers that it has in `config`. `members` has those of the pools that the proxy serves with this `config`.
+    pub(crate) fn reload(
+        &self,
+        config: &Config,
+        members: &HashMap<String, Arc<Members>>,
+        clock: Clock,
+    ) -> Result<(), PathError> {
+        let mut roster = self.roster.lock();
+        roster.replace(configured_pools(config));
+        self.adopt(&roster, members, clock.now())
+    }
+
+    /// Gives each pool the servers that it has in `roster`.
+    fn adopt(
+        &self,
+        roster: &Roster,
+        members: &HashMap<String, Arc<Members>>,
+        now: Nanos,
+    ) -> Result<(), PathError> {
+        let adopted = |(index, state): (usize, &Arc<PoolState>)| Pool {
+            servers: roster.servers(index),
+            ..state.pool().clone()
         };
-        let pools: Vec<Pool> = self.pools.iter().map(reloaded).collect();
+        let pools: Vec<Pool> = self.pools.iter().enumerate().map(adopted).collect();
         for (state, pool) in self.pools.iter().zip(&pools) {
             if kernel::feeds_cache(pool, &pools) && state.kernel().is_some_and(KernelPool::disable) {
                 tracing::info!(
@@ -116,7 +161,8 @@ impl PathPools {
             }
         }
         self.pools.iter().zip(pools).try_for_each(|(state, pool)| {
-            let replaced = state.replace_servers(pool.servers, clock.now());
+            log_new_machines(&pool, state.servers().configured());
+            let replaced = state.replace_servers(pool.servers, members.get(&pool.name).cloned(), now);
             replaced.map_err(|source| PathError::Ring { pool: pool.name, source })
         })
     }
@@ -127,7 +173,16 @@ impl PathPools {
         pools.map(|pool| format!("udp {}:{} (pool {})", pool.vip, pool.service_port, pool.name))
     }
 
-    /// Returns what pools over TCP share with the pool of the same name on the packet path.
+    /// Returns the state that each pool shares with the proxy, by the pool's name.
+    pub(crate) fn shared_state(&self) -> HashMap<String, SharedState> {
+        let shared = |state: &Arc<PoolState>| {
+            let members = Arc::clone(state.servers().members());
+            (state.pool().name.clone(), SharedState { tracking: state.tracking().clone(), members })
+        };
+        self.pools.iter().map(shared).collect()
+    }
+
+    /// Returns the cache and the write tracking of each pool, by the pool's name.
     pub(crate) fn tracking(&self) -> HashMap<String, Tracking> {
         self.pools.iter().map(|pool| (pool.pool().name.clone(), pool.tracking().clone())).collect()
     }
@@ -203,11 +258,19 @@ impl Functions for PathPools {
         }
     }
 
-    /// Builds a new ring if a server has died or come back, and tells the workers the time of the calendar and the kernel that of the workers.
+    /// Follows the servers' MAC addresses, and builds a new ring if a server has died or come back. Tells the workers the time of the
+    /// calendar, and the kernel that of the workers.
     fn maintain(&self, now: Nanos) {
         if let Some(memory) = &self.memory {
             let monotonic = clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap_or_default();
             memory.set_clock(now, Nanos(0) + monotonic);
+        }
+        // A reload that holds the lock reads the table itself.
+        if let Some(mut roster) = self.roster.try_lock()
+            && roster.poll()
+            && let Err(error) = self.adopt(&roster, &HashMap::new(), now)
+        {
+            tracing::warn!(%error, "the servers keep their MAC addresses");
         }
         for state in &self.pools {
             let pool = state.pool();
@@ -306,25 +369,34 @@ fn node_on(vlan: Option<u16>, switch: &fabric_switch::Config) -> Option<NodeAddr
     Some(NodeAddress { mac: switch.mac, ip: switch.address?.addr(), kernel_answers_arp })
 }
 
-fn servers(config: &config::Pool) -> Vec<Server> {
-    let server = |server: &config::Server| {
-        Some(Server {
-            name: server.name.clone(),
-            mac: server.mac?,
-            port: server.port.map(|index| PortId(index as u16)),
-            weight: server.weight,
-        })
-    };
-    config.servers.iter().filter_map(server).collect()
+/// Returns the pools with servers on the packet path. A reload keeps their number and their order.
+fn configured_pools(config: &Config) -> Vec<config::Pool> {
+    config.pools_on_path().map(|(pool, _)| pool.clone()).collect()
 }
 
-fn pool(config: &config::Pool, vip: Ipv4Addr, node: NodeAddress, upstream_port: u16) -> Pool {
+/// Logs each server of `pool` that had another MAC address `before`.
+fn log_new_machines(pool: &Pool, before: &[Server]) {
+    for server in &pool.servers {
+        let old = before.iter().find(|old| old.name == server.name).and_then(Server::known_mac);
+        if let Some((old, new)) = old.zip(server.known_mac()).filter(|(old, new)| old != new) {
+            tracing::info!(pool = pool.name, server = server.name, %old, %new, "a server has a new MAC address");
+        }
+    }
+}
+
+fn pool(
+    config: &config::Pool,
+    servers: Vec<Server>,
+    vip: Ipv4Addr,
+    node: NodeAddress,
+    upstream_port: u16,
+) -> Pool {
     Pool {
         name: config.name.clone(),
         vip,
         service_port: config.port,
         vlan: config.vlan,
-        servers: servers(config),
+        servers,
         placement: config.placement(),
         clients: ipv4(&config.clients),
         tracks_tcp: config.tcp.is_some(),

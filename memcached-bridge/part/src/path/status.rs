@@ -1,6 +1,7 @@
 //! Status and metrics of pools on the packet path.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use memcached_packet::embedded::EmbeddedState;
 use memcached_packet::{PoolState, ServerList};
@@ -21,6 +22,21 @@ impl PathPools {
         let servers = state.servers();
         let index = usize::from(servers.members().ring().locate(key).0);
         describe_pool(state, &servers).servers.into_iter().nth(index)
+    }
+
+    /// Returns a line for each pool with a wrong `mac`.
+    pub(crate) fn faults(&self) -> Vec<String> {
+        self.roster.lock().faults()
+    }
+
+    /// Returns a line for each pool with a `mac` that the node cannot check.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let roster = self.roster.lock();
+        let note = |(pool, state): (usize, &Arc<PoolState>)| {
+            let servers = state.servers();
+            roster.note(pool, |index| index < servers.configured().len() && servers.members().is_alive(index))
+        };
+        self.pools.iter().enumerate().filter_map(note).collect()
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {
@@ -47,10 +63,10 @@ fn describe_pool(state: &PoolState, servers: &ServerList) -> PoolStatus {
     cache.capacity = pool.cache.map_or(0, |limits| limits.capacity_bytes as u64 * u64::from(state.workers()));
     let server = |(index, requests): (usize, u64)| ServerStatus {
         name: servers.configured()[index].name.clone(),
-        mac: servers.configured()[index].mac.to_string(),
+        mac: servers.configured()[index].known_mac().map(|mac| mac.to_string()).unwrap_or_default(),
         address: String::new(),
-        alive: servers.members().is_alive(index),
-        down: (!servers.members().is_alive(index)).then(|| "does not answer probes".to_owned()),
+        alive: servers.is_up(index),
+        down: why_down(servers, index).map(str::to_owned),
         ejected: servers.members().is_ejected(index),
         requests,
         latency: Vec::new(),
@@ -65,6 +81,16 @@ fn describe_pool(state: &PoolState, servers: &ServerList) -> PoolStatus {
         latency: LatencyStatus::default(),
         cache,
         hot_keys: hottest(hot_keys),
+    }
+}
+
+fn why_down(servers: &ServerList, index: usize) -> Option<&'static str> {
+    let server = &servers.configured()[index];
+    match server.known_mac() {
+        None => Some("has no known MAC address"),
+        Some(_) if !server.is_identified => Some("has a wrong `mac`"),
+        Some(_) if !servers.is_up(index) => Some("does not answer probes"),
+        Some(_) => None,
     }
 }
 
@@ -105,7 +131,7 @@ fn collect_pool(state: &PoolState, metrics: &mut Metrics) {
     }
     for (index, server) in servers.configured().iter().enumerate() {
         let labels = [("pool", pool.name.as_str()), ("server", server.name.as_str())];
-        let alive = f64::from(u8::from(servers.members().is_alive(index)));
+        let alive = f64::from(u8::from(servers.is_up(index)));
         metrics.gauge("smartswitch_pool_server_alive", "1 if the server answers probes.", &labels, alive);
     }
     let coherence = state.coherence().statistics();

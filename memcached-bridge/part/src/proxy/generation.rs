@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 
 use fabric_dataplane::time::Nanos;
 use ipnet::IpNet;
-use memcached_bridge::coherence::Tracking;
 use memcached_bridge::login::credentials::Credentials;
 use memcached_proxy::limits::ClientLimits;
 use memcached_proxy::pool::{Deadlines, Pool, Server};
@@ -23,6 +22,7 @@ use super::status::{Counters, describe};
 use super::{OpenFrontend, OpenPool, OpenRoute, Serving, StartError};
 use crate::config::{self, Config, Frontend, PoolTcp};
 use crate::passwords::{self, PasswordError};
+use crate::path::SharedState;
 
 /// How long clients of a pool that has changed may take to finish what they have begun.
 pub(crate) const APART: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ pub(super) struct Generation {
 pub(super) fn next(
     config: &Config,
     before: &Serving,
-    tracking: &HashMap<String, Tracking>,
+    on_path: &HashMap<String, SharedState>,
     threads: usize,
     now: Nanos,
 ) -> Result<(Arc<Serving>, Vec<Generation>), StartError> {
@@ -53,7 +53,7 @@ pub(super) fn next(
             let listen = listeners::open(frontend, "`listen` in [[pool]]", before, &mut listeners)?;
             serving.frontends.push(open_frontend(id, &pool.name, frontend, &pool.clients, listen, before)?);
         }
-        let opened = open_pool(pool, tcp, before, tracking.get(&pool.name), threads, now);
+        let opened = open_pool(pool, tcp, before, on_path.get(&pool.name), threads, now);
         serving.pools.push(opened?);
     }
     for route in &config.routes {
@@ -129,7 +129,7 @@ fn open_pool(
     pool: &config::Pool,
     tcp: &PoolTcp,
     before: &Serving,
-    tracking: Option<&Tracking>,
+    on_path: Option<&SharedState>,
     threads: usize,
     now: Nanos,
 ) -> Result<Arc<OpenPool>, StartError> {
@@ -143,9 +143,9 @@ fn open_pool(
     }
     let ring = |source| StartError::Ring { pool: pool.name.clone(), source };
     let settings = settings(pool, tcp, now)?;
-    let shared = match (old, tracking) {
+    let shared = match (old, on_path.cloned()) {
         (Some(old), _) => old.shared.successor(settings, seed(), now, now + APART),
-        (None, Some(tracking)) => SharedPool::tracked(settings, threads, tracking.clone()),
+        (None, Some(state)) => SharedPool::on_path(settings, threads, state.tracking, state.members),
         (None, None) => SharedPool::new(settings, threads, seed()),
     };
     Ok(Arc::new(OpenPool {

@@ -38,6 +38,7 @@ use ipnet::IpNet;
 use memcached_bridge::coherence::Tracking;
 use memcached_bridge::hashing::RingError;
 use memcached_bridge::login::Login;
+use memcached_bridge::members::Members;
 use memcached_kernel::KernelPath;
 use memcached_proxy::{FrontendId, SharedPool, SharedRoute};
 use node_part::barrier::Barrier;
@@ -50,6 +51,7 @@ use tokio::sync::watch;
 
 use crate::config::{self, Config};
 use crate::passwords::PasswordError;
+use crate::path::SharedState;
 use crate::status::PoolStatus;
 pub(crate) use generation::APART;
 use generation::Generation;
@@ -177,8 +179,8 @@ pub struct Shared {
     pub kernel: Arc<KernelPath>,
     /// The source of the connections to intercepted servers.
     pub interceptor: Interceptor,
-    /// By name of the pool: the writes that either sees.
-    pub tracking: HashMap<String, Tracking>,
+    /// The state of the pools that the packet path serves too, by their names.
+    pub on_path: HashMap<String, SharedState>,
     /// Changes when other nodes have given keys up.
     pub returned: watch::Receiver<u64>,
     /// Makes the spans of a sample of requests.
@@ -205,12 +207,12 @@ impl Proxies {
     /// [`StartError`]; nothing is served then.
     pub fn start(config: &Config, shared: &Shared) -> Result<Option<Self>, StartError> {
         let config::Proxy { threads, coalesce, .. } = config.proxy;
-        let Shared { kernel, interceptor, tracking, returned, spans, draining, .. } = shared;
+        let Shared { kernel, interceptor, on_path, returned, spans, draining, .. } = shared;
         let clock = shared.clock;
         let (serving, generations) = generation::next(
             config,
             &Serving::nothing(0, kernel, interceptor),
-            tracking,
+            on_path,
             threads,
             clock.now(),
         )?;
@@ -249,10 +251,10 @@ impl Proxies {
     /// # Errors
     /// [`StartError`]; everything stays as it is then.
     pub fn reload(&self, config: &Config) -> Result<(), StartError> {
-        // Only a restart adds a pool to the packet path. A pool that is on it already passes its tracking on to its successor.
-        let (before, tracking) = (self.served.now(), HashMap::new());
+        // Only a restart adds a pool to the packet path. A pool that is on it already passes its state on to its successor.
+        let before = self.served.now();
         let (serving, generations) =
-            generation::next(config, &before, &tracking, self.reloads.len(), self.clock.now())?;
+            generation::next(config, &before, &HashMap::new(), self.reloads.len(), self.clock.now())?;
         serving.kernel.begin_generation(serving.generation);
         for (reload, next) in self.reloads.iter().zip(generations) {
             // A thread that is gone has panicked, or the node drains.
@@ -273,6 +275,12 @@ impl Proxies {
     pub fn tracking(&self) -> Vec<(String, Tracking)> {
         let tracking = |pool: &Arc<OpenPool>| (pool.config.name.clone(), pool.shared.tracking().clone());
         self.served.now().pools.iter().map(tracking).collect()
+    }
+
+    /// Returns the servers' health and the ring of each pool, by the pool's name.
+    pub(crate) fn members(&self) -> HashMap<String, Arc<Members>> {
+        let members = |pool: &Arc<OpenPool>| (pool.config.name.clone(), Arc::clone(pool.shared.members()));
+        self.served.now().pools.iter().map(members).collect()
     }
 
     /// Name and address of each pool and route that clients come in by.

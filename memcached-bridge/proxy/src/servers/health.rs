@@ -10,6 +10,7 @@ mod shared;
 use std::sync::Arc;
 use std::time::Duration;
 
+use memcached_bridge::members::Transport;
 use memcached_bridge::protocol::binary::{HEADER_LEN, MAGIC_REQUEST};
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Protocol, Verb};
@@ -79,7 +80,7 @@ impl Servers {
         if state.failures < local_pool.shared.pool().probing.failures {
             return false;
         }
-        local_pool.shared.members().mark(index, false);
+        local_pool.shared.members().mark(index, Transport::Tcp, false);
         if local_pool.shared.health().is_up(index) {
             self.server_down(server, failure.of_server());
         }
@@ -99,6 +100,9 @@ impl Servers {
     fn apply_marks(&mut self, pool: u16) {
         let local_pool = &mut self.pools[usize::from(pool)];
         let shared = &local_pool.shared;
+        if shared.is_on_path() {
+            return;
+        }
         for change in shared.members().apply(shared.coherence(), self.now, || ()) {
             self.actions.push_back(Action::Changed { pool, change });
         }
@@ -172,8 +176,8 @@ impl Servers {
             self.actions.push_back(Action::Health(server, None));
         }
         // Check the ring even if the server was already up. During a reload, the old pool may have marked it as up, but only in its own ring.
-        if !shared.members().is_alive(index) {
-            shared.members().mark(index, true);
+        if !shared.members().answers(index, Transport::Tcp) {
+            shared.members().mark(index, Transport::Tcp, true);
             self.apply_marks(server.pool);
         }
     }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hashing::MemberIndex;
+use memcached_bridge::members::Transport;
 use memcached_bridge::protocol::Protocol;
 use memcached_bridge::random::Random;
 use slotmap::SlotMap;
@@ -101,11 +102,12 @@ impl Servers {
         PoolLane { pool, lane: lane % self.pools[usize::from(pool)].shared.pool().lanes }
     }
 
-    /// Returns the servers of `pool` that are not ejected.
+    /// Returns the servers of `pool` that are not ejected for their failures over TCP.
     pub(crate) fn members_of(&self, pool: u16) -> Vec<ServerId> {
         let shared = &self.pools[usize::from(pool)].shared;
-        let is_there =
-            |server: &usize| !shared.pool().probing.auto_eject || shared.members().is_alive(*server);
+        let is_there = |server: &usize| {
+            !shared.pool().probing.auto_eject || shared.members().answers(*server, Transport::Tcp)
+        };
         let there = (0..shared.pool().servers.len()).filter(is_there);
         there.map(|server| ServerId { pool, server: server as u16 }).collect()
     }

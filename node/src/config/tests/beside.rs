@@ -32,8 +32,14 @@ fn check_conflicts(key: &str) {
     let after = |line: &str, added: &str| good.replace(line, &format!("{line}{added}\n"));
     assert_eq!(problems(&good), [""; 0]);
     assert_eq!(problems(&after(&place, "manage_vips = false")), [""; 0]);
+    let at = |address: &str| good.replace("mac = \"02:00:00:00:00:01\"", &format!("address = '{address}'"));
+    assert_eq!(problems(&at("10.0.0.11:11211")), [""; 0]);
     let port = "port = [{ name = \"a\", device = \"net_null0\" }]";
     for (text, expected) in [
+        (at("10.9.0.11:11211"), "cannot find this server's MAC address"),
+        (at("cache1:11211"), "cannot find this server's MAC address"),
+        (at("10.0.0.11:11211") + "[[pool.server]]\nname = '10.0.0.11:11212'", "are both at 10.0.0.11"),
+        (at("10.0.0.11:11211").replace(&place, &format!("{port}\n")), "`mac` is missing"),
         (after(&place, port), "`KEY` and [[dataplane.port]] are mutually exclusive"),
         (after(&place, "host_interface = \"ss0\""), "`KEY` and `host_interface` are mutually exclusive"),
         (

@@ -17,8 +17,8 @@ smartswitch_config:
         - {name: 10.0.0.11:11211}
         - {name: 10.0.0.12:11211}
 
-  # The packet path at an interface of the host, which keeps its settings. A pool with a `vip` then serves UDP too. Add that key and
-  # the servers' `mac` to `smartswitch_config_rack` of the servers' rack: see docs/ansible.md#the-packet-path-at-an-interface.
+  # The packet path at an interface of the host, which keeps its settings. A pool with a `vip` then serves UDP too. Add that key
+  # to `smartswitch_config_rack` of the servers' rack: see docs/ansible.md#the-packet-path-at-an-interface.
   # dataplane:
   #   cores: [1]
   #   interface: eth0

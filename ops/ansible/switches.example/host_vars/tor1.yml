@@ -1,4 +1,5 @@
 # The memcached servers are in this rack, at eth3 and eth4. So its node can send UDP requests to their MAC addresses.
+# Beside a bridge it finds these by itself.
 smartswitch_bridge_ports: [eth1, eth2, eth3, eth4]
 smartswitch_config_rack: "{{ rack_sections[rack_form] }}"
 
@@ -8,9 +9,6 @@ rack_sections:
     pool:
       - name: web
         vip: 10.0.1.100
-        server:
-          - {name: cache1, mac: "02:00:00:00:01:0b"}
-          - {name: cache2, mac: "02:00:00:00:01:0c"}
   switch:
     dataplane:
       port:
