@@ -421,6 +421,7 @@ fn connect_bridge(bridge: &Host, ports: &[String], switch: &Host, mtu: u16) -> R
 /// Direct server return: the server accepts packets to the VIP but never says that it has it.
 fn claim_vip(host: &Host) -> Result<(), RackError> {
     set(host, &[("ipv4/conf/all/arp_ignore", "1"), ("ipv4/conf/all/arp_announce", "2")])?;
+    set(host, &[("ipv4/ip_no_pmtu_disc", "1")])?;
     ip_batch(&host.namespace, &[format!("addr add {VIP}/32 dev lo")])
 }
 

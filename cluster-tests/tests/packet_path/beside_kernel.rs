@@ -4,8 +4,10 @@ mod bursts;
 mod changes;
 mod failover;
 mod filters;
+mod fragments;
 mod inspection;
 mod interface;
+mod link;
 mod outages;
 mod upgrades;
 

@@ -6,24 +6,29 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crate::function::{Burst, Context, NetworkFunction};
 use crate::io::{PacketBuf, PortId};
 use crate::packet::arp::{Arp, Operation};
 use crate::packet::{EtherType, MacAddr, ethernet};
+use crate::time::Nanos;
 
 /// Minimum length of an Ethernet frame, without its FCS.
 const FRAME_LEN: usize = 60;
+/// Time until an announcement is sent a second time. The other end of a link that has just come up may drop the first one.
+pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Sends the announcements. One worker of a node runs it.
 pub struct Announcer {
     frames: Vec<Vec<u8>>,
     host_port: PortId,
     is_due: Arc<AtomicBool>,
+    repeat_at: Option<Nanos>,
 }
 
 impl Announcer {
-    /// Returns a function that announces `addresses` whenever `is_due` has been set. Each address comes with its VLAN, or 0 for the
+    /// Returns a function that announces `addresses` twice whenever `is_due` has been set. Each address comes with its VLAN, or 0 for the
     /// untagged network. The frames leave by all ports but `host_port`, which is [`PortId::NONE`] without a host interface.
     pub fn new(
         mac: MacAddr,
@@ -32,7 +37,7 @@ impl Announcer {
         is_due: Arc<AtomicBool>,
     ) -> Self {
         let frames = addresses.into_iter().map(|(vlan, address)| announcement(mac, vlan, address)).collect();
-        Self { frames, host_port, is_due }
+        Self { frames, host_port, is_due, repeat_at: None }
     }
 }
 
@@ -61,7 +66,10 @@ impl<P: PacketBuf> NetworkFunction<P> for Announcer {
     fn process(&mut self, _: &mut Burst<P>, _: &mut dyn Context<P>) {}
 
     fn tick(&mut self, context: &mut dyn Context<P>) {
-        if !self.is_due.swap(false, Ordering::Relaxed) {
+        let now = context.now();
+        if self.is_due.swap(false, Ordering::Relaxed) {
+            self.repeat_at = Some(now + ANNOUNCE_INTERVAL);
+        } else if self.repeat_at.take_if(|repeat_at| now >= *repeat_at).is_none() {
             return;
         }
         for frame in &self.frames {

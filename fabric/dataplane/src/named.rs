@@ -9,16 +9,16 @@ pub enum NamedFlow {
     To(SocketAddrV4),
     /// Whole datagrams without IP options, from the first address to the second address and its port.
     Between(Ipv4Addr, SocketAddrV4),
-    /// Fragments and datagrams with IP options, to any port of this address.
-    FragmentsTo(Ipv4Addr),
+    /// Datagrams in fragments or with IP options, from anybody to this address and port. The worker also gets copies of the fragments
+    /// to other ports that overtake their first fragment.
+    FragmentsTo(SocketAddrV4),
 }
 
 impl NamedFlow {
     /// Returns the node's address to which the datagrams go.
     pub fn destination(self) -> Ipv4Addr {
         match self {
-            Self::To(to) | Self::Between(_, to) => *to.ip(),
-            Self::FragmentsTo(address) => address,
+            Self::To(to) | Self::Between(_, to) | Self::FragmentsTo(to) => *to.ip(),
         }
     }
 }

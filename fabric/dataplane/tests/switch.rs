@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use fabric_dataplane::announce::Announcer;
+use fabric_dataplane::announce::{ANNOUNCE_INTERVAL, Announcer};
 use fabric_dataplane::io::PortId;
 use fabric_dataplane::packet::{Headers, MacAddr, Network};
 use fabric_dataplane::stations::StationsConfig;
@@ -81,8 +81,8 @@ fn addresses_are_announced_on_their_vlans_when_that_is_due_but_not_to_the_host()
     let is_due = Arc::new(AtomicBool::new(true));
     let announcer = Announcer::new(A, [(0, address), (7, address)], PortId(1), Arc::clone(&is_due));
     let mut rig = Rig::with_functions(2, vec![Box::new(announcer)]);
-    let mut announced = || {
-        rig.wait(TICK);
+    let mut announced = |time| {
+        rig.wait(time);
         rig.step();
         let read = |(port, frame): (u16, Vec<u8>)| {
             let headers = Headers::parse(&frame).unwrap();
@@ -92,10 +92,12 @@ fn addresses_are_announced_on_their_vlans_when_that_is_due_but_not_to_the_host()
         };
         Vec::from_iter(rig.sent().into_iter().map(read))
     };
-    assert_eq!(announced(), [(0, None), (0, Some(7))]);
-    assert_eq!(announced(), []);
+    assert_eq!(announced(TICK), [(0, None), (0, Some(7))]);
+    assert_eq!(announced(TICK), []);
+    assert_eq!(announced(ANNOUNCE_INTERVAL).len(), 2, "the first announcement may be lost");
+    assert_eq!(announced(ANNOUNCE_INTERVAL), []);
     is_due.store(true, Ordering::Relaxed);
-    assert_eq!(announced().len(), 2);
+    assert_eq!(announced(TICK).len(), 2);
 }
 
 #[test]

@@ -27,6 +27,10 @@
 
 // A worker that has been silent for this long gets no more datagrams.
 #define HEARTBEAT_TIMEOUT_NS 1000000000ull
+// The later fragments of a datagram follow its first one for this long. A worker waits as long for them.
+#define FRAGMENT_TIMEOUT_NS 500000000ull
+// Maximum number of datagrams in fragments whose receiver is remembered. The oldest makes room.
+#define MAX_DATAGRAMS 4096
 // In `struct port`: the filters of this port apply to all receivers.
 #define ANY_RECEIVER (~0ull)
 // The flag "more fragments" and the fragment offset of an IPv4 header.
@@ -72,12 +76,27 @@ struct state {
 	__u64 dropped;
 };
 
-// Selects named datagrams. A source of 0 matches any source. A port of 0 matches fragments and packets with IP options.
+// Selects named datagrams. A source of 0 matches any source. Fragments after the first have the port 0.
 struct flow {
 	__be32 source;
 	__be32 destination;
 	__be16 port;
-	__u16 zero;
+	// Whether the packet is a fragment, or has IP options.
+	__u16 is_irregular;
+};
+
+// Identifies the fragments of one UDP datagram.
+struct datagram {
+	__be32 source;
+	__be32 destination;
+	__u32 id;
+};
+
+// What the first fragment of a datagram has shown.
+struct first_fragment {
+	// The time of its arrival, by the kernel's coarse clock.
+	__u64 arrived;
+	__u64 is_named;
 };
 
 // The filters of a UDP port. `fabric/switch/src/beside/filtered.rs` has the same layout.
@@ -123,6 +142,14 @@ struct {
 	__type(value, __u8);
 } named SEC(".maps");
 
+// The recent datagrams that came in fragments to an address at which the worker takes fragments.
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, MAX_DATAGRAMS);
+	__type(key, struct datagram);
+	__type(value, struct first_fragment);
+} datagrams SEC(".maps");
+
 // Has an entry for each UDP port.
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -153,15 +180,40 @@ static __always_inline bool read_flow(struct __sk_buff *skb, struct flow *flow)
 	if (skb->protocol != bpf_htons(ETH_P_IP) || bpf_skb_load_bytes(skb, ETH_HLEN, &ip, sizeof ip) || ip.protocol != IPPROTO_UDP)
 		return false;
 	*flow = (struct flow){ .source = ip.saddr, .destination = ip.daddr };
-	if (ip.ihl != sizeof ip / 4 || ip.frag_off & bpf_htons(FRAGMENT_BITS))
+	flow->is_irregular = ip.ihl != sizeof ip / 4 || ip.frag_off & bpf_htons(FRAGMENT_BITS);
+	if (ip.frag_off & bpf_htons(IPV4_OFFSET_BITS))
 		return true;
-	return !bpf_skb_load_bytes(skb, ETH_HLEN + sizeof ip + sizeof flow->port, &flow->port, sizeof flow->port);
+	return !bpf_skb_load_bytes(skb, ETH_HLEN + ip.ihl * 4 + sizeof flow->port, &flow->port, sizeof flow->port);
 }
 
 static __always_inline bool is_named(const struct flow *flow)
 {
-	struct flow from_anybody = { .destination = flow->destination, .port = flow->port };
+	struct flow from_anybody = { .destination = flow->destination, .port = flow->port, .is_irregular = flow->is_irregular };
 	return bpf_map_lookup_elem(&named, &from_anybody) || bpf_map_lookup_elem(&named, flow);
+}
+
+// Who gets a packet. A fragment that overtakes the first one of its datagram goes to both, and the wrong one discards it after a timeout.
+enum receiver { HOST, WORKER, BOTH };
+
+// Returns the receiver of a fragment, or of a datagram with IP options. The port in the first fragment decides for the others.
+static __always_inline enum receiver receiver_of_irregular(struct __sk_buff *skb, const struct flow *flow)
+{
+	struct flow later_fragments = { .destination = flow->destination, .is_irregular = true };
+	struct iphdr ip;
+	if (!bpf_map_lookup_elem(&named, &later_fragments) || bpf_skb_load_bytes(skb, ETH_HLEN, &ip, sizeof ip))
+		return HOST;
+	struct datagram datagram = { ip.saddr, ip.daddr, ip.id };
+	__u64 now = bpf_ktime_get_coarse_ns();
+	if (ip.frag_off & bpf_htons(IPV4_OFFSET_BITS)) {
+		struct first_fragment *first = bpf_map_lookup_elem(&datagrams, &datagram);
+		if (!first || now > first->arrived + FRAGMENT_TIMEOUT_NS)
+			return BOTH;
+		return first->is_named ? WORKER : HOST;
+	}
+	struct first_fragment first = { now, flow->port && is_named(flow) };
+	if (ip.frag_off & bpf_htons(FRAGMENT_BITS))
+		bpf_map_update_elem(&datagrams, &datagram, &first, BPF_ANY);
+	return first.is_named ? WORKER : HOST;
 }
 
 // Returns the entry of a UDP port, if that port has a filter.
@@ -298,7 +350,7 @@ SEC("classifier") int from_port(struct __sk_buff *skb)
 	struct flow flow;
 	if (!read_flow(skb, &flow))
 		return TC_ACT_UNSPEC;
-	if (!flow.port) {
+	if (flow.is_irregular) {
 		// The worker gets the fragments that are named, and counts them itself.
 		if (!is_named(&flow))
 			count_irregular_ipv4(skb);
@@ -332,6 +384,18 @@ static __always_inline int divert_named(struct __sk_buff *skb, struct state *sta
 	return divert(skb, state);
 }
 
+// Sends the worker a copy of a fragment, and leaves the fragment itself to the host.
+static __always_inline int copy_to_worker(struct __sk_buff *skb, struct state *state)
+{
+	unsigned char destination[ETH_ALEN];
+	if (bpf_skb_load_bytes(skb, 0, destination, ETH_ALEN) || bpf_skb_store_bytes(skb, 0, state->worker_mac, ETH_ALEN, 0))
+		return leave_unserved(state);
+	__sync_fetch_and_add(&state->diverted, 1);
+	bpf_clone_redirect(skb, state->veth, 0);
+	bpf_skb_store_bytes(skb, 0, destination, ETH_ALEN, 0);
+	return TC_ACT_UNSPEC;
+}
+
 // Runs at the ingress of the interface that has the node's address.
 SEC("classifier") int to_host(struct __sk_buff *skb)
 {
@@ -339,7 +403,10 @@ SEC("classifier") int to_host(struct __sk_buff *skb)
 	if (skb->pkt_type != PACKET_HOST || (skb->vlan_present && skb->vlan_tci & VLAN_BITS))
 		return TC_ACT_UNSPEC;
 	struct flow flow;
-	if (!read_flow(skb, &flow) || !is_named(&flow))
+	if (!read_flow(skb, &flow))
+		return TC_ACT_UNSPEC;
+	enum receiver receiver = flow.is_irregular ? receiver_of_irregular(skb, &flow) : is_named(&flow) ? WORKER : HOST;
+	if (receiver == HOST)
 		return TC_ACT_UNSPEC;
 	struct state *state = read_state();
 	if (!state || !state->is_active)
@@ -348,6 +415,8 @@ SEC("classifier") int to_host(struct __sk_buff *skb)
 	bool fits = skb->gso_size || skb->len <= state->max_len;
 	if (!worker_runs(state) || !fits)
 		return leave_unserved(state);
+	if (receiver == BOTH)
+		return copy_to_worker(skb, state);
 	// This returns only if there is no fast path.
 	bpf_tail_call(skb, &fast_path, 0);
 	return divert_named(skb, state);

@@ -3,7 +3,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -34,6 +34,8 @@ const FIRST_MARK: u64 = 0x5357_0001;
 const SLOW_PATH: &str = "to_worker";
 /// The size of `struct flow`.
 const FLOW_LEN: usize = 12;
+/// Maximum number of entries that a flow has in the map `named`.
+const MAX_KEYS_PER_FLOW: usize = 2;
 /// Maximum number of frames that a `veth` holds on their way to the worker's queue (`VETH_RING_SIZE` of Linux).
 const VETH_RING_LEN: u16 = 256;
 /// A filter's datagrams pass unfiltered while this many frames wait for the worker. The rest of its queue is for named datagrams, and for
@@ -212,7 +214,7 @@ impl DiversionPrograms {
         mtu: u16,
         max_named: usize,
     ) -> Result<Self, KernelError> {
-        let mut ebpf = load_object(OBJECT, &[("named", max_named.max(1))])?;
+        let mut ebpf = load_object(OBJECT, &[("named", MAX_KEYS_PER_FLOW * max_named.max(1))])?;
         for program in [Role::Veth.program(), Role::Host.program(), Role::Port.program(), SLOW_PATH] {
             classifier(&mut ebpf, program)?.load()?;
         }
@@ -232,13 +234,15 @@ impl DiversionPrograms {
     pub fn set_named(&mut self, flow: NamedFlow, is_diverted: bool) -> Result<(), KernelError> {
         let map = self.ebpf.map_mut("named").ok_or(KernelError::Missing("named"))?;
         let mut map = HashMap::<_, [u8; FLOW_LEN], u8>::try_from(map)?;
-        let key = flow_key(flow);
-        match map.get(&key, 0) {
-            Ok(_) if !is_diverted => Ok(map.remove(&key)?),
-            Err(MapError::KeyNotFound) if is_diverted => Ok(map.insert(&key, &1, 0)?),
-            Ok(_) | Err(MapError::KeyNotFound) => Ok(()),
-            Err(error) => Err(error.into()),
+        for key in flow_keys(flow) {
+            match map.get(&key, 0) {
+                Ok(_) if !is_diverted => map.remove(&key)?,
+                Err(MapError::KeyNotFound) if is_diverted => map.insert(&key, &1, 0)?,
+                Ok(_) | Err(MapError::KeyNotFound) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
+        Ok(())
     }
 
     /// Gives each named datagram to `program` before the worker. It must have been loaded for [`Hook::Tc`](crate::kernel::Hook::Tc).
@@ -298,17 +302,26 @@ fn mac_word(mac: MacAddr) -> u64 {
     u64::from_ne_bytes(bytes)
 }
 
+/// Returns the entries of a flow in the map `named`.
+fn flow_keys(flow: NamedFlow) -> Vec<[u8; FLOW_LEN]> {
+    let anybody = Ipv4Addr::UNSPECIFIED;
+    match flow {
+        NamedFlow::To(to) => vec![flow_key(anybody, to, false)],
+        NamedFlow::Between(from, to) => vec![flow_key(from, to, false)],
+        // Only the first fragment has a port.
+        NamedFlow::FragmentsTo(to) => {
+            vec![flow_key(anybody, to, true), flow_key(anybody, SocketAddrV4::new(*to.ip(), 0), true)]
+        }
+    }
+}
+
 /// Returns a `struct flow`.
-fn flow_key(flow: NamedFlow) -> [u8; FLOW_LEN] {
-    let (source, destination, port) = match flow {
-        NamedFlow::To(to) => (Ipv4Addr::UNSPECIFIED, *to.ip(), to.port()),
-        NamedFlow::Between(from, to) => (from, *to.ip(), to.port()),
-        NamedFlow::FragmentsTo(address) => (Ipv4Addr::UNSPECIFIED, address, 0),
-    };
+fn flow_key(source: Ipv4Addr, to: SocketAddrV4, is_irregular: bool) -> [u8; FLOW_LEN] {
     let mut key = [0; FLOW_LEN];
     key[..4].copy_from_slice(&source.octets());
-    key[4..8].copy_from_slice(&destination.octets());
-    key[8..10].copy_from_slice(&port.to_be_bytes());
+    key[4..8].copy_from_slice(&to.ip().octets());
+    key[8..10].copy_from_slice(&to.port().to_be_bytes());
+    key[10..].copy_from_slice(&u16::from(is_irregular).to_ne_bytes());
     key
 }
 

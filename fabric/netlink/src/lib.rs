@@ -4,15 +4,22 @@ use std::io::{self, Read as _};
 use std::iter;
 
 use nix::libc::{
-    AF_NETLINK, NLA_TYPE_MASK, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NLMSG_DONE,
-    NLMSG_ERROR,
+    self, AF_NETLINK, NETLINK_GET_STRICT_CHK, NLA_TYPE_MASK, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP,
+    NLM_F_REPLACE, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, SOL_NETLINK,
 };
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::SetBool;
 use socket2::{Domain, Socket, Type};
 
 /// The size of `struct nlmsghdr`.
 const HEADER_BYTES: usize = 16;
 /// The description of an interface has about 1.5 KiB. The kernel cuts a dump into datagrams of at most this size.
 const REPLY_BYTES: usize = 8192;
+
+/// The socket option `NETLINK_GET_STRICT_CHK`.
+#[derive(Clone)]
+struct StrictCheck;
+nix::setsockopt_impl!(StrictCheck, SOL_NETLINK, NETLINK_GET_STRICT_CHK, bool, SetBool);
 
 /// A netlink socket.
 pub struct Netlink {
@@ -28,6 +35,15 @@ impl Netlink {
     pub fn open(protocol: i32) -> io::Result<Self> {
         let socket = Socket::new(Domain::from(AF_NETLINK), Type::DGRAM.nonblocking(), Some(protocol.into()))?;
         Ok(Self { socket, reply: vec![0; REPLY_BYTES] })
+    }
+
+    /// Has the kernel filter a dump by the fields of the request's header, such as an interface. It refuses fields that it cannot filter by.
+    ///
+    /// # Errors
+    /// If the kernel lacks the option.
+    pub fn strict(self) -> io::Result<Self> {
+        setsockopt(&self.socket, StrictCheck, &true)?;
+        Ok(self)
     }
 
     /// Sends a message of type `kind`, and returns the payload of the reply. `None` if its type is not `reply_kind`: the kernel has refused.

@@ -202,6 +202,10 @@ mod of_switch {
             self.supervisor.lock().as_ref().map(Supervisor::problems).unwrap_or_default()
         }
 
+        fn has_link(&self, port: PortId) -> bool {
+            self.ports.is_up(port) && !self.problems().lacks_carrier
+        }
+
         /// Returns the counters of a port, including packets that the kernel's programs have handled, or that the worker's `veth` has dropped.
         fn statistics(&self, port: PortId) -> PortStatistics {
             let mut counted = self.ports.statistics(port).unwrap_or_default();
@@ -225,7 +229,7 @@ mod of_switch {
                     name: name.clone(),
                     device: device.to_string(),
                     mac: mac.unwrap_or_default(),
-                    link: self.ports.is_up(id),
+                    link: self.has_link(id),
                     members: self.ports.members(id).into_iter().map(describe_member).collect(),
                     rx_packets: counted.rx_packets,
                     rx_bytes: counted.rx_bytes,
@@ -266,7 +270,7 @@ mod of_switch {
                         "smartswitch_port_link_up",
                         help,
                         &[("port", name)],
-                        self.ports.is_up(id).into(),
+                        self.has_link(id).into(),
                     );
                     let idle = self.ports.members(id).iter().filter(|member| !member.is_active).count();
                     let help = "NICs of a bond that have no link, or no LACP partner.";

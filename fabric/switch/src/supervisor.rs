@@ -14,7 +14,7 @@ use fabric_dpdk::{PortProblem, PortSpec, Ports};
 use node_part::BoxError;
 use parking_lot::Mutex;
 
-use crate::beside::Diversion;
+use crate::beside::{Diversion, Location};
 use crate::egress::Egress;
 use crate::host::Host;
 use crate::kernel::Kernel;
@@ -39,6 +39,8 @@ pub(crate) struct Problems {
     pub(crate) faults: Vec<String>,
     /// TC programs that somebody has removed, or the reason why the host interface lacks its own. That only costs CPU time.
     pub(crate) note: Option<String>,
+    /// Whether the node is beside the kernel, and its interface has no link. The worker's port, a `veth`, does not show that.
+    pub(crate) lacks_carrier: bool,
 }
 
 /// The handle of the thread, which ends when this is dropped.
@@ -76,6 +78,7 @@ impl Supervisor {
             ports,
             names,
             diversion,
+            location: None,
         };
         watched.ports.ids().for_each(|port| watched.log_lowered_mtu(port));
         // The first round precedes the node's `ready`. So the status names missing ports by then.
@@ -133,6 +136,8 @@ struct Watched {
     /// The faults that the last check of the interfaces has found.
     faults: Vec<String>,
     diversion: Option<Arc<Mutex<Diversion>>>,
+    /// Beside the kernel: where the VIPs were at the last check.
+    location: Option<Location>,
 }
 
 impl Drop for Watched {
@@ -157,26 +162,32 @@ impl Watched {
 
     /// Follows the links, and returns all current problems.
     fn check_links(&mut self) -> Problems {
-        let mut note = None;
+        let mut problems = Problems { troubles: self.troubles.clone(), ..Problems::default() };
+        let mut must_announce = self.check_paths();
         if let Some(diversion) = &self.diversion {
             let mut diversion = diversion.lock();
             diversion.set_port_up(self.ports.ids().all(|port| self.ports.is_up(port)));
             diversion.follow_failover();
-            if diversion.take_mac_change() {
-                self.is_announcement_due.store(true, Ordering::Relaxed);
-            }
-            note = diversion.note();
+            let location = diversion.location();
+            must_announce = location.is_some() && (must_announce || location != self.location);
+            self.location = location;
+            problems.faults.extend(diversion.fault());
+            problems.note = diversion.note();
+            problems.lacks_carrier = !diversion.has_carrier();
+        }
+        if must_announce {
+            self.is_announcement_due.store(true, Ordering::Relaxed);
         }
         if let Some(egress) = &self.egress {
             egress.update_time();
-            note = egress.note();
+            problems.note = egress.note();
         }
-        let faults = [self.check_stations(), self.faults.clone()].concat();
-        Problems { troubles: self.troubles.clone(), faults, note }
+        problems.faults.extend([self.check_stations(), self.faults.clone()].concat());
+        problems
     }
 
-    /// Updates the stations for lost links, topology changes and reloads, and has the node announce itself. Returns the faults.
-    fn check_stations(&mut self) -> Vec<String> {
+    /// Flushes the stations after a lost link or a topology change. Returns whether the paths to the node may have changed.
+    fn check_paths(&mut self) -> bool {
         let mut have_paths_changed = self.stations.take_topology_change();
         if have_paths_changed {
             self.stations.flush(|_| true);
@@ -184,9 +195,11 @@ impl Watched {
         for link in &mut self.links {
             have_paths_changed |= link.check(&self.ports, &self.stations);
         }
-        if have_paths_changed {
-            self.is_announcement_due.store(true, Ordering::Relaxed);
-        }
+        have_paths_changed
+    }
+
+    /// Pins the stations that a reload may have changed. Returns the faults of the links and of the stations.
+    fn check_stations(&mut self) -> Vec<String> {
         let unpinned = self.pins.apply(&self.stations).err().map(|error| error.to_string());
         self.kernel.iter_mut().for_each(|kernel| kernel.set_pins(&self.pins.current, &self.names));
         let of_kernel = self.kernel.iter().flat_map(Kernel::faults);

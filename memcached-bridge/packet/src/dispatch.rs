@@ -13,6 +13,7 @@ use fabric_dataplane::packet::{EtherType, MacAddr, ipv4, tcp};
 
 use crate::MemcachedSwitch;
 use crate::embedded::EmbeddedServer;
+use crate::pieces::ForeignFragment;
 
 /// The pools of one worker. Those with servers see a burst first, each in its order.
 pub struct Pools<P> {
@@ -66,6 +67,24 @@ impl<P: PacketBuf> Pools<P> {
         }
         slots
     }
+
+    /// Gives the fragments that pool `holder` has released to the pool of their port, or else to the host.
+    #[cold]
+    fn pass_on_fragments(&mut self, holder: usize, context: &mut dyn Context<P>) {
+        let held_at = *self.pools[holder].state.address();
+        let mut fragments = std::mem::take(&mut self.pools[holder].foreign);
+        for ForeignFragment { port, packet } in fragments.drain(..) {
+            let owner = self.pools.iter_mut().find(|pool| {
+                let at = pool.state.address();
+                (at.vlan, at.vip, at.service_port) == (held_at.vlan, held_at.vip, port)
+            });
+            match owner {
+                Some(pool) => pool.adopt_fragment(packet, context),
+                None => context.emit(packet),
+            }
+        }
+        self.pools[holder].foreign = fragments;
+    }
 }
 
 impl<P: PacketBuf> NetworkFunction<P> for Pools<P> {
@@ -76,9 +95,10 @@ impl<P: PacketBuf> NetworkFunction<P> for Pools<P> {
             self.build_filter();
         }
         let slots = self.slots_by_pool(burst);
-        for (index, pool) in self.pools.iter_mut().enumerate() {
-            if slots[index % BITS] != 0 {
-                pool.process_slots(slots[index % BITS], burst, context);
+        for index in (0..self.pools.len()).filter(|index| slots[index % BITS] != 0) {
+            self.pools[index].process_slots(slots[index % BITS], burst, context);
+            if !self.pools[index].foreign.is_empty() {
+                self.pass_on_fragments(index, context);
             }
         }
         for (index, server) in (self.pools.len()..).zip(&mut self.embedded) {

@@ -113,6 +113,8 @@ pub struct MemcachedSwitch<P> {
     excuses_until: Nanos,
     gathers: Gathers<P>,
     fragments: Fragments<P>,
+    /// The fragments for other ports that the last burst has released. The caller of `process_slots` passes them on.
+    foreign: Vec<pieces::ForeignFragment<P>>,
     datagrams: Datagrams<P>,
     postponed: VecDeque<Postponed<P>>,
     counters: PoolCounters,
@@ -183,6 +185,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             excuses_until: Nanos(0),
             gathers: Gathers::new(),
             fragments: Fragments::new(pieces::FRAGMENT_LIMITS),
+            foreign: Vec::with_capacity(pieces::FRAGMENT_LIMITS.packets + fabric_dataplane::io::BURST),
             datagrams: Datagrams::new(),
             postponed: postponed::queue(),
             counters: PoolCounters::default(),
@@ -315,6 +318,7 @@ impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
     fn process(&mut self, burst: &mut Burst<P>, context: &mut dyn Context<P>) {
         self.adopt_servers(context.now());
         self.process_slots(burst.all_slots(), burst, context);
+        self.foreign.drain(..).for_each(|fragment| context.emit(fragment.packet));
     }
 
     fn tick(&mut self, context: &mut dyn Context<P>) {

@@ -79,7 +79,8 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         let at = self.state.address();
         let is_reply = match &headers.transport {
             Transport::Udp(udp) => udp.src_port == at.service_port,
-            Transport::Fragment => ipv4.protocol == udp::PROTOCOL,
+            // Other services of the host reply from the same address. The node's MAC address is pinned to the host's port.
+            Transport::Fragment => ipv4.protocol == udp::PROTOCOL && frame[6..12] != self.pool().node.mac.0,
             Transport::Tcp(_) | Transport::Other => false,
         };
         let of_pool = headers.vlan.unwrap_or(0) == at.vlan && u32::from(ipv4.src) == at.vip;
@@ -124,10 +125,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return Self::drop_slot(burst, slot);
         }
         match &headers.transport {
-            Transport::Fragment => {
-                let Some(packet) = burst.take(slot) else { return };
-                self.fragment(packet, headers, view, context);
-            }
+            Transport::Fragment => self.fragment(slot, headers, burst, view, context),
             Transport::Udp(udp) if udp.dst_port == self.state.address().service_port => {
                 let Some(packet) = burst.take(slot) else { return };
                 let Network::Ipv4(ipv4) = headers.network else { return };

@@ -2,12 +2,16 @@
 //!
 //! The fragments go on as they came, once the key in the first of them has named a server; a server puts them
 //! together as it would have without the node.
+//!
+//! Other pools and the host's services may use the same address, and only the first fragment names a port. So a pool also holds their
+//! fragments, and passes them on when the datagram is whole.
 
 use std::time::Duration;
 
 use fabric_dataplane::fragments::{FragmentError, FragmentLimits, Offer};
-use fabric_dataplane::function::Context;
+use fabric_dataplane::function::{Burst, Context};
 use fabric_dataplane::io::PacketBuf;
+use fabric_dataplane::packet::ipv4::Ipv4;
 use fabric_dataplane::packet::udp::{self, Udp};
 use fabric_dataplane::packet::{Headers, Network};
 use fabric_dataplane::time::Nanos;
@@ -21,19 +25,46 @@ use super::request::client;
 pub(super) const FRAGMENT_LIMITS: FragmentLimits =
     FragmentLimits { datagrams: 128, packets: 2048, timeout: Duration::from_millis(500) };
 
+/// A fragment of a whole datagram to the pool's address, but to another port.
+pub(super) struct ForeignFragment<P> {
+    pub(super) port: u16,
+    pub(super) packet: P,
+}
+
 impl<P: PacketBuf> MemcachedSwitch<P> {
+    /// Decides about a fragment to the virtual address.
     pub(super) fn fragment(
         &mut self,
-        packet: P,
+        slot: usize,
         headers: &Headers,
+        burst: &mut Burst<P>,
         view: &PoolView,
         context: &mut dyn Context<P>,
     ) {
-        let Network::Ipv4(ipv4) = headers.network else { return };
+        let Network::Ipv4(ipv4) = &headers.network else { return };
+        let Some(packet) = burst.undecided(slot) else { return };
         // Fragments do not name their port; who poses as the node is told when the datagram is whole.
-        if !self.state.allows(u32::from(ipv4.src)) {
-            return self.counters.drop_client_not_allowed += 1;
+        if self.state.allows(u32::from(ipv4.src)) {
+            let Some(packet) = burst.take(slot) else { return };
+            return self.hold_fragment(packet, headers, view, context);
         }
+        // The sender may be a client of another service of the node. A request is harmless without its first fragment.
+        let is_for_node = packet.bytes().starts_with(&self.pool().node.mac.0);
+        let port = destination_port(packet.bytes(), headers, ipv4);
+        if !is_for_node || port == Some(self.state.address().service_port) {
+            self.counters.drop_client_not_allowed += 1;
+            Self::drop_slot(burst, slot);
+        }
+    }
+
+    /// Takes a fragment of a request that another pool at the same address has held.
+    pub(super) fn adopt_fragment(&mut self, packet: P, context: &mut dyn Context<P>) {
+        let Ok(headers) = Headers::parse(packet.bytes()) else { return };
+        let view = self.state.coherence().snapshot(context.now());
+        self.hold_fragment(packet, &headers, &view, context);
+    }
+
+    fn hold_fragment(&mut self, packet: P, headers: &Headers, view: &PoolView, context: &mut dyn Context<P>) {
         let whole = match self.fragments.offer(packet, headers, context.now()) {
             Offer::Held => {
                 self.counters.fragments_held += 1;
@@ -67,8 +98,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             return self.packets.clear();
         };
         if udp.dst_port != self.state.address().service_port {
-            // None of the pool's: it goes on unharmed.
-            return self.packets.drain(..).for_each(|packet| context.emit(packet));
+            let fragments = self.packets.drain(..);
+            return self
+                .foreign
+                .extend(fragments.map(|packet| ForeignFragment { port: udp.dst_port, packet }));
         }
         if !udp.checksum_ok(ipv4, &self.payload) {
             self.counters.drop_fragment_bad_checksum += self.packets.len() as u64;
@@ -101,6 +134,15 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         self.counters.drop_fragment_expired += expired;
         self.counters.drop_datagram_expired += self.datagrams.expire(now) as u64;
     }
+}
+
+/// Returns the UDP destination port in a first fragment, and `None` for a later one.
+fn destination_port(frame: &[u8], headers: &Headers, ipv4: &Ipv4) -> Option<u16> {
+    if ipv4.fragment.offset != 0 {
+        return None;
+    }
+    let [_, _, high, low] = *frame.get(headers.l3_offset + ipv4.header_len..)?.first_chunk()?;
+    Some(u16::from_be_bytes([high, low]))
 }
 
 fn count(counters: &mut super::PoolCounters, reason: FragmentError) {

@@ -243,7 +243,8 @@ impl Part for Memcached {
     }
 
     fn troubles(&self) -> Vec<String> {
-        Vec::from_iter(self.embedded_failure.get().cloned())
+        let on_path = self.path.iter().flat_map(|path| path.describe());
+        on_path.filter_map(|pool| pool.outage()).chain(self.embedded_failure.get().cloned()).collect()
     }
 
     fn faults(&self) -> Vec<String> {

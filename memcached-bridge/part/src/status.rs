@@ -241,6 +241,14 @@ impl PoolStatus {
         self.servers.iter().any(|server| server.address == *source)
     }
 
+    /// Returns a trouble if the pool has servers, and all of them are down. A node that fails its health check gives up a floating VIP.
+    pub(crate) fn outage(&self) -> Option<String> {
+        if self.servers.is_empty() || self.servers.iter().any(|server| server.alive) {
+            return None;
+        }
+        Some(format!("pool {} reaches none of its servers; check them, and this host's network", self.name))
+    }
+
     /// Returns a line about the servers that are down, if there are any.
     pub(crate) fn note(&self) -> Option<String> {
         // A list that has not come yet stands among the servers, with its source as the address.

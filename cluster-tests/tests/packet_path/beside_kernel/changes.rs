@@ -2,7 +2,7 @@
 
 use cluster_tests::rack::{LINK, NODE_ADDRESS, Rack, VIP, smartswitch_binary};
 use cluster_tests::wait;
-use cluster_tests::wire::Mac;
+use cluster_tests::wire::{Capture, Mac};
 
 use super::{Flow, SYSLOG, counter, rack, wait_functions};
 use crate::intercept::ip;
@@ -104,13 +104,17 @@ fn the_node_does_not_announce_an_address_of_another_host() {
     ip(host, &format!("address delete {NODE_ADDRESS}/24 dev br0"));
     ip(host, "address add 10.77.0.253/24 dev br0");
     ip(owner, &format!("address add {NODE_ADDRESS}/24 dev {LINK}"));
-    ip(client, &format!("neighbour replace {NODE_ADDRESS} dev {LINK} lladdr {} nud stale", owner.mac));
-    ip(client, &format!("neighbour replace {VIP} dev {LINK} lladdr {} nud stale", owner.mac));
+    let filter = format!("arp and src and dst host {NODE_ADDRESS}");
+    let announcements =
+        Capture::open(client, &format!("({filter}) or (arp and src and dst host {VIP})")).unwrap();
 
     rack.start_switch().unwrap();
     wait_trouble(&rack, "lacks the node's address");
-    wait::until_true("the announcement", IN_TIME, || client.neighbour(VIP) != Some(owner.mac)).unwrap();
-    assert_eq!(client.neighbour(NODE_ADDRESS), Some(owner.mac));
+    assert_eq!(announcements.frames().len(), 0, "the node holds no VIP without its address");
+    ip(host, &format!("address add {NODE_ADDRESS}/24 dev br0"));
+    announcements.wait_for("the second announcement", IN_TIME, |frames| frames.get(1).cloned()).unwrap();
+    // The sender's IP address follows 28 bytes of the frame.
+    assert!(announcements.frames().iter().all(|frame| frame[28..32] == VIP.octets()));
 }
 
 #[test]

@@ -3,6 +3,10 @@
 //! [`Udp4::parse`] is a handful of loads and branches. Whatever it does not take (options, fragments, other
 //! protocols, lengths that disagree) is left to [`Headers`](super::Headers). It checks no checksums:
 //! [`Udp4::checksums_ok`] does, for those who act on the payload.
+//!
+//! Routers may fragment the datagrams that are written here, because the node does no path MTU discovery. So each needs its own
+//! identification (RFC 6864). That is the sum of the whole datagram, which needs no state: replies to one host differ in their port or
+//! their request id. The eBPF programs for gets compute the same number.
 
 use super::checksum::{Sum, fold, or_all_ones};
 use super::ethernet::{HEADER_LEN as ETHERNET, MacAddr, TAG_LEN, set_destination, set_source};
@@ -19,7 +23,6 @@ pub const TTL: u8 = 64;
 
 const IPV4: u16 = 0x0800;
 const VLAN: u16 = 0x8100;
-const DONT_FRAGMENT: u16 = 0x4000;
 
 /// A UDP datagram over IPv4: whose, and where its payload is. Its lengths agree and lie inside the frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,7 +142,7 @@ pub struct Udp4Spec {
     pub dst_port: u16,
     /// Time to live; [`TTL`] unless there is a reason.
     pub ttl: u8,
-    /// The identification. It says nothing, since the datagram may not be fragmented (RFC 6864).
+    /// Added to the datagram's sum to make its identification. It tells equal datagrams apart.
     pub id: u16,
 }
 
@@ -152,7 +155,7 @@ impl Udp4Spec {
 }
 
 /// Writes Ethernet, IPv4 and UDP headers for a payload of `payload_len` bytes whose sum is `payload`. Returns
-/// where the payload belongs. Both checksums are right then; the datagram may not be fragmented.
+/// where the payload belongs. Both checksums are right then.
 ///
 /// # Panics
 /// If `frame` has no room for the headers.
@@ -180,7 +183,7 @@ pub fn write_headers(frame: &mut [u8], spec: &Udp4Spec, payload_len: usize, payl
 
 /// Turns the headers of the frame that `was` was read from into those of its answer: MACs, addresses and ports
 /// swapped, the tag kept, lengths and checksums for a payload of `payload_len` bytes whose sum is `payload`, time
-/// to live [`TTL`], not to be fragmented. The payload's place stays [`Udp4::payload`]; the frame's length is the
+/// to live [`TTL`]. The payload's place stays [`Udp4::payload`]; the frame's length is the
 /// caller's to set.
 ///
 /// # Panics
@@ -221,16 +224,6 @@ impl Datagram {
         let ttl_and_protocol = u16::from_be_bytes([self.ttl, udp::PROTOCOL]);
         let addresses = u64::from(self.src) + u64::from(self.dst);
 
-        let ip_sum = addresses
-            + 0x4500
-            + u64::from(total_len)
-            + u64::from(self.id)
-            + u64::from(DONT_FRAGMENT)
-            + u64::from(ttl_and_protocol);
-        let first =
-            0x4500 << 48 | u64::from(total_len) << 32 | u64::from(self.id) << 16 | u64::from(DONT_FRAGMENT);
-        let second = u64::from(ttl_and_protocol) << 48 | u64::from(!fold(ip_sum)) << 32 | u64::from(self.src);
-
         let udp_sum = addresses
             + u64::from(udp::PROTOCOL)
             + 2 * u64::from(udp_len)
@@ -241,6 +234,11 @@ impl Datagram {
             | u64::from(self.dst_port) << 32
             | u64::from(udp_len) << 16
             | u64::from(or_all_ones(!fold(udp_sum)));
+
+        let id = u64::from(fold(udp_sum + u64::from(self.id)));
+        let ip_sum = addresses + 0x4500 + u64::from(total_len) + id + u64::from(ttl_and_protocol);
+        let first = 0x4500 << 48 | u64::from(total_len) << 32 | id << 16;
+        let second = u64::from(ttl_and_protocol) << 48 | u64::from(!fold(ip_sum)) << 32 | u64::from(self.src);
 
         headers[..8].copy_from_slice(&first.to_be_bytes());
         headers[8..16].copy_from_slice(&second.to_be_bytes());
@@ -409,6 +407,7 @@ mod tests {
         fn an_answer(spec in spec(), asked in prop::collection::vec(any::<u8>(), 0..100), answer in prop::collection::vec(any::<u8>(), 0..1400)) {
             let mut frame = build(&spec, &asked);
             let request = Udp4::parse(&frame).unwrap();
+            let id = u16::from_be_bytes(*first_chunk(&frame[request.l3 + 4..]));
             frame.resize(request.payload + answer.len(), 0);
             frame[request.payload..].copy_from_slice(&answer);
             turn_around(&mut frame, &request, answer.len(), Sum::of(&answer));
@@ -420,6 +419,7 @@ mod tests {
                 src_port: spec.dst_port,
                 dst_port: spec.src_port,
                 ttl: TTL,
+                id,
                 ..spec
             };
             prop_assert_eq!(frame, build(&expected, &answer));

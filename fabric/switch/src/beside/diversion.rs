@@ -68,6 +68,15 @@ fn find(beside: &Beside) -> Result<Interface, InterfaceError> {
     }
 }
 
+/// Where the network finds the VIPs. After a change, its switches and ARP caches are outdated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Location {
+    interface: u32,
+    mac: MacAddr,
+    /// The cable may have moved to another port, even between two checks.
+    carrier_changes: u32,
+}
+
 /// The node's programs, `veth` and VIPs at an interface. Dropping this removes them, except for VIPs that another process of the node needs.
 pub(crate) struct Diversion {
     beside: Beside,
@@ -88,9 +97,10 @@ pub(crate) struct Diversion {
     veth: Veth,
     /// The index of the `veth`'s end in the kernel, while that has its program.
     veth_index: Option<u32>,
-    /// The MAC address of the interface at the last check.
-    mac: MacAddr,
-    has_new_mac: bool,
+    /// The interface at the last check, if it existed.
+    interface: Option<Interface>,
+    /// Whether the interface had the node's address at the last check. Without it, the node holds no VIP.
+    has_address: bool,
     /// Dropped last, because the next process of this generation uses the same names.
     claim: Claim,
 }
@@ -130,8 +140,8 @@ impl Diversion {
             programs,
             removals: Removals::default(),
             veth_index: None,
-            mac: MacAddr::default(),
-            has_new_mac: false,
+            interface: None,
+            has_address: false,
             claim,
         }));
         let weak = Arc::downgrade(&diversion);
@@ -187,7 +197,10 @@ impl Diversion {
                 wanted.push((Role::Host, interface));
                 wanted.extend(filtered.into_iter().map(|port| (Role::Port, port)));
             }
-            Err(error) => troubles.push(error.to_string()),
+            Err(error) => {
+                self.interface = None;
+                troubles.push(error.to_string());
+            }
         }
         troubles.extend(self.attach_all(&wanted));
         self.had_filters = self.has_filters;
@@ -207,9 +220,26 @@ impl Diversion {
         self.state().set_veth(if is_up { self.veth_index } else { None });
     }
 
-    /// Returns whether the interface's MAC address has changed since the last call. The VIPs must then be announced again.
-    pub(crate) fn take_mac_change(&mut self) -> bool {
-        std::mem::take(&mut self.has_new_mac)
+    /// Returns `None` while the interface lacks its carrier or the node's address. The VIPs are then nowhere.
+    pub(crate) fn location(&self) -> Option<Location> {
+        let Interface { index, mac, has_carrier, carrier_changes, .. } = *self.interface.as_ref()?;
+        (has_carrier && self.has_address).then_some(Location { interface: index, mac, carrier_changes })
+    }
+
+    pub(crate) fn has_carrier(&self) -> bool {
+        self.interface.as_ref().is_some_and(|interface| interface.has_carrier)
+    }
+
+    /// Returns the fault of an interface without a carrier. One that is missing or down is a trouble instead.
+    pub(crate) fn fault(&self) -> Option<String> {
+        let interface = self.interface.as_ref()?;
+        let remedy = if interface.is_bridge {
+            "none of its ports forwards, so check their cables, and `bridge link`"
+        } else {
+            "check the cable, and the port at its other end"
+        };
+        (interface.is_up && !interface.has_carrier)
+            .then(|| format!("{} has no carrier; {remedy}", self.beside))
     }
 
     /// Returns the note about programs that somebody has removed.
@@ -228,9 +258,9 @@ impl Diversion {
     /// Tells the programs of the interface and of the VIPs that the node serves, and renews the VIPs that it manages.
     fn follow(&mut self, interface: &Interface) -> Result<(), InterfaceError> {
         self.state().set_interface(interface.index, interface.mac);
-        self.has_new_mac |= self.mac != interface.mac;
-        self.mac = interface.mac;
+        self.interface = Some(interface.clone());
         let addresses = Addresses::read(interface.index)?;
+        self.has_address = addresses.contains(self.address);
         if !self.beside.manages_vips {
             self.find_absent_vips(&addresses);
         }
@@ -238,9 +268,9 @@ impl Diversion {
             self.programs.set_named(flow, !self.absent_vips.contains(&flow.destination()))?;
         }
         for &vip in self.managed_vips() {
-            addresses.renew(vip).map_err(|error| InterfaceError::Vip(vip, error))?;
+            addresses.hold(vip, self.address).map_err(|error| InterfaceError::Vip(vip, error))?;
         }
-        if !addresses.contains(self.address) {
+        if !self.has_address {
             return Err(InterfaceError::NoAddress(self.beside.clone(), self.address));
         }
         if interface.is_up { Ok(()) } else { Err(InterfaceError::Down(self.beside.clone())) }

@@ -5,8 +5,9 @@ use std::io;
 use fabric_dataplane::packet::MacAddr;
 use fabric_netlink::{Netlink, attribute, encode, u32_at};
 use nix::libc::{
-    ARPHRD_ETHER, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO,
-    IFLA_MASTER, IFLA_STATS64, IFLA_XDP, NETLINK_ROUTE, RTM_GETLINK, RTM_NEWLINK,
+    ARPHRD_ETHER, IFF_LOWER_UP, IFF_UP, IFLA_ADDRESS, IFLA_CARRIER_CHANGES, IFLA_IFNAME, IFLA_INFO_DATA,
+    IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_STATS64, IFLA_XDP, NETLINK_ROUTE, RTM_GETLINK,
+    RTM_NEWLINK,
 };
 
 /// The size of `struct ifinfomsg`, which precedes the attributes.
@@ -32,6 +33,10 @@ pub(super) struct Interface {
     pub(super) mac: MacAddr,
     /// Whether the interface is set up. It may have no carrier.
     pub(super) is_up: bool,
+    /// Whether the interface is up, and has a link. A bridge has one while one of its ports forwards.
+    pub(super) has_carrier: bool,
+    /// How often the carrier has come or gone.
+    pub(super) carrier_changes: u32,
     pub(super) is_ethernet: bool,
     pub(super) is_bridge: bool,
     /// Whether this is a bridge with the option `nf_call_iptables`.
@@ -67,11 +72,15 @@ impl Interface {
         let xdp_mode = attribute(attributes, IFLA_XDP).and_then(|xdp| attribute(xdp, IFLA_XDP_ATTACHED));
         let statistics = attribute(attributes, IFLA_STATS64).unwrap_or_default();
         let tx_dropped = statistics.get(TX_DROPPED_OFFSET..).and_then(<[u8]>::first_chunk);
+        let flags = u32_at(reply, FLAGS_OFFSET)?;
+        let carrier_changes = attribute(attributes, IFLA_CARRIER_CHANGES).and_then(|bytes| u32_at(bytes, 0));
         Some(Self {
             name: String::from_utf8_lossy(name).into_owned(),
             index: u32_at(reply, INDEX_OFFSET)?,
             mac: mac.map(MacAddr).unwrap_or_default(),
-            is_up: u32_at(reply, FLAGS_OFFSET)? & IFF_UP as u32 != 0,
+            is_up: flags & IFF_UP as u32 != 0,
+            has_carrier: flags & IFF_LOWER_UP as u32 != 0,
+            carrier_changes: carrier_changes.unwrap_or(0),
             is_ethernet: reply.get(TYPE_OFFSET..)?.starts_with(&ARPHRD_ETHER.to_ne_bytes()),
             is_bridge,
             calls_iptables: is_bridge && attribute(options, IFLA_BR_NF_CALL_IPTABLES) == Some(&[1]),

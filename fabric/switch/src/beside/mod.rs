@@ -35,7 +35,7 @@ mod veth;
 pub use filtered::{FilteredPorts, KernelCounts};
 #[cfg(feature = "dpdk")]
 pub(crate) use {
-    diversion::{Diversion, probe},
+    diversion::{Diversion, Location, probe},
     handback::Handback,
     veth::device,
 };

@@ -20,8 +20,9 @@
 #define MIN_PAYLOAD 13
 // Marks a get that goes to the worker as a sample, so that the worker finds hot keys. It replaces a 0, which changes no Internet checksum.
 #define MARK 0xffff
-// The time to live of answers, and the flag that keeps them whole.
+// The time to live of answers.
 #define TTL 64
+// The flag "don't fragment" of an IPv4 header.
 #define DONT_FRAGMENT 0x4000
 // Longest time between two updates of the kernel's coarse clock, with 100 each second.
 #define LAG 10000000
@@ -343,8 +344,10 @@ static __always_inline bool confirm_copy(const struct pool *pool, struct value *
 }
 
 // Turns the headers of a get into those of its reply, which has `len` bytes behind memcached's header. Writes all but the UDP checksum,
-// and returns the sum of the pseudo header for that.
-static __always_inline __u64 turn_around(struct ethhdr *eth, struct iphdr *ip, __u32 len)
+// and returns the sum of the pseudo header for that. `sum` is that of the reply from its UDP header on.
+//
+// Routers may fragment the reply. Its identification is that of a worker's reply: see `fabric/dataplane/src/packet/udp4.rs`.
+static __always_inline __u64 turn_around(struct ethhdr *eth, struct iphdr *ip, __u32 len, __u64 sum)
 {
 	struct udphdr *udp = (void *)(ip + 1);
 	// All fields are read before any is written, because it is slow to read a field that was just written.
@@ -352,20 +355,22 @@ static __always_inline __u64 turn_around(struct ethhdr *eth, struct iphdr *ip, _
 	__be32 from = ip->saddr, to = ip->daddr;
 	__be16 version_and_service = *(__be16 *)ip, ip_len = bpf_htons(sizeof *ip + sizeof *udp + FRAME_LEN + len);
 	__be16 port = udp->source, service_port = udp->dest, udp_len = bpf_htons(sizeof *udp + FRAME_LEN + len);
-	__u64 sum_of_ip = (__u64)from + to + version_and_service + ip_len + ip->id + bpf_htons(DONT_FRAGMENT) +
-			  bpf_htons(TTL << 8 | IPPROTO_UDP);
+	__u64 pseudo_header = (__u64)from + to + bpf_htons(IPPROTO_UDP) + udp_len;
+	__be16 id = fold(sum + pseudo_header + ip->id);
+	__u64 sum_of_ip = (__u64)from + to + version_and_service + ip_len + id + bpf_htons(TTL << 8 | IPPROTO_UDP);
 	set_station(eth->h_dest, client);
 	set_station(eth->h_source, server);
 	ip->saddr = to;
 	ip->daddr = from;
 	ip->tot_len = ip_len;
-	ip->frag_off = bpf_htons(DONT_FRAGMENT);
+	ip->id = id;
+	ip->frag_off = 0;
 	ip->ttl = TTL;
 	ip->check = ~fold(sum_of_ip);
 	udp->source = service_port;
 	udp->dest = port;
 	udp->len = udp_len;
-	return (__u64)from + to + bpf_htons(IPPROTO_UDP) + udp_len;
+	return pseudo_header;
 }
 
 // Returns the sum of the UDP header and memcached's header of a reply with `len` further bytes. The datagram may still be the get.

@@ -38,7 +38,7 @@ static __always_inline int answer_at_interface(struct __sk_buff *skb, const stru
 	if ((void *)(udp + 1) + FRAME_LEN > end)
 		return TC_ACT_SHOT;
 	sum += sum_of_headers(udp, len);
-	__u16 pseudo_header = fold(turn_around(data, data + ETH_HLEN, len));
+	__u16 pseudo_header = fold(turn_around(data, data + ETH_HLEN, len, sum));
 	// A sender on a veth or a tap leaves its checksum to the NIC (CHECKSUM_PARTIAL), and the reply inherits that state. The field must then
 	// have the sum of the pseudo header, and the helper leaves it so. In any other state, the helper writes ~(~field + argument). That is
 	// ~(-pseudo_header + sum + 2 * pseudo_header), which is the finished checksum.
@@ -48,6 +48,25 @@ static __always_inline int answer_at_interface(struct __sk_buff *skb, const stru
 		return TC_ACT_SHOT;
 	count_traffic(1, 0, request_len, 0, skb->len);
 	return bpf_redirect(skb->ifindex, 0);
+}
+
+// Returns whether the UDP checksum of a get is right, absent, or left to the NIC by a sender on a veth or a tap.
+static __always_inline bool is_checksum_ok(const struct iphdr *ip, const struct key *key, __u32 len)
+{
+	const struct udphdr *udp = (const void *)(ip + 1);
+	__u64 sum = (__u64)ip->saddr + ip->daddr + bpf_htons(IPPROTO_UDP) + udp->len;
+	if (!udp->check || udp->check == fold(sum))
+		return true;
+	const __u32 *before_key = (const void *)udp;
+#pragma clang loop unroll(full)
+	for (__u32 at = 0; at < (sizeof *udp + KEY_OFFSET) / 4; at++)
+		sum += before_key[at];
+#pragma clang loop unroll(full)
+	for (__u32 at = 0; at < MAX_KEY / 8; at++)
+		sum += (key->words[at] >> 32) + (__u32)key->words[at];
+	// Behind a key of odd length, the bytes of the line's end swap their halves of a word.
+	sum += (__u64)bpf_htons('\r' << 8 | '\n') << len % 2 * 8;
+	return fold(sum) == 0xffff;
 }
 
 // Returns `TC_ACT_UNSPEC` for a datagram that needs the worker.
@@ -70,6 +89,9 @@ static __always_inline int handle_at_interface(struct __sk_buff *skb)
 	__u32 len;
 	if (!pool || !is_get(pool, ip, end, &len) || bpf_skb_load_bytes(skb, PAYLOAD_OFFSET + KEY_OFFSET, &key, len))
 		return TC_ACT_UNSPEC;
+	// The host's kernel drops the datagram, and counts it in `UdpInCsumErrors`.
+	if (!is_checksum_ok(ip, &key, len))
+		return TC_ACT_OK;
 	struct decision decision = {};
 	enum action action = decide(pool, &key, len, 0, bpf_ktime_get_coarse_ns(), (__u16 *)(payload + 6), &decision);
 	if (action == TO_WORKER)

@@ -143,7 +143,7 @@ static __always_inline int answer(struct xdp_md *ctx, const struct pool *pool, s
 	if ((void *)(udp + 1) + FRAME_LEN > end)
 		return XDP_DROP;
 	sum += sum_of_headers(udp, len);
-	__u16 check = ~fold(sum + turn_around(data, ip, len));
+	__u16 check = ~fold(sum + turn_around(data, ip, len, sum));
 	udp->check = check ? check : 0xffff;
 	count_traffic(1, port_number, bytes, port_number, bytes + longer);
 	return XDP_TX;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aya::maps::{Array, HashMap};
 use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions, Xdp};
 use aya::{Ebpf, EbpfLoader};
-use fabric_dataplane::packet::udp4::HEADERS_LEN;
+use fabric_dataplane::packet::udp4::{HEADERS_LEN, Udp4};
 use fabric_dataplane::packet::{MacAddr, ethernet};
 use memcached_bridge::hot::kernel::{MAX_SLOTS, SLOT};
 use memcached_bridge::protocol::udp::Frame;
@@ -25,6 +25,8 @@ const XDP_TX: u32 = 3;
 const XDP_REDIRECT: u32 = 4;
 /// The TC program's verdict for a datagram that needs the worker, if no program follows it.
 const TC_UNSPEC: u32 = u32::MAX;
+/// The TC program's verdict for a datagram that it leaves to the host.
+const TC_OK: u32 = 0;
 const TC_REDIRECT: u32 = 7;
 /// The interface that test packets come by.
 const LOOPBACK: u32 = 1;
@@ -197,6 +199,10 @@ fn root_the_kernel_redirects_at_the_tc_hook_only_what_a_worker_redirects() {
             prop_assert_eq!(after, frame);
             return Ok(());
         }
+        if !Udp4::parse(&frame).unwrap().udp_checksum_ok(&frame) {
+            prop_assert_eq!((verdict, after), (TC_OK, frame));
+            return Ok(());
+        }
         prop_assert_eq!(verdict, TC_REDIRECT);
         _ = redirected.set(());
         rig.arrive(CLIENTS, &frame);
@@ -294,6 +300,9 @@ fn root_the_kernel_answers_as_a_worker_does() {
         let (verdict, after) = ran;
         assert_eq!(verdict, XDP_TX, "{len:?}");
         assert_eq!(kernel.run_tc(&frame), (TC_REDIRECT, after.clone()), "{len:?}");
+        let mut damaged = frame.clone();
+        damaged[HEADERS_LEN] ^= 1;
+        assert_eq!(kernel.run_tc(&damaged), (TC_OK, damaged), "a wrong checksum");
         rig.sent_raw(CLIENTS);
         rig.arrive(CLIENTS, &frame);
         assert_eq!(rig.sent_raw(CLIENTS), [after], "{len:?}");

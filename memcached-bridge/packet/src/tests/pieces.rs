@@ -1,5 +1,7 @@
 //! Requests and replies that are no plain UDP packets: in fragments, with IP options, oddly tagged.
 
+use std::collections::HashSet;
+
 use fabric_dataplane::packet::MacAddr;
 use memcached_bridge::protocol::udp::Frame;
 use proptest::prelude::*;
@@ -55,6 +57,31 @@ fn a_request_with_ip_options_goes_on() {
     let frame = with_options(&request(CLIENT, Frame::single(3), SET.as_bytes()));
     rig.arrive(CLIENTS, &frame);
     assert_eq!((rig.sent_raw(server_port(0)).len(), rig.counter("writes")), (1, 1));
+}
+
+#[test]
+fn a_strangers_request_in_fragments_reaches_no_server() {
+    let mut rig = Rig::new(1, true);
+    for destination in [NODE_MAC, server_mac(0)] {
+        for mut piece in fragments(&request(STRANGER, Frame::single(3), SET.as_bytes()), 24) {
+            piece[..6].copy_from_slice(&destination.0);
+            rig.arrive(CLIENTS, &piece);
+        }
+    }
+    // The rig's switch floods the later fragments for the node's MAC address, which a real one gives to the host.
+    let is_later_for_node = |frame: &Vec<u8>| frame.starts_with(&NODE_MAC.0) && frame[21] != 0;
+    assert!(rig.sent_raw(server_port(0)).iter().all(is_later_for_node));
+}
+
+#[test]
+fn hits_may_be_fragmented_and_have_distinct_ids() {
+    let mut rig = Rig::new(1, true);
+    rig.heat("k", "value", 1, -1);
+    rig.sent_raw(CLIENTS);
+    (0..100).for_each(|request_id| rig.ask(request_id, "get k\r\n"));
+    let hits = rig.sent_raw(CLIENTS);
+    assert!(hits.iter().all(|hit| hit[20..22] == [0, 0]));
+    assert_eq!(HashSet::<&[u8]>::from_iter(hits.iter().map(|hit| &hit[18..20])).len(), 100);
 }
 
 /// An untagged frame with four bytes of IP options, which say nothing.

@@ -143,3 +143,22 @@ fn the_announcement_of_a_virtual_address_by_another_node_does_not_pass() {
     rig.arrive(CLIENTS, &arp(CLIENT, CLIENT));
     assert_eq!(rig.sent_raw(server_port(0)).len(), 1);
 }
+
+#[test]
+fn pools_at_one_address_each_get_their_requests_in_fragments() {
+    let state = |index: u16| {
+        let mut pool =
+            Pool { upstream_port: UPSTREAM + index, service_port: SERVICE - index, ..pool(2, true) };
+        pool.servers = vec![pool.servers.remove(index.into())];
+        PoolState::new(pool, 1, 7, None).unwrap()
+    };
+    for order in [[0, 1], [1, 0]] {
+        let states = order.map(state);
+        let pools = states.iter().map(|state| MemcachedSwitch::new(Arc::clone(state), WorkerId(0))).collect();
+        let mut rig = Switch::start(states.to_vec(), Pools::new(pools, Vec::new()), &[0, 1].map(server_mac));
+        outcome(&mut rig);
+        let pieces = fragments(&request(CLIENT, Frame::single(3), b"set k 0 0 10\r\n0123456789\r\n"), 24);
+        pieces.iter().for_each(|piece| rig.arrive(CLIENTS, piece));
+        assert_eq!([0, 1].map(|server| rig.sent_raw(server_port(server)).len()), [pieces.len(), 0]);
+    }
+}

@@ -230,7 +230,7 @@ impl Functions for PathPools {
         let mut flows = Vec::new();
         for pool in self.pools.iter().map(|state| state.pool()) {
             flows.push(NamedFlow::To(SocketAddrV4::new(pool.vip, pool.service_port)));
-            flows.push(NamedFlow::FragmentsTo(pool.vip));
+            flows.push(NamedFlow::FragmentsTo(SocketAddrV4::new(pool.vip, pool.service_port)));
             // The servers' replies to the node's own requests. Beside the kernel there is one worker, and so one such port.
             flows.push(NamedFlow::Between(pool.vip, SocketAddrV4::new(pool.node.ip, pool.upstream_port)));
         }

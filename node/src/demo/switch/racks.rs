@@ -120,6 +120,7 @@ impl Rack {
             host.ip(&format!("address add {}/32 dev lo", VIP.ip()))?;
             host.set("ipv4/conf/all/arp_ignore", "1")?;
             host.set("ipv4/conf/all/arp_announce", "2")?;
+            host.set("ipv4/ip_no_pmtu_disc", "1")?;
             // The server listens on all addresses, so its routes choose the source of its UDP replies.
             host.ip(&format!("route replace {}/24 dev eth0 src {}", address(number, 0), VIP.ip()))?;
             host.ip(&format!("route replace default via {} src {}", address(number, ROUTER), VIP.ip()))?;

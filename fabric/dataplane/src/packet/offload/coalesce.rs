@@ -106,7 +106,7 @@ impl<'a> Segment<'a> {
     fn parse(ip: &'a [u8]) -> Option<Self> {
         let headers = TCP + usize::from(ip.get(DATA_OFFSET)? >> 4) * 4;
         let is_plain = (TCP + tcp::HEADER_LEN..ip.len()).contains(&headers)
-            && (ip[0], ip[PROTOCOL], word(ip, FRAGMENT)) == (PLAIN_IPV4, tcp::PROTOCOL, DONT_FRAGMENT)
+            && (ip[0], ip[PROTOCOL], word(ip, FRAGMENT) & !DONT_FRAGMENT) == (PLAIN_IPV4, tcp::PROTOCOL, 0)
             && usize::from(word(ip, LENGTH)) == ip.len()
             && ip[FLAGS] & !PSH == ACK;
         is_plain.then_some(Self { ip, headers })

@@ -178,6 +178,19 @@ fn coalescing_stops_at_a_gap_at_a_short_segment_and_at_64_kib() {
     assert!(coalesce(&run(0, 2800), Some(7)).is_none());
 }
 
+/// The servers of a pool send such segments, because they have `ip_no_pmtu_disc`.
+#[test]
+fn segments_that_may_be_fragmented_are_joined() {
+    let mut frames = segments(DATA, &[7; 80], 20);
+    for frame in &mut frames {
+        let ip = &mut frame[14..34];
+        set_word(ip, 6, 0);
+        set_word(ip, 10, 0);
+        set_word(ip, 10, Sum::of(ip).checksum());
+    }
+    assert_eq!(coalesce(&frames, None).unwrap().frames, 4);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 

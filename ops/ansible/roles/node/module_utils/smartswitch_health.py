@@ -7,6 +7,8 @@ Json = dict[str, Any]
 
 # These parts have a trouble only while their servers do not answer.
 PROXIES = ("hdfs", "kafka")
+# Occurs in the trouble of a memcached pool whose servers do not answer.
+POOL_OUTAGE = "reaches none of its servers"
 # Maximum number of log entries by which a voter may be behind, and still count for the quorum.
 MAX_LAG = 1000
 # With fewer voters, a shard loses its quorum at every restart.
@@ -35,7 +37,7 @@ def part_problems(status: Json) -> Iterator[Problem]:
         if name == "intercept":
             texts = part.get("faults", [])
         for text in texts:
-            yield Problem(name, text, is_external=name in PROXIES and bool(part["troubles"]))
+            yield Problem(name, text, is_external=POOL_OUTAGE in text or (name in PROXIES and bool(part["troubles"])))
     for server in status.get("intercept", []):
         if server["state"] != "intercepted":
             yield Problem("intercept", f"{server['server']}: {server['why']}", is_external=server["state"] == "server_down")
