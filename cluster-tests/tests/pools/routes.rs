@@ -183,6 +183,7 @@ fn no_request_fails_while_another_pool_stands_in() {
         assert_eq!(items(&routed.servers[2]), 0);
         routed.servers[0].kill();
         load.go_on();
+        assert!(items(&routed.servers[2]) > 20);
         routed.servers[0].restart().unwrap();
         wait::until_true("the first pool to have its keys again", IN_TIME, || items(&routed.servers[0]) > 20)
             .unwrap();
@@ -190,10 +191,55 @@ fn no_request_fails_while_another_pool_stands_in() {
         // Not one that is refused, but one that does not answer.
         routed.servers[1].pause().unwrap();
         load.go_on();
+        assert!(items(&routed.servers[2]) > 20);
         routed.servers[1].resume();
-        load.go_on();
+        wait::until_true("later writes to delete the spare's items", IN_TIME, || {
+            items(&routed.servers[2]) == 0
+        })
+        .unwrap();
     });
-    assert!(items(&routed.servers[2]) > 20 && counter(&routed, "out_of_pools") == 0.0);
+    assert!(counter(&routed, "out_of_pools") == 0.0);
+}
+
+/// A paused memcached keeps its items, and misses the writes after the node has marked it as down.
+#[test]
+fn no_old_value_returns_with_a_server() {
+    let keys = "probe_interval_ms = 50\nreply_timeout_ms = 300";
+    for (name, setting, paused) in [
+        ("missed-replicas", "replicas = [\"b\"]", 0),
+        ("missed-fastest", "replicas = [\"b\"]\nreads = \"fastest\"", 1),
+        ("missed-failover", "failover = [\"b\"]", 0),
+        ("missed-warm", "warm_from = \"b\"", 1),
+    ] {
+        let route = format!("pool = \"a\"\n{setting}\nmiss_on_error = \"never\"");
+        let mut routed = Proxied::routed(name, &[("a", 1, keys), ("b", 1, keys)], &route).unwrap();
+        let mut direct = client(routed.servers[paused].address());
+        let mut client = client(routed.address());
+        for key in ["deleted", "replaced", "kept"] {
+            assert_eq!(ask(&mut direct, &format!("set {key} 0 0 3\r\nold\r\n"), "\r\n"), "STORED\r\n");
+        }
+        routed.servers[paused].pause().unwrap();
+        let is_up = |routed: &Proxied| {
+            routed.admin().status().unwrap()["pools"][paused]["servers"][0]["alive"] == true
+        };
+        wait::until_true("the server to be down", IN_TIME, || !is_up(&routed)).unwrap();
+        wait::until_true("the writes to succeed", IN_TIME, || {
+            ask(&mut client, "delete deleted\r\nset replaced 0 0 3\r\nnew\r\nmn\r\n", "MN\r\n")
+                == "NOT_FOUND\r\nSTORED\r\nMN\r\n"
+        })
+        .unwrap();
+        routed.servers[paused].resume();
+        wait::until_true("the server to lose the keys that it has missed", IN_TIME, || {
+            let reply = ask(&mut client, "get deleted replaced\r\nmn\r\n", "MN\r\n");
+            assert!(!reply.contains("old"), "{name}: {reply}");
+            is_up(&routed) && !ask(&mut direct, "get deleted replaced\r\n", "END\r\n").contains("old")
+        })
+        .unwrap();
+        assert!(
+            ask(&mut direct, "get kept\r\n", "END\r\n").contains("old"),
+            "{name}: the server was flushed"
+        );
+    }
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub(crate) enum Failure {
     StatsTooLong,
     #[error("too few copies of this key can be written")]
     TooFewCopies,
-    #[error("the replicas of this key that are up may have missed a write")]
+    #[error("the servers of this key that are up may have missed a write")]
     InDoubt,
     #[error("the old pool has refused the delete or the flush")]
     OlderRefused,

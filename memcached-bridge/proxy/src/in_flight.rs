@@ -9,6 +9,7 @@ use crate::clients::client::ClientId;
 use crate::clients::gather::PartId;
 use crate::quiet::{Quiet, loud_opcode};
 use crate::route::AttemptId;
+use crate::servers::missed::MissId;
 
 /// Maximum number of retries of a request on another connection.
 pub(crate) const MAX_REPEATS: u8 = 2;
@@ -30,6 +31,8 @@ pub(crate) enum Owner {
     Marker,
     /// The node, which marks an item stale again because its own read won the item's recache [token](crate::token) (`W`).
     Token,
+    /// The node, which deletes a key whose write the server has [missed](crate::servers::missed).
+    Repair(MissId),
     /// Nobody: the reply is read and discarded.
     Nobody,
 }

@@ -72,6 +72,7 @@
 //! | uploads of large values, by server | [`MAX_UPLOADS`] | clients with a further upload are not read |
 //! | keys fetched from an older pool to fill a newer one | 256, of up to 1 MiB | further keys are misses |
 //! | keys fetched from one replica to refill another | 256, of up to 1 MiB | further keys wait until the reply timeout, and are then misses |
+//! | keys whose writes the servers of a pool have missed | 65,536 | the server with the most is flushed before it is used again (`servers::missed`) |
 //! | unanswered request bytes for a server of a shadow pool | 256 KiB | further requests are not mirrored: `shadow_dropped` |
 //!
 //! The limits that operators configure for each pool are in [`limits`].
@@ -438,6 +439,7 @@ impl Proxy {
         self.clients.wake_lease_waiters();
         for pool in 0..self.servers.pools.len() {
             if !self.clients.context.retired {
+                self.servers.send_repairs(pool);
                 self.servers.watch(pool);
                 self.servers.renew_marker(pool);
                 token::give_back_unclaimed(&mut self.servers, pool);

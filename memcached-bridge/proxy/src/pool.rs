@@ -19,6 +19,7 @@ use crate::latency;
 use crate::latency::Latencies;
 use crate::limits::ClientLimits;
 use crate::servers::health::Health;
+use crate::servers::missed::MissedWrites;
 use crate::token::Tokens;
 
 /// One memcached server of a pool.
@@ -58,7 +59,7 @@ pub struct Pool {
     pub servers: Vec<Server>,
     /// The hash function and distribution that map keys to servers.
     pub placement: Placement,
-    /// The hot-key cache; `None` switches it off, and with it all tracking of writes.
+    /// The hot-key cache; `None` switches it off, and with it all tracking of writes. A capacity of 0 keeps only that tracking.
     pub cache: Option<CacheLimits>,
     /// Whether other nodes may serve the pool too. The nodes then tell each other to drop written keys from their caches, through an
     /// [`Agreement`](memcached_bridge::coherence::Agreement) that the module `neighbours` of `memcached-part` maintains.
@@ -93,6 +94,7 @@ pub struct SharedPool {
     threads: Vec<ThreadView>,
     frontend: Arc<Frontend>,
     tokens: Arc<Tokens>,
+    missed: MissedWrites,
     /// Whether servers are probed by the binary protocol.
     probes_binary: AtomicBool,
 }
@@ -119,10 +121,11 @@ impl SharedPool {
     pub fn new(pool: Pool, threads: usize, seed: u64) -> Result<Arc<Self>, RingError> {
         let tracking = Self::own_tracking(&pool, seed);
         let health = Health::new(&pool);
-        Self::with(pool, threads, tracking, None, health, Arc::default())
+        Self::with(pool, threads, tracking, None, health, None)
     }
 
-    fn own_tracking(pool: &Pool, seed: u64) -> Tracking {
+    /// Returns a new cache and write tracking for `pool`, which no other part of the node shares.
+    pub fn own_tracking(pool: &Pool, seed: u64) -> Tracking {
         let mut limits = CoherenceLimits { seed, ..CoherenceLimits::default() };
         match pool.cache {
             Some(cache) => (limits.lease, limits.quarantine) = (cache.lease, 4 * cache.lease),
@@ -144,12 +147,14 @@ impl SharedPool {
         let lease = |pool: &Pool| pool.cache.map(|cache| cache.lease);
         let was_shared = self.coherence().is_shared();
         let keeps_lease = lease(&pool) == lease(&self.pool);
-        let keeps_tracking =
-            lease(&pool).is_some() && pool.shared == was_shared && (was_shared || keeps_lease);
+        // A pool without a cache keeps its tracking too, because `warm_from` looks there for a delayed `flush_all`.
+        let keeps_tracking = match lease(&pool) {
+            Some(_) => pool.shared == was_shared && (was_shared || keeps_lease),
+            None => keeps_lease,
+        };
         let tracking = if keeps_tracking { self.tracking.clone() } else { Self::own_tracking(&pool, seed) };
         let on_path = self.is_on_path.then(|| self.members.successor(pool.weights(), self.coherence(), now));
-        let tokens = Arc::clone(&self.tokens);
-        let successor = Self::with(pool, threads, tracking, on_path.transpose()?, health, tokens)?;
+        let successor = Self::with(pool, threads, tracking, on_path.transpose()?, health, Some(self))?;
         if !keeps_tracking {
             successor.coherence().close(now, apart);
         }
@@ -192,7 +197,7 @@ impl SharedPool {
         members: Arc<Members>,
     ) -> Result<Arc<Self>, RingError> {
         let health = Health::new(&pool);
-        Self::with(pool, threads, tracking, Some(members), health, Arc::default())
+        Self::with(pool, threads, tracking, Some(members), health, None)
     }
 
     fn with(
@@ -201,8 +206,12 @@ impl SharedPool {
         tracking: Tracking,
         path_members: Option<Arc<Members>>,
         health: Health,
-        tokens: Arc<Tokens>,
+        predecessor: Option<&Self>,
     ) -> Result<Arc<Self>, RingError> {
+        let (tokens, missed) = match predecessor {
+            Some(old) => (Arc::clone(&old.tokens), old.missed.of_successor(&old.pool, &pool)?),
+            None => (Arc::default(), MissedWrites::new(&pool)?),
+        };
         let ends = latency::ends(pool.deadlines.reply);
         let view = |_| ThreadView {
             counters: Published::new::<ProxyCounters>(),
@@ -221,6 +230,7 @@ impl SharedPool {
             health,
             tracking,
             tokens,
+            missed,
             threads: (0..threads).map(view).collect(),
             frontend: Frontend::new(pool.limits, pool.credentials.clone()),
             probes_binary: AtomicBool::new(false),
@@ -279,14 +289,20 @@ impl SharedPool {
         &self.frontend
     }
 
-    /// Marks this pool's value of `key` as possibly outdated, because the pool is a replica that may have missed a write. If too many keys
-    /// are marked, the key's `server` is flushed instead.
-    pub(crate) fn doubt_or_flush(&self, server: usize, key: &[u8]) {
+    /// Marks this pool's value of `key` as possibly outdated, because the pool is a replica that may differ from the others. If too many keys
+    /// are marked, the key's `server` counts as having missed a write instead.
+    pub(crate) fn doubt(&self, server: usize, key: &[u8]) {
         if self.tracking.doubts.is_full() {
-            self.health.demand_flush(server);
+            self.missed.add(server as u16, key);
         } else {
             self.tracking.doubts.add(self.hash(key), key);
         }
+    }
+
+    /// Returns the keys whose writes the servers have missed.
+    #[inline]
+    pub(crate) fn missed(&self) -> &MissedWrites {
+        &self.missed
     }
 
     pub(crate) fn tokens(&self) -> &Tokens {

@@ -18,6 +18,8 @@ use world::{Faults, Shape, World};
 
 /// Things that happen before everything is mended.
 const EVENTS: usize = 6000;
+/// The number of rounds into which some tests divide their events.
+const ROUNDS: usize = 20;
 /// The number of seeds at full size.
 const SEEDS: u64 = 150;
 
@@ -144,7 +146,6 @@ fn without_faults_a_pool_to_fail_over_to_or_to_fill_from_changes_nothing() {
 
 #[test]
 fn nothing_overwritten_stays_when_two_nodes_fill_a_pool() {
-    const ROUNDS: usize = 20;
     let mut undone = 0;
     for seed in seeds() {
         let mut world = World::new(seed, NO_FAULTS, Shape::WarmOnTwoNodes);
@@ -163,27 +164,56 @@ fn nothing_overwritten_stays_when_two_nodes_fill_a_pool() {
 }
 
 #[test]
-fn replies_are_in_order_and_whole_while_a_pool_is_filled_and_servers_come_and_go() {
-    const ROUNDS: usize = 20;
-    for seed in seeds() {
-        let mut world = World::new(seed, FAULTS, Shape::WarmOnTwoNodes);
-        for _ in 0..ROUNDS {
-            world.stock_old_pool();
-            world.run(EVENTS / ROUNDS);
-        }
-        world.heal();
-        if let Err(wrong) = world.check_replies() {
-            panic!("PROXY_SEED={seed}: {wrong}");
+fn nothing_overwritten_stays_while_a_pool_is_filled_and_servers_come_and_go() {
+    for shape in [Shape::Warm, Shape::WarmOnTwoNodes] {
+        for seed in seeds() {
+            let mut world = World::new(seed, FAULTS, shape);
+            for _ in 0..ROUNDS {
+                let version = world.stock_old_pool();
+                world.begin_outage();
+                world.run(EVENTS / ROUNDS);
+                world.recover();
+                if let Err(wrong) =
+                    world.check_replies().and_then(|()| world.check_overwritten_is_gone(version))
+                {
+                    panic!("PROXY_SEED={seed}, {shape:?}: {wrong}");
+                }
+            }
         }
     }
 }
 
 #[test]
-fn replies_are_in_order_and_whole_while_servers_of_a_route_come_and_go() {
-    // What a pool has that was down is old by design, so values are not checked.
+fn no_acknowledged_write_is_undone_while_servers_of_a_route_come_and_go() {
     let all = Shape::Copies { require_all: true, reads: Reads::Nearest };
     for shape in [COPIES, BALANCED, all, Shape::Failover, Shape::Warm] {
-        run(FAULTS, shape, |_| Ok(()));
+        run(FAULTS, shape, |history| {
+            history.check_acknowledged().map_err(|wrong| format!("{shape:?}: {wrong}"))
+        });
+    }
+}
+
+/// Lets one server after another have an outage.
+fn run_outages(world: &mut World) -> Result<(), String> {
+    for round in 0..ROUNDS {
+        world.begin_outage();
+        world.run(EVENTS / ROUNDS);
+        if round == ROUNDS / 2 {
+            world.overflow_a_list();
+        }
+    }
+    world.recover();
+    world.check_replies().and_then(|()| world.history.check_acknowledged())
+}
+
+#[test]
+fn no_old_value_returns_with_a_server_of_a_route() {
+    for shape in [COPIES, BALANCED, REFILLED, Shape::Failover] {
+        for seed in seeds() {
+            if let Err(wrong) = run_outages(&mut World::new(seed, FAULTS, shape)) {
+                panic!("PROXY_SEED={seed}, {shape:?}: {wrong}");
+            }
+        }
     }
 }
 

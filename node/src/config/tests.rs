@@ -637,25 +637,11 @@ fn replicas_are_read_and_checked() {
     assert!(destination("replicas = [\"web\"]\nrequire_all_copies = true").require_all_copies);
     assert_eq!(destination("replicas = [\"web\"]").reads, Reads::Nearest);
     assert_eq!(destination("replicas = [\"web\"]\nreads = \"fastest\"").reads, Reads::Fastest);
-    let text = with_prefix("replicas = [\"web\"]\nreads = \"fastest\"");
-    let text = text.replace("name = \"web\"", "name = \"web\"\ncache = 0");
-    let expected = "f:20:13: error: pool `web` has `cache = 0`, and `reads = \"fastest\"` leads to it\n  remedy: remove `cache = 0`: the route needs the cache to detect concurrent writes";
-    assert_whole_problem(&text, expected);
     let refilled = "replicas = [\"web\"]\nfailover_on_miss = true";
     assert!(destination(refilled).failover_on_miss);
-    for (key, remedy) in [
-        ("cache = 0", "remove `cache = 0`: the route needs the cache to detect concurrent writes"),
-        (
-            "auto_eject = true",
-            "remove `auto_eject`: an ejected server returns with old values, and replicas already provide failover",
-        ),
-    ] {
-        let text = with_prefix(refilled).replace("name = \"web\"", &format!("name = \"web\"\n{key}"));
-        let expected = format!(
-            "f:20:13: error: pool `web` has `{key}`, and `failover_on_miss = true` leads to it\n  remedy: {remedy}"
-        );
-        assert_whole_problem(&text, &expected);
-    }
+    let text = with_prefix(refilled).replace("name = \"web\"", "name = \"web\"\nauto_eject = true");
+    let expected = "f:20:13: error: pool `web` has `auto_eject = true`, and `failover_on_miss = true` leads to it\n  remedy: remove `auto_eject`: an ejected server returns with old values, and replicas already provide failover";
+    assert_whole_problem(&text, expected);
     for (keys, expected) in [
         (
             "reads = \"fastest\"",

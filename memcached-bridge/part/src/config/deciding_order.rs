@@ -68,11 +68,12 @@ pub(super) fn complete(config: &mut Config) {
 }
 
 /// Whether the destination has a setting that requires all writes to pass this node. Its replicas then decide as they are listed.
-fn has_one_writer(to: &Destination) -> bool {
+pub(super) fn has_one_writer(to: &Destination) -> bool {
     to.failover_on_miss || to.reads == Reads::Fastest
 }
 
-fn replicas(to: &Destination) -> impl Iterator<Item = &String> {
+/// Returns `pool` and the `replicas` of a destination.
+pub(super) fn replicas(to: &Destination) -> impl Iterator<Item = &String> {
     std::iter::once(&to.pool).chain(&to.replicas)
 }
 

@@ -15,7 +15,7 @@ const MAX_PREFIX: usize = 250;
 
 /// Default of `shadow_share`.
 const SHADOW_SHARE: f64 = 0.01;
-/// Default of `failover_ttl_s`. Nobody deletes items in the second pool once the first pool is back, so they must expire.
+/// Default of `failover_ttl_s`. It limits the age of an item in the second pool if a write to the first pool bypasses the route.
 const FAILOVER_TTL_S: u32 = 60;
 
 /// Places of a route's keys.
@@ -188,6 +188,19 @@ pub(super) fn same_servers(
     }
 }
 
+impl Config {
+    /// Whether a route must detect concurrent writes to `pool`, as it does for `reads = "fastest"` and for replicas with `failover_on_miss`.
+    pub(crate) fn tracks_writes_of(&self, pool: &str) -> bool {
+        let destinations = self
+            .routes
+            .iter()
+            .flat_map(|route| route.prefixes.iter().map(|(_, to)| to).chain([&route.default]));
+        destinations
+            .filter(|to| !to.replicas.is_empty() && deciding_order::has_one_writer(to))
+            .any(|to| deciding_order::replicas(to).any(|replica| replica == pool))
+    }
+}
+
 /// Checks that the node knows of all writes to copies whose reads go to the fastest one, or that are refilled from each other.
 pub(super) fn tracked_copies(
     config: &Config,
@@ -204,11 +217,7 @@ pub(super) fn tracked_copies(
     let copies = std::iter::once(&to.pool).chain(&to.replicas);
     for (name, place) in copies.zip(std::iter::once(&places.pool).chain(&places.others)) {
         let Some(pool) = config.pools.iter().find(|pool| pool.name == *name) else { continue };
-        if pool.cache.is_none() {
-            let message = format!("pool `{name}` has `cache = 0`, and `{setting}` leads to it");
-            let remedy = "remove `cache = 0`: the route needs the cache to detect concurrent writes";
-            document.error(place, message, remedy);
-        } else if pool.is_coherent() {
+        if pool.is_coherent() {
             let message = format!("`{setting}` leads to pool `{name}`, which other nodes may serve, too");
             let remedy = format!(
                 "set `coherence = \"node\"` in [[pool]] if only this node writes to it, or remove `{key}`"

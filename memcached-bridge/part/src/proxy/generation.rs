@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use fabric_dataplane::time::Nanos;
 use ipnet::IpNet;
+use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::login::credentials::Credentials;
 use memcached_proxy::limits::ClientLimits;
 use memcached_proxy::pool::{Deadlines, Pool, Server};
@@ -53,7 +54,8 @@ pub(super) fn next(
             let listen = listeners::open(frontend, "`listen` in [[pool]]", before, &mut listeners)?;
             serving.frontends.push(open_frontend(id, &pool.name, frontend, &pool.clients, listen, before)?);
         }
-        let opened = open_pool(pool, tcp, before, on_path.get(&pool.name), threads, now);
+        let opened =
+            open_pool(pool, tcp, cache_limits(config, pool), before, on_path.get(&pool.name), threads, now);
         serving.pools.push(opened?);
     }
     for route in &config.routes {
@@ -125,9 +127,16 @@ fn open_frontend(
     }))
 }
 
+/// Returns the limits of a pool's cache. A pool without one gets an empty cache if a route needs its writes tracked.
+fn cache_limits(config: &Config, pool: &config::Pool) -> Option<CacheLimits> {
+    let empty = CacheLimits { capacity_bytes: 0, lease: pool.lease, hot_threshold: pool.hot_threshold };
+    pool.cache_limits().or(config.tracks_writes_of(&pool.name).then_some(empty))
+}
+
 fn open_pool(
     pool: &config::Pool,
     tcp: &PoolTcp,
+    cache: Option<CacheLimits>,
     before: &Serving,
     on_path: Option<&SharedState>,
     threads: usize,
@@ -138,14 +147,22 @@ fn open_pool(
     let reads_files = tcp.frontend.as_ref().is_some_and(reads_files)
         || tcp.server_tls.is_some()
         || tcp.server_password_file.is_some();
-    if let Some(same) = old.filter(|old| old.config == *pool && !reads_files) {
+    let is_unchanged =
+        |old: &OpenPool| old.config == *pool && old.shared.pool().cache.is_some() == cache.is_some();
+    if let Some(same) = old.filter(|old| is_unchanged(old) && !reads_files) {
         return Ok(Arc::clone(same));
     }
     let ring = |source| StartError::Ring { pool: pool.name.clone(), source };
-    let settings = settings(pool, tcp, now)?;
+    let settings = settings(pool, tcp, cache, now)?;
     let shared = match (old, on_path.cloned()) {
         (Some(old), _) => old.shared.successor(settings, seed(), now, now + APART),
-        (None, Some(state)) => SharedPool::on_path(settings, threads, state.tracking, state.members),
+        (None, Some(state)) => {
+            // The packet path has no tables for writes that only a route tracks.
+            let is_for_route = cache.is_some() && pool.cache_limits().is_none();
+            let tracking =
+                if is_for_route { SharedPool::own_tracking(&settings, seed()) } else { state.tracking };
+            SharedPool::on_path(settings, threads, tracking, state.members)
+        }
         (None, None) => SharedPool::new(settings, threads, seed()),
     };
     Ok(Arc::new(OpenPool {
@@ -218,7 +235,12 @@ fn reads_files(frontend: &Frontend) -> bool {
     frontend.tls.is_some() || frontend.password_file.is_some()
 }
 
-fn settings(pool: &config::Pool, tcp: &PoolTcp, now: Nanos) -> Result<Pool, PasswordError> {
+fn settings(
+    pool: &config::Pool,
+    tcp: &PoolTcp,
+    cache: Option<CacheLimits>,
+    now: Nanos,
+) -> Result<Pool, PasswordError> {
     let server = |server: &config::Server| Server {
         name: server.name.clone(),
         address: server.address.clone().unwrap_or_default(),
@@ -229,7 +251,7 @@ fn settings(pool: &config::Pool, tcp: &PoolTcp, now: Nanos) -> Result<Pool, Pass
         name: pool.name.clone(),
         servers: pool.servers.iter().map(server).collect(),
         placement: pool.placement(),
-        cache: pool.cache_limits(),
+        cache,
         shared: pool.shared,
         deadlines: Deadlines { connect: tcp.connect_timeout, reply: tcp.reply_timeout },
         probing: pool.probing(),

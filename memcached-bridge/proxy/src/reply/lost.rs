@@ -89,7 +89,7 @@ impl Proxy {
             let is_asked = again && self.servers.retry(&backend, entry, begins)
                 || entry.may_fail_over && !entry.begun && self.split(&backend, entry, begins, failure, sink);
             if !is_asked {
-                self.routes.doubt_lost(&self.servers, &backend, entry, begins);
+                self.routes.request_lost(&self.servers, &backend, entry, begins);
                 self.fail(&mut backend, entry, begins, failure, sink);
             }
         }
@@ -142,7 +142,7 @@ impl Proxy {
                 backend.fills.pop_front();
                 self.servers.pools[pool].counters.fills_lost += 1;
             }
-            Owner::Probe | Owner::Marker | Owner::Token | Owner::Nobody => {}
+            Owner::Probe | Owner::Marker | Owner::Token | Owner::Repair(_) | Owner::Nobody => {}
         }
     }
 

@@ -318,6 +318,9 @@ impl Proxy {
             let outcome = outcome(front, piece, bytes);
             self.servers.pools[pool].view.requests.count(front.verb, outcome);
             self.trace_reply(server, front, outcome);
+            if outcome == Outcome::ServerError && matches!(front.owner, Owner::Part(_)) {
+                self.routes.part_refused(&self.servers, id, front);
+            }
         }
     }
 
@@ -333,6 +336,7 @@ impl Proxy {
             Owner::Fill => self.caches.fill_arrived(&mut self.servers, id, piece, bytes),
             Owner::Probe => self.servers.probe_answered(id, front, bytes),
             Owner::Marker => self.servers.marker_answered(id, bytes),
+            Owner::Repair(miss) => self.servers.repair_answered(id, miss, bytes),
             _ => return self.clients.pass_piece(front, piece, bytes, sink),
         }
         Flow::Continue

@@ -34,8 +34,7 @@ pub(super) struct Broadcast<'a> {
 impl Broadcast<'_> {
     pub(super) fn send_to_all(&mut self, request: &ClientRequest<'_>, sink: &mut dyn Transmit) -> Dispatch {
         let pools = self.routes.pools_of(&self.clients[request.client]);
-        let caches = |pool: &u16| self.servers.pools[usize::from(*pool)].cache.is_some();
-        let flushes = request.parsed.verb == Verb::FlushAll && pools.iter().any(caches);
+        let flushes = request.parsed.verb == Verb::FlushAll;
         let mut reply = Vec::new();
         match request.tag() {
             Some(tag) => binary::push_reply(&mut reply, tag, 0, b"", b""),

@@ -65,8 +65,12 @@ impl Proxy {
         let pool = key.pool_lane.pool_index();
         let is_miss_final = key.destination.is_none_or(|id| self.routes.destination(id).is_miss_final());
 
-        let is_barred = |id| self.routes.is_barred(&self.servers, id, key.bytes, key.pool_lane.pool);
-        if self.caches.can_answer(pool, parsed) && !key.destination.is_some_and(is_barred) {
+        if let Some(destination) = key.destination
+            && self.routes.may_be_outdated(&self.servers, destination, key.bytes, key.pool_lane.pool)
+        {
+            return Decision::Attempt(destination);
+        }
+        if self.caches.can_answer(pool, parsed) {
             let hash = self.servers.pools[pool].shared.hash(key.bytes);
             let lookup =
                 Lookup { pool_lane: key.pool_lane, verb: parsed.verb, key: key.bytes, hash, is_miss_final };

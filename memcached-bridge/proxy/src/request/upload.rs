@@ -66,7 +66,7 @@ impl Proxy {
             InFlight { quiet: Quiet::of(&request.parsed), ..in_flight },
         );
         if let Some(id) = destination {
-            self.router(sink).delete_from_followers(id, pool_lane, request, &key);
+            self.router(sink).delete_from_other_pools(id, chain_index, request, &key);
         }
         Dispatch::Consumed
     }

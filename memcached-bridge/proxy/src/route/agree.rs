@@ -10,7 +10,7 @@
 //! - after a `flush_all` that was concurrent with a write of the key, in all replicas but the deciding one.
 //!
 //! A replica is not read while the key is in doubt there. The proxy deletes the key from that replica as soon as no write of the key is in
-//! flight. A replica from which missing items are copied is flushed if it has missed a `flush_all`, or more writes than the proxy can remember.
+//! flight. If more keys are in doubt than the proxy can remember, further ones count as [missed writes](super::missed).
 //!
 //! **Concurrent writes are always detected.** Each pool counts its writes in flight by key. A write is counted in the pools of all replicas
 //! before it is sent to any, and stays counted in each pool until that replica replies. If two replicas execute two writes in different
@@ -25,12 +25,13 @@ use memcached_bridge::protocol::{Dialect, Head, MetaFlags, Protocol, Request, Ve
 
 use super::attempt::{Attempt, AttemptId, DestinationId};
 use super::balance::Rule;
+use super::missed::unanswered_request;
 use super::warm::Step;
 use super::{LocalRoute, Router, Routes, commands};
 use crate::clients::client::ClientId;
 use crate::in_flight::{InFlight, Owner, WriteRange};
 use crate::servers::Servers;
-use crate::servers::backend::{Backend, Role, ServerId};
+use crate::servers::backend::Backend;
 
 /// Maximum number of possibly outdated keys that a thread deletes from one replica at each timer tick.
 const MAX_DELETES_PER_TICK: usize = 256;
@@ -74,14 +75,20 @@ impl Router<'_> {
         let replicas = self.routes.replicas_of(self.servers, id, key);
         let is_contested = self.is_contested(&replicas, key, begun);
         for &pool in &replicas {
-            if !sent.contains(&pool) || is_contested && pool != decides {
-                self.routes.doubt(self.servers, pool, key);
+            if !sent.contains(&pool)
+                && self.servers.is_down(pool, key)
+                && !self.routes.destination(id).refills()
+            {
+                // Nothing is copied to this replica afterwards, so its outage need not use up the pool's marks.
+                self.servers.miss_write(pool, key);
+            } else if !sent.contains(&pool) || is_contested && pool != decides {
+                doubt(self.servers, pool, key);
             } else if replaces {
                 let shared = &self.servers.pools[usize::from(pool)].shared;
                 shared.tracking().doubts.overwritten(shared.hash(key), key);
                 // Another thread may have begun a write and marked the key since the first check. Restore the mark that was just cleared.
                 if pool != decides && self.is_contested(&replicas, key, begun) {
-                    self.routes.doubt(self.servers, pool, key);
+                    doubt(self.servers, pool, key);
                 }
             }
         }
@@ -139,6 +146,7 @@ impl Router<'_> {
             // A server that is in several pools gets one flush through each. The client's next write must wait, or a late flush could erase it.
             self.clients[client].needs_barrier = true;
         }
+        self.routes.miss_flush_in_ejected(self.servers, route);
         let shared = &self.routes.table[usize::from(route)].shared;
         if shared.is_tracked() {
             shared.flushes.fetch_add(1, Ordering::AcqRel);
@@ -168,15 +176,25 @@ impl Routes {
 
     /// Whether the replica in `pool` may have an outdated value of `key`.
     pub(super) fn is_in_doubt(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
-        let local_pool = &servers.pools[usize::from(pool)];
-        let shared = &local_pool.shared;
-        let needs_flush = || shared.health().needs_flush(usize::from(local_pool.ring.locate(key).0));
-        self.is_tracked(id) && (shared.tracking().doubts.has(shared.hash(key)) || needs_flush())
+        let shared = &servers.pools[usize::from(pool)].shared;
+        self.is_tracked(id)
+            && (shared.tracking().doubts.has(shared.hash(key)) || servers.has_missed(pool, key))
+    }
+
+    /// Whether the server of `key` in `pool` may have an outdated value, so that neither the hot-key cache nor a plain get may use it.
+    pub(crate) fn may_be_outdated(
+        &self,
+        servers: &Servers,
+        id: DestinationId,
+        key: &[u8],
+        pool: u16,
+    ) -> bool {
+        servers.has_missed(pool, key) || self.is_barred(servers, id, key, pool)
     }
 
     /// Whether the replica in `pool` must not answer for `key`, even if no other replica can. That is so if it may have an outdated value
     /// and the destination copies missing items between replicas.
-    pub(crate) fn is_barred(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
+    pub(super) fn is_barred(&self, servers: &Servers, id: DestinationId, key: &[u8], pool: u16) -> bool {
         self.destination(id).refills() && self.is_in_doubt(servers, id, key, pool)
     }
 
@@ -184,28 +202,6 @@ impl Routes {
     /// missing items are copied between replicas.
     pub(super) fn is_tracked(&self, id: DestinationId) -> bool {
         self.destination(id).is_tracked()
-    }
-
-    fn is_refilled(&self, pool: u16) -> bool {
-        self.table.iter().any(|route| route.shared.refilled.contains(&pool))
-    }
-
-    /// Marks the value of `key` in `pool` as possibly outdated, so that it is not read and will be deleted.
-    pub(super) fn doubt(&self, servers: &Servers, pool: u16, key: &[u8]) {
-        let local_pool = &servers.pools[usize::from(pool)];
-        if self.is_refilled(pool) {
-            local_pool.shared.doubt_or_flush(usize::from(local_pool.ring.locate(key).0), key);
-        } else {
-            local_pool.shared.tracking().doubts.add(local_pool.shared.hash(key), key);
-        }
-    }
-
-    /// Handles a server that may have missed a client's `flush_all`. If missing items are copied from its pool to other replicas, the server
-    /// is flushed before it is used again, so that the flushed items do not come back.
-    pub(crate) fn flush_missed(&self, servers: &Servers, server: ServerId) {
-        if self.is_refilled(server.pool) {
-            servers.pools[usize::from(server.pool)].shared.health().demand_flush(usize::from(server.server));
-        }
     }
 
     /// Counts a write of `key` as in flight in the destination's first pool until [`Self::release`]. A write that goes to several pools in
@@ -226,18 +222,9 @@ impl Routes {
         }
     }
 
-    /// Handles a request whose connection was lost before the reply. If it is a write, the replica may have missed it, so its key is marked
-    /// as possibly outdated there. `begins` is the request's offset in the connection's output.
-    pub(crate) fn doubt_lost(&self, servers: &Servers, connection: &Backend, entry: &InFlight, begins: u64) {
-        if entry.verb == Verb::FlushAll && entry.owner != Owner::Probe {
-            self.flush_missed(servers, connection.server);
-        }
-        self.doubt_write(servers, connection, entry, begins, |_, _| true);
-    }
-
     /// Marks the key of the unanswered write `entry` as possibly outdated in the connection's pool, if `is_doubtful(route, key)` is `true`.
     /// `begins` is the request's offset in the connection's output.
-    fn doubt_write(
+    pub(super) fn doubt_write(
         &self,
         servers: &Servers,
         connection: &Backend,
@@ -249,19 +236,10 @@ impl Routes {
         let Some(WriteRange { hash: Some(hash), .. }) = entry.writes.filter(|_| !entry.begun) else { return };
         let is_tracked = |(_, route): &(u16, &LocalRoute)| route.shared.tracked.contains(&pool);
         let Some((route, _)) = (0..).zip(&self.table).find(is_tracked) else { return };
-        // A connection that streams a large value discards the bytes that it has sent, so it stores the request's head separately.
-        let head = match connection.role {
-            Role::Upload => Some(&connection.upload_head[..]),
-            _ => connection.outgoing.range(begins, entry.end),
-        };
-        match head.map(|bytes| connection.protocol.parse_head(bytes)) {
-            Some(Head::Complete { request, .. }) if request.key().is_some() => {
-                let key = request.key();
-                key.iter()
-                    .filter(|key| is_doubtful(route, key))
-                    .for_each(|key| self.doubt(servers, pool, key));
-            }
-            _ => servers.pools[usize::from(pool)].shared.tracking().doubts.add_unknown(hash),
+        match unanswered_request(connection, entry, begins).and_then(|request| request.key()) {
+            Some(key) if is_doubtful(route, &key) => doubt(servers, pool, &key),
+            Some(_) => {}
+            None => servers.pools[usize::from(pool)].shared.tracking().doubts.add_unknown(hash),
         }
     }
 
@@ -345,6 +323,12 @@ impl Routes {
         }
         self.forget_attempt(servers, id);
     }
+}
+
+/// Marks the value of `key` in `pool` as possibly outdated, so that it is not read and will be deleted.
+pub(super) fn doubt(servers: &Servers, pool: u16, key: &[u8]) {
+    let server = servers.server_of(pool, key).server;
+    servers.pools[usize::from(pool)].shared.doubt(usize::from(server), key);
 }
 
 /// Queues a possibly outdated key again, so that its delete is retried at a later timer tick.

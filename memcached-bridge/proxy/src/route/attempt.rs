@@ -386,7 +386,12 @@ impl Routes {
                 parts,
                 template,
             ) {
-                Ok(()) => return Ok(at),
+                Ok(()) => {
+                    if !template.repeatable {
+                        self.miss_in_other_pools(servers, destination, (lane, protocol, at), &request, &key);
+                    }
+                    return Ok(at);
+                }
                 Err(failure) => why = failure,
             }
         }
@@ -408,6 +413,7 @@ impl Routes {
     ) -> Result<(), Failure> {
         let pool_lane = servers.pool_lane(pool.pool, pool.lane);
         let backend = servers.connection_for(pool_lane, key, pool.protocol)?;
+        servers.repair_first(backend, key)?;
         let writes = servers.begin_write(pool_lane.pool_index(), request, key)?;
         let lowered = self.failover_head(servers, destination, pool.at, request, head);
         let in_flight = InFlight { owner, writes, sent: servers.now, ..template };

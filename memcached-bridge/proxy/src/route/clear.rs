@@ -14,8 +14,8 @@
 //! While the older pool is asked, the write is buffered in an [attempt](super::attempt), so the client's requests for other keys go on.
 //! A streamed value or a `flush_all` instead stays in the client's input buffer, and is parsed again when the older pool has replied.
 //!
-//! If the key's server in the older pool is down, the write is sent without the delete. If that server is up but does not confirm the delete,
-//! the write fails.
+//! If the key's server in the older pool is down, the write is sent at once, and the key is [deleted there later](super::missed). If that
+//! server is up but does not confirm the delete, the write fails.
 
 use memcached_bridge::hashing::MemberIndex;
 use memcached_bridge::protocol::delimit::Shape;
@@ -80,6 +80,11 @@ impl Router<'_> {
             self.routes.forget_attempt(self.servers, id);
             return self.cleared_for(client, result);
         }
+        if result == Err(Failure::Unreachable)
+            && let Some(key) = attempt.key()
+        {
+            self.routes.delete_copy_later(self.servers, id, &key);
+        }
         match result {
             Ok(()) | Err(Failure::Unreachable) if attempt.decides => self.reply_from_buffer(id),
             Ok(()) | Err(Failure::Unreachable) => self.resend(id),
@@ -138,7 +143,10 @@ impl Router<'_> {
                 for server in self.servers.members_of(pool) {
                     match self.send_flush(request, destination, server) {
                         Ok(()) => clearing.pending += 1,
-                        Err(failure) => clearing.failure = Some(failure),
+                        Err(failure) => {
+                            self.routes.flush_missed(self.servers, server);
+                            clearing.failure = Some(failure);
+                        }
                     }
                 }
             }
@@ -230,8 +238,22 @@ impl Routes {
             attempt.step = Step::Clear { is_confirmed: false };
         } else {
             self.counters(destination).copies_missing += 1;
+            self.delete_copy_later(servers, id, key);
         }
         is_sent
+    }
+
+    /// Called when the older (`warm_from`) pool has missed an attempt's write. Another node may find that server up first, and copy the old
+    /// value. So a client's delete is afterwards repeated in the newer pool. Other writes leave an item there, which prevents the copy.
+    fn delete_copy_later(&self, servers: &Servers, id: AttemptId, key: &[u8]) {
+        let attempt = &self.attempts[id];
+        let list = |pool| servers.missed_list(servers.server_of(pool, key));
+        if attempt.owner != Owner::Nobody
+            && matches!(attempt.template.verb, Verb::Delete | Verb::MetaDelete)
+            && let Some(older) = self.older_of(servers, attempt.destination, key)
+        {
+            list(older).add_copied(key, list(self.destination(attempt.destination).pool));
+        }
     }
 
     /// Deletes `key` from the primary pool after a write has failed, so that the old value is no longer read. Sending the write late instead

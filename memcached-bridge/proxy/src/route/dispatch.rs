@@ -85,7 +85,7 @@ impl Router<'_> {
     pub(super) fn send_to_first_pool(&mut self, id: AttemptId) {
         let Some(attempt) = self.routes.attempts.get(id) else { return };
         let template = attempt.template;
-        let (destination, decides) = (attempt.destination, attempt.decides);
+        let destination = attempt.destination;
         if let Some(replica) = attempt.balanced_read {
             if self.routes.send_from(self.servers, id, Some(replica.at)).is_ok() {
                 self.routes.counters(destination).read_elsewhere += 1;
@@ -96,15 +96,8 @@ impl Router<'_> {
         match self.routes.send_from(self.servers, id, None) {
             Ok(at) => {
                 self.routes.counters(destination).failed_over += u64::from(at > 0);
-                match template.verb {
-                    Verb::Delete | Verb::MetaDelete if !decides => {
-                        self.routes.spread(self.servers, id, Effect::Unconditional)
-                    }
-                    Verb::Gat | Verb::Gats => self.routes.spread(self.servers, id, Effect::Touch),
-                    Verb::MetaGet if !template.repeatable => {
-                        self.routes.spread(self.servers, id, Effect::Touch)
-                    }
-                    _ => {}
+                if !template.repeatable && matches!(template.verb, Verb::Gat | Verb::Gats | Verb::MetaGet) {
+                    self.routes.spread_touch(self.servers, id);
                 }
                 if !template.repeatable {
                     self.doubt_attempt(id);

@@ -8,17 +8,19 @@
 //!
 //! A destination may name failover pools. A request goes to the first pool whose server for the key is not known to be down, and to the
 //! next pool if that server fails. With `failover_on_miss`, a miss also goes on to the next pool. Values in a failover pool get a TTL of at
-//! most `failover_ttl`, because nobody overwrites them there once the first pool is back. A delete goes to all pools that are up. A pool
-//! that was down returns with the values it had.
+//! most `failover_ttl`. A write deletes its key in the other pools.
 //!
 //! A destination may name replica pools. The nearest replica that is up answers reads, unless the [fastest](Reads::Fastest) is configured
 //! to. A write goes to all replicas that are up, and its client gets a reply when all have answered or failed: see `replicas` and
 //! `decider`. One acknowledgement is enough, unless [`require_all_copies`](Destination::require_all_copies) is set. Replicas can differ
-//! after one was down, or after concurrent writes of a key. While all are up, no read returns a value from before an acknowledged write.
+//! after concurrent writes of a key.
 //! With `failover_on_miss`, a key that one replica lacks is copied to it from another: see `refill`.
 //!
 //! A destination may name an older pool, from which [missing items are copied](Destination::warm_from). The module `warm` explains how, and
 //! why this does not bring back deleted items.
+//!
+//! With any of these, no read returns a value from before a write that this node has acknowledged. A server that misses a write gets a delete
+//! of the key before it is asked for it again: see `missed`.
 //!
 //! Pools may share servers. If several pools of a destination map a key to the same server, they count as one replica: see `overlap`.
 //!
@@ -32,6 +34,7 @@
 //! | `split` | fails over the keys of a multi-get |
 //! | `uploads` | streams large values to all replicas |
 //! | `balance` | sends reads to the fastest replica |
+//! | `missed` | records which servers miss a write |
 //! | `agree` | finds and repairs replicas that may differ |
 //! | `refill` | copies an item to a replica that lacks it |
 //! | `stale` | writes that store a stale item on all replicas |
@@ -49,6 +52,7 @@ mod commands;
 mod counters;
 mod decider;
 mod dispatch;
+mod missed;
 mod overlap;
 mod prefixes;
 mod refill;
@@ -128,7 +132,7 @@ pub struct Destination {
     /// The maximum TTL of an item that is stored in a failover pool.
     pub failover_ttl: Option<MaxTtl>,
     /// Whether a miss is retried in the next pool. If a replica misses and another has the item, the item is copied to the one that missed.
-    /// Each replica pool then needs the proxy's cache enabled, because the cache detects concurrent writes.
+    /// Each replica pool must then [track its writes](crate::Pool::cache), to detect concurrent ones.
     pub failover_on_miss: bool,
 }
 
@@ -138,7 +142,7 @@ pub enum Reads {
     /// The nearest replica that is up answers.
     #[default]
     Nearest,
-    /// The fastest replica answers. Each replica pool needs the proxy's cache enabled, because the cache detects concurrent writes.
+    /// The fastest replica answers. Each replica pool must [track its writes](crate::Pool::cache), to detect concurrent ones.
     Fastest,
 }
 
@@ -174,7 +178,7 @@ impl Destination {
         self.failover_on_miss && !self.replicas.is_empty()
     }
 
-    /// Whether the proxy records which keys may be outdated in which replica, so that it can avoid reading them there and delete them.
+    /// Whether the proxy detects concurrent writes, after which replicas may differ, and then deletes the key in all replicas but one.
     fn is_tracked(&self) -> bool {
         self.reads == Reads::Fastest || self.refills()
     }
@@ -220,8 +224,8 @@ pub struct SharedRoute {
     all: Vec<u16>,
     /// The replica pools in which the proxy records the keys that may be outdated. Each pool is listed once.
     tracked: Vec<u16>,
-    /// The replica pools that get missing items copied from another replica. Each pool is listed once.
-    refilled: Vec<u16>,
+    /// The distinct pools of the destinations with several pools. The proxy lists the writes that their servers miss.
+    with_missed_lists: Vec<u16>,
     /// Whether the proxy may resend or delay some requests of this route, so that a later request could overtake them.
     may_reorder: bool,
     has_shadow: bool,
@@ -242,21 +246,15 @@ impl SharedRoute {
         let for_reads = decider::separate_reads(&mut destinations);
         let pools = distinct(destinations.iter().flat_map(Destination::pools));
         let shadows = distinct(destinations.iter().filter_map(|destination| Some(destination.shadow?.pool)));
-        let replicas_where = |condition: fn(&Destination) -> bool| {
-            distinct(
-                destinations
-                    .iter()
-                    .filter(|destination| condition(destination))
-                    .flat_map(Destination::all_replicas),
-            )
-        };
+        let tracked = destinations.iter().filter(|destination| destination.is_tracked());
+        let several = destinations.iter().filter(|destination| destination.has_several_pools());
         Arc::new(Self {
             name,
             prefixes: Prefixes::new(prefixes),
             may_reorder: destinations.iter().any(Destination::may_reorder),
             has_shadow: !shadows.is_empty(),
-            tracked: replicas_where(Destination::is_tracked),
-            refilled: replicas_where(Destination::refills),
+            tracked: distinct(tracked.flat_map(Destination::all_replicas)),
+            with_missed_lists: distinct(several.flat_map(Destination::pools)),
             destinations,
             for_reads,
             all: distinct(pools.iter().copied().chain(shadows)),

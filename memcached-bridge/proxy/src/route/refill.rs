@@ -104,7 +104,7 @@ impl DoubtGuard {
 impl Drop for DoubtGuard {
     fn drop(&mut self) {
         if !self.is_right {
-            self.pool.doubt_or_flush(self.server, &self.key);
+            self.pool.doubt(self.server, &self.key);
         }
         self.pool.tracking().doubts.settled(self.pool.hash(&self.key));
     }

@@ -8,6 +8,7 @@
 use memcached_bridge::protocol::delimit::Shape;
 use memcached_bridge::protocol::{Head, Protocol, Request, Verb};
 
+use super::agree::doubt;
 use super::attempt::{AttemptId, ChainPool, DestinationId};
 use super::balance::Blocks;
 use super::commands::Effect;
@@ -19,8 +20,8 @@ use crate::clients::gather::{Acks, Merge, PartId};
 use crate::failure::Failure;
 use crate::in_flight::{InFlight, Owner, ReplySlot, WriteRange};
 use crate::quiet::Quiet;
+use crate::servers::Servers;
 use crate::servers::backend::{BackendId, Phase};
-use crate::servers::{PoolLane, Servers};
 
 /// The pool and connection through which a write goes to one replica. `writes` records the write as in flight, so that the proxy does not
 /// cache the key meanwhile.
@@ -54,6 +55,7 @@ impl Router<'_> {
         self.routes.counters(id).copies_missing += u64::from(replicas.len() < pools.len());
         self.routes.invalidate_overlapping(self.servers, id, key);
         self.doubt_without(id, request, key, &replicas);
+        self.routes.miss_in_replicas(self.servers, id, key, &pools, |pool| is_among(&replicas, pool));
         self.shadow(request, key, id);
         let slot = self.clients[request.client].reserve_slot();
         self.note_outstanding(request.client, slot, id, key, Blocks::Nothing);
@@ -67,32 +69,43 @@ impl Router<'_> {
         bytes.extend_from_slice(request.block);
         for (part, replica) in (0u16..).zip(replicas) {
             let owner = Owner::Part(PartId { gather, part });
+            repair_before_write(self.servers, &replica, key);
             send_to_replica(self.servers, &replica, &bytes, InFlight { owner, ..template });
         }
         self.routes.spares.put(bytes);
         Dispatch::Consumed
     }
 
-    /// Deletes `key` from the other replicas while a large conditional write, such as `cas`, is streamed to the replica `decides`. The
-    /// proxy does not buffer a streamed value, so it cannot send the value to the other replicas afterwards.
-    pub(crate) fn delete_from_followers(
+    /// Deletes `key` from the other pools while a large value is streamed to the pool with index `at` among the replicas and failover pools.
+    /// With replicas, the write is a conditional one, such as `cas`. The proxy does not buffer a streamed value, so it cannot send the value
+    /// to the other replicas afterwards.
+    pub(crate) fn delete_from_other_pools(
         &mut self,
         id: DestinationId,
-        decides: PoolLane,
+        at: usize,
         request: &ClientRequest<'_>,
         key: &[u8],
     ) {
-        if !self.routes.has_replicas(id) {
-            return;
-        }
-        self.routes.invalidate_overlapping(self.servers, id, key);
-        let (pools, _) = self.routes.write_pools(self.servers, id, key, Some(decides.pool));
         let lane = self.clients[request.client].lane;
-        let mut begun = vec![decides.pool];
+        self.routes.miss_in_other_pools(
+            self.servers,
+            id,
+            (lane, request.protocol(), at),
+            &request.parsed,
+            key,
+        );
+        let Some(decides) =
+            self.routes.destination(id).chain_pool(at).filter(|_| self.routes.has_replicas(id))
+        else {
+            return;
+        };
+        self.routes.invalidate_overlapping(self.servers, id, key);
+        let (pools, _) = self.routes.write_pools(self.servers, id, key, Some(decides));
+        let mut begun = vec![decides];
         begun.extend(
             pools.into_iter().filter(|pool| delete_in(self.servers, *pool, lane, key, None, Owner::Nobody)),
         );
-        self.doubt_others(id, key, decides.pool, &begun, &begun, false);
+        self.doubt_others(id, key, decides, &begun, &begun, false);
     }
 
     /// Marks `key` as possibly outdated in each replica that is not in `replicas`, and so misses the write. If another write of the key is
@@ -144,6 +157,8 @@ impl Router<'_> {
                 let sent = [alike, &[decided]].concat();
                 self.doubt_others(destination, &key, decided, &begun, &sent, false);
             }
+            self.routes
+                .miss_in_replicas(self.servers, destination, &key, &pools, |pool| is_among(&replicas, pool));
             let mut followed = self.routes.spares.take();
             commands::push_followed(
                 &mut followed,
@@ -157,6 +172,7 @@ impl Router<'_> {
             let owner = self.wait_for_followers(id, client, slot, &replicas, needed);
             for (part, replica) in (0u16..).zip(&replicas) {
                 let owner = owner(part);
+                repair_before_write(self.servers, replica, &key);
                 if is_stale {
                     stale::mark_before(self.servers, replica.backend, &request);
                 }
@@ -254,17 +270,18 @@ impl Routes {
             .collect()
     }
 
-    /// Also sends a delete or touch to the key's other pools, and discards their replies. A delete goes to all replicas and failover pools,
-    /// a touch only to the replicas.
-    pub(super) fn spread(&mut self, servers: &mut Servers, id: AttemptId, effect: Effect) {
+    /// Also sends a read that changes the TTL, such as `gat`, to the key's other replicas, and discards their replies.
+    pub(super) fn spread_touch(&mut self, servers: &mut Servers, id: AttemptId) {
         let Some(attempt) = self.attempts.get(id) else { return };
         let (destination, at, lane, protocol, template) =
             (attempt.destination, attempt.at, attempt.lane, attempt.protocol, attempt.template);
         let config = self.destination(destination);
-        let spreads = if effect == Effect::Touch { 1 + config.replicas.len() } else { usize::MAX };
+        if config.replicas.is_empty() {
+            return;
+        }
         let others: Vec<(usize, u16)> =
-            config.chain().enumerate().take(spreads).filter(|(index, _)| *index != at).collect();
-        let Some(attempt) = self.attempts.get_mut(id).filter(|_| !others.is_empty()) else { return };
+            config.all_replicas().enumerate().filter(|(index, _)| *index != at).collect();
+        let Some(attempt) = self.attempts.get_mut(id) else { return };
         let bytes = std::mem::take(&mut attempt.bytes);
         if let Head::Complete { request, consumed, .. } = protocol.parse_head(&bytes)
             && let Some(key) = request.key()
@@ -289,9 +306,14 @@ impl Routes {
                         )
                         .is_ok();
                 self.counters(destination).spread += u64::from(is_posted);
-                if !is_posted && self.destination(destination).refills() {
-                    // This replica has missed the new TTL. Its item could outlive the others, and then be copied back to them by a refill.
-                    self.doubt(servers, pool, &key);
+                if is_posted {
+                    continue;
+                }
+                // This replica has missed the new TTL, so its item could outlive the others.
+                servers.miss_write(pool, &key);
+                if self.destination(destination).refills() {
+                    // The replica then gets the item again from another one.
+                    doubt(servers, pool, &key);
                 }
             }
         }
@@ -345,13 +367,24 @@ pub(super) fn begin_replica_writes(
     replicas.len() == up
 }
 
+pub(super) fn is_among(replicas: &[ReplicaWrite], pool: u16) -> bool {
+    replicas.iter().any(|replica| replica.pool == pool)
+}
+
+/// Deletes `key` in a replica that has missed an earlier write of it. A later delete would remove the value that is about to be written.
+fn repair_before_write(servers: &mut Servers, replica: &ReplicaWrite, key: &[u8]) {
+    // A barred replica may get the write all the same, because it is not read until the key has been deleted.
+    _ = servers.repair_first(replica.backend, key);
+}
+
 fn send_to_replica(servers: &mut Servers, replica: &ReplicaWrite, bytes: &[u8], template: InFlight) {
     let in_flight = InFlight { writes: replica.writes, sent: servers.now, ..template };
     servers.send(replica.backend, in_flight, |out| out.extend_from_slice(bytes));
 }
 
 /// Sends a delete of `key` to `pool`, without waiting for other proxies to drop the key from their caches. With `cas`, only the item with
-/// that CAS value is deleted. The reply goes to `owner`. Returns `false` if the delete cannot be sent.
+/// that CAS value is deleted. The reply goes to `owner`. Returns `false` if the delete cannot be sent now. The key
+/// is then deleted before its server is asked for it again.
 pub(super) fn delete_in(
     servers: &mut Servers,
     pool: u16,
@@ -361,6 +394,7 @@ pub(super) fn delete_in(
     owner: Owner,
 ) -> bool {
     let Some(replica) = connect_replicas(servers, &[pool], lane, Protocol::Text, key).pop() else {
+        servers.miss_write(pool, key);
         return false;
     };
     let writes = servers.begin_own_write(pool, Verb::MetaDelete, key);

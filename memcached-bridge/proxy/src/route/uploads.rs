@@ -4,7 +4,7 @@ use memcached_bridge::protocol::Request;
 
 use super::attempt::DestinationId;
 use super::commands::Effect;
-use super::replicas::{ReplicaWrite, begin_replica_writes};
+use super::replicas::{ReplicaWrite, begin_replica_writes, is_among};
 use super::{Router, Routes};
 use crate::client_request::{ClientRequest, Dispatch};
 use crate::clients::client::InputState;
@@ -22,19 +22,21 @@ impl Router<'_> {
         id: DestinationId,
         len: usize,
     ) -> Dispatch {
-        let Some((mut replicas, all)) = self.upload_connections(request, key, id) else {
+        let pools = self.routes.replicas_of(self.servers, id, key);
+        let Some(mut replicas) = self.upload_connections(request, key, &pools) else {
             return Dispatch::Blocked;
         };
         let up = replicas.len();
         let backends = Vec::from_iter(replicas.iter().map(|replica| replica.backend));
         let are_all_tracked = begin_replica_writes(self.servers, &mut replicas, &request.parsed, key);
-        let needed = self.routes.destination(id).acks_needed(all);
-        self.routes.counters(id).copies_missing += u64::from(up < all);
+        let needed = self.routes.destination(id).acks_needed(pools.len());
+        self.routes.counters(id).copies_missing += u64::from(up < pools.len());
         if up < needed || !are_all_tracked {
             backends.into_iter().for_each(|backend| self.servers.release_upload(backend));
             return self.clients.refuse_value(request, len, Failure::TooFewCopies, self.sink);
         }
         self.routes.invalidate_overlapping(self.servers, id, key);
+        self.routes.miss_in_replicas(self.servers, id, key, &pools, |pool| is_among(&replicas, pool));
         if self.routes.is_tracked(id) {
             let sent: Vec<u16> = replicas.iter().map(|replica| replica.pool).collect();
             // The client may abort the value midway, which leaves the old item in place. So a replica's mark that the key may be outdated
@@ -57,17 +59,16 @@ impl Router<'_> {
         Dispatch::Consumed
     }
 
-    /// Reserves a connection for streaming a value to each replica that is up. Returns these connections and the total number of replicas.
+    /// Reserves a connection for streaming a value to each of the replica `pools` that is up.
     /// If a replica has no free connection, makes the client wait and returns `None`.
     fn upload_connections(
         &mut self,
         request: &ClientRequest<'_>,
         key: &[u8],
-        id: DestinationId,
-    ) -> Option<(Vec<ReplicaWrite>, usize)> {
-        let pools = self.routes.replicas_of(self.servers, id, key);
+        pools: &[u16],
+    ) -> Option<Vec<ReplicaWrite>> {
         let mut replicas: Vec<ReplicaWrite> = Vec::with_capacity(pools.len());
-        for &pool in &pools {
+        for &pool in pools {
             if self.servers.is_down(pool, key) {
                 continue;
             }
@@ -82,7 +83,7 @@ impl Router<'_> {
                 Err(_) => {}
             }
         }
-        Some((replicas, pools.len()))
+        Some(replicas)
     }
 }
 

@@ -113,7 +113,7 @@ impl Router<'_> {
             && !newer.shared.coherence().is_near_flush(self.servers.now);
         if !may_fetch || self.send_stage(id, Stage::Fetch, &key, |out| render::meta_get(out, &key)).is_err() {
             self.routes.counters(destination).warm_skipped += 1;
-            self.end_without_copy(id);
+            self.end_without_fetch(id);
         }
     }
 
@@ -202,6 +202,7 @@ impl Router<'_> {
         };
         let pool_lane = self.servers.pool_lane(pool, attempt.lane);
         let backend = self.servers.connection_for(pool_lane, key, Protocol::Text)?;
+        self.servers.repair_first(backend, key)?;
         let in_flight = InFlight::new(Owner::Attempt(id), verb, Shape::Meta, self.servers.now);
         // Adding the item invalidates a miss that this proxy has cached. The add need not wait for other proxies to do the same, because a
         // route with `warm_from` never answers with a cached miss.
@@ -223,6 +224,18 @@ impl Router<'_> {
         if self.routes.attempts[id].clears_first() { self.clear(id) } else { self.reply_from_buffer(id) }
     }
 
+    /// Continues the client's request when the older pool could not be read. A write such as `incr` then finds no item, so an item in the
+    /// older pool has missed it.
+    fn end_without_fetch(&mut self, id: AttemptId) {
+        if self.routes.attempts[id].decides
+            && let Some((destination, key)) = self.routes.destination_and_key(id)
+            && let Some(older) = self.routes.older_of(self.servers, destination, &key)
+        {
+            self.servers.miss_write(older, &key);
+        }
+        self.end_without_copy(id);
+    }
+
     fn warming_failed(&mut self, id: AttemptId, stage: Stage, failure: Failure) {
         let attempt = &self.routes.attempts[id];
         let destination = attempt.destination;
@@ -230,7 +243,11 @@ impl Router<'_> {
         let is_refused = attempt.clears_first() && !is_down;
         self.routes.delete_unverified(self.servers, attempt, stage);
         self.routes.counters(destination).warm_lost += 1;
-        if is_refused { self.fail_attempt(id, failure) } else { self.end_without_copy(id) }
+        match stage {
+            _ if is_refused => self.fail_attempt(id, failure),
+            Stage::Fetch => self.end_without_fetch(id),
+            _ => self.end_without_copy(id),
+        }
     }
 }
 

@@ -141,7 +141,8 @@ impl Backend {
     /// Whether the connection has an unanswered write, which the server may still execute.
     pub(crate) fn may_write_later(&self) -> bool {
         let reads = |entry: &InFlight| {
-            entry.repeatable
+            // A `set` or a `delete` for several replicas is repeatable too.
+            entry.repeatable && !entry.verb.stores() && !matches!(entry.verb, Verb::Delete | Verb::MetaDelete)
                 || entry.owner == Owner::Fill
                 || matches!(entry.verb, Verb::Version | Verb::Stats | Verb::Verbosity)
         };

@@ -157,7 +157,7 @@ impl Servers {
     pub(crate) fn resend(&mut self, from: &Backend, entry: &InFlight, begins: u64) -> bool {
         let Role::Shared { lane } = from.role else { return false };
         let pool_lane = PoolLane { pool: from.server.pool, lane };
-        if matches!(entry.owner, Owner::Fill | Owner::Nobody) {
+        if matches!(entry.owner, Owner::Fill | Owner::Repair(_) | Owner::Nobody) {
             return false;
         }
         let Some(bytes) = from.outgoing.range(begins, entry.end) else { return false };
@@ -165,6 +165,9 @@ impl Servers {
         else {
             return false;
         };
+        if self.repair_before_retry(connection, bytes).is_err() {
+            return false;
+        }
         self.pools[pool_lane.pool_index()].counters.requests_repeated += 1;
         self.send_or_join(connection, InFlight { sent: self.now, ..*entry }, bytes);
         true

@@ -7,6 +7,7 @@ pub(crate) mod ending;
 pub(crate) mod health;
 mod large_keys;
 mod marker;
+pub(crate) mod missed;
 pub(crate) mod server;
 pub(crate) mod sharing;
 pub(crate) mod stall;

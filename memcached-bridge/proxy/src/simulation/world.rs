@@ -1,5 +1,6 @@
 //! The world: clients, network, servers, time.
 
+mod outages;
 mod pressure;
 mod warming;
 
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
+use memcached_bridge::hot::CacheLimits;
 use memcached_bridge::random::Random;
 use memcached_server::session::stats::ServerFacts;
 use memcached_server::session::{Needs, Server, Session};
@@ -185,6 +187,13 @@ impl World {
             if matches!(shape, Shape::Copies { reads: Reads::Fastest, .. }) && seed % 4 >= 2 {
                 cache.hot_threshold = u16::MAX;
             }
+        }
+        // A route's pools have no cache by default. They then register their writes only if the route compares its replicas.
+        if shape != Shape::Pool && seed % 5 == 3 {
+            let compares =
+                matches!(shape, Shape::Copies { reads: Reads::Fastest, .. } | Shape::Refilled { .. });
+            limits.cache =
+                limits.cache.filter(|_| compares).map(|cache| CacheLimits { capacity_bytes: 0, ..cache });
         }
         let places = shape.servers(seed);
         let pool = |(seed, servers): (u64, &Vec<usize>)| {
@@ -577,6 +586,8 @@ impl World {
             b"STORED\r\n" | b"HD\r\n" | b"DELETED\r\n" | b"NOT_FOUND\r\n" | b"OK\r\n" | b"TOUCHED\r\n" => {
                 keys.iter().for_each(|key| self.history.written(*key, version, now));
             }
+            // The first pool may have executed the write, and lost its reply, before the failover pool refused it.
+            b"NOT_STORED\r\n" if self.shape == Shape::Failover && self.faults.network => {}
             b"NOT_STORED\r\n" => {
                 keys.iter().for_each(|key| self.history.unwritten(*key, version));
             }

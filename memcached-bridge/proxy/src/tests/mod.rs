@@ -17,6 +17,7 @@ mod limits;
 mod lookahead;
 mod many_keys;
 mod marker;
+mod missed;
 mod misses;
 mod newer;
 mod order;

@@ -167,6 +167,10 @@ fn a_replica_that_missed_more_writes_than_the_node_remembers_is_emptied() {
     (0_u64..)
         .take_while(|_| !doubts.is_full())
         .for_each(|number| doubts.add(0, number.to_string().as_bytes()));
+    let missed = rig.proxy.servers.pools[1].shared.missed();
+    (0_u64..)
+        .take_while(|_| !missed.of(0).has_overflowed())
+        .for_each(|number| missed.add(0, &number.to_be_bytes()));
     assert_eq!(rig.ask(client, "delete a\r\n"), "DELETED\r\n");
     rig.refusing.clear();
     while rig.proxy.servers.pools[1].counters.servers_emptied == 0 {

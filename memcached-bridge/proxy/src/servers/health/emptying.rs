@@ -1,7 +1,7 @@
 //! Sends `flush_all` to a server that has missed writes, before it is used again. The server counts as down until then.
 //!
-//! With `flush_on_return`, each server that was down is flushed. A replica that supplies missing keys to other replicas is also flushed
-//! if it has missed a `flush_all` or too many writes.
+//! With `flush_on_return`, each server that was down is flushed. A server of a route with several pools is also flushed if it has missed
+//! a `flush_all`, or [more writes than the node can list](crate::servers::missed).
 //!
 //! 1. A server that is down gets no requests of clients.
 //! 2. All threads close their connections to it. One with unanswered writes stays open until the server answers or closes it. After that,
@@ -24,6 +24,8 @@ use crate::servers::backend::{BackendId, ServerId};
 
 /// The reason that is shown for a server that answers probes but refuses the flush.
 const REFUSES: &str = "does not execute `flush_all`, which `flush_on_return` needs";
+/// The reason that is shown for such a server if its list of missed writes has overflowed.
+const REFUSES_AFTER_OVERFLOW: &str = "has missed too many writes, and does not execute `flush_all`";
 
 impl Servers {
     /// Sends `flush_all` on the probe connection if the server must be flushed before it is used again. The server must have answered a
@@ -51,6 +53,7 @@ impl Servers {
             let mut sent_probe = InFlight::new(Owner::Probe, Verb::FlushAll, shape, self.now);
             sent_probe.writes = *writes;
             self.post(probe, sent_probe);
+            self.missed_list(server).flush_sent();
         }
         shared.coherence().retract(None);
         begun.is_ok()
@@ -62,20 +65,28 @@ impl Servers {
             backend.in_use = None;
         }
         self.server_mut(server).answers_since = None;
-        let local_pool = &mut self.pools[usize::from(server.pool)];
         let is_done = |reply: Header| reply.magic == MAGIC_RESPONSE && reply.status == 0;
-        local_pool.shared.health().flushed(usize::from(server.server));
-        if reply == b"OK\r\n" || Header::parse(reply).is_some_and(is_done) {
-            local_pool.counters.servers_emptied += 1;
-            return true;
+        let is_flushed = reply == b"OK\r\n" || Header::parse(reply).is_some_and(is_done);
+        if is_flushed {
+            self.missed_list(server).flushed();
         }
-        if !local_pool.shared.pool().probing.flush_on_return {
+        let has_overflowed = self.missed_list(server).has_overflowed();
+        let local_pool = &mut self.pools[usize::from(server.pool)];
+        if !has_overflowed {
+            local_pool.shared.health().flushed(usize::from(server.server));
+        }
+        if is_flushed {
+            local_pool.counters.servers_emptied += 1;
+            return !has_overflowed;
+        }
+        if !has_overflowed && !local_pool.shared.pool().probing.flush_on_return {
             // This flush only made up for a client's `flush_all` that the server missed. The server would have refused that one too.
             return true;
         }
-        let before = local_pool.shared.health().set_down(usize::from(server.server), REFUSES.into());
-        if before.as_deref() != Some(REFUSES) {
-            self.actions.push_back(Action::Health(server, Some(REFUSES.into())));
+        let why = if has_overflowed { REFUSES_AFTER_OVERFLOW } else { REFUSES };
+        let before = local_pool.shared.health().set_down(usize::from(server.server), why.into());
+        if before.as_deref() != Some(why) {
+            self.actions.push_back(Action::Health(server, Some(why.into())));
         }
         false
     }
