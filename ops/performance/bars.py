@@ -43,20 +43,23 @@ def summary(label: str, unit: str, workloads: list[Figure], settings: str = "") 
 
 def memcached_over_tcp() -> Group:
     proxy = Table("memcached-proxy", "Requests per CPU-second of the middle box")
-    hot = [row.figure("hit", offset=1) for row in proxy.rows]
-    cold = [row.figure("miss", offset=1) for row in proxy.rows]
+
+    def gains(arm: str) -> list[Figure]:
+        return [row.figure(arm, offset=1) for row in proxy.rows]
+
     dpdk = Table("memswitch-box-cpu", "cold key over TCP").row("the node on one port")
     bars = [
-        summary("hot keys", "workloads", hot, "hash, cache, hot_threshold = 2"),
-        summary("cold keys", "workloads", cold, "hash, cache = 0"),
-        summary("four racks share a pool, with writes", "workloads", four_racks(), "threads = 1"),
+        summary("cold keys", "workloads", gains("default, cold keys"), "hash"),
+        summary("hot keys", "workloads", gains("default, hot keys"), "hash"),
+        summary("hot keys from the cache", "workloads", gains("cache, hot keys"), "hash, coherence, cache, hot_threshold = 2"),
+        summary("four racks cache one pool, with writes", "workloads", four_racks(), "coherence, threads = 1"),
         Bar("cold keys through a port of DPDK", dpdk.figure("gain without pipelining"), FORMS["on one port"]),
     ]
     return Group("memcached over TCP: requests for the same CPU time, against twemproxy", bars)
 
 
 def four_racks() -> list[Figure]:
-    """Returns the gain of four nodes in the default mode over four twemproxies, for each workload."""
+    """Returns the gain of four nodes with `coherence = "fabric"` over four twemproxies, for each workload."""
     racks = Table("memcached-racks")
     nodes = "4 nodes"
     loads = [row.cells[0].removesuffix(nodes) for row in racks.rows if row.cells[0].endswith(nodes)]
