@@ -51,10 +51,11 @@ def copy_example(binary: Path) -> None:
     write("group_vars/all/sizes.json", {"smartswitch_config_host": {"content": {"memory": "256MiB", "capacity": "1GiB"}}})
 
 
-def edit(name: str, old: str, new: str) -> None:
+def edit(name: str, old: str, new: str, count: int = -1) -> None:
+    """Replaces the first `count` occurrences of `old`, or all of them."""
     text = (FOLDER / name).read_text()
     expect(old in text, f"{name} lacks `{old}`")
-    (FOLDER / name).write_text(text.replace(old, new))
+    (FOLDER / name).write_text(text.replace(old, new, count))
 
 
 def append(name: str, text: str) -> None:

@@ -135,6 +135,9 @@ def a_bridge_and_a_switch_are_rolled_back(hadoop: Hadoop, release: Path) -> None
     """Rolls tor1 and tor3 back to the last release, and lets tor3 fill its cache. The next run of the playbook upgrades them."""
     package = SCRATCH / "release.deb"
     inventory.pack(release, package)
+    # Release 0.8.0 needs each server's `mac` beside a bridge too.
+    servers = "[{name: cache1, mac: '02:00:00:00:01:0b'}, {name: cache2, mac: '02:00:00:00:01:0c'}]"
+    inventory.edit("host_vars/tor1.yml", f"vip: {network.VIP}\n", f"vip: {network.VIP}\n        server: {servers}\n", count=1)
     play("--limit", "tor1,tor3", "-e", f"smartswitch_package={package}")
     for host in "tor1", "tor3":
         expect_version(host, release)

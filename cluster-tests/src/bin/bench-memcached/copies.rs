@@ -100,7 +100,14 @@ fn start<'a>(
         copies.push((server, paced));
     }
     let addresses: Vec<SocketAddrV4> = copies.iter().map(|(_, paced)| *paced).collect();
-    let keys = if row.has_cache { "coherence = \"node\"" } else { binary.uncached_pool() };
+    let keys = if row.has_cache {
+        "coherence = \"node\""
+    } else if binary.is_old() {
+        // Release 0.8.0 caches by default, and refuses `cache = 0` behind a route that reads the fastest copy.
+        "hot_threshold = 65535"
+    } else {
+        ""
+    };
     let node = node(reads, keys, binary, scratch.path(), &addresses)?;
     prefill(node.address(), KEYS)?;
     let target = Target { transport: Transport::Tcp, addresses: vec![node.address()], sockets: CONNECTIONS };

@@ -45,7 +45,11 @@ impl Binary {
 
     /// Returns the keys of a `[[pool]]` without a cache. The measured binary needs none, but release 0.8.0 caches by default.
     pub(crate) fn uncached_pool(&self) -> &'static str {
-        if self.label == "old" { "cache = 0" } else { "" }
+        if self.is_old() { "cache = 0" } else { "" }
+    }
+
+    pub(crate) fn is_old(&self) -> bool {
+        self.label == "old"
     }
 
     /// Starts a node of this binary, like [`Service::node`].
