@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from http.client import HTTPConnection
 from itertools import cycle
 from pathlib import Path
 
@@ -39,7 +40,8 @@ VALUE = b"v" * 100
 TWEMPROXY = "twemproxy"
 TWEMPROXY_ADDRESS = "10.0.1.254"
 NODE_FILE = "/etc/smartswitch/node.toml"
-START_TIMEOUT_S = 60
+ADMIN_PORT = 9311
+START_TIMEOUT_S = 120
 
 
 @dataclass
@@ -99,6 +101,7 @@ class Bench:
             for _ in range(self.rounds):
                 row.idle.append(latency(client, keys, lambda: time.sleep(IDLE_S)))
                 row.beside_job.append(latency(client, keys, lambda: self.hadoop.run_job(1)))
+                print(f"  median {row.idle[-1].median_us:.0f} µs, beside a job {row.beside_job[-1].median_us:.0f} µs", flush=True)
 
     def table(self) -> str:
         twemproxy_us = statistics.median(one.median_us for one in self.rows[TWEMPROXY].idle)
@@ -120,7 +123,10 @@ class Bench:
 def has_hit(client: Client | HashClient) -> bool:
     """Reads the hot key, and returns whether the node has answered any get from its cache."""
     latency(client, HOT_KEYS, lambda: time.sleep(1))
-    metrics = on("tor1", "curl -fsS http://127.0.0.1:9311/metrics").splitlines()
+    # The client's machine has no route for ssh.
+    with inside("tor1"), closing(HTTPConnection("127.0.0.1", ADMIN_PORT, timeout=memcached.TIMEOUT_S)) as admin:
+        admin.request("GET", "/metrics")
+        metrics = admin.getresponse().read().decode().splitlines()
     return any(line.startswith("smartswitch_proxy_hits_total") and float(line.split()[-1]) > 0 for line in metrics)
 
 
@@ -161,7 +167,7 @@ def measure_nodes(bench: Bench, binary: Path) -> None:
     for host in "tor1", "tor2", "tor3":
         on(host, f"sed -i '/^coherence =/d' {NODE_FILE}; systemctl restart smartswitch")
     bench.measure("beside a bridge, default", memcached.connect(network.VIP))
-    on("tor1", f"""printf '[proxy]\\nidle = "poll"\\nthreads = 1\\n' >>{NODE_FILE}; systemctl restart smartswitch""")
+    on("tor1", f"""printf '[proxy]\\nidle = "poll"\\n' >>{NODE_FILE}; systemctl restart smartswitch""")
     bench.measure("beside a bridge, polling", memcached.connect(network.VIP))
 
     on("tor1", "systemctl stop smartswitch; smartswitch-bridge remove")
