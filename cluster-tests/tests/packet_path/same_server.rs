@@ -17,7 +17,7 @@ const NO_REPLY: Duration = Duration::from_millis(100);
 
 /// Describes a rack whose pool has three servers, and serves UDP and TCP.
 fn builder(form: Form) -> RackBuilder {
-    smart(Driver::AfXdp, 3).form(form).configure(move |config| {
+    smart(Driver::AfXdp, 3).caching().form(form).configure(move |config| {
         config.dataplane.host_interface = form.interface().is_none().then(|| "ss0".to_owned());
         config.pool[0].listen = Some(format!("{VIP}:{MEMCACHED_PORT}"));
     })
@@ -118,7 +118,7 @@ fn servers_need_no_mac_beside_the_kernel() {
 fn a_new_mac_address_is_followed_and_invalidates_the_cache() {
     const NEW_MAC: &str = "02:00:00:77:09:09";
     // Without TCP and ejection, nothing else would invalidate the cache during the test.
-    let rack = without_macs(smart(Driver::AfXdp, 1).form(Form::Interface));
+    let rack = without_macs(smart(Driver::AfXdp, 1).caching().form(Form::Interface));
     let rack =
         rack.configure(|config| (config.pool[0].auto_eject, config.pool[0].lease_ms) = (false, 60_000));
     let rack = rack.build().unwrap();
