@@ -155,7 +155,8 @@ fn pools_at_one_address_each_get_their_requests_in_fragments() {
     for order in [[0, 1], [1, 0]] {
         let states = order.map(state);
         let pools = states.iter().map(|state| MemcachedSwitch::new(Arc::clone(state), WorkerId(0))).collect();
-        let mut rig = Switch::start(states.to_vec(), Pools::new(pools, Vec::new()), &[0, 1].map(server_mac));
+        let mut rig =
+            Switch::start(states.to_vec(), Pools::new(pools, Vec::new()), &[0, 1, 2, 3].map(server_mac));
         outcome(&mut rig);
         let pieces = fragments(&request(CLIENT, Frame::single(3), b"set k 0 0 10\r\n0123456789\r\n"), 24);
         pieces.iter().for_each(|piece| rig.arrive(CLIENTS, piece));
