@@ -90,7 +90,7 @@ fabric_dataplane::counters! {
         drop_server_down,
         /// Gathered requests that some server did not answer in time.
         drop_gather_timeout,
-        /// Writes that waited too long for other nodes to drop the key, or found too many waiting.
+        /// Writes that waited too long, for other nodes to drop the key or for a stalled worker, or that found too many waiting.
         drop_postponed,
         /// Gets whose value changed while the kernel answered them.
         drop_value_changed,

@@ -111,6 +111,8 @@ pub struct MemcachedSwitch<P> {
     last_tick: Option<Nanos>,
     /// Until this time, a lost probe may be due to a stall of this worker.
     excuses_until: Nanos,
+    /// The end of the time after a long stall in which writes are dropped.
+    drops_writes_until: Nanos,
     gathers: Gathers<P>,
     fragments: Fragments<P>,
     /// The fragments for other ports that the last burst has released. The caller of `process_slots` passes them on.
@@ -183,6 +185,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             upstream: Upstream::new(),
             last_tick: None,
             excuses_until: Nanos(0),
+            drops_writes_until: Nanos(0),
             gathers: Gathers::new(),
             fragments: Fragments::new(pieces::FRAGMENT_LIMITS),
             foreign: Vec::with_capacity(pieces::FRAGMENT_LIMITS.packets + fabric_dataplane::io::BURST),
@@ -331,7 +334,8 @@ impl<P: PacketBuf> NetworkFunction<P> for MemcachedSwitch<P> {
             self.renew_marker(context);
             self.collect_kernel_hits(now);
         }
-        self.top.tick(&self.status, now);
+        self.publish_hot_keys(now);
+        self.note_stall(now);
         self.note_tick(now);
         self.expire_upstream(now);
         self.expire_gathers(now);

@@ -1,6 +1,7 @@
 //! Writes that wait until other nodes have given their keys up.
 //!
-//! A request is dropped if no place is free, or if it has waited too long; then its client sends it again.
+//! A request is dropped if no place is free, or if it has waited too long; then its client sends it again. So is a write that may have
+//! waited in the receive queue while the worker did not run.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use fabric_dataplane::function::Context;
 use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::time::Nanos;
-use memcached_bridge::coherence::{NotYet, PoolView, Reservation};
+use memcached_bridge::coherence::{MAX_STALLED, NotYet, PoolView, Reservation};
 use memcached_bridge::protocol::{Class, Request};
 
 use super::MemcachedSwitch;
@@ -19,6 +20,8 @@ use super::wire::Client;
 pub(super) const MAX_HELD: usize = 64;
 /// Maximum wait of a request, whatever the lease. The node cannot see a UDP client give up.
 const MAX_WAIT: Duration = Duration::from_secs(2);
+/// The time in which a worker empties its receive queues after a stall.
+const BACKLOG_TIME: Duration = Duration::from_millis(100);
 
 /// A request that waits, with its packets.
 pub(super) struct Postponed<P> {
@@ -30,6 +33,19 @@ pub(super) struct Postponed<P> {
 }
 
 impl<P: PacketBuf> MemcachedSwitch<P> {
+    /// Notes a stall of [`MAX_STALLED`] or more since the last tick. Call it before that time is updated.
+    pub(super) fn note_stall(&mut self, now: Nanos) {
+        if self.last_tick.is_some_and(|last| now.since(last) >= MAX_STALLED) {
+            self.drops_writes_until = now + BACKLOG_TIME;
+        }
+    }
+
+    /// Returns whether `commands` write, and may have arrived during a long stall. Their client may have stored a newer value since.
+    pub(super) fn is_late_write(&mut self, commands: &[Request<'_>], now: Nanos) -> bool {
+        self.note_stall(now);
+        now < self.drops_writes_until && self.written(commands).next().is_some()
+    }
+
     /// Announces what `commands` write to other nodes, until [`retract`](Self::retract).
     pub(super) fn announce(&self, commands: &[Request<'_>], now: Nanos) -> Result<(), NotYet> {
         if !self.state.coherence().is_shared() {

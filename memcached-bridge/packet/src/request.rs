@@ -184,6 +184,10 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         if let Err(refusal) = read_all(payload, &mut commands) {
             return self.refuse(refusal, payload);
         }
+        if self.is_late_write(&commands, context.now()) {
+            self.counters.drop_postponed += 1;
+            return Route::Ended;
+        }
         if self.announce(&commands, context.now()).is_err() {
             return Route::Later;
         }

@@ -25,6 +25,8 @@ pub(crate) enum Failure {
     CutOff,
     #[error("the client closed its connection while the write waited")]
     Abandoned,
+    #[error("the node did not run while the write waited")]
+    Stalled,
     #[error("the servers' statistics are too long")]
     StatsTooLong,
     #[error("too few copies of this key can be written")]

@@ -38,7 +38,7 @@
 //! | connected to a server, or did not | [`backend_connected`](Proxy::backend_connected), [`backend_closed`](Proxy::backend_closed) |
 //! | may read from a server | if [`backend_wants`](Proxy::backend_wants): [`backend_received`](Proxy::backend_received), [`backend_closed`](Proxy::backend_closed) |
 //! | has handled all that was ready | [`next_action`](Proxy::next_action) until there is none |
-//! | has waited for one [`TICK`] | [`tick`](Proxy::tick) |
+//! | has waited for one [`TICK`], or is about to send to a server while [`is_tick_overdue`](Proxy::is_tick_overdue) | [`tick`](Proxy::tick) |
 //! | heard that other nodes have dropped keys from their caches | [`leases_returned`](Proxy::leases_returned) |
 //! | wants traces of a sample of requests | [`trace`](Proxy::trace) once, then [`next_trace`](Proxy::next_trace) after each run of actions |
 //!
@@ -98,7 +98,8 @@
 //! A write that has waited in the node is refused if its client may have timed out: see `clients::late_writes`.
 //!
 //! A timed-out connection with writes on it *lingers*: it stays open, unused, until the server answers them or closes it. The key of a write
-//! is not cached as long as the server may still execute that write.
+//! is not cached as long as the server may still execute that write. A write that the server has not received dies with its request: see
+//! `servers::reset`.
 
 mod binary;
 mod buffer;
@@ -147,7 +148,7 @@ use servers::Servers;
 use servers::backend::Phase;
 
 pub use clients::client::{ClientId, MAX_SLICES, Transmit};
-pub use clients::late_writes::MIN_CLIENT_TIMEOUT;
+pub use clients::late_writes::Arrival;
 pub use counters::{Outcome, ProxyCounters, RequestCounts};
 pub use frontend::FrontendId;
 pub use latency::{Latencies, Latency};
@@ -214,7 +215,7 @@ pub enum Action {
     CloseClient(ClientId),
     /// Move an idle client to the proxy that replaces this one in a reload, by calling [`hand_over`](Proxy::hand_over).
     HandOver(ClientId),
-    /// Close a server connection, or cancel the attempt to open it. The proxy has forgotten it.
+    /// Reset a server connection, so that the kernel discards what it has not delivered, or cancel the attempt to open it. It may be gone already.
     CloseBackend(BackendId),
     /// Connect to a server.
     Connect(BackendId, ServerId),
@@ -299,6 +300,10 @@ impl Proxy {
     /// Executes the requests in `bytes`, which were read from a client. Incomplete or blocked requests are buffered.
     pub fn client_received(&mut self, id: ClientId, bytes: &[u8], now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
+        if !self.clients.check_arrival(id, bytes.len(), sink) {
+            self.clients.disconnect(id, None);
+            return self.settle(sink);
+        }
         let Some(client) = self.clients.get_mut(id) else { return };
         client.received(bytes.len(), now);
         let local_pool = &mut self.servers.pools[usize::from(client.pool)];
@@ -326,14 +331,6 @@ impl Proxy {
         let Some(client) = self.clients.get_mut(id) else { return false };
         client.write_timer.note_end(now);
         client.wait != Wait::No
-    }
-
-    /// Notes that a client timed out while its connection was still in the accept queue: it closed at least [`MIN_CLIENT_TIMEOUT`] after its
-    /// last request. Its writes may then be refused, because they could overwrite newer values.
-    pub fn client_gave_up(&mut self, id: ClientId) {
-        if let Some(client) = self.clients.get_mut(id) {
-            client.write_timer.has_given_up = true;
-        }
     }
 
     /// Notes that a client has sent its last byte. Its pending requests are answered, and then its connection is closed.
@@ -371,7 +368,9 @@ impl Proxy {
     /// Returns the next bytes to send to a server. More may follow once these are sent.
     pub fn backend_output(&self, id: BackendId) -> Cow<'_, [u8]> {
         match self.servers.backends.get(id) {
-            Some(backend) if !matches!(backend.phase, Phase::Connecting(_)) => backend.outgoing.unsent(),
+            Some(backend) if backend.phase == Phase::Up && backend.reset.is_none() => {
+                backend.outgoing.unsent()
+            }
             _ => Cow::Borrowed(&[]),
         }
     }
@@ -417,6 +416,17 @@ impl Proxy {
         self.clients.table.len()
     }
 
+    /// Returns whether the thread has stalled since the last tick. Call [`tick`](Self::tick) before anything is sent to a server then, so
+    /// that no write leaves late.
+    pub fn is_tick_overdue(&self, now: Nanos) -> bool {
+        now.since(self.next_tick) >= clients::late_writes::MIN_CLIENT_TIMEOUT
+    }
+
+    /// Returns the number of bytes on a server connection that are unsent or unanswered.
+    pub fn backend_backlog(&self, id: BackendId) -> usize {
+        self.servers.backends.get(id).map_or(0, |backend| backend.outgoing.len())
+    }
+
     /// Runs the periodic work: it checks timeouts, sends probes, ages the hot keys and publishes the counters.
     pub fn tick(&mut self, now: Nanos, sink: &mut dyn Transmit) {
         self.set_time(now);
@@ -430,6 +440,7 @@ impl Proxy {
         if self.clients.has_ample_memory() {
             self.servers.large_keys.clear();
         }
+        self.clients.check_stall(sink);
         self.check_backends(sink);
         self.clients.disconnect_stalled();
         if self.clients.context.draining {
@@ -458,6 +469,7 @@ impl Proxy {
     /// Resumes all work that no longer has to wait: clients, server connections, and copies of missing keys between replicas (refills). Most
     /// event handlers end with this call.
     fn settle(&mut self, sink: &mut dyn Transmit) {
+        self.clients.check_stall(sink);
         self.clients.limit_held();
         loop {
             self.count_closed();
@@ -544,7 +556,8 @@ impl Proxy {
     }
 
     fn set_time(&mut self, now: Nanos) {
-        (self.servers.now, self.clients.now) = (now, now);
+        self.servers.now = now;
+        self.clients.set_time(now);
     }
 
     fn flow_control(&mut self) -> FlowControl<'_> {

@@ -162,6 +162,8 @@ impl CoherenceLimits {
 
 /// The longest lease and the longest quarantine.
 const LONGEST_LEASE: Duration = Duration::from_secs(300);
+/// Maximum time for which a write may wait while the node does not run. It is about [`Coherence::max_hold`] with the default lease.
+pub const MAX_STALLED: Duration = Duration::from_millis(1700);
 
 /// The epochs a value was fetched under: what it must still find to be current.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,6 +6,7 @@ mod backlog;
 pub mod handover;
 mod linger;
 mod ports;
+mod tcp_info;
 mod unix;
 
 use std::io;
@@ -25,6 +26,7 @@ pub use backlog::{Accepted, Backlog, InUse};
 pub use linger::Linger;
 pub(crate) use ports::wildcard_owner;
 pub use ports::{has_unacknowledged, is_own_address, is_own_port, local_user};
+pub use tcp_info::TcpInfo;
 pub use unix::{SocketFile, connect as connect_unix};
 
 use crate::systemd;

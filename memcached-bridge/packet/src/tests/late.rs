@@ -48,3 +48,17 @@ fn a_stall_of_the_worker_excuses_one_lost_probe() {
     assert!(stall(&mut rig));
     assert!(!stall(&mut rig), "a worker that stalls again and again still finds a dead server");
 }
+
+#[test]
+fn a_write_that_may_have_waited_for_a_frozen_worker_is_dropped() {
+    let mut rig = Rig::new(1, false);
+    rig.pass(Duration::from_millis(10));
+    rig.sent(server_port(0));
+    rig.now = rig.now + Duration::from_secs(2);
+    rig.ask(1, "set k 0 0 3\r\nold\r\n");
+    rig.ask(2, "get k\r\n");
+    assert_eq!((rig.counter("drop_postponed"), rig.counter("redirected")), (1, 1));
+    rig.pass(Duration::from_millis(200));
+    rig.ask(3, "set k 0 0 3\r\nnew\r\n");
+    assert_eq!((rig.counter("drop_postponed"), rig.counter("redirected")), (1, 2));
+}

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use super::OpenPool;
 use super::sockets::{Connection, Socket};
 use super::thread::Shell;
+use super::user_timeout::UserTimeout;
 use crate::config::Server;
 use crate::exchange;
 
@@ -52,7 +53,7 @@ async fn serve(shell: Rc<Shell>, id: BackendId, pool: u16, server: Server) {
                 proxy.backend_refused(id, &refusal, shell.now(), &mut *sockets);
                 return shell.schedule_flush();
             }
-            if let Err(error) = read(&shell, id, stream).await {
+            if let Err(error) = read(&shell, id, pool, stream).await {
                 tracing::debug!(server = server.name, %error, "a connection to a server is lost");
             }
             shell.proxy.borrow_mut().backend_closed(id, shell.now(), &mut *shell.sockets.borrow_mut());
@@ -150,6 +151,8 @@ async fn connect_tcp(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let tcp = TcpStream::connect(addresses).await?;
     tcp.set_nodelay(true)?;
     SockRef::from(&tcp).set_tcp_notsent_lowat(UNSENT_BYTES)?;
+    // Any close is a reset, also when the process dies. Otherwise the kernel would go on retransmitting writes that have failed.
+    SockRef::from(&tcp).set_linger(Some(Duration::ZERO))?;
     keep_alive(&tcp)?;
     Ok(tcp)
 }
@@ -168,9 +171,10 @@ fn plain(error: &io::Error) -> String {
     text.split(" (os error").next().unwrap_or_default().to_lowercase()
 }
 
-async fn read(shell: &Rc<Shell>, id: BackendId, stream: Stream) -> io::Result<()> {
+async fn read(shell: &Rc<Shell>, id: BackendId, pool: u16, stream: Stream) -> io::Result<()> {
+    let user_timeout = shell.pool(pool).config.tcp.as_ref().map(|tcp| UserTimeout::new(tcp.reply_timeout));
     match shell.sockets.borrow_mut().backends.get_mut(id) {
-        Some(connection) => connection.socket = Some(Socket::new(stream)),
+        Some(connection) => connection.socket = Some(Socket::of_server(stream, user_timeout)),
         None => return Ok(()),
     }
     shell.proxy.borrow_mut().backend_connected(id, shell.now());

@@ -18,10 +18,10 @@ use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 use tokio::task::spawn_local;
 
+use super::OpenFrontend;
 use super::listeners::SocketOptions;
 use super::sockets::Connection;
 use super::thread::{Moved, Shell};
-use super::{OpenFrontend, backlog};
 
 /// Reads of one client before others have their turn.
 const READS: usize = 4;
@@ -98,9 +98,6 @@ fn enter(shell: &Rc<Shell>, index: u16, stream: Stream, seat: Seat, in_use: InUs
     let mut proxy = shell.proxy.borrow_mut();
     let id = proxy.client_opened(shell.frontend(index).id, shell.now());
     proxy.limit_client(id, seat.bucket());
-    if backlog::has_given_up(stream.tcp()) {
-        proxy.client_gave_up(id);
-    }
     let task = spawn_local(read(Rc::clone(shell), id)).abort_handle();
     let connection = Connection::new(task, Some(shell.client_socket(index, stream, in_use)), Some(seat));
     shell.sockets.borrow_mut().clients.insert(id, connection);

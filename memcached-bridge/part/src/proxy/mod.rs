@@ -15,7 +15,6 @@
 //! has to say of requests that are traced (`spans`).
 
 mod backend;
-mod backlog;
 mod client;
 mod coalescing;
 mod generation;
@@ -24,6 +23,7 @@ mod sockets;
 mod spans;
 mod status;
 mod thread;
+mod user_timeout;
 
 use std::collections::HashMap;
 use std::io;

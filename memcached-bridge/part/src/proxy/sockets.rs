@@ -5,14 +5,15 @@ use std::task::{Context, Poll, Waker};
 
 use memcached_bridge::offers::{Scope, Shelf};
 use memcached_kernel::Shortcut;
-use memcached_proxy::{BackendId, ClientId, Transmit};
-use node_part::listen::InUse;
+use memcached_proxy::{Arrival, BackendId, ClientId, Transmit};
+use node_part::listen::{InUse, TcpInfo};
 use node_part::tls::Stream;
 use slotmap::SecondaryMap;
 use tokio::io::ReadBuf;
 use tokio::task::AbortHandle;
 
 use super::client::Seat;
+use super::user_timeout::UserTimeout;
 
 /// A connection: the task that makes and reads it, and once it is made its socket. Closed when it is dropped.
 pub(super) struct Connection {
@@ -42,6 +43,8 @@ pub(super) struct Socket {
     shortcut: Option<(Shortcut, Scope)>,
     /// It took no more: its task waits until it does.
     blocked: bool,
+    /// Set for a connection to a server over TCP.
+    user_timeout: Option<UserTimeout>,
     /// Wakes the task.
     waker: Option<Waker>,
 }
@@ -55,8 +58,30 @@ pub(super) enum Sent {
 }
 
 impl Socket {
-    pub(super) fn new(stream: Stream) -> Self {
-        Self { stream, _in_use: InUse::default(), shortcut: None, blocked: false, waker: None }
+    fn new(stream: Stream) -> Self {
+        Self {
+            stream,
+            _in_use: InUse::default(),
+            shortcut: None,
+            blocked: false,
+            user_timeout: None,
+            waker: None,
+        }
+    }
+
+    pub(super) fn of_server(stream: Stream, user_timeout: Option<UserTimeout>) -> Self {
+        Self { user_timeout, ..Self::new(stream) }
+    }
+
+    /// See [`UserTimeout::follow`].
+    pub(super) fn follow_backlog(&mut self, backlog_bytes: usize) {
+        if let Some(user_timeout) = &mut self.user_timeout {
+            user_timeout.follow(self.stream.tcp(), backlog_bytes);
+        }
+    }
+
+    fn info(&self) -> Option<TcpInfo> {
+        TcpInfo::of(self.stream.tcp())
     }
 
     pub(super) fn of_client(stream: Stream, in_use: InUse, shortcut: Shortcut, scope: Scope) -> Self {
@@ -188,5 +213,15 @@ impl Sockets {
 impl Transmit for Sockets {
     fn transmit(&mut self, client: ClientId, parts: &[&[u8]]) -> usize {
         self.client(client).map_or(0, |socket| socket.send_parts(parts))
+    }
+
+    fn arrival(&mut self, client: ClientId) -> Arrival {
+        let info = self.client(client).and_then(|socket| socket.info());
+        info.map(|info| Arrival { age: info.input_age(), closed_after: info.closed_after() })
+            .unwrap_or_default()
+    }
+
+    fn undelivered_bytes(&mut self, backend: BackendId) -> u64 {
+        self.backend(backend).and_then(|socket| socket.info()).map_or(0, |info| info.undelivered_bytes())
     }
 }

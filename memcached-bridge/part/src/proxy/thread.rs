@@ -463,11 +463,17 @@ impl Shell {
         loop {
             let mut proxy = self.proxy.borrow_mut();
             let mut sockets = self.sockets.borrow_mut();
+            let now = self.now();
+            if proxy.is_tick_overdue(now) {
+                proxy.tick(now, &mut *sockets);
+                self.schedule_flush();
+            }
             let bytes = proxy.backend_output(id);
             if bytes.is_empty() {
                 return;
             }
             let Some(socket) = sockets.backend(id) else { return };
+            socket.follow_backlog(proxy.backend_backlog(id));
             match socket.send(&bytes) {
                 Sent::Some(0) => return,
                 Sent::Some(len) => proxy.backend_sent(id, len, self.now(), &mut *sockets),

@@ -10,7 +10,7 @@ use memcached_bridge::login::sasl::SaslState;
 use memcached_bridge::protocol::Protocol;
 use node_part::limits::TokenBucket;
 
-use super::late_writes::WriteTimer;
+use super::late_writes::{Arrival, WriteTimer};
 use super::long_get::LongGet;
 use super::lookahead::Lookahead;
 use super::queue::Queue;
@@ -32,11 +32,21 @@ slotmap::new_key_type! {
 /// Maximum number of byte slices in one delivery to a client.
 pub const MAX_SLICES: usize = 64;
 
-/// Writes to a client's socket directly, so that large values need not be copied into its output buffer.
+/// Direct access to the shell's sockets. The proxy writes large values without a copy, and asks what waits in the kernel.
 pub trait Transmit {
     /// Sends as much of `slices` as the socket accepts without blocking. There are at most [`MAX_SLICES`] + 1 of them. Returns the number
     /// of bytes sent, which is 0 if the client is gone.
     fn transmit(&mut self, client: ClientId, slices: &[&[u8]]) -> usize;
+
+    /// Returns how long a client's last bytes have been in its socket. The proxy asks only for a new client, and after a stall.
+    fn arrival(&mut self, _client: ClientId) -> Arrival {
+        Arrival::default()
+    }
+
+    /// Returns the number of bytes that a server's socket has accepted, and that the server's machine has not acknowledged.
+    fn undelivered_bytes(&mut self, _backend: BackendId) -> u64 {
+        0
+    }
 }
 
 /// Minimum size of a slice that is sent directly. Copying a shorter one costs less than a system call.

@@ -49,6 +49,7 @@ pub(crate) struct Clients {
     /// Counts of requests, by pool.
     requests: Vec<Arc<RequestCounts>>,
     next_stall_check: Nanos,
+    thread_stalls: late_writes::ThreadStalls,
 }
 
 /// A client that has been closed. The proxy still has to update its counters and abort the client's streamed writes.

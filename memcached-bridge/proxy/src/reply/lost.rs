@@ -9,6 +9,7 @@ use crate::in_flight::{InFlight, MAX_REPEATS, Owner};
 use crate::servers::backend::{Backend, BackendId, Phase, Role};
 use crate::servers::ending::LoginRefusal;
 use crate::servers::health::Timeout;
+use crate::servers::reset::MAX_UNDELIVERED;
 use crate::servers::stall::Stall;
 use crate::{Proxy, TICK};
 
@@ -76,7 +77,8 @@ impl Proxy {
         let in_flight = std::mem::take(&mut backend.in_flight);
         let may_repeat = |entry: &InFlight| {
             let unsent = !backend.outgoing.is_sent(entry.end);
-            is_closed && !entry.begun && (unsent || entry.repeatable) && entry.repeats < MAX_REPEATS
+            let is_safe = entry.repeatable || unsent && !self.is_abandoned(entry);
+            is_closed && !entry.begun && is_safe && entry.repeats < MAX_REPEATS
         };
         // If one routed request has to fail over, all of them do, so that the next pool executes them in their original order.
         let is_attempt = |entry: &InFlight| entry.may_fail_over || matches!(entry.owner, Owner::Attempt(_));
@@ -146,7 +148,7 @@ impl Proxy {
         }
     }
 
-    /// Whether a request is a write that expects a reply, and whose client has [timed out and closed](crate::clients::late_writes).
+    /// Whether a request is a write that [must not be executed any more](crate::clients::late_writes), as when its client has timed out.
     fn is_abandoned(&self, entry: &InFlight) -> bool {
         let client = match self.routes.final_owner(entry.owner) {
             Owner::Client { client, .. } if !entry.repeatable => client,
@@ -174,9 +176,31 @@ impl Proxy {
         }
     }
 
-    /// Fails the requests of a connection whose server does not answer. The connection stays open while it has unanswered writes.
+    /// Gives up a connection on which an abandoned write has not reached the server, because it would be retransmitted later.
+    fn discard_abandoned(&mut self, id: BackendId, sink: &mut dyn Transmit) {
+        let Some(backend) = self.servers.backends.get(id) else { return };
+        let is_in_use = backend.phase == Phase::Up && backend.role != Role::Lingering;
+        let has_waited = |entry: &InFlight| self.servers.now.since(entry.sent) >= MAX_UNDELIVERED;
+        if !is_in_use || !backend.in_flight.front().is_some_and(has_waited) {
+            return;
+        }
+        let first = backend.first_undelivered(sink.undelivered_bytes(id));
+        if backend.in_flight.get(first).is_some_and(has_waited)
+            && backend.in_flight.range(first..).any(|entry| self.is_abandoned(entry))
+        {
+            self.give_up(id, Failure::Closed, sink);
+        }
+    }
+
+    /// Fails the requests of a connection whose server does not answer. The connection lingers while it has unanswered writes. Its socket
+    /// stays open only if the server has received all requests.
     fn give_up(&mut self, id: BackendId, failure: Failure, sink: &mut dyn Transmit) {
+        let Some(backend) = self.servers.backends.get(id) else { return };
+        let is_delivered = backend.first_undelivered(sink.undelivered_bytes(id)) == backend.in_flight.len();
         if let Some(backend) = self.servers.linger(id, failure) {
+            if !is_delivered {
+                self.servers.reset(id);
+            }
             self.retry_or_fail(id, backend, failure, sink);
         }
     }
@@ -190,6 +214,8 @@ impl Proxy {
         for id in ids {
             self.close_for_flush(id, sink);
             self.withdraw_abandoned(id, sink);
+            self.discard_abandoned(id, sink);
+            self.servers.expire_reset(id);
             let Some(backend) = self.servers.backends.get_mut(id) else { continue };
             backend.wasted = 0;
             backend.hot_reads.expire(self.servers.now);

@@ -57,7 +57,10 @@ impl Announcements {
             return Ok(());
         }
         let client = &clients[request.client];
-        if let Some(failure) = client.write_timer.refusal(&request.parsed) {
+        // A substitute is the delete that takes the place of a refused write.
+        if let Some(failure) = client.write_timer.refusal(&request.parsed)
+            && client.substitute.is_none()
+        {
             servers.pools[usize::from(client.pool)].counters.refused_late_writes += 1;
             return Err(WriteBlock::Refused(failure));
         }

@@ -10,6 +10,7 @@ use memcached_bridge::protocol::delimit::Delimiter;
 use memcached_bridge::protocol::{Protocol, Verb};
 
 use super::health::InUse;
+use super::reset::Reset;
 use super::sharing::HotReads;
 use super::stall::Stall;
 use crate::clients::client::ClientId;
@@ -95,6 +96,8 @@ pub(crate) struct Backend {
     pub(crate) stall: Stall,
     /// Set if closing this connection must not count as a failure of the server, for example after a refused login.
     pub(crate) is_blameless: bool,
+    /// Set if the connection lingers without its socket.
+    pub(crate) reset: Option<Reset>,
 }
 
 impl Backend {
@@ -126,6 +129,7 @@ impl Backend {
             progress: now,
             stall: Stall::default(),
             is_blameless: false,
+            reset: None,
         }
     }
 
@@ -259,6 +263,11 @@ impl Outgoing {
         }
         debug_assert!(self.sent <= self.end(), "more was sent than there was");
         self.compact();
+    }
+
+    /// Returns the stream offset up to which bytes have been sent.
+    pub(crate) fn sent(&self) -> u64 {
+        self.sent
     }
 
     /// Whether all bytes before the offset `end` have been sent.

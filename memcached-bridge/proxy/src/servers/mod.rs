@@ -8,6 +8,7 @@ pub(crate) mod health;
 mod large_keys;
 mod marker;
 pub(crate) mod missed;
+pub(crate) mod reset;
 pub(crate) mod server;
 pub(crate) mod sharing;
 pub(crate) mod stall;

@@ -1,7 +1,9 @@
 //! Two nodes, each with a proxy and its agreements, and clients that give up. Nodes restart without a directory, lose each other, reload, and
-//! connect slowly.
+//! connect slowly. In a second test they also [freeze, and lose their servers](faults).
 //!
 //! Each key has one user, who sends one write after the other through any node. So the version of a key on a server must never fall.
+
+mod faults;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +19,8 @@ use test_kit::size::sized;
 use super::seeds;
 use crate::route::{Destination, Route};
 use crate::tests::rig::{Rig, binary, never_ejecting, pool};
-use crate::{ClientId, Pool, Proxy};
+use crate::{Arrival, ClientId, Pool, Proxy};
+use faults::{Freeze, Outage};
 
 const USERS: usize = 4;
 const STEP: Duration = Duration::from_millis(10);
@@ -57,7 +60,10 @@ struct Connection {
     /// `None` once the user has closed it.
     user: Option<usize>,
     unsent: Vec<u8>,
-    is_shut_down: bool,
+    /// When the write reached the node's socket.
+    arrived: Nanos,
+    /// When the user's FIN reached that socket.
+    closed: Option<Nanos>,
 }
 
 struct Node {
@@ -70,12 +76,16 @@ struct Node {
     joins: Option<Nanos>,
     /// End of the time in which connections to servers are delayed.
     connects: Nanos,
+    outage: Outage,
+    freeze: Freeze,
 }
 
 struct World {
     random: Random,
     now: Nanos,
     has_replica: bool,
+    /// Whether nodes also freeze, and lose their servers.
+    has_faults: bool,
     nodes: Vec<Node>,
     /// Each node's rig has these while it runs.
     servers: Vec<Server>,
@@ -132,10 +142,41 @@ impl Node {
         let agreements =
             pools.map(|pool| (Agreement::new(pool.shared.tracking(), settings, now).unwrap(), Outbox::new()));
         let agreements = agreements.collect();
-        Self { rig, agreements, connections: Vec::new(), epoch, joins: Some(joins), connects: now }
+        Self {
+            rig,
+            agreements,
+            connections: Vec::new(),
+            epoch,
+            joins: Some(joins),
+            connects: now,
+            outage: Outage::default(),
+            freeze: Freeze::default(),
+        }
     }
 
-    fn step(&mut self) {
+    /// Passes the proxy what the clients' sockets have.
+    fn read_sockets(&mut self) {
+        for connection in &mut self.connections {
+            connection.unsent = self.rig.send(connection.id, &connection.unsent).to_vec();
+        }
+    }
+
+    fn step(&mut self, now: Nanos) {
+        self.outage.retransmit(&mut self.rig, now);
+        if now < self.freeze.until {
+            return;
+        }
+        for connection in &self.connections {
+            let closed_after = connection.closed.map(|closed| closed.since(connection.arrived));
+            self.rig
+                .taken
+                .arrivals
+                .insert(connection.id, Arrival { age: now.since(connection.arrived), closed_after });
+        }
+        self.rig.now = Nanos(now.0 - STEP.as_nanos() as u64);
+        if self.freeze.reads_before_tick {
+            self.read_sockets();
+        }
         let rig = &mut self.rig;
         rig.pass(STEP);
         if rig.now >= self.connects {
@@ -153,7 +194,7 @@ impl Node {
         rig.proxy.leases_returned(rig.now, &mut rig.taken);
         for connection in &mut self.connections {
             connection.unsent = rig.send(connection.id, &connection.unsent).to_vec();
-            if connection.is_shut_down && connection.unsent.is_empty() {
+            if connection.closed.is_some() && connection.unsent.is_empty() {
                 rig.shut_down(connection.id);
             }
         }
@@ -174,6 +215,7 @@ impl Node {
         let mut old = std::mem::replace(&mut rig.proxy, Proxy::new(pools, 0, rig.now.0).with_routes(routes));
         old.retire(rig.now);
         rig.reset_connections();
+        rig.taken.undelivered.clear();
         self.connections.retain_mut(|connection| {
             let Some(handover) = old.hand_over(connection.id, rig.now) else { return false };
             connection.id = rig.proxy.take_over(rig.frontend, handover, rig.now, &mut rig.taken);
@@ -183,13 +225,14 @@ impl Node {
 }
 
 impl World {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, has_faults: bool) -> Self {
         let now = Nanos(1_000_000_000);
         let has_replica = seed.is_multiple_of(3);
         Self {
             random: Random(seed),
             now,
             has_replica,
+            has_faults,
             nodes: (0..2).map(|node| Node::start(node, has_replica, 1, now, now)).collect(),
             servers: rig(has_replica).servers,
             users: (0..USERS).map(|_| User::default()).collect(),
@@ -200,6 +243,11 @@ impl World {
         }
     }
 
+    /// Returns the time within which a write has left its node, or never does.
+    fn soon(&self) -> Duration {
+        if self.has_faults { SOON + faults::MAX_DELAY } else { SOON }
+    }
+
     fn millis(&mut self, below: u64) -> Duration {
         Duration::from_millis(self.random.below(below))
     }
@@ -208,7 +256,7 @@ impl World {
         self.now = self.now + STEP;
         for node in 0..2 {
             std::mem::swap(&mut self.nodes[node].rig.servers, &mut self.servers);
-            self.nodes[node].step();
+            self.nodes[node].step(self.now);
             let checked = self.check_versions(node);
             std::mem::swap(&mut self.nodes[node].rig.servers, &mut self.servers);
             checked?;
@@ -248,7 +296,7 @@ impl World {
             self.stored += u64::from(reply == b"STORED\r\n");
             self.users[user].write = None;
             self.users[user].idle_until = self.now + Duration::from_millis(self.random.below(600));
-            connection.is_shut_down = true;
+            connection.closed = Some(self.now);
         }
         connections.retain(|connection| rig.proxy.clients.get(connection.id).is_some());
     }
@@ -257,7 +305,7 @@ impl World {
         for pool in 0..self.nodes[from].agreements.len() {
             let messages = std::mem::take(&mut self.nodes[from].agreements[pool].1);
             let receiver = &mut self.nodes[1 - from];
-            if self.now < self.cut_until || receiver.joins.is_some() {
+            if self.now < self.cut_until || receiver.joins.is_some() || self.now < receiver.freeze.until {
                 continue;
             }
             let (agreement, out) = &mut receiver.agreements[pool];
@@ -276,15 +324,16 @@ impl World {
         };
         let waited = self.now.since(write.sent);
         if matches!(write.habit, Habit::Closes(timeout) if waited >= timeout) {
+            let is_reachable = self.nodes[write.node].freeze.has_address(self.now);
             let connections = self.nodes[write.node].connections.iter_mut();
             for connection in connections.filter(|connection| connection.user == Some(user)) {
                 connection.user = None;
-                connection.is_shut_down = true;
+                connection.closed = is_reachable.then_some(self.now);
             }
             self.users[user].write = None;
             self.users[user].idle_until = self.now + 3 * STEP;
             self.given_up += 1;
-        } else if waited > SOON {
+        } else if waited > self.soon() {
             return Err(format!("{write:?} of key {user} has no reply"));
         }
         Ok(())
@@ -292,6 +341,9 @@ impl World {
 
     fn send_write(&mut self, user: usize) {
         let node = self.random.below(2) as usize;
+        if !self.nodes[node].freeze.has_address(self.now) {
+            return;
+        }
         let habit = match self.random.below(10) {
             0 => Habit::HalfCloses,
             1 => Habit::Waits,
@@ -305,10 +357,11 @@ impl World {
             id: self.nodes[node].rig.open(),
             user: None,
             unsent,
-            is_shut_down: matches!(habit, Habit::HalfCloses | Habit::Forgets),
+            arrived: self.now,
+            closed: matches!(habit, Habit::HalfCloses | Habit::Forgets).then_some(self.now),
         };
         if is_quiet {
-            self.users[user].idle_until = self.now + SOON;
+            self.users[user].idle_until = self.now + self.soon();
         } else {
             connection.user = Some(user);
             self.users[user].write = Some(Write { node, habit, sent: self.now });
@@ -318,7 +371,10 @@ impl World {
 
     fn break_something(&mut self) {
         let index = self.random.below(2) as usize;
-        match self.random.below(8) {
+        if self.now < self.nodes[index].freeze.until {
+            return;
+        }
+        match self.random.below(if self.has_faults { 16 } else { 8 }) {
             0 => {
                 let joins = self.now + self.millis(7000);
                 let epoch = self.nodes[index].epoch + 1;
@@ -337,18 +393,29 @@ impl World {
                     (0..self.servers.len()).for_each(|server| node.rig.reset(server));
                 }
             }
-            _ => self.nodes[index].reload(),
+            5..8 => self.nodes[index].reload(),
+            8..13 => self.begin_outage(index),
+            _ => self.begin_freeze(index),
         }
     }
 }
 
 #[test]
 fn a_write_that_its_client_gave_up_replaces_no_later_one() {
+    run(false);
+}
+
+#[test]
+fn no_write_is_late_after_an_outage_or_a_freeze() {
+    run(true);
+}
+
+fn run(has_faults: bool) {
     let mut failures = Vec::new();
     let mut stored = 0;
     let mut given_up = 0;
     for seed in seeds().into_iter().take(sized(4, usize::MAX)) {
-        let mut world = World::new(seed);
+        let mut world = World::new(seed, has_faults);
         if let Err(wrong) = (0..STEPS).try_for_each(|_| world.step()) {
             failures.push(format!("PROXY_SEED={seed}: {wrong}"));
         }

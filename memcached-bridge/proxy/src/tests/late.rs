@@ -8,7 +8,7 @@ use naming::NodeId;
 use super::rig::{Rig, binary, pool};
 use super::routes::{items, named, route};
 use crate::route::Destination;
-use crate::{ClientId, Pool};
+use crate::{Arrival, ClientId, Pool};
 
 const SET: &str = "set k 0 0 3\r\nnew\r\n";
 const CUT_OFF: &str = "SERVER_ERROR this node is cut off from the other nodes of the pool\r\n";
@@ -175,6 +175,73 @@ fn an_abandoned_write_does_not_fail_over() {
 #[test]
 fn a_client_that_gave_up_in_the_backlog_writes_nothing() {
     let (mut rig, client) = Rig::new(1).with_client();
-    rig.proxy.client_gave_up(client);
+    rig.taken.arrivals.insert(client, Arrival { age: millis(300), closed_after: Some(millis(200)) });
     assert_eq!(rig.ask(client, SET), ABANDONED);
+}
+
+const STALLED: &str = "SERVER_ERROR the node did not run while the write waited\r\n";
+
+/// Returns a client that has stored `old`, and whose node has then not run for `stall`. Its next bytes arrived `age` ago.
+fn after_stall(stall: Duration, age: Duration) -> (Rig, ClientId) {
+    let (mut rig, client) = Rig::new(1).with_client();
+    rig.ask(client, "set k 0 0 3\r\nold\r\n");
+    rig.now = rig.now + stall;
+    rig.taken.arrivals.insert(client, Arrival { age, closed_after: None });
+    (rig, client)
+}
+
+#[test]
+fn a_write_that_waited_in_the_socket_of_a_frozen_node_is_not_executed() {
+    for (request, reply, left) in [
+        (SET, STALLED, "old"),
+        ("delete k\r\n", STALLED, "old"),
+        ("flush_all\r\n", STALLED, "old"),
+        ("mg k v\r\n", "VA 3\r\nold\r\n", "old"),
+        ("set k 0 0 3 noreply\r\nnew\r\n", "", "none"),
+        ("delete k noreply\r\n", "", "none"),
+    ] {
+        let (mut rig, client) = after_stall(millis(5000), millis(2000));
+        assert_eq!((rig.ask(client, request).as_str(), value(&rig, 0).as_str()), (reply, left), "{request}");
+        rig.taken.arrivals.clear();
+        assert_eq!(rig.ask(client, SET), "STORED\r\n");
+    }
+}
+
+#[test]
+fn only_the_wait_during_a_stall_counts() {
+    for (stall, age) in [(millis(5000), millis(1000)), (millis(100), millis(5000))] {
+        let (mut rig, client) = after_stall(stall, age);
+        assert_eq!(rig.ask(client, SET), "STORED\r\n", "{stall:?} {age:?}");
+    }
+}
+
+#[test]
+fn a_large_value_is_not_completed_after_a_freeze() {
+    let (mut rig, client) = after_stall(Duration::ZERO, Duration::ZERO);
+    rig.ask(client, format!("set k 0 0 100000\r\n{}", "v".repeat(99_000)));
+    rig.now = rig.now + millis(5000);
+    rig.taken.arrivals.insert(client, Arrival { age: millis(5000), closed_after: None });
+    rig.send(client, format!("{}\r\n", "v".repeat(1000)).as_bytes());
+    rig.run();
+    assert_eq!((value(&rig, 0).as_str(), &rig.closed[..]), ("old", &[client][..]));
+}
+
+#[test]
+fn an_undelivered_write_dies_when_the_node_or_its_client_gives_up() {
+    for (closes, waited_ms) in [(false, 1100), (true, 100)] {
+        let (mut rig, client) = after_stall(Duration::ZERO, Duration::ZERO);
+        let [connection] = rig.connections_of(0)[..] else { panic!("one connection") };
+        rig.taken.undelivered.insert(connection, 0);
+        rig.ask(client, SET);
+        rig.pass(millis(100));
+        if closes {
+            rig.shut_down(client);
+        }
+        rig.pass(millis(waited_ms));
+        assert!(rig.take(client).starts_with("SERVER_ERROR"));
+        rig.taken.undelivered.clear();
+        rig.pass(millis(1000));
+        assert_eq!(value(&rig, 0), "old");
+        assert_eq!(rig.proxy.in_flight(), 0, "the connection is forgotten");
+    }
 }

@@ -16,7 +16,9 @@ use crate::limits::ClientLimits;
 use crate::pool::{Deadlines, Pool, Server as PoolServer};
 use crate::route::{Route, RouteCounters, canonical_address};
 use crate::servers::backend::Role;
-use crate::{Action, BackendId, ClientId, FrontendId, Proxy, ServerId, SharedPool, SharedRoute, Transmit};
+use crate::{
+    Action, Arrival, BackendId, ClientId, FrontendId, Proxy, ServerId, SharedPool, SharedRoute, Transmit,
+};
 
 pub(crate) const UNREACHABLE: &str = "SERVER_ERROR the server of this key cannot be reached\r\n";
 pub(crate) const TIMED_OUT: &str = "SERVER_ERROR the server of this key did not answer in time\r\n";
@@ -31,6 +33,10 @@ pub(crate) struct Taken {
     deaf: Vec<ClientId>,
     /// What was sent to each without a copy.
     pub(crate) direct: usize,
+    /// What the kernel knows of each client's last bytes. Those of other clients have just arrived.
+    pub(crate) arrivals: BTreeMap<ClientId, Arrival>,
+    /// The connections whose packets are lost, and the bytes that wait there for a retransmission.
+    pub(crate) undelivered: BTreeMap<BackendId, u64>,
 }
 
 impl Taken {
@@ -48,6 +54,14 @@ impl Transmit for Taken {
         let sent: usize = parts.iter().map(|part| self.take(client, part)).sum();
         self.direct += sent;
         sent
+    }
+
+    fn arrival(&mut self, client: ClientId) -> Arrival {
+        self.arrivals.get(&client).copied().unwrap_or_default()
+    }
+
+    fn undelivered_bytes(&mut self, backend: BackendId) -> u64 {
+        self.undelivered.get(&backend).copied().unwrap_or(0)
     }
 }
 
@@ -418,6 +432,7 @@ impl Rig {
         }
         let Some(connection) = self.connections.get_mut(&id) else { return };
         connection.arriving.extend_from_slice(&output);
+        self.taken.undelivered.entry(id).and_modify(|bytes| *bytes += output.len() as u64);
         self.proxy.backend_sent(id, output.len(), self.now, &mut self.taken);
         if !self.proxy.backend_output(id).is_empty() {
             self.send_to_backend(id);
@@ -464,7 +479,8 @@ impl Rig {
         for id in ids {
             let wants = self.proxy.backend_wants(id);
             let Some(connection) = self.connections.get_mut(&id) else { continue };
-            if self.silent.contains(&connection.at) || self.deaf_connections.contains(&id) {
+            let is_cut = self.taken.undelivered.contains_key(&id);
+            if is_cut || self.silent.contains(&connection.at) || self.deaf_connections.contains(&id) {
                 continue;
             }
             let len = connection.arriving.len().min(self.step);

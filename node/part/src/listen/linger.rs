@@ -7,13 +7,12 @@ use std::io;
 use std::net::Shutdown;
 use std::time::Duration;
 
-use nix::libc;
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::GetStruct;
 use socket2::SockRef;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
+
+use super::TcpInfo;
 
 /// The first interval between two checks for the client's acknowledgement, for which the kernel has no event. It doubles each time.
 const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(4);
@@ -21,35 +20,6 @@ const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(4);
 const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum bytes of input that one system call discards.
 const DISCARD_BYTES: usize = 16 << 10;
-/// Linux's number for the TCP state in which the peer has neither acknowledged the socket's FIN, nor sent its own.
-const FIN_WAIT_1: u8 = 4;
-/// A client counts as gone once the last packet has been retransmitted this often, which takes 0.6 s in a data center.
-const MAX_RETRANSMITS: u8 = 2;
-
-/// The start of Linux's `struct tcp_info`.
-#[derive(Clone, Copy)]
-#[repr(C)]
-struct TcpInfo {
-    state: u8,
-    _congestion_state: u8,
-    /// The number of retransmission timeouts in a row.
-    retransmits: u8,
-    _other_fields: [u8; 21],
-    /// The number of packets in flight.
-    unacknowledged: u32,
-}
-
-#[derive(Clone, Copy)]
-struct TcpInfoOption;
-nix::getsockopt_impl!(TcpInfoOption, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo, GetStruct<TcpInfo>);
-
-impl TcpInfo {
-    /// Whether bytes are still on their way. An idle client whose machine is gone never acknowledges the FIN, and must not delay a stop.
-    fn is_delivering(self) -> bool {
-        let is_gone = self.unacknowledged == 1 && self.retransmits >= MAX_RETRANSMITS;
-        self.state == FIN_WAIT_1 && !is_gone
-    }
-}
 
 /// The limits of a lingering close.
 #[derive(Clone, Copy, Debug)]
@@ -82,7 +52,7 @@ impl Linger {
         let mut quiet_since = Instant::now();
         loop {
             // A Unix socket has no TCP state. Its bytes are with the client already.
-            if getsockopt(tcp, TcpInfoOption).is_ok_and(TcpInfo::is_delivering) {
+            if TcpInfo::of(tcp).is_some_and(|info| info.is_delivering()) {
                 quiet_since = Instant::now();
             } else if quiet_since.elapsed() >= self.quiet_period {
                 return;
