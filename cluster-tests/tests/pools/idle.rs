@@ -3,10 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cluster_tests::loopback::Service;
+use cluster_tests::loopback::{Service, free_address};
 use cluster_tests::memcached::TcpClient;
 use cluster_tests::open_files;
-use cluster_tests::proxied::Proxied;
+use cluster_tests::proxied::{self, Proxied};
+use cluster_tests::scratch::Scratch;
 use cluster_tests::wait;
 
 const CONNECTIONS: usize = 10_000;
@@ -50,6 +51,41 @@ fn ten_thousand_idle_connections_cost_little() {
         let quick = took.iter().any(|took| *took < AT_ONCE);
         assert!(quick, "{took:?} for requests among {CONNECTIONS} idle connections");
     }
+}
+
+#[test]
+fn a_polling_thread_does_not_sleep_between_requests() {
+    for (idle, polls) in [("sleep", false), ("poll", true)] {
+        let scratch = Scratch::new(&format!("idle-{idle}")).unwrap();
+        let server = Service::memcached("mc", scratch.path()).unwrap();
+        let listen = free_address().unwrap();
+        let pool =
+            proxied::pool("web", &format!("listen = '{listen}'"), "mc", [server.address()].into_iter());
+        let admin = free_address().unwrap();
+        let config = format!("[admin]\nlisten = '{admin}'\n[proxy]\nthreads = 1\nidle = '{idle}'\n{pool}");
+        let node = Service::node("node", scratch.path(), listen, &config).unwrap();
+        let mut client = TcpClient::connect(listen).unwrap();
+        let mut get = || assert_eq!(client.ask_text("get k\r\n", "\r\n").unwrap(), "END\r\n");
+        get();
+        let before = sleeps_of_proxy_thread(&node);
+        (0..200).for_each(|_| get());
+        let sleeps = sleeps_of_proxy_thread(&node) - before;
+        assert_eq!(sleeps < 10, polls, "{sleeps} sleeps with {idle}");
+    }
+}
+
+/// Returns how often the first proxy thread has given up its core.
+fn sleeps_of_proxy_thread(node: &Service) -> u64 {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", node.process_id())).unwrap().flatten();
+    let mut states = threads.flat_map(|thread| std::fs::read_to_string(thread.path().join("status")));
+    let status = states.find(|status| status.starts_with("Name:\tproxy-0\n")).unwrap();
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))
+        .unwrap()
+        .trim()
+        .parse()
+        .unwrap()
 }
 
 /// The memory of a process that is in use (`VmRSS` of proc(5)), in bytes.

@@ -167,10 +167,13 @@ fn embedded(document: &Document<'_>, mut table: Reader<'_, '_>, places: &mut Pla
 }
 
 fn proxy(mut table: Reader<'_, '_>) -> Proxy {
-    let threads = integer(&mut table, "threads", 1..=64, default_threads() as u64) as usize;
+    let polls = table.word("idle", &[("sleep", false), ("poll", true)]).is_some_and(|word| word.value);
+    // A polling thread for each core would leave none for the rest of the machine.
+    let default_threads = if polls { 1 } else { default_threads() };
+    let threads = integer(&mut table, "threads", 1..=64, default_threads as u64) as usize;
     let coalesce = Duration::from_micros(integer(&mut table, "coalesce_us", 0..=1000, Proxy::COALESCE_US));
     let modes = [("auto", Mode::Auto), ("xdp", Mode::Xdp), ("never", Mode::Never)];
     let kernel_path = table.word("kernel_path", &modes).map(|word| word.value).unwrap_or_default();
     table.finish();
-    Proxy { threads, coalesce, kernel_path }
+    Proxy { threads, coalesce, polls, kernel_path }
 }

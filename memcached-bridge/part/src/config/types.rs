@@ -61,6 +61,8 @@ pub struct Proxy {
     pub threads: usize,
     /// How long a busy thread waits before it looks for more to do.
     pub coalesce: Duration,
+    /// Whether an idle thread polls its sockets instead of sleeping.
+    pub polls: bool,
     /// Whether the kernel answers hot keys, also those of the built-in server.
     pub kernel_path: Mode,
 }
@@ -75,6 +77,7 @@ impl Default for Proxy {
         Self {
             threads: default_threads(),
             coalesce: Duration::from_micros(Self::COALESCE_US),
+            polls: false,
             kernel_path: Mode::default(),
         }
     }

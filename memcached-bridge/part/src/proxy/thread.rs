@@ -58,6 +58,8 @@ pub(super) struct Fixed {
     pub(super) index: u16,
     /// How long it waits, while it is busy, before it looks for more to do.
     pub(super) coalesce: Duration,
+    /// Whether it polls its sockets instead of sleeping.
+    pub(super) polls: bool,
     pub(super) clock: Clock,
     /// Where spans of a sample of requests go.
     pub(super) spans: Option<Spans>,
@@ -68,7 +70,7 @@ pub(super) struct Fixed {
 
 /// Serves `first`, and then what comes by `reloads`, until `draining` turns true. Says in `started` whether it can.
 pub(super) fn run(
-    Fixed { index, coalesce, clock, spans, returned, barrier }: Fixed,
+    Fixed { index, coalesce, polls, clock, spans, returned, barrier }: Fixed,
     first: Generation,
     reloads: UnboundedReceiver<Generation>,
     draining: watch::Receiver<bool>,
@@ -102,9 +104,19 @@ pub(super) fn run(
         };
         _ = started.send(Ok(()));
         spawn_local(node_part::watchdog::Heartbeat::of_part("memcached", "memcached proxy").beat_forever());
+        if polls {
+            spawn_local(stay_awake());
+        }
         let shell = Shell::start(index, first.serving, listeners, clock, spans, returned);
         serve(index, shell, reloads, &barrier, draining).await;
     });
+}
+
+/// Keeps the runtime from sleeping. While a task has yielded, the runtime only checks which sockets are ready.
+async fn stay_awake() {
+    loop {
+        tokio::task::yield_now().await;
+    }
 }
 
 async fn serve(
