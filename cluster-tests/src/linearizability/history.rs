@@ -1,11 +1,11 @@
 //! Recording calls and returns of many clients, and checking what was recorded.
 
-use super::register::{Action, Register, Step};
-use super::{Interval, Verdict, search};
+use super::register::{Action, Register, State, Step};
+use super::{Interval, Model, Verdict, search};
 use crate::memcached::{Command, Outcome};
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -23,6 +23,8 @@ struct Record {
     client: usize,
     key: String,
     interval: Interval<Step>,
+    /// When the client got an error in place of a reply.
+    failed: Option<u64>,
 }
 
 /// Records from many threads, by one clock.
@@ -60,7 +62,7 @@ impl Recorder {
         let called = self.now();
         let operation = Step { action, outcome: None, called, returned: u64::MAX };
         let interval = Interval { operation, called, returned: None };
-        records.push(Record { client, key: key.to_owned(), interval });
+        records.push(Record { client, key: key.to_owned(), interval, failed: None });
         CallId(records.len() - 1)
     }
 
@@ -74,6 +76,12 @@ impl Recorder {
             interval.operation.returned = now;
             interval.operation.outcome = Some(outcome);
         }
+    }
+
+    /// To be called after an error was received. The command may or may not take effect.
+    pub fn failed(&self, call: CallId) {
+        let now = self.now();
+        self.records.lock()[call.0].failed = Some(now);
     }
 
     /// Records the replies to a pipeline of equal reads, which all began with `call`.
@@ -126,6 +134,15 @@ impl History {
         self.records.is_empty()
     }
 
+    /// Demands that a failed command takes effect at most `slack` after its error, or never. Otherwise it may do so at any later time.
+    pub fn end_failed_commands(&mut self, slack: Duration) {
+        for record in &mut self.records {
+            if let Some(failed) = record.failed {
+                record.interval.operation.returned = failed + slack.as_nanos() as u64;
+            }
+        }
+    }
+
     /// How many commands never returned.
     pub fn pending(&self) -> usize {
         self.records.iter().filter(|record| record.interval.returned.is_none()).count()
@@ -148,10 +165,31 @@ pub fn check(history: &History) -> Result<(), String> {
     keys.iter().try_for_each(|(key, records)| check_key(key, records))
 }
 
+/// A register in which a step without an outcome cannot follow a step that began after its end.
+struct WithDeadlines(Register);
+
+impl Model for WithDeadlines {
+    /// The register's state, and the latest beginning of a step so far.
+    type State = (State, u64);
+    type Operation = Step;
+
+    fn initial(&self) -> Self::State {
+        (self.0.initial(), 0)
+    }
+
+    fn step(&self, (state, latest): &Self::State, step: &Step) -> Option<Self::State> {
+        if step.returned < *latest {
+            return None;
+        }
+        Some((self.0.step(state, step)?, step.called.max(*latest)))
+    }
+}
+
 fn check_key(key: &str, records: &[&Record]) -> Result<(), String> {
     let intervals: Vec<Interval<Step>> = records.iter().map(|record| record.interval.clone()).collect();
     let lost = |interval: &Interval<Step>| matches!(interval.operation.action, Action::Loss);
-    match search(&Register { uniques_recur: intervals.iter().any(lost) }, &intervals, BUDGET) {
+    let model = WithDeadlines(Register { uniques_recur: intervals.iter().any(lost) });
+    match search(&model, &intervals, BUDGET) {
         Verdict::Linearizable => Ok(()),
         Verdict::Undecided => {
             Err(format!("key {key}: {} operations, no verdict in {BUDGET} steps", records.len()))
@@ -291,7 +329,7 @@ mod tests {
                     called: instant - before,
                     returned: seen.then_some(instant + after),
                 };
-                Record { client: 0, key: "k".to_owned(), interval }
+                Record { client: 0, key: "k".to_owned(), interval, failed: None }
             });
             let history = History { records: records.collect() };
             prop_assert_eq!(check(&history), Ok(()));

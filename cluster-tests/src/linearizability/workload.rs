@@ -255,7 +255,7 @@ impl<'a> Client<'a> {
     fn learn(&mut self, call: CallId, key: usize, outcome: Outcome) {
         if let Outcome::Error(error) = outcome {
             self.tally.errors.push(error);
-            return;
+            return self.recorder.failed(call);
         }
         if let Outcome::Value { cas: Some(unique), .. } = outcome {
             self.uniques.insert(key, unique);

@@ -2,9 +2,10 @@
 //! restarted: one register per key must explain every outcome. `SEEDS=100` runs more seeds than the few of every day,
 //! `SEEDS=7..8` one of them again.
 //!
-//! Some gets are pipelined, so that they share requests. [`absent`] makes sure of cached misses.
+//! Some gets are pipelined, so that they share requests. [`absent`] makes sure of cached misses. [`defaults`] has pools without settings.
 
 pub(crate) mod absent;
+mod defaults;
 
 use std::net::SocketAddrV4;
 use std::thread;

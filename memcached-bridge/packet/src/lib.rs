@@ -124,6 +124,8 @@ pub struct MemcachedSwitch<P> {
     status: Arc<WorkerStatus>,
     /// The keys that are read most.
     top: TopKeys,
+    /// The gets that the eBPF program had redirected when `top` last counted them.
+    kernel_redirected: u64,
     /// Scratch of one burst: gets of one key, and the packets that need a longer look.
     candidates: Vec<Candidate>,
     others: Vec<(usize, Owner)>,
@@ -195,6 +197,7 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
             published,
             status,
             top: TopKeys::new(worker.0.into()),
+            kernel_redirected: 0,
             candidates: Vec::with_capacity(fabric_dataplane::io::BURST),
             others: Vec::with_capacity(fabric_dataplane::io::BURST),
             payload: Vec::with_capacity(datagrams::MAX_DATAGRAMS * LARGEST_FRAME),
@@ -263,12 +266,12 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
                     self.others.push((slot, Owner::Request(udp)));
                     continue;
                 };
+                let reserved = &mut frame[udp.payload + 6..udp.payload + FRAME_LEN];
+                if *reserved == SAMPLE {
+                    reserved.fill(0);
+                    candidate.weight = gets_per_sample(self.pool());
+                }
                 if let Some(cache) = &self.cache {
-                    let reserved = &mut frame[udp.payload + 6..udp.payload + FRAME_LEN];
-                    if *reserved == SAMPLE {
-                        reserved.fill(0);
-                        candidate.weight = gets_per_sample(cache.hot_threshold);
-                    }
                     candidate.hash = self.state.hash(candidate.key(frame));
                     if cache.recent.may_contain(candidate.hash) {
                         cache.table.prefetch(candidate.hash);

@@ -5,10 +5,11 @@ use fabric_dataplane::io::PacketBuf;
 use fabric_dataplane::time::Nanos;
 use memcached_bridge::hot::AnsweredBy;
 use memcached_bridge::hot::kernel::MIN_SLOTS;
-use memcached_bridge::protocol::Request;
+use memcached_bridge::protocol::{Class, Request};
 
 use super::MemcachedSwitch;
 use super::hot_path::Candidate;
+use super::probe::PROBING_WORKER;
 
 /// Time between two visits of slots of the kernel's program. The worker visits each slot of the smallest table four times a second.
 const VISIT_INTERVAL_NS: u64 = 250_000_000 / MIN_SLOTS as u64;
@@ -30,11 +31,26 @@ impl<P: PacketBuf> MemcachedSwitch<P> {
         }
     }
 
-    /// Counts the reads among `commands`, which go to a server as they are.
+    /// Counts the reads and writes among `commands`, which go to a server as they are.
     pub(super) fn count_forwarded(&mut self, commands: &[Request<'_>]) {
         for key in commands.iter().filter(|request| request.verb.fetches()).flat_map(Request::keys) {
             self.count_read(&key, AnsweredBy::Server);
         }
+        for key in commands.iter().filter(|request| request.class() == Class::Write).flat_map(Request::keys) {
+            self.top.count_write(self.state.hash(&key));
+        }
+    }
+
+    /// Publishes the hot keys when that is due. One worker adds the gets that the eBPF program has redirected to the pool's total.
+    pub(super) fn publish_hot_keys(&mut self, now: Nanos) {
+        if self.worker == PROBING_WORKER
+            && self.top.is_window_over(now)
+            && let Some(kernel) = self.state.kernel()
+        {
+            let redirected = kernel.redirected();
+            self.top.add_unseen(redirected - std::mem::replace(&mut self.kernel_redirected, redirected));
+        }
+        self.top.tick(&self.status, now);
     }
 
     pub(super) fn count_read(&mut self, key: &[u8], by: AnsweredBy) {

@@ -13,8 +13,10 @@
 //! | `discovery` | lists of servers from DNS and managed services |
 //! | `neighbours` | other nodes that serve the same pools |
 //! | [`passwords`] | files with the passwords of clients |
+//! | `advice` | the note that a pool's cache would pay |
 //! | [`status`] | what `/api/status` shows |
 
+mod advice;
 pub mod config;
 mod discovery;
 pub mod embedded;
@@ -89,6 +91,8 @@ pub struct Memcached {
     neighbours: Arc<Neighbours>,
     /// The pools that the health check may still wait for. A pool leaves this set for good once it takes writes.
     starting_pools: Mutex<BTreeSet<String>>,
+    /// The pools that would cache if they had `coherence`.
+    pools_without_coherence: Mutex<BTreeSet<String>>,
     discovery: Discovery,
     kernel: Arc<KernelPath>,
     kernel_share: Mutex<kernel::HitShare>,
@@ -142,6 +146,7 @@ impl Memcached {
         Ok(Self {
             started: config.clone(),
             starting_pools: Mutex::new(pool_names(&config)),
+            pools_without_coherence: Mutex::new(pools_without_coherence(&config)),
             config: Mutex::new(config),
             digests,
             opened: Mutex::new(opened),
@@ -189,6 +194,10 @@ impl Memcached {
 
 fn pool_names(config: &Config) -> BTreeSet<String> {
     config.pools.iter().map(|pool| pool.name.clone()).collect()
+}
+
+fn pools_without_coherence(config: &Config) -> BTreeSet<String> {
+    config.pools.iter().filter(|pool| pool.needs_coherence).map(|pool| pool.name.clone()).collect()
 }
 
 #[derive(Deserialize)]
@@ -263,7 +272,9 @@ impl Part for Memcached {
         let servers = pools.iter().filter_map(PoolStatus::note);
         let servers = servers.chain(self.path.iter().flat_map(|path| path.notes()));
         let kernel = [self.kernel.fault(), self.kernel.note(), self.idle_kernel_note()];
-        servers.chain(self.neighbours.note()).chain(kernel.into_iter().flatten()).collect()
+        let uncached = self.pools_without_coherence.lock();
+        let advice = pools.iter().filter(|pool| uncached.contains(&pool.name)).filter_map(advice::cache_note);
+        servers.chain(self.neighbours.note()).chain(kernel.into_iter().flatten()).chain(advice).collect()
     }
 
     fn details(&self) -> Vec<String> {
@@ -352,6 +363,7 @@ impl Part for Memcached {
             *self.starting_pools.lock() = pool_names(&merged);
         }
         self.digests.send_replace(merged.placement_digests());
+        *self.pools_without_coherence.lock() = pools_without_coherence(&merged);
         *config = merged;
         Ok(())
     }

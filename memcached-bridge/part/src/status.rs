@@ -35,6 +35,9 @@ pub struct PoolStatus {
     pub cache: CacheStatus,
     /// The keys that were read most in the last four seconds, cached or not. The hottest comes first.
     pub hot_keys: Vec<HotKey>,
+    /// The rate of the reads of all keys in that time. It lacks the hits of eBPF programs, so only this node's notes use it.
+    #[serde(skip)]
+    pub reads_per_second: f64,
 }
 
 /// A list of servers that the node follows.
@@ -147,6 +150,9 @@ pub struct HotKey {
     /// The share of the reads that reached the server, from 0 to 1.
     #[serde(default)]
     pub server_share: f64,
+    /// The rate of the writes through this node.
+    #[serde(default)]
+    pub writes_per_second: f64,
 }
 
 /// memcached over kernel sockets.
@@ -211,6 +217,7 @@ pub(crate) fn hottest(keys: Vec<hot::HotKey>) -> Vec<HotKey> {
         hits: merged.hits,
         reads_per_second: merged.reads_per_second,
         server_share: merged.forwarded_per_second / merged.reads_per_second,
+        writes_per_second: merged.writes_per_second,
     };
     hot::HotKey::merge(keys).into_iter().take(SHOWN_HOT_KEYS).map(show).collect()
 }
@@ -226,6 +233,7 @@ fn merge_hot_keys(keys: impl IntoIterator<Item = HotKey>) -> Vec<HotKey> {
         let forwarded =
             known.reads_per_second * known.server_share + other.reads_per_second * other.server_share;
         known.hits += other.hits;
+        known.writes_per_second += other.writes_per_second;
         known.reads_per_second += other.reads_per_second;
         known.server_share = forwarded / known.reads_per_second;
     }
@@ -287,6 +295,7 @@ impl PoolStatus {
         let vips = [std::mem::take(&mut self.vip), other.vip];
         self.vip = vips.into_iter().filter(|vip| !vip.is_empty()).collect::<Vec<_>>().join(", ");
         self.connections += other.connections;
+        self.reads_per_second += other.reads_per_second;
         for server in other.servers {
             match self.servers.iter_mut().find(|known| known.name == server.name) {
                 Some(known) => known.add(server),
@@ -336,7 +345,14 @@ mod tests {
     use super::*;
 
     fn hot(key: &str, hits: u32) -> HotKey {
-        HotKey { key: key.to_owned(), hits: hits.into(), reads_per_second: hits.into(), server_share: 0.75 }
+        let key = key.to_owned();
+        HotKey {
+            key,
+            hits: hits.into(),
+            reads_per_second: hits.into(),
+            server_share: 0.75,
+            ..HotKey::default()
+        }
     }
 
     #[test]

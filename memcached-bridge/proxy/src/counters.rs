@@ -63,7 +63,7 @@ fabric_dataplane::counters! {
         uploads,
         /// Times reading from a client paused because a server connection was full.
         waits_for_room,
-        /// Times a get waited because the reply buffers were more than half full.
+        /// Times a get waited because the reply buffers were more than half full or reserved.
         waits_for_memory,
         /// Times a write waited for other nodes that had its key in their caches.
         waits_for_nodes,

@@ -14,6 +14,8 @@ pub struct WorkerStatus {
     cache_entries: AtomicU64,
     cache_bytes: AtomicU64,
     hot_keys: Mutex<Vec<HotKey>>,
+    /// The bits of an `f64`.
+    reads_per_second: AtomicU64,
 }
 
 impl WorkerStatus {
@@ -24,6 +26,7 @@ impl WorkerStatus {
             cache_entries: AtomicU64::new(0),
             cache_bytes: AtomicU64::new(0),
             hot_keys: Mutex::new(Vec::with_capacity(PUBLISHED_KEYS)),
+            reads_per_second: AtomicU64::new(0),
         }
     }
 
@@ -40,6 +43,15 @@ impl WorkerStatus {
     /// Returns the keys that were read most lately, in any order. [`HotKey::merge`] puts those of all threads together.
     pub fn hot_keys(&self) -> Vec<HotKey> {
         self.hot_keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the rate of the reads of all keys, in the period of [`hot_keys`](Self::hot_keys).
+    pub fn reads_per_second(&self) -> f64 {
+        f64::from_bits(self.reads_per_second.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn publish_reads_per_second(&self, rate: f64) {
+        self.reads_per_second.store(rate.to_bits(), Ordering::Relaxed);
     }
 
     /// One worker alone counts here, so a load and a store do.

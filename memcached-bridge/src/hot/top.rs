@@ -48,6 +48,8 @@ pub struct HotKey {
     pub reads_per_second: f64,
     /// The reads that reached the server, as a rate.
     pub forwarded_per_second: f64,
+    /// The writes since the key has been listed, as a rate.
+    pub writes_per_second: f64,
     /// Number of reads that the cache answered.
     pub hits: u64,
     samples: u64,
@@ -61,6 +63,7 @@ impl HotKey {
             let sum = sums.entry(hot.key.clone()).or_insert(HotKey { key: hot.key, ..HotKey::default() });
             sum.reads_per_second += hot.reads_per_second;
             sum.forwarded_per_second += hot.forwarded_per_second;
+            sum.writes_per_second += hot.writes_per_second;
             sum.hits += hot.hits;
             sum.samples += hot.samples;
         }
@@ -70,7 +73,7 @@ impl HotKey {
     }
 }
 
-/// The reads of one key in one window.
+/// The reads and writes of one key in one window.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     samples: u32,
@@ -78,6 +81,7 @@ struct Tally {
     hits: u32,
     /// Reads that the cache missed, and that got the server's reply to another read.
     shared: u32,
+    writes: u32,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -102,6 +106,7 @@ impl Entry {
             key: self.key.clone(),
             reads_per_second: self.reads() as f64 / seconds,
             forwarded_per_second: forwarded as f64 / seconds,
+            writes_per_second: self.sum(|tally| tally.writes) as f64 / seconds,
             hits,
             samples: self.sum(|tally| tally.samples),
         }
@@ -121,6 +126,8 @@ pub struct TopKeys {
     samples_left: u32,
     /// Estimate of all reads in the current window.
     reads: u64,
+    /// Estimate of all reads in each window, including those that have not passed this thread.
+    totals: [u64; WINDOWS],
     random: Random,
     /// The index of the current window.
     window: usize,
@@ -141,6 +148,7 @@ impl TopKeys {
             weight: 1,
             samples_left: 2 * SAMPLES_PER_WINDOW,
             reads: 0,
+            totals: [0; WINDOWS],
             random: Random(seed),
             window: 0,
             starts: None,
@@ -176,7 +184,7 @@ impl TopKeys {
     pub fn add_hits(&mut self, key_hash: u64, key: &[u8], hits: u64) {
         let hits = u32::try_from(hits).unwrap_or(u32::MAX);
         if hits > 0 {
-            self.add(key_hash, key, Tally { samples: hits, reads: hits, hits, shared: 0 });
+            self.add(key_hash, key, Tally { samples: hits, reads: hits, hits, ..Tally::default() });
         }
     }
 
@@ -189,18 +197,41 @@ impl TopKeys {
         }
     }
 
+    /// Counts a write, if its key is listed.
+    #[inline]
+    pub fn count_write(&mut self, key_hash: u64) {
+        if let Some(index) = self.find(key_hash) {
+            let writes = &mut self.entries[index].windows[self.window].writes;
+            *writes = writes.saturating_add(1);
+        }
+    }
+
+    /// Adds reads of unknown keys to the pool's total, such as those that the eBPF program has redirected.
+    pub fn add_unseen(&mut self, reads: u64) {
+        self.totals[self.window] += reads;
+    }
+
+    /// Returns whether the next [`tick`](Self::tick) ends a window.
+    pub fn is_window_over(&self, now: Nanos) -> bool {
+        self.starts.is_some_and(|starts| now.since(starts[self.window]) >= WINDOW)
+    }
+
     /// Publishes the hottest keys in `status` if a window has ended.
     #[inline]
     pub fn tick(&mut self, status: &WorkerStatus, now: Nanos) {
         let mut starts = *self.starts.get_or_insert([now; WINDOWS]);
-        if now.since(starts[self.window]) < WINDOW {
+        if !self.is_window_over(now) {
             return;
         }
         // While a reader holds the list, the window lasts until a later tick.
         let Some(mut published) = status.try_lock_hot_keys() else { return };
         let oldest = (self.window + 1) % WINDOWS;
-        self.list(now.since(starts[oldest]), &mut published);
+        let time = now.since(starts[oldest]);
+        self.list(time, &mut published);
         drop(published);
+        self.totals[self.window] += self.reads;
+        status.publish_reads_per_second(self.totals.iter().sum::<u64>() as f64 / time.as_secs_f64());
+        self.totals[oldest] = 0;
         self.entries.iter_mut().for_each(|entry| entry.windows[oldest] = Tally::default());
         starts[oldest] = now;
         self.starts = Some(starts);
@@ -231,7 +262,7 @@ impl TopKeys {
         self.draw_gap();
         if self.find(hash).is_some() || self.is_repeated(hash) {
             let hits = if by == AnsweredBy::Cache { reads } else { 0 };
-            self.add(hash, key, Tally { samples: 1, reads, hits, shared: 0 });
+            self.add(hash, key, Tally { samples: 1, reads, hits, ..Tally::default() });
         }
     }
 

@@ -275,7 +275,13 @@ fn what_is_wrong_is_said_with_its_place_and_remedy() {
         ),
         ("weight = 3", "weight = 0", "f:32:10: error: `weight` in [[pool.server]]: 0 is out of range"),
         ("[\"10.0.0.0/24\"]", "[\"0.0.0.0/0\"]", "f:22:12: warning: `clients` is open to all addresses"),
-        ("hash_tag", "cache = 0\nhash_tag", "f:19:8: warning: pool `web` has no cache"),
+        (
+            "hash_tag",
+            "cache = '1MiB'\nhash_tag",
+            "warning: `cache` has no effect, because a pool caches only if",
+        ),
+        ("hash_tag", "coherence = 'fabric'\nhash_tag", "error: this `coherence` needs a directory"),
+        ("hash_tag", "coherence = 'strict'\nhash_tag", "error: this `coherence` needs a directory"),
         ("hash_tag", "lease_ms = 30000\nhash_tag", "f:19:8: warning: a lease of 30000 ms is long"),
         (
             "hash_tag",

@@ -330,7 +330,13 @@ mod tests {
 
     #[test]
     fn a_hot_key_has_its_rate_and_the_share_that_reaches_the_server() {
-        let hot = HotKey { key: "live:score".into(), hits: 0, reads_per_second: 299.6, server_share: 0.25 };
+        let hot = HotKey {
+            key: "live:score".into(),
+            hits: 0,
+            reads_per_second: 299.6,
+            server_share: 0.25,
+            writes_per_second: 0.0,
+        };
         assert_eq!(hot_key_line(&hot), "  hot       300 reads/s,  25.0 % to the server  live:score");
     }
 

@@ -52,6 +52,22 @@ fn a_pool_without_a_cache_names_the_key_that_is_hot_now() {
     wait("the key to leave", || shown().is_empty().then_some(()));
 }
 
+#[test]
+fn a_pool_without_coherence_says_that_its_cache_would_pay() {
+    let fleet = Fleet::start("would-pay", 1, "");
+    let note = wait("the note", || {
+        (0..50).for_each(|_| read_all(&fleet, &["front-page".to_owned()]));
+        let status = fleet.node.status();
+        status["notes"].as_array()?.iter().find(|note| note.to_string().contains("no cache")).cloned()
+    });
+    let note = note.as_str().unwrap();
+    assert!(
+        note.contains("hot key front-page gets ") && note.contains("if all writes pass this node"),
+        "{note}"
+    );
+    assert_eq!(fleet.node.status()["pools"][0]["counters"]["hits"], 0);
+}
+
 /// The samples of a metric, with their labels.
 fn samples(fleet: &Fleet, metric: &str) -> Vec<(String, f64)> {
     let (_, metrics) = fleet.node.http("/metrics");

@@ -76,9 +76,13 @@ fn statistic(server: SocketAddr, name: &str) -> u64 {
 
 impl Setup {
     fn start(name: &str) -> Self {
+        Self::with_pool_keys(name, "")
+    }
+
+    fn with_pool_keys(name: &str, keys: &str) -> Self {
         let daemons = [(); 3].map(|()| Daemon::memcached(""));
         let servers = daemons.each_ref().map(|(_, address)| *address);
-        let file = write_config(name, &configuration(servers, Section::Pool, ""));
+        let file = write_config(name, &configuration(servers, Section::Pool, keys));
         let node = Node::start_file(&file);
         Self { node, file, servers, keys_used: Cell::new(0), _daemons: daemons.map(|(daemon, _)| daemon) }
     }
@@ -156,7 +160,15 @@ fn keys_that_limit_clients() {
 
 #[test]
 fn keys_of_the_cache() {
-    let setup = Setup::start("reloaded-cache");
+    for keys in ["coherence = 'node'\nhot_threshold = 200", "coherence = 'node'\ncache = 0", ""] {
+        assert_reload_ends_caching(keys);
+    }
+}
+
+/// Starts a node that caches, because a cache that a reload turns on stays empty for half a minute.
+fn assert_reload_ends_caching(keys: &str) {
+    let caching = "coherence = 'node'";
+    let setup = Setup::with_pool_keys("reloaded-cache", caching);
     let pool = setup.node.pool("web");
     // Returns whether a hot key is read from its server, which has lost the value without the node's knowledge.
     let is_fetched = || {
@@ -170,12 +182,7 @@ fn keys_of_the_cache() {
         }
         (0..5).any(|_| !has(pool, &key))
     };
-    let caching = "coherence = 'node'";
-    let is_uncached = || (0..3).all(|_| is_fetched());
-    for key in ["hot_threshold = 200", "cache = 0"] {
-        setup.assert_applies(Section::Pool, caching, key, is_uncached);
-    }
-    setup.assert_changes(Section::Pool, [caching, ""].map(str::to_owned), is_uncached);
+    setup.assert_changes(Section::Pool, [caching, keys].map(str::to_owned), || (0..3).all(|_| is_fetched()));
 }
 
 #[test]

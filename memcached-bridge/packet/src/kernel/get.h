@@ -305,21 +305,21 @@ static __always_inline enum action decide(const struct pool *pool, const struct 
 	if (!state || hashed == NO_KEY)
 		return TO_WORKER;
 	__u32 hash = hashed;
-	if (pool->epochs) {
+	__u32 cells = pool->epochs ? CELLS_PER_SLOT << pool->slot_bits : 0;
+	if (cells) {
 		if (worker >= pool->workers)
 			return TO_WORKER;
 		__u64 clock = read_word(CLOCK);
-		__u32 cells = CELLS_PER_SLOT << pool->slot_bits;
 		// Each cached key has a cell. So most cold gets read no slot, and no exact clock.
 		if (now - clock < read_word(pool->cells + (hash & (cells - 1)))) {
 			__u64 workers_time = (pool->is_shared ? bpf_ktime_get_ns() : now + LAG) - clock;
 			return find_value(pool, key, len, hash, worker, workers_time, decision) ? ANSWER : TO_WORKER;
 		}
-		if (is_sampled(pool->cells + cells, hash, seconds(now), read_word(pool->state + GETS_PER_SAMPLE))) {
-			if (!*reserved)
-				*reserved = MARK;
-			return TO_WORKER;
-		}
+	}
+	if (is_sampled(pool->cells + cells, hash, seconds(now), read_word(pool->state + GETS_PER_SAMPLE))) {
+		if (!*reserved)
+			*reserved = MARK;
+		return TO_WORKER;
 	}
 	decision->server = server_of(pool, state, hash);
 	decision->station = decision->server == ASK_WORKER ? 0 : read_word(pool->servers + decision->server);

@@ -53,6 +53,8 @@ const COUNTERS: usize = 4;
 const COUNTS: usize = 1 << 17;
 /// Index of the node's station among a pool's words.
 const NODE_STATION: usize = 1;
+/// Gets of a key for each sample in a pool that caches nothing. These samples only fill the list of hot keys, and never end, so they are rare.
+const UNCACHED_GETS_PER_SAMPLE: u16 = 128;
 /// Index of the result of [`gets_per_sample`] among a pool's words.
 const GETS_PER_SAMPLE: usize = 2;
 /// Index of the word with the kernel's time minus the workers' time.
@@ -146,7 +148,7 @@ impl Plan {
         let servers = networks + MAX_NETWORKS;
         let counters = servers + MAX_SERVERS;
         let cells = counters + self.processors * counters_of_processor;
-        let ring = cells + if is_cached { slots_of_worker * CELLS_PER_SLOT + COUNTS } else { 0 };
+        let ring = cells + if is_cached { slots_of_worker * CELLS_PER_SLOT } else { 0 } + COUNTS;
         // On a cache line of their own.
         let epochs = (ring + RING).next_multiple_of(8);
         let end = epochs + if is_cached { CoherenceLimits::default().words() } else { 0 };
@@ -199,8 +201,11 @@ pub fn feeds_cache(pool: &Pool, pools: &[Pool]) -> bool {
 
 /// Returns the number of a key's gets for which the program hands one to the worker. With a low `hot_threshold`, the first sample makes
 /// the key hot.
-pub(crate) fn gets_per_sample(hot_threshold: u16) -> u16 {
-    hot_threshold.clamp(2, Sampler::WEIGHT)
+pub(crate) fn gets_per_sample(pool: &Pool) -> u16 {
+    match pool.cache {
+        Some(cache) if cache.capacity_bytes > 0 => cache.hot_threshold.clamp(2, Sampler::WEIGHT),
+        _ => UNCACHED_GETS_PER_SAMPLE,
+    }
 }
 
 /// The program's number of a hash function.
@@ -237,9 +242,7 @@ impl KernelPool {
         store(&words[plan.networks..plan.servers], networks.chain(std::iter::repeat(u64::MAX)));
         let vlan = pool.vlan.unwrap_or_default();
         words[NODE_STATION].store(station(pool.node.mac, vlan), Ordering::Relaxed);
-        if let Some(cache) = &pool.cache {
-            words[GETS_PER_SAMPLE].store(gets_per_sample(cache.hot_threshold).into(), Ordering::Relaxed);
-        }
+        words[GETS_PER_SAMPLE].store(gets_per_sample(pool).into(), Ordering::Relaxed);
         let slots = plan.slots * SLOT..;
         let values = memory.values.get(slots).unwrap_or_default();
         Self { words, values, plan, bit: &described[1], vlan }
@@ -297,6 +300,11 @@ impl KernelPool {
             hairpinned,
             ..PoolCounters::default()
         });
+    }
+
+    /// Returns how many gets the program has redirected.
+    pub(super) fn redirected(&self) -> u64 {
+        self.counter(0)
     }
 
     /// Returns how many requests the program has sent to all the servers that have had this index.

@@ -60,7 +60,7 @@ enum state {
 	RING_STATE,
 	// The node's own MAC address and VLAN.
 	NODE_STATION,
-	// The number of a key's recent gets for which one sample goes to the worker. It is at most 8.
+	// The number of a key's recent gets for which one sample goes to the worker. It is below 256.
 	GETS_PER_SAMPLE,
 };
 

@@ -150,10 +150,6 @@ fn pool(
     if let (Some(vip), Some(place)) = (pool.vip, &spans.vip) {
         own_address(switch, vip, place, document);
     }
-    if pool.cache.is_none() {
-        let message = format!("pool `{}` has no cache", pool.name);
-        document.warn(&spans.name, message, "remove `cache = 0`, if hot keys are to be answered here");
-    }
     if pool.lease > LONG_LEASE {
         let message = format!("a lease of {} ms is long", pool.lease.as_millis());
         let remedy = "use 1000 ms: after a lost reply, a key is not cached for one lease period";

@@ -37,7 +37,7 @@ use node_budget::limit;
 use node_part::config::values::{disk, fleet, integer, networks, size};
 use node_part::config::{Document, Reader, Span};
 
-pub(crate) use pool::vip;
+pub(crate) use pool::{COHERENCE_REMEDY, vip};
 pub use source::{Place, PlaceError, Source};
 pub use types::{
     Config, Destination, Embedded, EmbeddedPool, Frontend, Pool, PoolTcp, Proxy, Route, Server,

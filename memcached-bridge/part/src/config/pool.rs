@@ -17,6 +17,10 @@ use super::{intercept, listener, server, source};
 const COHERENCE: [(&str, Mode); 3] =
     [("fabric", Mode::Fabric), ("strict", Mode::Strict), ("node", Mode::Node)];
 
+/// The conditions under which `coherence` is safe to set.
+pub(crate) const COHERENCE_REMEDY: &str = "set `coherence = \"node\"` in [[pool]] if all writes pass this node, or `\"fabric\"` if they \
+    all pass nodes of this fleet; after any other write, clients can read the old value for `lease_ms`";
+
 /// Places of a pool's keys.
 pub(super) struct PoolPlaces {
     pub(super) pool: Span,
@@ -51,11 +55,10 @@ pub(super) fn read(
         None => clients.or_else(|| Some(loopback())),
     };
     let hashes = KeyHash::ALL.map(|hash| (hash.name(), hash));
-    let cache =
-        size(&mut table, "cache", 0..=u64::MAX).map_or(limit::capped(16 << 20, 64), |size| size.value.0);
+    let coherence = coherence(&mut table, has_fabric);
+    let cache = cache(&mut table);
     let hash_tag = hash_tag(&mut table);
     let lease = Duration::from_millis(integer(&mut table, "lease_ms", 1..=60_000, 1000));
-    let coherence = table.word("coherence", &COHERENCE).map_or(Mode::Fabric, |word| word.value);
     let mut pool = Pool {
         name: String::new(),
         vip: vip.as_ref().map(|vip| vip.value),
@@ -69,10 +72,12 @@ pub(super) fn read(
         hash_tag,
         hash_skip: hash_skip(&mut table),
         clients: Vec::new(),
-        cache: Some(ByteSize(cache)).filter(|size| size.0 > 0),
+        cache: cache.filter(|_| coherence.is_some()),
+        needs_coherence: cache.is_some() && coherence.is_none(),
         lease,
         shared: has_fabric,
-        coherence,
+        // Other nodes may cache the pool, so a node without the key announces its writes too.
+        coherence: coherence.unwrap_or(Mode::Fabric),
         hot_threshold: integer(&mut table, "hot_threshold", 1..=65_535, 8) as u16,
         probe_interval: Duration::from_millis(integer(&mut table, "probe_interval_ms", 1..=60_000, 200)),
         probe_failures: integer(&mut table, "probe_failures", 1..=1000, 3) as u32,
@@ -113,6 +118,33 @@ pub(super) fn read(
         pool.clients = clients;
         Some((pool, places))
     })
+}
+
+/// Reads the operator's statement about who writes to the pool's servers.
+fn coherence(table: &mut Reader<'_, '_>, has_fabric: bool) -> Option<Mode> {
+    let coherence = table.word("coherence", &COHERENCE)?;
+    if coherence.value != Mode::Node && !has_fabric {
+        let message = "this `coherence` needs a directory, in which the pool's nodes find each other";
+        let remedy =
+            "add [fabric] and [directory]; or set `coherence = \"node\"` if all writes pass this node";
+        table.error(&coherence.span, message, remedy);
+    }
+    Some(coherence.value)
+}
+
+/// Reads the size that the cache has with `coherence`. Returns `None` for `cache = 0`.
+fn cache(table: &mut Reader<'_, '_>) -> Option<ByteSize> {
+    let Some(size) = size(table, "cache", 0..=u64::MAX) else {
+        return Some(ByteSize(limit::capped(16 << 20, 64)));
+    };
+    if size.value.0 == 0 {
+        return None;
+    }
+    if !table.has("coherence") {
+        let message = "`cache` has no effect, because a pool caches only if it has `coherence`";
+        table.warn(&size.span, message, COHERENCE_REMEDY);
+    }
+    Some(size.value)
 }
 
 /// Reads how the pool is served over TCP; `None` if it is on the packet path alone. Also returns where `listen` or `intercept` stands.

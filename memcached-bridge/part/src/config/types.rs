@@ -175,8 +175,10 @@ pub struct Pool {
     pub hash_skip: Vec<String>,
     /// Who is served. Others get no reply.
     pub clients: Vec<IpNet>,
-    /// Bytes of each worker's cache of hot keys; `None` switches it off.
+    /// Bytes of each worker's cache of hot keys. `None` without the key `coherence`, or with `cache = 0`.
     pub cache: Option<ByteSize>,
+    /// Whether only the missing key `coherence` keeps the pool from caching.
+    pub needs_coherence: bool,
     /// How long a cached value is served.
     pub lease: Duration,
     /// Whether other nodes may serve the pool. This node then announces its writes to them.
@@ -212,7 +214,7 @@ impl Pool {
         self.shared && self.coherence != CoherenceMode::Node
     }
 
-    /// Returns the limits of the cache. A shared pool with `cache = 0` gets an empty one, because its writes must still be tracked.
+    /// Returns the limits of the cache. A shared pool without a cache gets an empty one, because its writes must still be tracked.
     pub(crate) fn cache_limits(&self) -> Option<CacheLimits> {
         self.cache.or(self.shared.then_some(ByteSize(0))).map(|capacity| CacheLimits {
             capacity_bytes: capacity.0 as usize,

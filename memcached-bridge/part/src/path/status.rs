@@ -81,6 +81,7 @@ fn describe_pool(state: &PoolState, servers: &ServerList) -> PoolStatus {
         latency: LatencyStatus::default(),
         cache,
         hot_keys: hottest(hot_keys),
+        reads_per_second: state.published().map(|(_, _, worker)| worker.reads_per_second()).sum(),
     }
 }
 

@@ -160,6 +160,7 @@ pub(super) fn describe(pool: &OpenPool, frontend: Option<&OpenFrontend>) -> Pool
         latency: LatencyStatus { ends_us: latency.ends_us, requests: latency.requests },
         cache,
         hot_keys: hottest(hot_keys),
+        reads_per_second: shared.threads().iter().map(|thread| thread.status.reads_per_second()).sum(),
     }
 }
 

@@ -115,6 +115,9 @@ impl Proxy {
             let hash = || key.missed_hash.unwrap_or_else(|| pool.shared.hash(key.bytes));
             pool.top.count(key.bytes, AnsweredBy::Server, hash);
         }
+        if request.writes() {
+            pool.top.count_write(pool.shared.hash(key.bytes));
+        }
         if let Some(hash) = key.missed_hash {
             self.caches.count_miss(&self.servers, key.pool_lane, key.bytes, hash);
         }

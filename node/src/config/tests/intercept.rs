@@ -15,7 +15,8 @@ const HDFS: &str = "[content]\n[hdfs]\ncluster = \"c\"\nnamenodes = [\"nn1:8020\
 
 #[test]
 fn each_server_is_a_pool_with_a_share_of_the_cache() {
-    let config = memcached_part::config::Config::read(&Document::parse("f", POOL), None);
+    let text = format!("{POOL}coherence = 'node'");
+    let config = memcached_part::config::Config::read(&Document::parse("f", &text), None);
     let pools = config
         .pools
         .iter()
