@@ -36,10 +36,9 @@ pub(super) fn read(
             Some(network) => {
                 let message = "the node cannot find this server's MAC address";
                 let remedy = format!("give it an `address` in {}, or add its `mac`", network.trunc());
-                table.error(&table.span.clone(), message, remedy);
-                return None;
+                table.error(&table.span, message, remedy);
             }
-            None => mac = Some(table.required("mac", "\"02:00:00:00:00:01\"", mac)?),
+            None => mac = table.required("mac", "\"02:00:00:00:00:01\"", mac),
         }
     }
     let port = table.text("port").and_then(|port| {
