@@ -147,10 +147,18 @@ impl Clients {
         !((is_late || timer.has_given_up) && matches!(client.input_state, InputState::Value { .. }))
     }
 
+    /// Whether `request` is a write that was read before a long stall, and must not be sent after it.
+    pub(crate) fn is_stalled_write(&self, request: &InFlight) -> bool {
+        let is_read = request.verb.fetches() || matches!(request.verb, Verb::Version | Verb::Noop);
+        request.sent < self.thread_stalls.late_before
+            && !is_read
+            && dies_in_stall(request.verb, request.is_quiet())
+    }
+
     /// Whether `write` should be dropped, because its client has timed out or the node has stalled. A timeout does not drop quiet writes, or
     /// writes that are harmless when late.
     pub(crate) fn has_abandoned(&self, id: ClientId, write: &InFlight) -> bool {
-        if write.sent < self.thread_stalls.late_before && dies_in_stall(write.verb, write.is_quiet()) {
+        if self.is_stalled_write(write) {
             return true;
         }
         let has_given_up = match self.get(id) {

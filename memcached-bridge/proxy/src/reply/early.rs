@@ -94,6 +94,8 @@ impl FlowControl<'_> {
                 }
                 // A route's own request has no number, but a client's request may depend on it.
                 None if self.is_routes_own(entry) => return None,
+                // A repair that waited here could delete a value that was stored over the next connection.
+                None if matches!(entry.owner, Owner::Repair(_)) => return None,
                 None => {}
             }
         }

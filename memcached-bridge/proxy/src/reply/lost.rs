@@ -1,6 +1,7 @@
 //! Retries or fails the requests of a server connection that has been lost or has timed out.
 
 use fabric_dataplane::time::Nanos;
+use memcached_bridge::protocol::Verb;
 
 use crate::clients::client::Transmit;
 use crate::counters::Outcome;
@@ -12,6 +13,11 @@ use crate::servers::health::Timeout;
 use crate::servers::reset::MAX_UNDELIVERED;
 use crate::servers::stall::Stall;
 use crate::{Proxy, TICK};
+
+/// Whether a request is a quiet `set` or `delete`. Its client would not learn that it is lost, and executing it twice does no harm.
+fn is_quiet_overwrite(entry: &InFlight) -> bool {
+    entry.is_quiet() && matches!(entry.verb, Verb::Set | Verb::Delete | Verb::MetaDelete)
+}
 
 impl Proxy {
     /// Notes that a connection could not be established. `why` is a message for the log, such as "connection refused".
@@ -74,10 +80,12 @@ impl Proxy {
         let is_closed = backend.phase == Phase::Up
             && failure == Failure::Closed
             && matches!(backend.role, Role::Shared { .. });
+        let is_reset = backend.reset.is_some();
         let in_flight = std::mem::take(&mut backend.in_flight);
         let may_repeat = |entry: &InFlight| {
             let unsent = !backend.outgoing.is_sent(entry.end);
-            let is_safe = entry.repeatable || unsent && !self.is_abandoned(entry);
+            let is_idempotent = entry.repeatable || is_reset && is_quiet_overwrite(entry);
+            let is_safe = (is_idempotent || unsent) && !self.is_abandoned(entry);
             is_closed && !entry.begun && is_safe && entry.repeats < MAX_REPEATS
         };
         // If one routed request has to fail over, all of them do, so that the next pool executes them in their original order.
@@ -150,6 +158,9 @@ impl Proxy {
 
     /// Whether a request is a write that [must not be executed any more](crate::clients::late_writes), as when its client has timed out.
     fn is_abandoned(&self, entry: &InFlight) -> bool {
+        if self.clients.is_stalled_write(entry) {
+            return true;
+        }
         let client = match self.routes.final_owner(entry.owner) {
             Owner::Client { client, .. } if !entry.repeatable => client,
             Owner::Part(part) => match self.clients.gathers.get(part.gather) {
@@ -176,7 +187,8 @@ impl Proxy {
         }
     }
 
-    /// Gives up a connection on which an abandoned write has not reached the server, because it would be retransmitted later.
+    /// Gives up a connection on which an abandoned write has not reached the server, because it would be retransmitted later. Reads,
+    /// unsent requests, and quiet sets and deletes move to a new connection.
     fn discard_abandoned(&mut self, id: BackendId, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let is_in_use = backend.phase == Phase::Up && backend.role != Role::Lingering;
@@ -197,9 +209,9 @@ impl Proxy {
     fn give_up(&mut self, id: BackendId, failure: Failure, sink: &mut dyn Transmit) {
         let Some(backend) = self.servers.backends.get(id) else { return };
         let is_delivered = backend.first_undelivered(sink.undelivered_bytes(id)) == backend.in_flight.len();
-        if let Some(backend) = self.servers.linger(id, failure) {
+        if let Some(mut backend) = self.servers.linger(id, failure) {
             if !is_delivered {
-                self.servers.reset(id);
+                backend.reset = self.servers.reset(id);
             }
             self.retry_or_fail(id, backend, failure, sink);
         }

@@ -146,7 +146,9 @@ impl Router<'_> {
         {
             self.routes.invalidate_overlapping(self.servers, destination, &key);
             let (pools, needed) = self.routes.write_pools(self.servers, destination, &key, decided);
-            let mut replicas = connect_replicas(self.servers, &pools, lane, protocol, &key);
+            // After a freeze, the followers may have a newer value. They then lose the key, like replicas that are down.
+            let reachable = if self.clients.is_stalled_write(&template) { &[][..] } else { &pools };
+            let mut replicas = connect_replicas(self.servers, reachable, lane, protocol, &key);
             let all_begun = begin_replica_writes(self.servers, &mut replicas, &request, &key);
             self.routes.counters(destination).copies_missing += u64::from(replicas.len() < pools.len());
             if let Some(decided) = decided.filter(|_| self.routes.is_tracked(destination)) {

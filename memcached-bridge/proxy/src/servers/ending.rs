@@ -72,6 +72,7 @@ impl Servers {
         let health = self.pools[usize::from(server.pool)].shared.health();
         backend.in_use = Some(health.count_connection(usize::from(server.server), ConnectionState::GivenUp));
         let mut given_up = Backend::new(server, backend.protocol, role, self.now);
+        given_up.phase = Phase::Up;
         given_up.uploader = backend.uploader.take();
         given_up.upload_head = std::mem::take(&mut backend.upload_head);
         given_up.in_flight = backend.in_flight.clone();

@@ -48,11 +48,12 @@ impl Backend {
 }
 
 impl Servers {
-    /// Resets the socket of a lingering connection.
-    pub(crate) fn reset(&mut self, id: BackendId) {
-        let Some(backend) = self.backends.get_mut(id) else { return };
+    /// Resets the socket of a lingering connection, and returns its new state. Returns `None` if the connection is closed already.
+    pub(crate) fn reset(&mut self, id: BackendId) -> Option<Reset> {
+        let backend = self.backends.get_mut(id)?;
         backend.reset = Some(Reset::Silent(self.now));
         self.actions.push_back(Action::CloseBackend(id));
+        backend.reset
     }
 
     /// Forgets a connection that was reset, once its server can no longer execute its writes.

@@ -245,3 +245,60 @@ fn an_undelivered_write_dies_when_the_node_or_its_client_gives_up() {
         assert_eq!(rig.proxy.in_flight(), 0, "the connection is forgotten");
     }
 }
+
+#[test]
+fn other_clients_keep_their_reads_and_quiet_writes_when_one_gives_up() {
+    let (mut rig, client) = after_stall(Duration::ZERO, Duration::ZERO);
+    let other = rig.open();
+    rig.ask(other, "set gone 0 0 1\r\n1\r\n");
+    let [connection] = rig.connections_of(0)[..] else { panic!("one connection") };
+    rig.taken.undelivered.insert(connection, 0);
+    rig.ask(client, SET);
+    rig.ask(other, "delete gone noreply\r\nmg gone v\r\nmg k v\r\n");
+    rig.pass(millis(100));
+    rig.shut_down(client);
+    rig.pass(millis(100));
+    assert_eq!(rig.take(other), "EN\r\nVA 3\r\nold\r\n");
+}
+
+/// Returns a route with two replicas, which have the key `k`.
+fn replicated() -> (Rig, ClientId) {
+    let to = Destination { replicas: vec![1], ..Destination::of(0) };
+    let pools = vec![named("a", 1, false), named("b", 1, false)];
+    let (mut rig, client) = Rig::routed(pools, route(to, vec![])).with_client();
+    rig.ask(client, "set k 0 0 5\r\nfirst\r\n");
+    (rig, client)
+}
+
+/// Freezes the node while a standby stores a newer value in both replicas.
+fn freeze_beside_standby(rig: &mut Rig) {
+    rig.now = rig.now + millis(5000);
+    for server in 0..2 {
+        rig.ask_server(server, SET);
+    }
+}
+
+#[test]
+fn a_replica_gets_no_retry_after_a_freeze() {
+    let (mut rig, client) = replicated();
+    rig.silent = vec![1];
+    rig.ask(client, "set k 0 0 3\r\nold\r\n");
+    freeze_beside_standby(&mut rig);
+    rig.silent.clear();
+    rig.reset(1);
+    rig.pass(millis(100));
+    assert_ne!(value(&rig, 1), "old");
+}
+
+#[test]
+fn a_follower_gets_no_conditional_write_after_a_freeze() {
+    let (mut rig, client) = replicated();
+    rig.send(client, b"replace k 0 0 3\r\nold\r\n");
+    rig.act();
+    rig.serve_over_link(0);
+    freeze_beside_standby(&mut rig);
+    rig.proxy.tick(rig.now, &mut rig.taken);
+    rig.pass(millis(100));
+    assert_eq!(value(&rig, 0), "new");
+    assert_ne!(value(&rig, 1), "old");
+}

@@ -109,10 +109,10 @@ mod tests {
     #[tokio::test]
     async fn an_idle_client_that_has_vanished_does_not_take_the_timeout() {
         let (client, server) = connect().await;
-        let drop_all_packets = socket2::SockFilter::new(libc::BPF_RET as u16, 0, 0, 0);
+        let drop_all_packets = socket2::SockFilter::new(nix::libc::BPF_RET as u16, 0, 0, 0);
         SockRef::from(&client).attach_filter(&[drop_all_packets]).unwrap();
         timeout(DEADLINE, Linger::until_acknowledged(HOUR).close(&server)).await.unwrap();
-        assert_eq!(getsockopt(&server, TcpInfoOption).unwrap().state, FIN_WAIT_1);
+        assert!(TcpInfo::of(&server).unwrap().is_fin_unacknowledged());
     }
 
     #[tokio::test]

@@ -85,7 +85,11 @@ impl TcpInfo {
     /// delay a stop.
     pub(super) fn is_delivering(&self) -> bool {
         let is_gone = self.packets_in_flight == 1 && self.retransmits >= MAX_RETRANSMITS;
-        self.state == FIN_WAIT_1 && !is_gone
+        self.is_fin_unacknowledged() && !is_gone
+    }
+
+    pub(super) fn is_fin_unacknowledged(&self) -> bool {
+        self.state == FIN_WAIT_1
     }
 }
 
