@@ -124,9 +124,15 @@ impl Members {
         }
         let successor = Self::with(&self.placement, servers, self.auto_eject, self.lease)?;
         for (index, server) in successor.servers.iter().enumerate() {
-            let Some(old) = self.servers.iter().position(|old| old.name == server.name) else { continue };
+            let old = self.servers.iter().position(|old| old.name == server.name);
             for transport in [Transport::Udp, Transport::Tcp] {
-                successor.mark(index, transport, self.answers(old, transport));
+                // If a new server counted as the only one that answers, it would get all keys until its probes had failed too.
+                let any_answers = || (0..self.servers.len()).any(|old| self.answers(old, transport));
+                successor.mark(
+                    index,
+                    transport,
+                    old.map_or_else(any_answers, |old| self.answers(old, transport)),
+                );
             }
         }
         successor.apply(coherence, now, || ());
@@ -310,5 +316,10 @@ mod tests {
         let next = successor(&["d", "b", "a"]);
         assert_eq!([0, 1, 2].map(|index| next.is_ejected(index)), [false, true, true]);
         assert!(next.answers(1, Udp) && next.answers(2, Tcp));
+
+        members.mark(1, Udp, false);
+        members.mark(2, Udp, false);
+        let next = successor(&["a", "c", "d"]);
+        assert_eq!([0, 1, 2].map(|index| next.is_ejected(index)), [false; 3], "UDP reaches no server");
     }
 }

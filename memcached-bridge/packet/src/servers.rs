@@ -71,6 +71,8 @@ impl ServerList {
             if let Some(same) = old.configured.iter().position(|old| old.name == server.name) {
                 self.requests[index] = Arc::clone(&old.requests[same]);
                 self.probes[index] = Arc::new(ProbeState::with_failures(old.probes[same].failures()));
+            } else if !self.members.answers(index, Transport::Udp) {
+                self.probes[index] = Arc::new(ProbeState::with_failures(self.probing.failures));
             }
             if let Some(same) = server.known_mac().and_then(|mac| old.index_of(mac)) {
                 self.probes[index] = Arc::clone(&old.probes[same]);

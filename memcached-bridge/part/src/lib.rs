@@ -252,8 +252,11 @@ impl Part for Memcached {
     }
 
     fn troubles(&self) -> Vec<String> {
+        let over_tcp = || self.proxies.get().into_iter().flat_map(Proxies::pools);
+        let works_over_tcp = |name: &str| over_tcp().any(|pool| pool.name == name && pool.outage().is_none());
         let on_path = self.path.iter().flat_map(|path| path.describe());
-        on_path.filter_map(|pool| pool.outage()).chain(self.embedded_failure.get().cloned()).collect()
+        let outages = on_path.filter_map(|pool| pool.outage().filter(|_| !works_over_tcp(&pool.name)));
+        outages.chain(self.embedded_failure.get().cloned()).collect()
     }
 
     fn faults(&self) -> Vec<String> {

@@ -73,6 +73,7 @@ impl Config {
             embedded,
             proxy,
             path_interfaces,
+            is_beside_kernel: switch.is_some_and(|switch| switch.beside.is_some()),
             port_names: switch
                 .iter()
                 .flat_map(|switch| &switch.ports)

@@ -57,13 +57,16 @@ impl Config {
     }
 
     /// Returns the servers that `new` gives to a running pool on the packet path. `None` if they depend on a change that needs a restart:
-    /// another address or distribution of the pool, a new port of the switch, or the removal of `listen`.
+    /// another address or distribution of the pool, a new port of the switch, the removal of `listen`, or that of `mac`.
     fn reloaded_servers(&self, running: &Pool, new: &Self) -> Option<Vec<Server>> {
         let fixed = |pool: &Pool| (pool.vip, pool.port, pool.vlan, pool.distribution, pool.hash);
         let pool =
             new.pools.iter().find(|pool| pool.name == running.name && fixed(pool) == fixed(running))?;
         let mut servers = pool.servers.clone();
         if running.tcp.is_some() && servers.iter().any(|server| server.address.is_none()) {
+            return None;
+        }
+        if !self.is_beside_kernel && servers.iter().any(|server| server.mac.is_none()) {
             return None;
         }
         // The new file may list the ports in another order than the running switch has them.
@@ -101,6 +104,22 @@ mod tests {
     }
 
     #[test]
+    fn ports_of_dpdk_keep_the_mac_that_a_file_for_an_interface_lacks() {
+        let read = |dataplane: &str, mac: &str| {
+            let text = format!(
+                "[node]\naddress = '10.0.0.254/24'\n[dataplane]\ncores = [1]\n{dataplane}\n[[pool]]\nname = 'web'\n\
+                 vip = '10.0.0.100'\nclients = ['10.0.0.0/8']\nserver = [{{ name = '10.0.0.1:11211'{mac} }}]\n"
+            );
+            let document = Document::parse("test", &text);
+            Config::read(&document, fabric_switch::Config::read(&document).as_ref())
+        };
+        let on_ports = read("port = [{ name = 'a', device = 'net_null0' }]", ", mac = '02:00:00:00:01:01'");
+        let beside = read("interface = 'eth0'", "");
+        assert_eq!(beside.pools[0].servers[0].mac, None);
+        assert_eq!(on_ports.reloaded(beside).pools, on_ports.pools);
+    }
+
+    #[test]
     fn the_kernel_path_stays_on_the_interfaces_of_the_start() {
         for (mode, started, has_note) in [
             ("auto", "10.0.0.1", true),
@@ -111,7 +130,7 @@ mod tests {
             let text = |address| {
                 format!(
                     "[proxy]\nkernel_path = '{mode}'\n\
-                     [[pool]]\nname = 'web'\nlisten = '{address}:1'\nserver = [{{ name = '10.0.0.9:11211' }}]"
+                     [[pool]]\nname = 'web'\ncoherence = 'node'\nlisten = '{address}:1'\nserver = [{{ name = '10.0.0.9:11211' }}]"
                 )
             };
             assert_eq!(

@@ -31,6 +31,8 @@ pub struct Config {
     pub proxy: Proxy,
     /// The interfaces that the packet path uses.
     pub path_interfaces: Vec<String>,
+    /// Whether the packet path works beside the kernel, which then finds the servers' MAC addresses.
+    pub is_beside_kernel: bool,
     /// The names of the packet path's ports, by index.
     pub port_names: Vec<String>,
     /// Pools of servers.

@@ -213,10 +213,10 @@ impl Resolver {
         false
     }
 
-    /// Returns the IP addresses whose entries matter for a server. On ports of DPDK, a pool without TCP depends only on `mac`.
+    /// Returns the IP addresses whose entries matter for a server. In a pool without TCP, a `mac` has nothing to agree with.
     fn addresses(&self, pool: &Pool, server: &Server) -> Vec<IpAddr> {
         let Some(address) = &server.address else { return Vec::new() };
-        if !self.link.is_beside && pool.tcp.is_none() {
+        if pool.tcp.is_none() && server.mac.is_some() {
             return Vec::new();
         }
         match address.parse::<SocketAddr>() {
