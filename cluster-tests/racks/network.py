@@ -43,7 +43,8 @@ def build_plain_rack() -> None:
 
 def prepare_server(machine: str, vip: str) -> None:
     """Direct server return: each server has the virtual address, and none answers ARP for it."""
-    on(machine, f"ip address add {vip}/32 dev lo; sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2 net.ipv4.ip_no_pmtu_disc=1")
+    settings = "net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2 net.ipv4.ip_no_pmtu_disc=1"
+    on(machine, f"ip address add {vip}/32 dev lo; sysctl -w {settings}")
 
 
 def cable_rack(rack: int) -> None:

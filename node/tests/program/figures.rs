@@ -56,9 +56,10 @@ fn a_pool_without_a_cache_names_the_key_that_is_hot_now() {
 fn a_pool_without_coherence_says_that_its_cache_would_pay() {
     let fleet = Fleet::start("would-pay", 1, "");
     let note = wait("the note", || {
-        (0..50).for_each(|_| read_all(&fleet, &["front-page".to_owned()]));
+        read_all(&fleet, &vec!["front-page".to_owned(); 20]);
         let status = fleet.node.status();
-        status["notes"].as_array()?.iter().find(|note| note.to_string().contains("no cache")).cloned()
+        let notes = status["parts"].as_array()?.iter().filter_map(|part| part["notes"].as_array());
+        notes.flatten().find(|note| note.to_string().contains("no cache")).cloned()
     });
     let note = note.as_str().unwrap();
     assert!(
