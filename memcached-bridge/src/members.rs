@@ -7,7 +7,7 @@
 //! Building a ring allocates and takes milliseconds, so no worker of the packet path does it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
@@ -49,6 +49,8 @@ pub struct Members {
     lease: Option<Duration>,
     /// For each server, the bits of the [`Transport`]s over which it does not answer.
     failing: Box<[AtomicU8]>,
+    /// Whether the pool is served over both transports.
+    has_both: AtomicBool,
     /// How many servers are dead.
     dead: AtomicUsize,
     ring: Mutex<Current>,
@@ -101,6 +103,7 @@ impl Members {
             servers,
             auto_eject,
             lease,
+            has_both: AtomicBool::new(false),
             dead: AtomicUsize::new(0),
             ring: Mutex::new(Current { ring, built_from, _previous: None }),
             generation: AtomicU64::new(0),
@@ -123,20 +126,31 @@ impl Members {
             return Ok(Arc::clone(self));
         }
         let successor = Self::with(&self.placement, servers, self.auto_eject, self.lease)?;
+        successor.has_both.store(self.has_both.load(Ordering::Relaxed), Ordering::Relaxed);
         for (index, server) in successor.servers.iter().enumerate() {
             let old = self.servers.iter().position(|old| old.name == server.name);
             for transport in [Transport::Udp, Transport::Tcp] {
                 // If a new server counted as the only one that answers, it would get all keys until its probes had failed too.
-                let any_answers = || (0..self.servers.len()).any(|old| self.answers(old, transport));
-                successor.mark(
-                    index,
-                    transport,
-                    old.map_or_else(any_answers, |old| self.answers(old, transport)),
-                );
+                let answers =
+                    old.map_or_else(|| !self.is_broken(transport), |old| self.answers(old, transport));
+                successor.mark(index, transport, answers);
             }
         }
         successor.apply(coherence, now, || ());
         Ok(successor)
+    }
+
+    /// Notes that the proxy uses the members of the packet path too.
+    pub fn serve_both(&self) {
+        self.has_both.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the servers are reachable only over the other transport of the pool.
+    fn is_broken(&self, transport: Transport) -> bool {
+        let only_that_fails = |failing: &AtomicU8| failing.load(Ordering::Relaxed) == transport as u8;
+        self.has_both.load(Ordering::Relaxed)
+            && self.failing.iter().any(only_that_fails)
+            && !(0..self.servers.len()).any(|index| self.answers(index, transport))
     }
 
     /// Whether server `index` answers its probes over each transport of the pool.
@@ -317,6 +331,7 @@ mod tests {
         assert_eq!([0, 1, 2].map(|index| next.is_ejected(index)), [false, true, true]);
         assert!(next.answers(1, Udp) && next.answers(2, Tcp));
 
+        members.serve_both();
         members.mark(1, Udp, false);
         members.mark(2, Udp, false);
         let next = successor(&["a", "c", "d"]);

@@ -196,6 +196,7 @@ impl SharedPool {
         tracking: Tracking,
         members: Arc<Members>,
     ) -> Result<Arc<Self>, RingError> {
+        members.serve_both();
         let health = Health::new(&pool);
         Self::with(pool, threads, tracking, Some(members), health, None)
     }
