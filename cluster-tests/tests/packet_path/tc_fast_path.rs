@@ -212,7 +212,7 @@ fn a_removed_program_returns_and_the_status_says_so() {
 
 #[test]
 fn a_pool_sees_a_write_from_the_host_to_its_server() {
-    let rack = rack_with(|_| ());
+    let rack = rack_with(|config| config.pool[0].coherence = Some("node"));
     let server = &rack.server(0).host;
     let address = SocketAddrV4::new(server.address, MEMCACHED_PORT);
     let mut stream = rack.switch_host().run(|| TcpStream::connect(address)).unwrap();

@@ -17,6 +17,9 @@ use super::{intercept, listener, server, source};
 const COHERENCE: [(&str, Mode); 3] =
     [("fabric", Mode::Fabric), ("strict", Mode::Strict), ("node", Mode::Node)];
 
+/// Default of `cache`, without a memory limit.
+const DEFAULT_CACHE_BYTES: u64 = 16 << 20;
+
 /// The conditions under which `coherence` is safe to set.
 pub(crate) const COHERENCE_REMEDY: &str = "set `coherence = \"node\"` in [[pool]] if all writes pass this node, or `\"fabric\"` if they \
     all pass nodes of this fleet; after any other write, clients can read the old value for `lease_ms`";
@@ -135,12 +138,12 @@ fn coherence(table: &mut Reader<'_, '_>, has_fabric: bool) -> Option<Mode> {
 /// Reads the size that the cache has with `coherence`. Returns `None` for `cache = 0`.
 fn cache(table: &mut Reader<'_, '_>) -> Option<ByteSize> {
     let Some(size) = size(table, "cache", 0..=u64::MAX) else {
-        return Some(ByteSize(limit::capped(16 << 20, 64)));
+        return Some(ByteSize(limit::capped(DEFAULT_CACHE_BYTES, 64)));
     };
     if size.value.0 == 0 {
         return None;
     }
-    if !table.has("coherence") {
+    if size.value.0 != DEFAULT_CACHE_BYTES && !table.has("coherence") {
         let message = "`cache` has no effect, because a pool caches only if it has `coherence`";
         table.warn(&size.span, message, COHERENCE_REMEDY);
     }

@@ -31,6 +31,9 @@ const GUIDES: [(&str, &str); 18] = [
 
 /// The sections that a `[[filter]]` needs.
 const FILTER_SETUP: &str = "[node]\naddress = '10.0.1.9/24'\n[dataplane]\ncores = [1]\ninterface = 'eth0'\n";
+/// The sections of a node that has joined a fleet.
+const FLEET_SETUP: &str = "[fabric]\nlisten = '10.0.1.9:6364'\nca = '/ca.crt'\ncertificate = '/node.crt'\nkey = '/node.key'\n\
+    peer = [{ id = '2', address = '10.0.1.8:6364' }]\n[directory]\n";
 
 /// The TOML blocks of a Markdown document.
 fn blocks(document: &str) -> impl Iterator<Item = &str> {
@@ -108,7 +111,9 @@ fn the_examples_in_the_guides_are_valid() {
         for block in blocks(text) {
             // An example of a filter alone omits the packet path.
             let start = if block.starts_with("[[filter]]") { FILTER_SETUP } else { "" };
-            assert_eq!(parse(&format!("{start}{block}")).problems, [], "{file}: {block}");
+            // An example for a fleet omits what `init` or `join` has written.
+            let end = if block.contains("coherence = \"fabric\"") { FLEET_SETUP } else { "" };
+            assert_eq!(parse(&format!("{start}{block}{end}")).problems, [], "{file}: {block}");
         }
     }
 }
