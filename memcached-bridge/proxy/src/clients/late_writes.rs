@@ -34,7 +34,7 @@ pub struct Arrival {
     pub closed_after: Option<Duration>,
 }
 
-/// The times in which the thread did not run.
+/// The recent periods in which the proxy's thread did not run, as in a freeze.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ThreadStalls {
     /// The length of the stall that has just ended, until the clients have been checked.

@@ -52,7 +52,7 @@ pub(crate) struct MemoryWaiters {
     end_of_pass: usize,
     /// The distinct values in `replies`, each stored once. They count towards the thread's buffered bytes.
     values: BTreeSet<Arc<[u8]>>,
-    /// The clients whose get waits.
+    /// The clients whose next get waits for memory.
     clients: VecDeque<ClientId>,
 }
 

@@ -30,7 +30,7 @@ pub(crate) enum Missed {
     Unknown,
 }
 
-/// The lists of all servers of a pool.
+/// The keys whose writes the servers of a pool have missed, in one list for each server.
 #[derive(Debug)]
 pub(crate) struct MissedWrites {
     lists: Box<[Arc<MissedList>]>,
