@@ -13,7 +13,7 @@ use node_part::terminal::{Escaped, note_output_error, say};
 use serde::Serialize;
 use stream::capture::{Bypass, Entry, Line, Packet, ReadError, Recording};
 use stream::predicate::{Datagram, DatagramPredicate};
-use stream::syslog::Syslog;
+use stream::syslog::Priority;
 
 use super::summary::{MAX_UNFRAGMENTED_BYTES, Summary};
 
@@ -171,7 +171,7 @@ impl FileTrial<'_> {
             None => {
                 summary.failed += 1;
                 summary.failure = self.predicate.failure(datagram);
-                let is_plain_text = Syslog::parse(payload).is_none() && !payload.starts_with(b"{");
+                let is_plain_text = Priority::parse(payload).is_none() && !payload.starts_with(b"{");
                 summary.without_priority += u64::from(is_plain_text);
             }
         }

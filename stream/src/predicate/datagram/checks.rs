@@ -10,6 +10,7 @@ use crate::predicate::functions::MATCHES;
 use crate::predicate::names::SEARCHES;
 use crate::predicate::needed::text;
 use crate::predicate::payload::{METHODS, PayloadTest};
+use crate::syslog;
 
 /// The cost model assumes that each variable and each field has this many bytes.
 const VARIABLE_LEN: usize = 1500;
@@ -42,6 +43,7 @@ pub(super) fn check(expression: &IdedExpr, calls: &[&CallExpr]) -> Result<(), St
     for call in calls {
         check_payload_method(call)?;
         check_comparison(call)?;
+        check_program(call)?;
     }
     Ok(())
 }
@@ -162,6 +164,23 @@ fn check_comparison(call: &CallExpr) -> Result<(), String> {
             None => Ok(()),
         },
         _ => Ok(()),
+    }
+}
+
+/// Checks the strings that `program` is compared with or searched for. It never equals a tag such as `sshd:` or `postfix/smtpd`.
+fn check_program(call: &CallExpr) -> Result<(), String> {
+    let name = call.func_name.as_str();
+    let compares_strings = EQUALITIES.contains(&name) || (SEARCHES.contains(&name) && name != MATCHES);
+    let operands = operands(call);
+    if !compares_strings || !operands.iter().any(|operand| variable_name(operand) == Some("program")) {
+        return Ok(());
+    }
+    let mut strings = operands.into_iter().flat_map(list_elements).filter_map(text);
+    match strings.find(|string| string.bytes().any(syslog::ends_program)) {
+        Some(string) => Err(format!(
+            "`program` never has {string:?}: it is ASCII, and ends before a space, `[`, `:` or `/`; `text` has the whole tag"
+        )),
+        None => Ok(()),
     }
 }
 

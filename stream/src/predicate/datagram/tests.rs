@@ -5,6 +5,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 use crate::predicate::ShortForm;
 use crate::predicate::samples::{damaged, expression, object};
+use crate::syslog::samples::{AS_BY_RSYSLOG, UNLIKE_RSYSLOG};
 
 const NGINX: &[u8] =
     br#"<190>Jan  5 10:00:00 web1 nginx: {"status":"503","seconds":0.7,"request":{"path":"\/cart"},"tags":["a"]}"#;
@@ -16,6 +17,16 @@ fn datagram(payload: &[u8]) -> Datagram<'_> {
 
 fn refusal(text: &str) -> String {
     DatagramPredicate::compile(text).unwrap_err().to_string()
+}
+
+/// Asserts the result of the compiled tests, which must not allocate, and that of the interpreter.
+#[track_caller]
+fn assert_without_allocating(text: &str, payload: &[u8], expected: Option<bool>) {
+    let predicate = DatagramPredicate::compile(text).unwrap();
+    let mut result = None;
+    let allocations = allocation_counter::measure(|| result = predicate.matches(datagram(payload)));
+    assert_eq!((result, allocations.count_total), (expected, 0), "{text} for {}", payload.escape_ascii());
+    assert_eq!(predicate.interpret(datagram(payload)).ok(), expected, "{text}");
 }
 
 #[test]
@@ -45,17 +56,67 @@ fn usual_predicates_have_their_result_without_allocating() {
         ("severity <= 4 && text.matches('a+b')", NGINX, Some(false)),
     ];
     for (text, payload, expected) in cases {
-        let predicate = DatagramPredicate::compile(text).unwrap();
-        let mut result = None;
-        let allocations = allocation_counter::measure(|| result = predicate.matches(datagram(payload)));
-        assert_eq!(
-            (result, allocations.count_total),
-            (*expected, 0),
-            "{text} for {}",
-            payload.escape_ascii()
-        );
-        assert_eq!(predicate.interpret(datagram(payload)).ok(), *expected, "{text}");
+        assert_without_allocating(text, payload, *expected);
     }
+}
+
+#[test]
+fn each_sender_has_its_program_and_message_without_allocating() {
+    for (payload, program, message) in [AS_BY_RSYSLOG, UNLIKE_RSYSLOG].concat() {
+        let comparison = match std::str::from_utf8(message) {
+            Ok(message) => format!("message == {message:?}"),
+            Err(_) => "message.startsWith('{') && message.endsWith('}')".to_owned(),
+        };
+        assert_without_allocating(&format!("program == {program:?} && {comparison}"), payload, Some(true));
+    }
+}
+
+#[test]
+fn a_plain_line_has_no_fields() {
+    let guarded = "has(value.status) && value.status >= 500";
+    for line in
+        ["<11>Jan  5 10:00:00 web1 nginx: exiting", "<11>[1] 2\0", "<11>", "Jan  5 10:00:00 cron: \"a\""]
+    {
+        for (text, expected) in [
+            (guarded, Some(false)),
+            ("!has(value.status) || value.status >= 500", Some(true)),
+            ("has(value.upstream.status) || has(value['a.b'].c)", Some(false)),
+            ("'log.level' in value && value['log.level'].matches('^e')", Some(false)),
+            ("has(value.status) || value.level <= 3", None),
+            ("value.status >= 500", None),
+        ] {
+            assert_without_allocating(text, line.as_bytes(), expected);
+        }
+    }
+    let predicate = DatagramPredicate::compile(guarded).unwrap();
+    for unreadable in
+        [GZIP, b"x^zlib", b"<11>nginx: {\"status\": 503, \"pa", b"{\"status\": 503", b"th\": 1}"]
+    {
+        assert_eq!(predicate.matches(datagram(unreadable)), None, "{}", unreadable.escape_ascii());
+    }
+}
+
+#[test]
+fn json_is_found_after_each_header_that_rsyslog_reads() {
+    for header in
+        ["Jan  5 10:00:00 web1 app[7]:", "Jan  5 10:00:00 web1 app ", "Jan  5 2027 10:00:00 web1 app: "]
+    {
+        let line = format!("<11>{header}{{\"status\": 503}}\n\0");
+        assert_without_allocating("value.status >= 500", line.as_bytes(), Some(true));
+    }
+}
+
+#[test]
+fn json_may_have_bytes_that_are_not_utf_8() {
+    let line = b"<190>nginx: {\"agent\":\"M\xfcller\",\"status\":503}";
+    assert_without_allocating("value.status == 503 && value.agent.endsWith('ller')", line, Some(true));
+    assert_without_allocating("value.agent == 'Mller'", line, Some(false));
+    assert_without_allocating("value.level <= 3", line, None);
+    let long = [&b"{\"agent\":\""[..], &[0xfc; MAX_REPAIRED_LEN], b"\",\"status\":503}"].concat();
+    assert_eq!(
+        DatagramPredicate::compile("value.status == 503").unwrap().matches(datagram(&long)),
+        Some(true)
+    );
 }
 
 #[test]
@@ -65,6 +126,7 @@ fn the_interpreter_evaluates_other_predicates() {
         "'a' in value.tags && size(text) > 50",
         "payload.hasFieldBetween('seconds', 0.5, 1) && size(payload) > 50",
         "[value.contains('cart')][0]",
+        "program.matches('^ng') && size(message) < size(text)",
     ] {
         assert_eq!(DatagramPredicate::compile(text).unwrap().matches(datagram(NGINX)), Some(true), "{text}");
     }
@@ -74,6 +136,7 @@ fn the_interpreter_evaluates_other_predicates() {
 fn a_failure_names_its_cause() {
     for (text, payload, reason) in [
         ("value.level <= 3", GZIP, r"the datagram is not JSON (the datagram begins with `\x1f\x8b"),
+        ("value.level <= 3", b"<11>app: exiting", "the message is not JSON; has() is false"),
         ("severity <= 4", GZIP, "the datagram has no syslog priority"),
         ("value.level <= 3", NGINX, "the field `level` is missing"),
         ("value.status >= 500", NGINX, "a string is compared with a number; int()"),
@@ -122,8 +185,10 @@ fn mistakes_are_explained() {
         ),
         (
             "key == 'a'",
-            "`key` is not known; there are `value`, `text`, `payload`, `severity`, `facility`, `sender` and `number`",
+            "`key` is not known; there are `value`, `message`, `program`, `text`, `payload`, `severity`, `facility`, `sender` and `number`",
         ),
+        ("program in ['cron', 'sshd:']", "`program` never has \"sshd:\""),
+        ("program.startsWith('postfix/')", "`program` never has \"postfix/\""),
         ("text.hasText('a')", "`hasText` is a method of `payload`"),
         ("payload.hasTextAt('a')", "`hasTextAt` is a method of `payload`"),
         ("text.matches('(')", "`(` is not a valid regular expression"),
@@ -176,7 +241,8 @@ fn short_form() -> impl Strategy<Value = ShortForm> {
 }
 
 fn payloads() -> impl Strategy<Value = Vec<Vec<u8>>> {
-    let header = select(&["", "", "<4>", "<45>Jan  5 10:00:00 web1 app: ", "<0>1 - - - - - - ", "ab "][..]);
+    let header =
+        select(&["", "", "<4>", "<45>Jan  5 10:00:00 web1 app: ", "<0>1 - - - - - - ", "<4>ab:", "ab "][..]);
     let message = prop_oneof![8 => object(), 1 => "(5|ab|\\[5\\]|\"ab\"|)"];
     let text = (header, message, select(&["", "\n", "\0"][..]))
         .prop_map(|(header, message, end)| format!("{header}{message}{end}"));
@@ -206,7 +272,7 @@ proptest! {
         let predicate = DatagramPredicate::compile(&form.expression()).unwrap();
         for payload in &payloads {
             let expected = released_meaning(&form, payload);
-            prop_assert_eq!(predicate.compiled.evaluate(&datagram(payload)), Ok(expected));
+            prop_assert_eq!(predicate.expression.compiled.evaluate(&datagram(payload)), Ok(expected));
             prop_assert_eq!(predicate.interpret(datagram(payload)), Ok(expected));
         }
     }
