@@ -8,13 +8,15 @@
 //! ```
 //!
 //! A filtered batch keeps everything but its records: offsets, timestamps and the producer. So clients keep their places, and
-//! transactions work. Batches without a matching record become one empty batch, which tells clients where to go on.
+//! transactions work. Batches of one leader epoch without a matching record become one empty batch, which tells clients where to go on.
 //!
 //! A message of an older format counts as a batch. It is converted to format 2 before it is filtered.
 
 mod legacy;
+mod rewrite;
 
 use std::borrow::Cow;
+use std::mem::replace;
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -92,13 +94,21 @@ pub fn batches(mut data: &[u8]) -> impl Iterator<Item = Batch<'_>> {
     })
 }
 
+/// What becomes of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It stays as it is.
+    Keep,
+    /// It is left out.
+    Drop,
+    /// It keeps only its offset, its timestamp and its key.
+    Tombstone,
+}
+
 /// Decides which records stay.
 pub trait Filter {
-    /// Returns a quick check: may the record at this range of `records` stay? Ranges must come in ascending order.
-    fn candidates<'a>(&'a self, records: &'a [u8]) -> impl FnMut(Range<usize>) -> bool + 'a;
-
-    /// Returns whether a record stays.
-    fn keeps(&self, record: Record<'_>) -> bool;
+    /// Returns the function that decides on the records of one batch. They must be read from `records`, and come in their order there.
+    fn judge<'a>(&'a self, records: &'a [u8]) -> impl FnMut(Record<'a>) -> Verdict + 'a;
 
     /// Learns of a batch that is left out because it cannot be read.
     fn cannot_read(&self, _batch: Batch<'_>) {}
@@ -115,12 +125,8 @@ pub trait Filter {
 }
 
 impl<F: Fn(Record<'_>) -> bool> Filter for F {
-    fn candidates<'a>(&'a self, _records: &'a [u8]) -> impl FnMut(Range<usize>) -> bool + 'a {
-        |_| true
-    }
-
-    fn keeps(&self, record: Record<'_>) -> bool {
-        self(record)
+    fn judge<'a>(&'a self, _records: &'a [u8]) -> impl FnMut(Record<'a>) -> Verdict + 'a {
+        |record| if self(record) { Verdict::Keep } else { Verdict::Drop }
     }
 }
 
@@ -141,16 +147,19 @@ pub fn filter(data: &Bytes, filter: &impl Filter) -> Filtered {
 }
 
 /// Returns the batches in `data` with the records that `operator` returns. It sees a batch at a time, and may change values. Its changes are
-/// in the order of the records.
+/// in the order of the records. With `has_tombstones`, the other records become tombstones if they have a key.
+/// `cannot_read` learns of the batches that are left out.
 ///
 /// # Errors
 /// Those of the operator.
 pub fn transform<E>(
     data: &Bytes,
     allowance: Allowance,
+    has_tombstones: bool,
     mut operator: impl FnMut(&[Record<'_>]) -> Result<Vec<Change>, E>,
+    cannot_read: impl FnMut(Batch<'_>),
 ) -> Result<Filtered, E> {
-    rebuild(data, allowance, |batch| batch.changed(allowance, &mut operator), |_| {})
+    rebuild(data, allowance, |batch| batch.changed(allowance, has_tombstones, &mut operator), cannot_read)
 }
 
 /// The records of a batch that stay.
@@ -169,10 +178,10 @@ fn rebuild<E>(
     data: &Bytes,
     allowance: Allowance,
     mut choose: impl FnMut(Batch<'_>) -> Result<Result<Chosen, Unreadable>, E>,
-    cannot_read: impl Fn(Batch<'_>),
+    mut cannot_read: impl FnMut(Batch<'_>),
 ) -> Result<Filtered, E> {
     let (mut out, mut kept, mut unreadable, mut consumed) = (BytesMut::new(), 0, 0, 0);
-    // Place of the last batch in `out` and its first offset, if it is empty.
+    // Place of the last batch in `out`, its first offset and its leader epoch, if it is empty.
     let mut gap = None;
     // Place in `data` of the unchanged batches that are not in `out` yet.
     let mut unchanged = 0;
@@ -222,11 +231,14 @@ fn rebuild<E>(
         let fits = |first: i64| {
             batch.next_offset().checked_sub(first).is_some_and(|len| (1..=i32::MAX.into()).contains(&len))
         };
-        let (place, first) =
-            gap.filter(|(_, first)| fits(*first)).unwrap_or((out.len(), batch.base_offset()));
+        // A gap has only one epoch, so that it stays right if `before` cuts it. Clients validate their positions with it.
+        let epoch = batch.gap_epoch();
+        let (place, first, _) = gap
+            .filter(|(_, first, earlier)| *earlier == epoch && fits(*first))
+            .unwrap_or((out.len(), batch.base_offset(), epoch));
         out.truncate(place);
         batch.write_gap(first, &mut out);
-        gap = Some((place, first));
+        gap = Some((place, first, epoch));
     }
     if out.is_empty() {
         return Ok(Filtered { batches: data.slice(..consumed), kept, unreadable, consumed, excess });
@@ -371,32 +383,32 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the timestamp of the first record, and the highest one.
+    #[inline]
     fn timestamps(self) -> [i64; 2] {
         [27, 35].map(|at| i64::from_be_bytes(self.field(at)))
     }
 
     fn matching(self, filter: &impl Filter) -> Result<Chosen, Unreadable> {
         let all = self.content(filter.allowance().max_batch_bytes())?;
-        let mut may_stay = filter.candidates(&all);
+        let mut judge = filter.judge(&all);
         // Consecutive matches are copied in one piece.
         let (mut count, mut kept, mut row) = (0, Vec::new(), 0..0);
         for place in places(&all) {
             let (range, record) = place.ok_or(Unreadable::Damaged)?;
-            if !may_stay(range.clone()) {
-                continue;
-            }
-            let stays = filter.keeps(Record::read(record, self).ok_or(Unreadable::Damaged)?);
+            let verdict = judge(Record::read(record, self).ok_or(Unreadable::Damaged)?);
             if let Some(excess) = filter.excess() {
                 return Ok(Chosen::Unfinished(excess));
             }
-            if stays {
-                count += 1;
-                if row.end < range.start {
-                    kept.extend_from_slice(&all[row.clone()]);
-                    row.start = range.start;
+            match verdict {
+                Verdict::Drop => continue,
+                Verdict::Keep if row.end == range.start => row.end = range.end,
+                Verdict::Keep => kept.extend_from_slice(&all[replace(&mut row, range)]),
+                Verdict::Tombstone => {
+                    kept.extend_from_slice(&all[replace(&mut row, range.end..range.end)]);
+                    rewrite::as_tombstone(record, &mut kept).ok_or(Unreadable::Damaged)?;
                 }
-                row.end = range.end;
             }
+            count += 1;
         }
         if count > 0 && count == self.records() && row.len() == all.len() && self.attributes() & CODEC == 0 {
             return Ok(Chosen::All);
@@ -408,6 +420,7 @@ impl<'a> Batch<'a> {
     fn changed<E>(
         self,
         allowance: Allowance,
+        has_tombstones: bool,
         operator: &mut impl FnMut(&[Record<'_>]) -> Result<Vec<Change>, E>,
     ) -> Result<Result<Chosen, Unreadable>, E> {
         let max_bytes = allowance.max_batch_bytes();
@@ -426,15 +439,19 @@ impl<'a> Batch<'a> {
             return Ok(Err(Unreadable::Damaged));
         };
         let changes = operator(&records.iter().map(|(.., record)| *record).collect::<Vec<_>>())?;
+        let mut changes = changes.iter().peekable();
         let mut kept = Vec::new();
-        for Change { index, value } in &changes {
-            let (range, record, _) = &records[*index];
-            match value {
-                None => kept.extend_from_slice(&all[range.clone()]),
-                Some(value) => _ = with_value(record, value, &mut kept),
+        let mut count = 0;
+        for (index, (range, bytes, record)) in records.iter().enumerate() {
+            match changes.next_if(|change| change.index == index) {
+                Some(Change { value: None, .. }) => kept.extend_from_slice(&all[range.clone()]),
+                Some(Change { value: Some(value), .. }) => _ = rewrite::with_value(bytes, value, &mut kept),
+                None if has_tombstones && record.key.is_some() => _ = rewrite::as_tombstone(bytes, &mut kept),
+                None => continue,
             }
+            count += 1;
         }
-        Ok(Ok(Chosen::Records(changes.len(), kept)))
+        Ok(Ok(Chosen::Records(count, kept)))
     }
 
     /// Returns the records without compression.
@@ -464,14 +481,19 @@ impl<'a> Batch<'a> {
     /// Appends an empty batch from the offset `first` to the end of this one. It belongs to no producer.
     fn write_gap(self, first: i64, out: &mut BytesMut) {
         let last_delta = self.next_offset().saturating_sub(first).saturating_sub(1) as i32;
-        let mut gap = Plain { last_delta, ..Plain::at(first) };
+        let mut gap = Plain { last_delta, epoch: self.gap_epoch(), ..Plain::at(first) };
         if !self.is_legacy() {
-            gap.epoch = i32::from_be_bytes(self.field(12));
             (gap.attributes, gap.timestamps) = (self.attributes() & APPEND_TIME, self.timestamps());
         }
         gap.write(0, &[], out);
     }
 
+    /// Returns the leader epoch for an empty batch that replaces this one; -1 for a message of an older format.
+    fn gap_epoch(self) -> i32 {
+        if self.is_legacy() { -1 } else { i32::from_be_bytes(self.field(12)) }
+    }
+
+    #[inline]
     fn attributes(self) -> i16 {
         i16::from_be_bytes(self.field(ATTRIBUTES))
     }
@@ -522,6 +544,7 @@ fn sign(batch: &mut [u8]) {
 }
 
 impl<'a> Record<'a> {
+    #[inline]
     fn read(mut record: &'a [u8], batch: Batch<'_>) -> Option<Self> {
         record = record.get(1..)?;
         let (later, delta) = (varint(&mut record)?, varint(&mut record)?);
@@ -546,22 +569,6 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Appends a record with another value.
-fn with_value(record: &[u8], value: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let mut rest = record.get(1..)?;
-    // Timestamp, offset and key.
-    varint(&mut rest)?;
-    varint(&mut rest)?;
-    field(&mut rest)?;
-    let head = &record[..record.len() - rest.len()];
-    field(&mut rest)?;
-    let mut length = Vec::new();
-    write_varint(&mut length, value.len() as i64);
-    write_varint(out, (head.len() + length.len() + value.len() + rest.len()) as i64);
-    [head, &length, value, rest].iter().for_each(|part| out.extend_from_slice(part));
-    Some(())
-}
-
 fn write_varint(out: &mut Vec<u8>, number: i64) {
     let mut left = (number << 1 ^ number >> 63).cast_unsigned();
     while left > 0x7f {
@@ -572,6 +579,7 @@ fn write_varint(out: &mut Vec<u8>, number: i64) {
 }
 
 /// Reads a field with its length. A negative length is no field.
+#[inline]
 fn field<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     let Ok(len) = usize::try_from(varint(rest)?) else { return Some(None) };
     let (field, next) = rest.split_at_checked(len)?;
@@ -580,6 +588,7 @@ fn field<'a>(rest: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
 }
 
 /// Reads a number of up to ten bytes in zigzag encoding.
+#[inline]
 pub(crate) fn varint(rest: &mut &[u8]) -> Option<i64> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {

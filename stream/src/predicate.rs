@@ -9,6 +9,7 @@
 
 mod compiled;
 mod datagram;
+mod failures;
 pub(crate) mod fields;
 mod functions;
 mod limits;
@@ -25,8 +26,9 @@ use cel::{Context, Program};
 
 use self::compiled::Compiled;
 pub use self::datagram::{Datagram, DatagramPredicate};
+pub use self::failures::{Failure, Notes, OnError, Stop};
 use self::fields::Field;
-pub use self::matcher::{Matcher, Notes, OnError};
+pub use self::matcher::Matcher;
 use self::matcher::{VARIABLES, Variable};
 use self::names::Names;
 pub(crate) use self::names::Usage;
@@ -171,15 +173,19 @@ mod tests {
             for (on_error, from, offsets, failed, stop) in [
                 (OnError::Drop, 0, vec![1, 5], 2, None),
                 (OnError::Pass, 0, vec![1, 2, 4, 5], 2, None),
-                (OnError::Stop, 0, vec![1], 1, Some(2)),
+                (OnError::Stop, 0, vec![1], 0, Some(2)),
                 (OnError::Stop, 5, vec![5], 0, None),
+                (OnError::StopUnlessMissing, 0, vec![1], 1, Some(4)),
+                (OnError::StopUnlessMissing, 4, vec![], 0, Some(4)),
+                (OnError::StopUnlessMissing, 5, vec![5], 0, None),
             ] {
                 let (kept, notes) = kept(predicate.matcher().on_error(on_error, from), &values);
-                assert_eq!((kept, notes.failures.records, notes.stop), (offsets, failed, stop), "{text}");
+                let stopped = notes.stop.map(|stop| stop.offsets.start);
+                assert_eq!((kept, notes.failures.records, stopped), (offsets, failed, stop), "{text}");
             }
         }
         let on_text = Predicate::compile("value.contains('hit')").unwrap();
-        assert_eq!(kept(on_text.matcher(), &[miss; 3]).1.failures.records, 3);
+        assert_eq!(kept(on_text.matcher().on_error(OnError::Drop, 0), &[miss; 3]).1.failures.records, 3);
         let guarded = Predicate::compile("has(value.c) && value.c > 5").unwrap();
         assert_eq!(kept(guarded.matcher(), &values).1.failures.records, 0);
     }
@@ -191,13 +197,14 @@ mod tests {
         let (data, predicate) = (data.concat().into(), Predicate::compile("true").unwrap());
         for (on_error, from, outcome) in [
             (OnError::Drop, 0, (4, 2, None)),
-            (OnError::Stop, 0, (2, 2, Some(2))),
-            (OnError::Stop, 3, (0, 2, Some(3))),
+            (OnError::Stop, 0, (2, 0, Some(2..4))),
+            (OnError::StopUnlessMissing, 0, (2, 0, Some(2..4))),
+            (OnError::Stop, 3, (0, 0, Some(3..4))),
             (OnError::Stop, 4, (2, 0, None)),
         ] {
             let matcher = predicate.matcher().on_error(on_error, from);
             let (kept, notes) = (filter(&data, &matcher).kept, matcher.into_notes());
-            assert_eq!((kept, notes.failures.records, notes.stop), outcome);
+            assert_eq!((kept, notes.failures.records, notes.stop.map(|stop| stop.offsets)), outcome);
         }
     }
 
@@ -222,7 +229,7 @@ mod tests {
         let (matcher, value) = (predicate.matcher(), vec![b'a'; (16 << 20) + 1]);
         let evaluate = |value| matcher.evaluate(Record { value: Some(value), ..Record::default() });
         assert_eq!(evaluate(&value[1..]), Ok(true));
-        assert!(evaluate(&value[..]).unwrap_err().contains("limit of 16 MiB"));
+        assert!(evaluate(&value[..]).unwrap_err().reason.contains("limit of 16 MiB"));
         assert_eq!(matcher.excess(), None);
     }
 
@@ -231,7 +238,7 @@ mod tests {
         let predicate = Predicate::compile("value[value.a]").unwrap();
         let value = format!(r#"{{"a": "{}"}}"#, "x".repeat(300));
         let record = Record { value: Some(value.as_bytes()), ..Record::default() };
-        assert_eq!(predicate.matcher().evaluate(record).unwrap_err().chars().count(), 200);
+        assert_eq!(predicate.matcher().evaluate(record).unwrap_err().reason.chars().count(), 200);
     }
 
     #[test]
@@ -245,7 +252,7 @@ mod tests {
         ] {
             let predicate = Predicate::compile(text).unwrap();
             let tombstone = Record { key: Some(b"eu-1"), ..Record::default() };
-            let matcher = predicate.matcher().passing_tombstones(true);
+            let matcher = predicate.matcher().with_tombstones(true);
             assert_eq!(
                 (matcher.keeps(tombstone), matcher.into_notes().failures.records),
                 (passes, 0),

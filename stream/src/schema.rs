@@ -75,7 +75,7 @@ mod tests {
     use prost_reflect::prost_types::FileDescriptorProto;
 
     use super::*;
-    use crate::batch::Filter as _;
+    use crate::predicate::OnError;
     use crate::{Predicate, Record};
 
     static SCHEMAS: LazyLock<Schemas> = LazyLock::new(|| {
@@ -107,7 +107,7 @@ mod tests {
     /// Returns whether a value matches, the ids that are missing, and why it cannot be decoded.
     fn outcome(text: &str, schemas: Option<&Schemas>, id: u8, data: &[u8]) -> (bool, Vec<Id>, String) {
         let (predicate, value) = (Predicate::compile(text).unwrap(), [&[0, 0, 0, 0, id], data].concat());
-        let matcher = predicate.matcher().with_schemas(schemas);
+        let matcher = predicate.matcher().with_schemas(schemas).on_error(OnError::Drop, 0);
         let is_kept = matcher.keeps(Record { value: Some(&value), ..Record::default() });
         let notes = matcher.into_notes();
         (is_kept, notes.missing.into_iter().collect(), notes.failures.reason.unwrap_or_default().to_string())

@@ -4,7 +4,6 @@
 use std::sync::{Arc, LazyLock};
 
 use libfuzzer_sys::fuzz_target;
-use stream::batch::Filter as _;
 use stream::schema::{Id, Schema, Schemas};
 use stream::{Predicate, Record};
 

@@ -23,9 +23,12 @@ use kafka_protocol::messages::{
 use serde_json::{Value, json};
 
 use crate::wire::{Wire, name, offsets, read_at};
-use crate::{BROKER, NODE, PATIENCE, append, enter_namespace, read, smartswitch, start_node};
+use crate::{
+    BROKER, NODE, PATIENCE, append, enter_namespace, read, smartswitch, smartswitch_binary, start_node,
+};
 
 const REGISTRY: &str = "127.0.0.1:8081";
+const NOT_LEADER: i16 = 6;
 const INVALID_TOPIC: i16 = 17;
 const HIT: &str = r#"{"status": 500}"#;
 const MISS: &str = r#"{"status": 200}"#;
@@ -45,10 +48,12 @@ fn long_views_can_run_unattended() {
     let table = table.with_num_partitions(1).with_replication_factor(1);
     Wire::to(BROKER).ask(5, &CreateTopicsRequest::default().with_topics(vec![table]));
     for topic in ["table", "log"] {
-        kcat(None, &["-b", BROKER, "-P", "-t", topic, "-K", "=", "-Z"], &format!("a={HIT}\na=\n")).unwrap();
+        kcat(None, &["-b", BROKER, "-P", "-t", topic, "-K", "=", "-Z"], &format!("a={HIT}\na=\nb={MISS}\n"))
+            .unwrap();
     }
     append("live", 0, HIT);
     append("mixed", 0, &[HIT, MISS, RENAMED, HIT, RENAMED, HIT].join("\n"));
+    append("broken", 0, &[HIT, RENAMED, "text", HIT].join("\n"));
     // Schema 1 in Avro. The bytes c2 a8 01 are the number 10,785.
     append("avro", 0, "\0\0\0\0\x01\u{a8}\x01");
     let views = [
@@ -56,10 +61,12 @@ fn long_views_can_run_unattended() {
         ("live.named", ""),
         ("live.python", ""),
         ("live.others", ""),
-        ("mixed.drop", ""),
+        ("broken.default", ""),
+        ("mixed.drop", "on_error = 'drop'"),
         ("mixed.pass", "on_error = 'pass'"),
         ("mixed.stop", "on_error = 'stop'"),
         ("table.default", ""),
+        ("table.with", "tombstones = true"),
         ("table.without", "tombstones = false"),
         ("log.default", ""),
         ("avro.default", ""),
@@ -79,7 +86,8 @@ fn long_views_can_run_unattended() {
     // The node answers once it has created the topics of all views. kcat would wait only five seconds.
     Wire::to(NODE).ask(12, &MetadataRequest::default().with_topics(None));
     records_without_a_result_are_dropped_passed_or_stopped_at(&node);
-    tombstones_of_compacted_topics_pass();
+    a_record_that_cannot_be_decoded_stops_a_view();
+    a_view_of_a_compacted_topic_must_choose();
     each_context_has_ids_of_its_own();
     clients_with_a_fixed_version_work(&node);
     no_transaction_is_aborted_in_a_view();
@@ -114,8 +122,28 @@ fn records_without_a_result_are_dropped_passed_or_stopped_at(node: &Process) {
     assert!(smartswitch(&["stream", "status"]).contains("stops at offset 2 of partition 0: No such key"));
 }
 
-fn tombstones_of_compacted_topics_pass() {
-    assert_eq!(read(NODE, "table.default"), [HIT, ""]);
+/// Returns the output of `smartswitch status`, which must find a fault.
+fn faults() -> String {
+    let status = std::process::Command::new(smartswitch_binary().unwrap()).arg("status").output().unwrap();
+    assert!(!status.status.success(), "{status:?}");
+    String::from_utf8(status.stdout).unwrap()
+}
+
+fn a_record_that_cannot_be_decoded_stops_a_view() {
+    // A consumer behind the record goes on, and what it has read does not let others pass.
+    for (offset, expected) in [(3, Some(3)), (0, Some(0)), (2, None)] {
+        let data =
+            Wire::to(NODE).fetch(&read_at("broken.default", &[offset]).with_max_wait_ms(60_000)).remove(0);
+        assert_eq!((offsets(&data), data.error_code != 0), (Vec::from_iter(expected), expected.is_none()));
+    }
+    assert!(faults().contains("`broken.default` is not served: the view stops at offset 2 of partition 0"));
+    assert_eq!(status("broken.default")["undecodable"], "No such key: status");
+}
+
+fn a_view_of_a_compacted_topic_must_choose() {
+    assert_eq!(Wire::to(NODE).fetch(&read_at("table.default", &[0])).remove(0).error_code, NOT_LEADER);
+    assert!(faults().contains("`table.default` is not served: `table` is compacted; set `tombstones`"));
+    assert_eq!(read(NODE, "table.with"), [HIT, "", ""]);
     assert_eq!([read(NODE, "table.without"), read(NODE, "log.default")], [[HIT], [HIT]]);
     for (view, policy) in [("table.default", "compact"), ("log.default", "delete")] {
         let topic = DescribeConfigsResource::default().with_resource_type(2).with_resource_name(view.into());

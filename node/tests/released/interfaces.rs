@@ -25,6 +25,8 @@ use super::released;
 const RELEASES: [&str; 8] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 /// Released keys and metrics that are gone on purpose. The changelog names each.
 const REMOVED: [&str; 2] = ["amplification_limit", "smartswitch_embedded_amplification_limited_total"];
+/// Keys whose released default is gone on purpose. The changelog names each.
+const WITHOUT_DEFAULT: [&str; 1] = ["kafka.view.on_error"];
 
 /// Returns the lines of all releases that apply to this build.
 fn listed() -> BTreeSet<String> {
@@ -33,6 +35,7 @@ fn listed() -> BTreeSet<String> {
     lines
         .filter(|line| cfg!(feature = "dpdk") || !line.starts_with("dpdk "))
         .filter(|line| !line.split([' ', '.', '{']).any(|word| REMOVED.contains(&word)))
+        .filter(|line| !WITHOUT_DEFAULT.iter().any(|key| line.starts_with(&format!("default {key} "))))
         .map(|line| line.trim_start_matches("dpdk ").to_owned())
         .collect()
 }

@@ -47,7 +47,7 @@ enum Command {
         /// A capture by tcpdump, or lines of text with one datagram each; - is standard input. Needs no node.
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
-        /// The predicate, such as 'value.status >= 500'.
+        /// The predicate, such as 'value.status >= 500', or for syslog 'message.startsWith("ERROR")'.
         #[arg(long, value_name = "PREDICATE")]
         r#where: String,
         /// How many of the last records are looked at.
@@ -156,5 +156,8 @@ fn show_trial(trial: &Trial) {
     say(format_args!("{} of {} records match", trial.matching, trial.records));
     if let Some(failure) = &trial.failure {
         say(format_args!("{} records cannot be compared, so they do not match: {failure}", trial.failing));
+    }
+    if trial.stopping > 0 {
+        say(format_args!("{} of them can stop a view that does not set `on_error`", trial.stopping));
     }
 }

@@ -298,14 +298,11 @@ fn options(table: &mut Reader<'_, '_>) -> Options {
         );
     }
     let options = Options { on_error, tombstones, schema_context: context.map(|context| context.value) };
-    if !table.has("wasm") {
-        return options;
+    if table.has("wasm") && (on_error == OnError::Pass || options.schema_context.is_some()) {
+        let message = "`on_error = \"pass\"` and `schema_context` apply only to `where`";
+        table.error(&table.span, message, "remove them: the module sees all records that can be read");
     }
-    if options != Options::default() {
-        let message = "`on_error`, `tombstones` and `schema_context` apply only to `where`";
-        table.error(&table.span, message, "remove them: the module sees all records");
-    }
-    Options { tombstones: Some(false), ..options }
+    options
 }
 
 fn topic(table: &mut Reader<'_, '_>, key: &'static str, example: &str) -> Option<String> {

@@ -1,8 +1,9 @@
 //! Runs the [`Fetcher`], which makes all decisions about fetching, and carries out its actions.
 //!
-//! `upstream` sends its requests, and `filtering` applies views.
+//! `upstream` sends its requests, `jobs` starts its filter jobs, and `filtering` applies views.
 
 mod filtering;
+mod jobs;
 mod upstream;
 
 use std::collections::{BTreeSet, HashMap};
@@ -13,10 +14,10 @@ use std::time::{Duration, Instant};
 use node_budget::Budget;
 use parking_lot::Mutex;
 use stream::fetch::{Action, ConsumerId, Fetcher, Response, ResponseLimits, Subject, TopicKey, ViewInfo};
-use stream::predicate::OnError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
+use crate::buffers::{Buffers, Credit};
 use crate::cluster::Cluster;
 use crate::connection::NodeRequest;
 use crate::counts::Counts;
@@ -33,8 +34,7 @@ pub(crate) struct Fetches {
     pub(crate) neighbours: Arc<Neighbours>,
     pub(crate) registry: Option<Registry>,
     pub(crate) counts: Arc<Counts>,
-    /// Responses to backlog requests count in it.
-    budget: Budget,
+    buffers: Buffers,
     pub(crate) filter_threads: FilterThreads,
     /// This lock is taken before those of the cluster and the neighbours.
     state: Mutex<State>,
@@ -83,18 +83,19 @@ impl Fetches {
     ) -> Arc<Self> {
         let neighbours = Arc::new(neighbours);
         let seed = RandomState::new().hash_one(0) as u32;
-        let state = State {
+        let mut state = State {
             fetcher: Fetcher::new(cache_bytes, &neighbours.rack, Arc::clone(&neighbours) as _, seed),
             responders: HashMap::new(),
             connections: HashMap::new(),
             views: HashMap::new(),
         };
+        state.fetcher.set_budget(budget);
         Arc::new(Self {
             cluster,
             neighbours,
             registry,
             counts: Arc::default(),
-            budget: budget.clone(),
+            buffers: Buffers::new(budget),
             filter_threads: FilterThreads::new(),
             state: Mutex::new(state),
         })
@@ -102,29 +103,33 @@ impl Fetches {
 
     /// Calls the fetcher with the current metadata and time, and starts all its actions.
     pub(crate) fn with_fetcher<T>(self: &Arc<Self>, call: impl FnOnce(&mut Fetcher, Instant) -> T) -> T {
+        self.with_fetcher_and_credit(None, call)
+    }
+
+    /// Like [`Self::with_fetcher`], for a response whose `credit` covers the filter jobs that it starts.
+    fn with_fetcher_and_credit<T>(
+        self: &Arc<Self>,
+        mut credit: Option<Credit>,
+        call: impl FnOnce(&mut Fetcher, Instant) -> T,
+    ) -> T {
         let mut state = self.state.lock();
         let now = Instant::now();
         state.fetcher.set_metadata(&self.cluster.metadata(), now);
         let result = call(&mut state.fetcher, now);
         while let Some(action) = state.fetcher.poll_action() {
-            self.start_action(action, &mut state);
+            self.start_action(action, &mut state, credit.as_mut());
         }
         result
     }
 
-    fn start_action(self: &Arc<Self>, action: Action, state: &mut State) {
+    fn start_action(self: &Arc<Self>, action: Action, state: &mut State, credit: Option<&mut Credit>) {
         match action {
-            Action::Send(request) => {
-                let view = state.views_with_id(request.view).next();
-                let owner = request.owner.as_ref().filter(|owner| owner.uses_own_connection);
-                let connection = owner.and_then(|owner| state.connections.get(&owner.consumer));
-                self.start_request(request, view, connection);
-            }
+            Action::Send(request) => self.start_request(request, state),
             Action::Filter(job) => {
                 // A failure is reported under the name of the view, so one with the right source is preferred.
                 let view =
                     state.views_with_id(job.read.log.view).max_by_key(|view| view.source == *job.read.topic);
-                tokio::spawn(Arc::clone(self).run_filter(job, view));
+                self.start_filter(job, view, credit);
             }
             Action::Respond(consumer, response) => {
                 if let Some(responder) = state.responders.remove(&consumer) {
@@ -150,7 +155,7 @@ impl Fetches {
             if !state.views_with_id(view.id).any(|known| Arc::ptr_eq(&known, view)) {
                 state.views.entry(view.id).or_default().push(Arc::downgrade(view));
             }
-            ViewInfo { id: view.id, stops_at_errors: view.options.on_error == OnError::Stop }
+            ViewInfo { id: view.id, stops_at_errors: view.options.on_error.can_stop() }
         });
         Subject { topic: topic.into(), view }
     }
@@ -206,6 +211,7 @@ impl Fetches {
             views.retain(|view| view.strong_count() > 0);
             !views.is_empty()
         });
+        self.buffers.expire();
         self.with_fetcher(Fetcher::expire);
     }
 

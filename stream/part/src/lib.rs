@@ -18,6 +18,7 @@
 //! | `rights` | access rules for hosts |
 //! | `reads` | the topics and views that consumers read |
 //! | `fetches` | runs [`stream::fetch`], which decides how fetch requests are answered |
+//! | `buffers` | counts the responses of brokers and peers, and the sources of filter jobs, in the node's budget |
 //! | `filter_threads` | runs predicates and modules within the CPUs and the memory of the node |
 //! | `neighbours`, `peers` | nodes in other racks, and nodes for the same clients |
 //! | `cluster`, `offsets`, `health`, `hedge` | brokers, topics, and requests of the node itself |
@@ -30,6 +31,7 @@
 mod access;
 mod address;
 mod admin;
+mod buffers;
 pub mod cli;
 mod cluster;
 mod codes;
@@ -290,7 +292,7 @@ impl KafkaPart {
         let views = views.configured().into_iter().map(|view| {
             let View { topic, source, text, options, .. } = &*view;
             // Views without options keep the name of earlier releases, so that nodes stay peers during an upgrade.
-            if *options == Options::default() || text.starts_with(view::MODULE) {
+            if *options == Options::default() {
                 return format!("{topic} {source} {text}");
             }
             let Options { on_error, tombstones, schema_context } = options;

@@ -11,6 +11,7 @@ use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use kafka_protocol::protocol::{Decodable as _, Encodable as _, StrBytes};
 use naming::{NodeId, Rack};
 use naming_directory_part::Directory;
+use node_budget::guarded;
 use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -34,7 +35,9 @@ pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node that gives no answer is not asked again.
 const PAUSE: Duration = Duration::from_secs(30);
 /// The values of `on_error` by their numbers in a request.
-const ON_ERROR: [OnError; 3] = [OnError::Drop, OnError::Pass, OnError::Stop];
+const ON_ERROR: [OnError; 4] = [OnError::Drop, OnError::Pass, OnError::Stop, OnError::StopUnlessMissing];
+/// Like [`Neighbours::dialect`], but for a module, which needs no registry.
+const MODULE_DIALECT: &str = "module2:";
 
 /// A request for matching records.
 #[derive(Clone, PartialEq, Message)]
@@ -126,7 +129,7 @@ async fn respond(reads: &Arc<Reads>, view_request: Bytes) -> Result<Bytes, BoxEr
     let view = reads.view_for_peer(predicate, options)?;
     let client_id = view_request.client_id.map_or(NODE_CLIENT_ID.into(), StrBytes::from);
     let client = ClientInfo { client_id: Some(client_id), ..ClientInfo::default() };
-    let (answer, usages) = reads.respond_to_peer(&fetch, &view, client).await?;
+    let (answer, usages, permit) = reads.respond_to_peer(&fetch, VERSION, &view, client).await?;
     let len = answer.compute_size(VERSION)?;
     reads.fetches.counts.given_bytes.add(len as u64);
     let amounts = usages.into_iter().map(|usage| LookedAt {
@@ -141,12 +144,12 @@ async fn respond(reads: &Arc<Reads>, view_request: Bytes) -> Result<Bytes, BoxEr
     encode_varint(len as u64, &mut encoded);
     encoded.reserve_exact(len);
     answer.encode(&mut encoded, VERSION)?;
-    Ok(encoded.into())
+    Ok(guarded(encoded.into(), permit))
 }
 
-/// Returns the rule in a request. `None` if it is a predicate of another dialect.
+/// Returns the rule in a request. `None` if it is of another dialect.
 fn without_dialect<'t>(text: &'t str, dialect: &str) -> Option<&'t str> {
-    if text.starts_with(MODULE) { Some(text) } else { text.strip_prefix(dialect) }
+    text.strip_prefix(dialect).or_else(|| text.strip_prefix(MODULE_DIALECT))
 }
 
 /// A node without a directory is alone.
@@ -178,7 +181,7 @@ impl Peers for Neighbours {
 
 impl Neighbours {
     pub(crate) fn new(directory: Option<Arc<Directory>>, rack: Rack, has_registry: bool) -> Self {
-        let dialect = if has_registry { "schemas3:" } else { "cel3:" };
+        let dialect = if has_registry { "schemas4:" } else { "cel4:" };
         Self { directory, rack, dialect, silent: Mutex::default() }
     }
 
@@ -217,13 +220,13 @@ impl Neighbours {
             .ok_or("there is no [fabric]")?;
         let mut fetch = BytesMut::new();
         request.encode(&mut fetch, VERSION)?;
-        let dialect = if view.text.starts_with(MODULE) { "" } else { self.dialect };
+        let dialect = if view.text.starts_with(MODULE) { MODULE_DIALECT } else { self.dialect };
         let view_request = ViewRequest {
             cluster: cluster.to_owned(),
             predicate: format!("{dialect}{}", view.text),
             fetch: fetch.freeze(),
             on_error: ON_ERROR.iter().take_while(|other| **other != view.options.on_error).count() as u32,
-            tombstones: view.options.tombstones == Some(true),
+            tombstones: view.options.has_tombstones(),
             schema_context: view.options.schema_context.clone(),
             client_id: Some(client_id.unwrap_or_default().to_string()),
         };
@@ -234,6 +237,7 @@ impl Neighbours {
         if answer.is_empty() {
             return Err("it does not have this Kafka cluster, or cannot apply the rule of this view".into());
         }
+        let len = answer.len();
         let ViewResponse { mut fetch, amounts } = ViewResponse::decode(answer)?;
         let amounts = amounts.into_iter().map(|LookedAt { records, bytes, failed, reason }| {
             (Amount { records, bytes }, Failures { records: failed, reason: reason.map(Into::into) })
@@ -244,7 +248,7 @@ impl Neighbours {
         if let Some(error) = errors.find(|error| ![0, OUT_OF_RANGE].contains(error)) {
             return Err(format!("it cannot read the source: Kafka error {error}").into());
         }
-        Ok(UpstreamResponse::new(answer, amounts.collect()))
+        Ok(UpstreamResponse::new(answer, len, amounts.collect()))
     }
 }
 
@@ -253,15 +257,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_of_earlier_releases_share_only_modules() {
-        for has_registry in [false, true] {
+    fn nodes_that_would_show_other_records_share_no_rule() {
+        for (has_registry, other) in [(false, "schemas4:true"), (true, "cel4:true")] {
             let dialect = Neighbours::new(None, "a".parse().unwrap(), has_registry).dialect;
-            let view_request = format!("{dialect}true");
-            assert_eq!(without_dialect(&view_request, dialect), Some("true"));
-            assert_eq!(without_dialect("wasm:12", dialect), Some("wasm:12"));
-            for earlier in ["", "cel2:", "schemas2:"] {
-                assert_eq!(without_dialect(&format!("{earlier}true"), dialect), None);
-                assert!(stream::Predicate::compile(view_request.trim_start_matches(earlier)).is_err());
+            assert_eq!(without_dialect(&format!("{dialect}true"), dialect), Some("true"));
+            assert_eq!(without_dialect("module2:wasm:12", dialect), Some("wasm:12"));
+            for refused in [other, "cel3:true", "schemas3:true", "wasm:12"] {
+                assert_eq!(without_dialect(refused, dialect), None);
             }
         }
     }

@@ -3,12 +3,14 @@
 mod unsent;
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
-use node_budget::{Budget, Priority};
+use kafka_protocol::protocol::Encodable as _;
+use node_budget::{Budget, Permit};
 use parking_lot::Mutex;
-use stream::fetch::{ClientInfo, PartitionUsage, ResponseLimits, Subject, TopicKey};
+use stream::fetch::{ClientInfo, PartitionUsage, Subject, TopicKey};
 
 use self::unsent::Unsent;
 use crate::fetches::Fetches;
@@ -23,10 +25,10 @@ pub(crate) struct Reads {
     pub(crate) views: Views,
     /// The views that peers read, by their predicate and options.
     peer_views: Mutex<HashMap<(String, Options), Arc<View>>>,
-    /// Once responses that clients have not taken fill half of it, further ones have one batch. So slow clients hold up nobody.
-    budget: Budget,
-    /// A response waits here if the budget has no room even for one batch.
+    /// The responses that clients have not taken yet.
     pub(crate) unsent: Unsent,
+    /// The responses that peers have not taken yet. The fabric ends the call of a slow peer.
+    unsent_to_peers: Unsent,
 }
 
 /// The name of each topic in a client's request, or an error code if the client may not read it.
@@ -46,14 +48,9 @@ impl Reads {
             fetches,
             views: Views::default(),
             peer_views: Mutex::default(),
-            budget: budget.clone(),
             unsent: Unsent::new(budget),
+            unsent_to_peers: Unsent::new(budget),
         })
-    }
-
-    /// Returns the limits for a response that begins now.
-    pub(crate) fn response_limits(&self) -> ResponseLimits {
-        ResponseLimits { max_bytes: self.budget.available(Priority::Speed), may_wait: true }
     }
 
     /// Finds the topic or the view behind each name.
@@ -63,8 +60,8 @@ impl Reads {
             let name = name.as_ref().map_err(|code| *code)?;
             match views.get(name) {
                 None => Ok(self.fetches.subject(name, None)),
-                // The next refresh tells whether the source is compacted.
-                Some(view) if view.options.tombstones.is_none() => Err(codes::NOT_LEADER),
+                // Consumers try again after this error, and keep their offsets.
+                Some(view) if self.views.is_withheld(view) => Err(codes::NOT_LEADER),
                 Some(view) => Ok(self.fetches.subject(&view.source, Some(view))),
             }
         };
@@ -96,15 +93,17 @@ impl Reads {
     }
 
     /// Answers a peer's request for the records that a view shows of the request's topics.
+    /// The permit counts the response, as `version` encodes it.
     ///
     /// # Errors
     /// If another request has taken over the peer's fetch session.
     pub(crate) async fn respond_to_peer(
         &self,
         request: &FetchRequest,
+        version: i16,
         view: &Arc<View>,
         client: ClientInfo,
-    ) -> Result<(FetchResponse, Vec<PartitionUsage>), BoxError> {
+    ) -> Result<(FetchResponse, Vec<PartitionUsage>, Option<Permit>), BoxError> {
         let fetches = &self.fetches;
         let accepted = fetches.with_fetcher(|fetcher, now| {
             let consumer = fetcher.consumer_of_peer(request)?;
@@ -112,16 +111,25 @@ impl Reads {
         });
         let (consumer, topics) = match accepted {
             Ok(accepted) => accepted,
-            Err(code) => return Ok((FetchResponse::default().with_error_code(code), Vec::new())),
+            Err(code) => return Ok((FetchResponse::default().with_error_code(code), Vec::new(), None)),
         };
         fetches.cluster.follow(topics.iter().filter_map(TopicKey::as_name)).await;
         let subject =
             |key: &TopicKey| Ok(fetches.subject(key.as_name().ok_or(codes::UNKNOWN_TOPIC)?, Some(view)));
         let subjects = topics.iter().map(|key| (key.clone(), subject(key))).collect();
-        let response = fetches.response(consumer, &subjects, self.response_limits()).await;
-        let response = response.ok_or("its fetch session has ended")?;
-        fetches.with_fetcher(|fetcher, _| fetcher.end_request(consumer));
-        Ok(response.into_message())
+        let mut attempts = self.unsent_to_peers.attempts();
+        loop {
+            let response = pin!(fetches.response(consumer, &subjects, attempts.limits));
+            let response = attempts.run(response).await.ok_or("its fetch session has ended")?;
+            let (message, usages) = response.into_message();
+            let len = message.compute_size(version)?;
+            if attempts.try_count(len) {
+                fetches.with_fetcher(|fetcher, _| fetcher.end_request(consumer));
+                return Ok((message, usages, attempts.permit));
+            }
+            drop(message);
+            attempts.wait_for_room(len).await;
+        }
     }
 
     /// Returns the view with a peer's rule.
@@ -130,8 +138,10 @@ impl Reads {
     /// If this node does not understand the predicate, or has no view with this module.
     pub(crate) fn view_for_peer(&self, rule: &str, options: Options) -> Result<Arc<View>, BoxError> {
         if rule.starts_with(MODULE) {
-            let view = self.views.served().values().find(|view| view.text == rule).cloned();
-            return Ok(view.ok_or("this node has no view with the module that the peer asks for")?);
+            let view = self.views.served().values().find(|view| view.has_rule(rule, &options)).cloned();
+            return Ok(
+                view.ok_or("this node has no view with the module and the options that the peer asks for")?
+            );
         }
         let key = (rule.to_owned(), options.clone());
         if let Some(view) = self.peer_views.lock().get(&key) {

@@ -118,7 +118,7 @@ impl KafkaPart {
         });
         let hidden = self.relay.rules.are_hidden().then(|| rights::HIDDEN.to_owned());
         let brokers = away.chain(self.relay.cluster.disagreements()).chain(refusing);
-        brokers.chain(hidden).chain(self.relay.reads.views.warnings()).collect()
+        brokers.chain(hidden).collect()
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {

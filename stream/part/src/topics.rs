@@ -71,7 +71,7 @@ async fn read_policies(cluster: &Cluster, sources: BTreeSet<String>, views: &Vie
         Err(error) => {
             return sources
                 .iter()
-                .for_each(|source| views.note_policy(source, Policy::Failed(error.to_string(), 1)));
+                .for_each(|source| views.note_policy(source, Policy::Failed(error.to_string())));
         }
     };
     for result in response.results {
@@ -82,7 +82,7 @@ async fn read_policies(cluster: &Cluster, sources: BTreeSet<String>, views: &Vie
             }
             (0 | TOPIC_REFUSED, _) => Policy::Hidden,
             (UNKNOWN_TOPIC, _) => continue,
-            (error, _) => Policy::Failed(format!("Kafka error {error}"), 1),
+            (error, _) => Policy::Failed(format!("Kafka error {error}")),
         };
         views.note_policy(&result.resource_name, policy);
     }

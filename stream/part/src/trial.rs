@@ -11,7 +11,7 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use serde::{Deserialize, Serialize};
 use stream::Predicate;
 use stream::allowance::{Allowance, Excess};
-use stream::batch::{Batch, Filter, Record, UNREADABLE_BATCH, batches, filter};
+use stream::batch::{Batch, Filter, Record, UNREADABLE_BATCH, Verdict, batches, filter};
 use stream::fetch::{ClientInfo, ConsumerId, TopicKey};
 use stream::predicate::Matcher;
 
@@ -50,6 +50,9 @@ pub(crate) struct Trial {
     pub(crate) failing: u64,
     /// Why the last of them has none.
     pub(crate) failure: Option<String>,
+    /// Failing records that do not just lack a field. They can stop a view without `on_error`.
+    #[serde(default)]
+    pub(crate) stopping: u64,
 }
 
 /// A matching record.
@@ -125,7 +128,7 @@ async fn fetch(
         .with_fetcher(|fetcher, now| fetcher.handle_request(consumer, &request, client, now))
         .map_err(failure)?;
     let subjects = [(TopicKey::Name(topic.into()), Ok(fetches.subject(topic, None)))].into();
-    let response = fetches.response(consumer, &subjects, reads.response_limits()).await;
+    let response = fetches.response(consumer, &subjects, reads.unsent.attempts().limits).await;
     let (message, _) = response.ok_or("the request was cancelled")?.into_message();
     let data = message.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
     if data.error_code != 0 {
@@ -194,15 +197,13 @@ struct Counter<'p> {
 }
 
 impl Filter for Counter<'_> {
-    fn candidates<'a>(&'a self, _records: &'a [u8]) -> impl FnMut(Range<usize>) -> bool + 'a {
-        |_| true
-    }
-
-    fn keeps(&self, record: Record<'_>) -> bool {
-        if self.range.contains(&record.offset) {
-            self.trial.borrow_mut().add(&self.matcher, self.partition, record);
+    fn judge<'a>(&'a self, _records: &'a [u8]) -> impl FnMut(Record<'a>) -> Verdict + 'a {
+        |record| {
+            if self.range.contains(&record.offset) {
+                self.trial.borrow_mut().add(&self.matcher, self.partition, record);
+            }
+            Verdict::Drop
         }
-        false
     }
 
     fn cannot_read(&self, batch: Batch<'_>) {
@@ -210,7 +211,13 @@ impl Filter for Counter<'_> {
         if !offsets.is_empty() {
             let records = offsets.end.abs_diff(offsets.start).min(batch.records() as u64);
             let failure = Some(UNREADABLE_BATCH.to_owned());
-            self.trial.borrow_mut().append(Trial { records, failing: records, failure, ..Trial::default() });
+            self.trial.borrow_mut().append(Trial {
+                records,
+                failing: records,
+                stopping: records,
+                failure,
+                ..Trial::default()
+            });
         }
     }
 
@@ -238,7 +245,8 @@ impl Trial {
             }
             Err(failure) => {
                 self.failing += 1;
-                self.failure = Some(failure);
+                self.stopping += u64::from(!failure.is_missing_field);
+                self.failure = Some(failure.reason);
             }
         }
     }
@@ -250,6 +258,7 @@ impl Trial {
         self.matches.extend(later.matches);
         self.matches.truncate(MAX_MATCHES);
         self.failing += later.failing;
+        self.stopping += later.stopping;
         self.failure = later.failure.or(self.failure.take());
     }
 }

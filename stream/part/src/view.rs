@@ -19,11 +19,11 @@ use crate::offsets::Partition;
 
 /// Begins the text of a view that has a module.
 pub(crate) const MODULE: &str = "wasm:";
-/// Failed requests for a source's policy after which its views are served without it. Some services do not offer `DescribeConfigs`.
-const POLICY_TRIES: u32 = 6;
 /// Maximum time for which one run of a view evaluates its predicate. All views share the CPUs.
 const MAX_RUN_TIME: Duration = Duration::from_secs(10);
 const OCCUPIED: &str = "a topic with the name of the view has records, and consumers get those; rename the view, or delete the records";
+const TOMBSTONES_CHOICE: &str = "set `tombstones` in the view: with `true`, a row that does not match becomes a tombstone, so tables are right, \
+    but consumers see the keys of all rows; with `false`, they see only matches, but a table keeps rows that were deleted or no longer match";
 
 /// A view that consumers can read.
 #[derive(Clone)]
@@ -44,10 +44,16 @@ pub(crate) struct View {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Options {
     pub(crate) on_error: OnError,
-    /// Whether tombstones pass. `None` until the `cleanup.policy` of the source decides it; the view cannot be read before.
+    /// Whether the view has a tombstone for each record that does not match. A view of a compacted topic is not served without it.
     pub(crate) tombstones: Option<bool>,
     /// The context of the schemas in the registry, such as `.team`.
     pub(crate) schema_context: Option<String>,
+}
+
+impl Options {
+    pub(crate) fn has_tombstones(&self) -> bool {
+        self.tombstones == Some(true)
+    }
 }
 
 impl View {
@@ -55,11 +61,9 @@ impl View {
         Self { topic, source, id: id(&text, &options), text, rule: Arc::new(rule), options }
     }
 
-    /// Returns the view for a source with this policy, unless its configuration decides about tombstones.
-    fn following(&self, policy: Option<&Policy>) -> Self {
-        let tombstones = self.options.tombstones.or(policy.and_then(Policy::is_compacted));
-        let options = Options { tombstones, ..self.options.clone() };
-        Self { id: id(&self.text, &options), options, ..self.clone() }
+    /// Returns whether this view shows the same records as one with this text and these options.
+    pub(crate) fn has_rule(&self, text: &str, options: &Options) -> bool {
+        self.text == text && self.id == id(text, options)
     }
 
     /// Returns the batches of a partition with only the records that the view shows to a consumer at `offset`.
@@ -85,12 +89,20 @@ impl View {
                     .in_partition(partition)
                     .with_schemas(schemas)
                     .on_error(self.options.on_error, offset)
-                    .passing_tombstones(self.options.tombstones == Some(true));
+                    .with_tombstones(self.options.has_tombstones());
                 Ok((filter(data, &matcher), matcher.into_notes()))
             }
             Rule::Operator(operator) => {
                 let mut run = operator.start();
-                Ok((transform(data, allowance, |records| run.select(records))?, Notes::default()))
+                let mut notes = Notes::default();
+                let filtered = transform(
+                    data,
+                    allowance,
+                    self.options.has_tombstones(),
+                    |records| run.select(records),
+                    |batch| notes.add_unreadable(batch, self.options.on_error, offset),
+                )?;
+                Ok((filtered, notes))
             }
             Rule::Broken(mistake) => Err(mistake.as_str().into()),
         }
@@ -99,7 +111,7 @@ impl View {
 
 fn id(text: &str, options: &Options) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (text, options).hash(&mut hasher);
+    (text, options.on_error, options.has_tombstones(), &options.schema_context).hash(&mut hasher);
     hasher.finish().max(1)
 }
 
@@ -110,16 +122,22 @@ pub(crate) enum Policy {
     Known(String, i8),
     /// The node may not read it.
     Hidden,
-    /// It has never been read: the last reason, and the number of tries.
-    Failed(String, u32),
+    /// It has never been read, for this reason.
+    Failed(String),
 }
 
 impl Policy {
-    fn is_compacted(&self) -> Option<bool> {
+    /// Returns why a view of this source needs the key `tombstones`, with a remedy besides the key if there is one.
+    fn need_for_tombstones(&self, source: &str) -> Option<String> {
         match self {
-            Self::Known(value, _) => Some(value.contains("compact")),
-            Self::Failed(_, ..POLICY_TRIES) => None,
-            Self::Hidden | Self::Failed(..) => Some(false),
+            Self::Known(value, _) if value.contains("compact") => Some(format!("`{source}` is compacted;")),
+            Self::Known(..) => None,
+            Self::Hidden => Some(format!(
+                "the node cannot tell whether `{source}` is compacted; allow its user `DescribeConfigs` on it, or"
+            )),
+            Self::Failed(error) => {
+                Some(format!("the node cannot tell whether `{source}` is compacted: {error};"))
+            }
         }
     }
 }
@@ -189,30 +207,28 @@ impl Views {
     /// Notes the policy of a source. A failure does not replace an earlier result.
     pub(crate) fn note_policy(&self, source: &str, policy: Policy) {
         let mut table = self.0.lock();
-        let policy = match (table.policies.get(source), policy) {
-            (Some(Policy::Failed(_, earlier @ ..POLICY_TRIES)), Policy::Failed(reason, tries)) => {
-                Policy::Failed(reason, earlier + tries)
-            }
-            (Some(_), Policy::Failed(..)) => return,
-            (_, policy) => policy,
-        };
-        if table.policies.insert(source.to_owned(), policy.clone()).as_ref() != Some(&policy) {
-            table.choose();
-            let views = table.configured.iter().filter(|view| view.source == source);
-            views.filter_map(|view| table.warning(view)).for_each(|warning| tracing::warn!("{warning}"));
+        if matches!(policy, Policy::Failed(_)) && table.policies.contains_key(source) {
+            return;
         }
+        if table.policies.insert(source.to_owned(), policy.clone()) != Some(policy) {
+            for view in table.configured.iter().filter(|view| view.source == source) {
+                if let Some(error) = table.tombstones_fault(view) {
+                    tracing::error!(view = view.topic, error, "consumers get no records");
+                }
+            }
+        }
+    }
+
+    /// Returns whether the consumers of a view must wait, because it lacks the key `tombstones` and its source may be compacted.
+    pub(crate) fn is_withheld(&self, view: &View) -> bool {
+        let needs_key = |policy: &Policy| policy.need_for_tombstones(&view.source).is_some();
+        view.options.tombstones.is_none() && self.0.lock().policies.get(&view.source).is_none_or(needs_key)
     }
 
     /// Returns the policy of a view's source. `None` if the topic is no view.
     pub(crate) fn policy(&self, topic: &str) -> Option<Policy> {
         let table = self.0.lock();
         table.policies.get(&table.served.get(topic)?.source).cloned()
-    }
-
-    /// Returns a sentence for each view that needs the policy of its source, and lacks it.
-    pub(crate) fn warnings(&self) -> Vec<String> {
-        let table = self.0.lock();
-        table.configured.iter().filter_map(|view| table.warning(view)).collect()
     }
 
     /// Notes where the topics with the names of views end.
@@ -229,9 +245,11 @@ impl Views {
 
     /// Returns why a view cannot be read at all.
     pub(crate) fn failure(&self, view: &View) -> Option<String> {
+        let table = self.0.lock();
         match &*view.rule {
             Rule::Broken(mistake) => Some(mistake.clone()),
-            _ => self.0.lock().occupied.contains(&view.topic).then(|| OCCUPIED.to_owned()),
+            _ if table.occupied.contains(&view.topic) => Some(OCCUPIED.to_owned()),
+            _ => table.tombstones_fault(view),
         }
     }
 }
@@ -239,20 +257,15 @@ impl Views {
 impl Table {
     fn choose(&mut self) {
         let served = self.configured.iter().filter(|view| !self.occupied.contains(&view.topic));
-        let served = served.map(|view| view.following(self.policies.get(&view.source)));
-        self.served = Arc::new(served.map(|view| (view.topic.clone(), Arc::new(view))).collect());
+        self.served = Arc::new(served.map(|view| (view.topic.clone(), Arc::clone(view))).collect());
     }
 
-    fn warning(&self, View { topic, source, options, .. }: &View) -> Option<String> {
-        let (effect, remedy) = match self.policies.get(source).filter(|_| options.tombstones.is_none())? {
-            Policy::Known(..) => return None,
-            Policy::Hidden => ("drops tombstones", "; allow its user `DescribeConfigs` on it, or".to_owned()),
-            Policy::Failed(error, ..POLICY_TRIES) => ("cannot be read yet", format!(": {error};")),
-            Policy::Failed(error, _) => ("drops tombstones", format!(": {error};")),
-        };
-        Some(format!(
-            "view `{topic}` {effect}, because the node cannot tell whether `{source}` is compacted{remedy} set `tombstones` in the view"
-        ))
+    fn tombstones_fault(&self, view: &View) -> Option<String> {
+        if view.options.tombstones.is_some() {
+            return None;
+        }
+        let need = self.policies.get(&view.source)?.need_for_tombstones(&view.source)?;
+        Some(format!("{need} {TOMBSTONES_CHOICE}"))
     }
 }
 
@@ -264,6 +277,14 @@ mod tests {
     use stream::allowance::Excess;
 
     use super::*;
+
+    /// A module whose `allocate` and `select` return 0. The lines are its types, functions, memory, exports and code.
+    const EMPTY_MODULE: &[u8] = b"\0asm\x01\0\0\0\
+        \x01\x0c\x02\x60\x01\x7f\x01\x7f\x60\x02\x7f\x7f\x01\x7e\
+        \x03\x03\x02\0\x01\
+        \x05\x03\x01\0\x01\
+        \x07\x1e\x03\x06memory\x02\0\x08allocate\0\0\x06select\0\x01\
+        \x0a\x0b\x02\x04\0\x41\0\x0b\x04\0\x42\0\x0b";
 
     #[test]
     fn a_view_that_would_take_hours_gives_up_and_drops_nothing() {
@@ -286,29 +307,47 @@ mod tests {
         let options = RecordEncodeOptions { version: 2, compression: Compression::None };
         RecordBatchEncoder::encode(&mut data, &[record], &options).unwrap();
         let rule = Rule::predicate("value.all(item, !(2 in value))").unwrap();
-        let view = View::new("view".into(), "source".into(), String::new(), rule, Options::default());
+        let view = view(rule, Options::default());
         let (filtered, notes) = view.apply(&data.freeze(), 0, 0, None, Allowance::FULL).unwrap();
         assert_eq!((filtered.excess, filtered.consumed, notes.failures.records), (Some(Excess::Time), 0, 0));
     }
 
+    fn view(rule: Rule, options: Options) -> View {
+        View::new("view".into(), "source".into(), String::new(), rule, options)
+    }
+
     #[test]
-    fn tombstones_follow_the_last_policy_that_was_read() {
-        let (views, rule) = (Views::default(), Rule::predicate("true").unwrap());
-        let view = View::new("view".into(), "source".into(), "true".into(), rule, Options::default());
-        views.configure(vec![view.into()]);
-        for (policy, tombstones, warnings) in [
-            (Policy::Failed("no answer".into(), POLICY_TRIES - 1), None, 1),
-            (Policy::Failed("no answer".into(), 1), Some(false), 1),
-            (Policy::Hidden, Some(false), 1),
-            (Policy::Known("compact,delete".into(), 1), Some(true), 0),
-            (Policy::Failed("no answer".into(), 1), Some(true), 0),
-            (Policy::Known("delete".into(), 1), Some(false), 0),
+    fn a_view_without_the_key_tombstones_needs_a_source_that_is_not_compacted() {
+        let views = Views::default();
+        let [without, with] = [None, Some(false)].map(|tombstones| {
+            view(Rule::predicate("true").unwrap(), Options { tombstones, ..Options::default() })
+        });
+        assert!(views.is_withheld(&without) && without.id == with.id);
+        for (policy, fault) in [
+            (Policy::Failed("no answer".into()), Some("no answer; set `tombstones`")),
+            (Policy::Hidden, Some("`DescribeConfigs` on it, or set `tombstones`")),
+            (Policy::Known("delete".into(), 1), None),
+            (Policy::Failed("no answer".into()), None),
+            (Policy::Known("compact,delete".into(), 1), Some("is compacted; set `tombstones`")),
         ] {
             views.note_policy("source", policy);
-            assert_eq!(
-                (views.served()["view"].options.tombstones, views.warnings().len()),
-                (tombstones, warnings)
-            );
+            assert_eq!(views.is_withheld(&without), fault.is_some());
+            assert_eq!(views.failure(&without).is_some(), fault.is_some());
+            assert!(views.failure(&without).unwrap_or_default().contains(fault.unwrap_or_default()));
+            assert!(!views.is_withheld(&with) && views.failure(&with).is_none());
+        }
+    }
+
+    #[test]
+    fn a_damaged_batch_stops_a_view_with_a_module() {
+        // The header of a batch with the offsets 0 to 2: its length, format, last offset and number of records. Its checksum is wrong.
+        let mut batch = vec![0; 61];
+        (batch[11], batch[16], batch[26], batch[60]) = (49, 2, 2, 3);
+        for (on_error, expected) in [(OnError::default(), (Some(1..3), 0)), (OnError::Drop, (None, 3))] {
+            let rule = Rule::Operator(Operator::load(EMPTY_MODULE).unwrap());
+            let view = view(rule, Options { on_error, ..Options::default() });
+            let (_, notes) = view.apply(&batch.clone().into(), 0, 1, None, Allowance::FULL).unwrap();
+            assert_eq!((notes.stop.map(|stop| stop.offsets), notes.failures.records), expected);
         }
     }
 }

@@ -34,6 +34,26 @@ fn encode(records: &[Made]) -> Bytes {
     out.freeze()
 }
 
+/// A batch from the offset 0 on with these keys and values. Each record has a header.
+pub(crate) fn keyed(records: &[(Option<&str>, Option<&[u8]>)]) -> Bytes {
+    let record = |(index, (key, value)): (usize, &(Option<&str>, Option<&[u8]>))| Made {
+        key: key.map(|key| key.to_owned().into()),
+        value: value.map(Bytes::copy_from_slice),
+        headers: [("type".into(), Some("order".into()))].into(),
+        ..made(index as i64, index as i32, "", false)
+    };
+    encode(&Vec::from_iter(records.iter().enumerate().map(record)))
+}
+
+/// Like [`super::transform`], but without tombstones and notes.
+fn transform<E>(
+    data: &Bytes,
+    allowance: Allowance,
+    operator: impl FnMut(&[Record<'_>]) -> Result<Vec<Change>, E>,
+) -> Result<Filtered, E> {
+    super::transform(data, allowance, false, operator, |_| {})
+}
+
 /// A batch with values, as another implementation encodes it.
 pub(crate) fn batch(base: i64, values: &[&str]) -> Bytes {
     let records = values.iter().enumerate();
@@ -110,6 +130,41 @@ fn an_operator_changes_values() {
             .unwrap_err(),
         "broken"
     );
+}
+
+#[test]
+fn records_that_an_operator_leaves_out_can_become_tombstones() {
+    let mut data = keyed(&[(Some("a"), Some(b"1")), (Some("b"), Some(b"2")), (None, Some(b"3"))]);
+    let second = |_: &[Record<'_>]| Ok::<_, !>(vec![Change { index: 1, value: None }]);
+    let Ok(mut filtered) = super::transform(&data, Allowance::FULL, true, second, |_| {});
+    let source = RecordBatchDecoder::decode(&mut data).unwrap().records;
+    let tombstone = Made { value: None, headers: IndexMap::new(), ..source[0].clone() };
+    let shown = RecordBatchDecoder::decode(&mut filtered.batches).unwrap().records;
+    assert_eq!(shown, [tombstone, source[1].clone()]);
+}
+
+#[test]
+fn a_view_ends_with_the_leader_epoch_of_the_offset_before_its_end() {
+    let epoch_at = |offset: i64| offset as i32 / 4;
+    let record =
+        |offset| Made { partition_leader_epoch: epoch_at(offset), ..made(offset, offset as i32, "a", false) };
+    let data = [0, 2, 4, 6, 8, 10].map(|first| encode(&[record(first), record(first + 1)])).concat().into();
+    for end in 1..=12 {
+        for matching in -1..end {
+            let filtered = filter(&data, &|record: Record<'_>| record.offset == matching).batches;
+            let joined = join(&[before(&filtered, end)]);
+            for shown in [with_control_gap(joined.clone(), matching + 1), joined] {
+                assert_eq!(batches(&shown).last().map(Batch::next_offset), Some(end));
+                for batch in batches(&shown) {
+                    assert_eq!(
+                        i32::from_be_bytes(batch.field(12)),
+                        epoch_at(batch.next_offset() - 1),
+                        "{end}"
+                    );
+                }
+            }
+        }
+    }
 }
 
 #[test]

@@ -238,7 +238,8 @@ mod tests {
 
     fn evaluate(text: &str, value: &str) -> Result<bool, String> {
         let predicate = Predicate::compile(text).map_err(|error| error.to_string())?;
-        predicate.matcher().evaluate(Record { value: Some(value.as_bytes()), ..Record::default() })
+        let record = Record { value: Some(value.as_bytes()), ..Record::default() };
+        predicate.matcher().evaluate(record).map_err(|failure| failure.reason)
     }
 
     #[track_caller]

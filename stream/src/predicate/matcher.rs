@@ -1,18 +1,17 @@
 //! Evaluates a predicate for the records of a partition.
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, HashMap};
-use std::ops::Range;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::HashMap;
 
 use cel::{Context, Interrupt, Value};
 use chrono::DateTime;
 
 use super::Predicate;
 use super::compiled::{Input, NoResult, Scalar, TextBuffer};
+use super::failures::{self, Failure, Notes, OnError};
 use super::fields::{self, Field};
 use crate::allowance::{Allowance, Excess};
-use crate::batch::{Batch, Filter, Record, UNREADABLE_BATCH};
-use crate::ranges::Failures;
+use crate::batch::{Batch, Filter, Record, Verdict};
 use crate::schema::{self, Framed, Schemas, Side};
 
 /// The end of CEL's timestamps, in milliseconds since 1970. The crate `cel` can panic when it adds to a later one.
@@ -39,18 +38,6 @@ pub(super) enum Variable {
     Offset,
 }
 
-/// What becomes of a record for which the predicate has no value.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum OnError {
-    /// The view leaves it out.
-    #[default]
-    Drop,
-    /// The view shows it.
-    Pass,
-    /// The view ends in front of it.
-    Stop,
-}
-
 /// Evaluates a predicate for many records.
 pub struct Matcher<'p> {
     predicate: &'p Predicate,
@@ -60,24 +47,15 @@ pub struct Matcher<'p> {
     on_error: OnError,
     /// The offset of the first record that can stop the view.
     from: i64,
-    passes_tombstones: bool,
+    has_tombstones: bool,
+    /// The result of [`Self::may_delete_a_match`] for all records, if the predicate does not read the key.
+    any_key_may_match: OnceCell<bool>,
     interrupt: Option<&'p dyn Interrupt>,
     allowance: Allowance,
     excess: Cell<Option<Excess>>,
     /// The number of records that compiled tests have seen.
     tested: Cell<u64>,
     notes: RefCell<Notes>,
-}
-
-/// The records that a matcher could not evaluate.
-#[derive(Debug, Default)]
-pub struct Notes {
-    /// Ids of schemas that the matcher did not have. Its results are not valid then: get the schemas, and match again.
-    pub missing: BTreeSet<schema::Id>,
-    /// The records without a result.
-    pub failures: Failures,
-    /// With [`OnError::Stop`], the offset of the first of them. No later record is kept.
-    pub stop: Option<i64>,
 }
 
 /// The value of a record.
@@ -96,7 +74,8 @@ impl<'p> Matcher<'p> {
             schemas: None,
             on_error,
             from: 0,
-            passes_tombstones: false,
+            has_tombstones: false,
+            any_key_may_match: OnceCell::new(),
             interrupt: None,
             allowance: Allowance::FULL,
             excess: Cell::new(None),
@@ -117,17 +96,17 @@ impl<'p> Matcher<'p> {
         Self { schemas, ..self }
     }
 
-    /// Sets what becomes of records without a result. With [`OnError::Stop`], records before the offset `from` are left out unseen, so
-    /// that a consumer can skip one that stops the view.
+    /// Sets what becomes of records without a result. If they [can stop](OnError::can_stop) the view, records before the offset `from` are
+    /// left out unseen, so that a consumer can skip one that stops it.
     #[must_use]
     pub fn on_error(self, on_error: OnError, from: i64) -> Self {
         Self { on_error, from, ..self }
     }
 
-    /// Keeps records without a value, unless their key and partition alone make the predicate false.
+    /// Keeps tombstones, and turns records that do not match into tombstones, unless their key and partition alone make the predicate false.
     #[must_use]
-    pub fn passing_tombstones(self, passes_tombstones: bool) -> Self {
-        Self { passes_tombstones, ..self }
+    pub fn with_tombstones(self, has_tombstones: bool) -> Self {
+        Self { has_tombstones, ..self }
     }
 
     /// Gives up with [`Excess::Memory`] at a batch or a record that needs more than this.
@@ -147,15 +126,20 @@ impl<'p> Matcher<'p> {
         self.notes.into_inner()
     }
 
-    /// Returns the value of the predicate for a record.
+    /// Returns whether a view shows a record unchanged.
+    pub fn keeps(&self, record: Record<'_>) -> bool {
+        self.judge(record.value.unwrap_or_default())(record) == Verdict::Keep
+    }
+
+    /// Returns the value of the predicate for a record, without the search in bytes and the compiled tests.
     ///
     /// # Errors
     /// The reason why it has none.
-    pub fn evaluate(&self, record: Record<'_>) -> Result<bool, String> {
+    pub fn evaluate(&self, record: Record<'_>) -> Result<bool, Failure> {
         self.check_size(record)?;
         let result = match record.value {
             Some(_) => self.interpret(record, self.decode(record)),
-            None if self.passes_tombstones => Ok(self.may_delete_a_match(record)),
+            None if self.has_tombstones && record.key.is_some() => Ok(self.may_delete_a_match(record)),
             // That a tombstone has no fields is no fault of its producer.
             None => Ok(self.interpret(record, Ok(Decoded::Whole(Value::Null))) == Ok(true)),
         };
@@ -228,7 +212,7 @@ impl<'p> Matcher<'p> {
         }
     }
 
-    fn interpret(&self, record: Record<'_>, value: Result<Decoded<'_>, String>) -> Result<bool, String> {
+    fn interpret(&self, record: Record<'_>, value: Result<Decoded<'_>, String>) -> Result<bool, Failure> {
         let mut context = self.predicate.context.new_inner_scope();
         if let Some(interrupt) = self.interrupt {
             context.set_interrupt(interrupt);
@@ -241,17 +225,20 @@ impl<'p> Matcher<'p> {
                 Err(reason) => undecodable = Some(reason),
             }
         }
-        match self.predicate.program.execute(&context) {
-            Ok(Value::Bool(truth)) => Ok(truth),
-            Ok(other) => Err(format!("the result is a {}, not true or false", other.type_of())),
-            Err(error) => {
-                Err(undecodable.unwrap_or_else(|| error.to_string().chars().take(MAX_REASON).collect()))
-            }
-        }
+        failures::execute(&self.predicate.program, &context)
+            .map_err(|failure| undecodable.map_or(failure, Failure::from))
     }
 
-    /// Returns whether an earlier record with the key of this tombstone may have matched. Only the key and the partition are the same.
+    /// Returns whether an earlier record with the key of this one may have matched. Only the key and the partition are the same.
     fn may_delete_a_match(&self, record: Record<'_>) -> bool {
+        if !self.predicate.variables.values().any(|variable| matches!(variable, Variable::Key)) {
+            return *self.any_key_may_match.get_or_init(|| self.key_may_match(record));
+        }
+        self.check_size(Record { key: record.key, ..Record::default() }).is_err()
+            || self.key_may_match(record)
+    }
+
+    fn key_may_match(&self, record: Record<'_>) -> bool {
         let mut context = self.predicate.context.new_inner_scope();
         if let Some(interrupt) = self.interrupt {
             context.set_interrupt(interrupt);
@@ -263,7 +250,9 @@ impl<'p> Matcher<'p> {
                 context.add_variable_from_value(*name, value);
             }
         }
-        !matches!(self.predicate.program.execute(&context), Ok(Value::Bool(false)))
+        let result = self.predicate.program.execute(&context);
+        self.check_time();
+        !matches!(result, Ok(Value::Bool(false)))
     }
 
     fn variable(&self, variable: Variable, record: Record<'_>) -> Result<Value, String> {
@@ -296,24 +285,44 @@ impl<'p> Matcher<'p> {
         }
     }
 
-    /// Returns whether the bytes of a value show that it does not match. They cannot tell for sure whether the predicate fails.
-    fn is_ruled_out(&self, record: Record<'_>, value: &[u8]) -> bool {
-        // Avro and Protobuf do not spell out their enums.
-        self.on_error == OnError::Drop
+    /// Returns whether the search in bytes may rule out a record.
+    #[inline]
+    fn is_searchable(&self, record: Record<'_>) -> bool {
+        // `Pass` and `Stop` must find each failure. Avro and Protobuf do not spell out their enums.
+        matches!(self.on_error, OnError::StopUnlessMissing | OnError::Drop)
             && (self.schemas.is_none() || Framed::of(record, Side::Value).is_none())
-            && !self.predicate.needed.may_match(value)
     }
 
-    fn fail(&self, offset: i64, records: u64, reason: &str) {
-        let mut notes = self.notes.borrow_mut();
-        notes.failures += Failures { records, reason: Some(reason.into()) };
-        notes.stop = (self.on_error == OnError::Stop).then_some(offset);
+    /// Returns the verdict on a record that the search in bytes has not ruled out.
+    fn verdict(&self, record: Record<'_>) -> Verdict {
+        let failure = match self.result(record) {
+            Ok(true) => return Verdict::Keep,
+            Ok(false) => return self.verdict_without_match(record),
+            Err(_) if self.excess().is_some() => return Verdict::Drop,
+            Err(failure) => failure,
+        };
+        let verdict = match self.on_error {
+            OnError::Pass => Verdict::Keep,
+            on_error if on_error.stops_at(&failure) => Verdict::Drop,
+            _ => self.verdict_without_match(record),
+        };
+        let offsets = record.offset..record.offset.saturating_add(1);
+        self.notes.borrow_mut().add(offsets, 1, failure, self.on_error);
+        verdict
     }
 
-    fn result(&self, record: Record<'_>) -> Result<bool, String> {
-        let Some(bytes) = record.value else { return self.evaluate(record) };
-        if self.is_ruled_out(record, bytes) {
-            return Ok(false);
+    #[inline]
+    fn verdict_without_match(&self, record: Record<'_>) -> Verdict {
+        if self.has_tombstones && record.key.is_some() && self.may_delete_a_match(record) {
+            Verdict::Tombstone
+        } else {
+            Verdict::Drop
+        }
+    }
+
+    fn result(&self, record: Record<'_>) -> Result<bool, Failure> {
+        if record.value.is_none() {
+            return self.evaluate(record);
         }
         self.tested.update(|tested| tested + 1);
         if self.tested.get().is_multiple_of(RECORDS_PER_INTERRUPT) {
@@ -370,40 +379,29 @@ impl Decoded<'_> {
 }
 
 impl Filter for Matcher<'_> {
-    fn candidates<'a>(&'a self, records: &'a [u8]) -> impl FnMut(Range<usize>) -> bool + 'a {
-        let mut has_text = self.predicate.needed.candidates(records);
-        let needs_all = self.schemas.is_some() || self.passes_tombstones || self.on_error != OnError::Drop;
-        // The first record is always looked at, and after a failure each one is, so that failures are counted.
-        move |range| {
-            needs_all || range.start == 0 || self.notes.borrow().failures.records > 0 || has_text(range)
-        }
-    }
-
-    fn keeps(&self, record: Record<'_>) -> bool {
-        if self.on_error == OnError::Stop && (record.offset < self.from || self.notes.borrow().stop.is_some())
-        {
-            return false;
-        }
-        self.result(record).unwrap_or_else(|reason| {
-            if self.excess().is_none() {
-                self.fail(record.offset, 1, &reason);
+    #[inline]
+    fn judge<'a>(&'a self, records: &'a [u8]) -> impl FnMut(Record<'a>) -> Verdict + 'a {
+        let mut search = self.predicate.needed.search(records);
+        move |record| {
+            if self.on_error.can_stop() && (record.offset < self.from || self.notes.borrow().stop.is_some()) {
+                return Verdict::Drop;
             }
-            self.on_error == OnError::Pass
-        })
+            if self.is_searchable(record) && record.value.is_some_and(|value| search.rules_out(value)) {
+                return self.verdict_without_match(record);
+            }
+            self.verdict(record)
+        }
     }
 
     fn cannot_read(&self, batch: Batch<'_>) {
-        let first = batch.base_offset().max(self.from);
-        let has_stopped = self.notes.borrow().stop.is_some_and(|stop| stop < first);
-        if first < batch.next_offset() && !has_stopped {
-            self.fail(first, batch.records() as u64, UNREADABLE_BATCH);
-        }
+        self.notes.borrow_mut().add_unreadable(batch, self.on_error, self.from);
     }
 
     fn allowance(&self) -> Allowance {
         self.allowance
     }
 
+    #[inline]
     fn excess(&self) -> Option<Excess> {
         self.excess.get()
     }
@@ -412,3 +410,6 @@ impl Filter for Matcher<'_> {
 fn text(bytes: Option<&[u8]>) -> Value {
     bytes.map(|bytes| String::from_utf8_lossy(bytes).into_owned()).into()
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,14 +1,18 @@
 //! Conditions that a value fulfils whenever a predicate is true. They are checked in its bytes, without parsing it.
 //!
-//! A value is ruled out only if it has the field that is compared. Otherwise the predicate may fail for it, which has to be counted.
+//! A value is ruled out only if its bytes show that the comparison is false, and not just that the value is unreadable. So it must look
+//! like a JSON object that has the compared field, with the compared type. All other values are left to the predicate, which may fail.
 
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
 use memchr::{memchr, memmem::Finder};
 
 use crate::json;
+
+/// The length of the zero and the schema's id that a serializer writes in front of a value.
+const SCHEMA_ID_BYTES: usize = 5;
 
 /// What the values have that match a predicate.
 #[derive(Default)]
@@ -59,61 +63,104 @@ impl Needed {
         self.texts.extend(text.map(|text| Text { field, text: Finder::new(text).into_owned() }));
     }
 
-    /// Returns whether a value may match, or make the predicate fail.
-    pub(super) fn may_match(&self, value: &[u8]) -> bool {
-        let is_met = self.texts.iter().all(|text| text.may_be_in(value))
-            && self.numbers.iter().all(|number| number.may_be_in(value));
+    /// Begins a search in the values of `records`.
+    pub(super) fn search<'a>(&'a self, records: &'a [u8]) -> Search<'a> {
+        let texts = self.texts.iter().map(|text| TextSearch { text, next: NextPlace(0), field_place: 0 });
+        Search { records, texts: texts.collect(), numbers: &self.numbers, next_backslash: NextPlace(0) }
+    }
+}
+
+/// A search in the records of a batch. It looks for a text in all records at once, which is faster than one by one.
+pub(super) struct Search<'a> {
+    records: &'a [u8],
+    texts: Vec<TextSearch<'a>>,
+    numbers: &'a [Number],
+    next_backslash: NextPlace,
+}
+
+struct TextSearch<'a> {
+    text: &'a Text,
+    next: NextPlace,
+    /// The place of the field in an earlier value. It is tried first, because the values of a producer have the same layout.
+    field_place: usize,
+}
+
+/// The place in the records at which a search has last found something, or their length.
+struct NextPlace(usize);
+
+impl Search<'_> {
+    /// Returns whether the bytes of a value show that it does not match. The result depends only on the value.
+    ///
+    /// The value must be a part of the records, behind the values of earlier calls.
+    #[inline]
+    pub(super) fn rules_out(&mut self, value: &[u8]) -> bool {
+        let records = self.records;
+        let start = value.as_ptr().addr() - records.as_ptr().addr();
+        let end = start + value.len();
+        let lacks_text = |search: &mut TextSearch<'_>| {
+            let text = &search.text.text;
+            let place = search.next.from(start, records, |rest| text.find(rest));
+            place + text.needle().len() > end && search.has_subject(value)
+        };
+        let is_unmet = self.texts.iter_mut().any(lacks_text)
+            || self.numbers.iter().any(|number| number.is_out_of_range_in(value));
         // A backslash may stand for any character of JSON.
-        is_met || memchr(b'\\', value).is_some()
+        is_unmet && self.next_backslash.from(start, records, |rest| memchr(b'\\', rest)) >= end
     }
+}
 
-    /// Returns a quick check: may the record at this range of `records` match? Ranges must come in ascending order. Searches all records at
-    /// once, which is faster than one by one.
-    pub(super) fn candidates<'a>(&'a self, records: &'a [u8]) -> impl FnMut(Range<usize>) -> bool + use<'a> {
-        let (mut next_text, mut next_escape) = (None, None);
-        move |range| {
-            let Some(text) = self.texts.first() else { return true };
-            // Uses the last place that was found. Searches again if it is before this record.
-            let find = |known: &mut Option<usize>, search: &dyn Fn(&[u8]) -> Option<usize>| match *known {
-                Some(place) if place >= range.start => place,
-                _ => {
-                    let place =
-                        search(&records[range.start..]).map_or(usize::MAX, |place| range.start + place);
-                    *known = Some(place);
-                    place
-                }
-            };
-            find(&mut next_text, &|rest| text.text.find(rest)) < range.end
-                || find(&mut next_escape, &|rest| memchr(b'\\', rest)) < range.end
-                || text.field.as_ref().is_some_and(|field| !has_text(&records[range], field))
+impl NextPlace {
+    /// Returns the first place from `start` on. Calls `find` only if the known place is before that.
+    fn from(&mut self, start: usize, records: &[u8], find: impl Fn(&[u8]) -> Option<usize>) -> usize {
+        if self.0 <= start {
+            self.0 = find(&records[start..]).map_or(records.len(), |place| start + place);
         }
+        self.0
     }
 }
 
-impl Text {
-    /// Returns whether the value has the text, or nothing in which it could be searched.
-    fn may_be_in(&self, value: &[u8]) -> bool {
-        self.text.find(value).is_some()
-            || match &self.field {
-                Some(field) => !has_text(value, field),
-                None => matches!(value.first(), None | Some(b'{' | b'[')),
-            }
+impl TextSearch<'_> {
+    /// Returns whether the value has a string in which the predicate would look for the text.
+    #[inline]
+    fn has_subject(&mut self, value: &[u8]) -> bool {
+        let Some(field) = &self.text.field else {
+            return !matches!(content(value).first(), None | Some(b'{' | b'['));
+        };
+        if !is_object(value) {
+            return false;
+        }
+        let is_string = |place: &usize| matches!(json::value_at(value, *place, field), Some([b'"', ..]));
+        if is_string(&self.field_place) {
+            return true;
+        }
+        let Some(place) = json::places(value, field).find(is_string) else { return false };
+        self.field_place = place;
+        true
     }
-}
-
-/// Returns whether the first field of this name is a text.
-fn has_text(json: &[u8], field: &Finder<'_>) -> bool {
-    json::values(json, field).next().is_some_and(|value| value.starts_with(b"\""))
 }
 
 impl Number {
-    /// Returns whether a field of this name is in range, is something else than a whole number, or is missing.
-    fn may_be_in(&self, value: &[u8]) -> bool {
-        let mut values = json::values(value, &self.field).peekable();
-        values.peek().is_none()
-            || values
-                .any(|value| json::number(value).parse().map_or(true, |number| self.range.contains(&number)))
+    /// Returns whether the value has fields of this name, and each of them is a whole number outside the range.
+    fn is_out_of_range_in(&self, value: &[u8]) -> bool {
+        let is_outside = |json| json::number(json).parse().is_ok_and(|number| !self.range.contains(&number));
+        let mut values = json::values(value, &self.field);
+        is_object(value) && values.next().is_some_and(is_outside) && values.all(is_outside)
     }
+}
+
+/// Returns a value without the id of a schema in front of it, and without whitespace at its ends.
+#[inline]
+fn content(value: &[u8]) -> &[u8] {
+    match value.split_at_checked(SCHEMA_ID_BYTES) {
+        Some(([0, ..], rest)) => rest.trim_ascii(),
+        _ => value.trim_ascii(),
+    }
+}
+
+/// Returns whether a value begins and ends like a JSON object. A compressed or cut-off value may have a field's name, but hide its text.
+#[inline]
+fn is_object(value: &[u8]) -> bool {
+    matches!(content(value), [b'{', .., b'}'])
 }
 
 /// Reads a comparison such as `value.status >= 500`.

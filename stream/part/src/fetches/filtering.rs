@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stream::batch::{Filtered, batches, before, gap_before};
 use stream::fetch::{FilterJob, Read};
-use stream::predicate::Notes;
+use stream::predicate::{Notes, Stop};
 use stream::ranges::{Amount, Chunk};
 use tokio::time::sleep;
 
@@ -58,7 +58,7 @@ impl Fetches {
             return Err(codes::UNKNOWN);
         };
         let chunk = chunk.up_to(filtered.consumed as u64);
-        if filtered.unreadable > 0 {
+        if filtered.unreadable > 0 && !view.options.on_error.can_stop() {
             self.counts.unreadable_batches.add(filtered.unreadable as u64);
             tracing::error!(
                 topic = view.topic,
@@ -67,16 +67,17 @@ impl Fetches {
             );
         }
         let kept = Amount { records: filtered.kept as u64, bytes: filtered.batches.len() as u64 };
-        let chunk = Chunk { batches: filtered.batches, source: chunk.kept, kept, ..chunk };
-        let Some(stop) = notes.stop else { return Ok(Chunk { failures: notes.failures, ..chunk }) };
-        if let Some(chunk) = end_before(chunk, read.offset, stop) {
+        let chunk =
+            Chunk { batches: filtered.batches, source: chunk.kept, kept, failures: notes.failures, ..chunk };
+        let Some(Stop { offsets, reason }) = notes.stop else { return Ok(chunk) };
+        if let Some(chunk) = end_before(chunk, read.offset, offsets.start) {
             return Ok(chunk);
         }
         let partition = read.log.partition;
-        let reason = notes.failures.reason.unwrap_or_default();
         let error = format!(
-            "the view stops at offset {stop} of partition {partition}: {reason}; \
-             change `where` or `on_error`, or move the consumers past this record"
+            "the view stops at offset {} of partition {partition}: {reason}; change the view, \
+             set `on_error = \"drop\"` to skip all such records, or move the consumers to offset {}",
+            offsets.start, offsets.end
         );
         self.counts.note_stop(&view.topic, partition, error);
         sleep(FAILURE_DELAY).await;
@@ -121,7 +122,8 @@ impl Fetches {
 fn end_before(chunk: Chunk, from: i64, stop: i64) -> Option<Chunk> {
     let cut = before(&chunk.batches, stop);
     let next = batches(&cut).last()?.next_offset();
-    let kept = Amount { bytes: cut.len() as u64, ..chunk.kept };
+    let kept =
+        Amount { records: batches(&cut).map(|batch| batch.records() as u64).sum(), bytes: cut.len() as u64 };
     let records = chunk.source.records.min(next.abs_diff(from));
     let source = Amount { records, bytes: chunk.source.bytes * records / chunk.source.records.max(1) };
     (next > from).then_some(Chunk { batches: cut, next, source, kept, ..chunk })
