@@ -60,8 +60,8 @@ async fn a_killed_store_serves_what_it_had() {
         let used = String::from_utf8(used).unwrap();
         assert!(used.split_whitespace().next().unwrap().parse::<u64>().unwrap() <= CAPACITY, "{used}");
         published.extend(said.published);
-        // One more, so that there is something to tell.
-        keep(&store, last + 1).await;
+        // A new chunk, so that there is something to tell. The process may have written and published `last + 1` without saying "kept".
+        keep(&store, last + 2).await;
         let told = store.unpublished(usize::MAX).await;
         let told: HashSet<usize> = told.iter().map(|stored| number(&stored.name)).collect();
         assert!(told.is_disjoint(&published), "nothing is told twice");
@@ -72,7 +72,7 @@ async fn a_killed_store_serves_what_it_had() {
         }
         published = maybe_published.difference(&told).copied().collect();
         store.close().await;
-        next = last + 2;
+        next = last + 3;
     }
 }
 

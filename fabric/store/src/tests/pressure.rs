@@ -22,6 +22,8 @@ async fn hot_chunks_outlive_a_scan_at_full_speed() {
     }
     until(&store, |_| !store.is_in_memory(name(199).as_name())).await;
     faults.set(Fault::None);
+    // A read can miss a chunk that eviction moves at that moment.
+    until(&store, |status| status.disk.as_ref().unwrap().free_regions >= 2).await;
 
     assert!(get(&store, 47).await.is_none(), "the disk has turned over");
     for number in hot {

@@ -58,11 +58,24 @@ async fn the_index_of_small_chunks_gets_its_space_from_their_regions() {
     let (store, _) = open(folder.path(), tuning()).await;
     let disk = store.status().disk.unwrap();
     assert!(disk.chunks < 12_000 && disk.used_bytes / disk.chunks < 4096, "{disk:?}");
-    assert!(has_small(&store, 11_999, 2000).await && !has_small(&store, 0, 2000).await);
-    assert!(8 * REGION - allocated() > 1000 * disk.chunks, "a start leaves the holes");
-    // The oldest regions leave first, and the writer takes each in turn.
+    assert!(has_small(&store, 11_999, 2000).await, "the newest chunk is lost: {disk:?}");
+    assert!(!has_small(&store, 0, 2000).await, "the oldest chunk has stayed: {disk:?}");
+    let bytes = allocated();
+    assert!(bytes + 1000 * disk.chunks < 8 * REGION, "a start leaves the holes: {bytes} bytes, {disk:?}");
+
+    // These chunks evict all regions of small ones.
     fill(&store, 0..40).await;
-    assert!(allocated() >= 8 * REGION, "large chunks take the space back");
+    // A free slot keeps its hole, and the writer takes the last slot only if it outruns eviction. From now on, eviction waits for a
+    // listener that withdraws no further names.
+    drop(store.leaving().await);
+    let mut number = 40;
+    while store.status().disk.unwrap().free_regions > 0 {
+        assert!(number < 80, "eviction does not wait: {:?}", store.status());
+        fill(&store, [number]).await;
+        number += 1;
+    }
+    let bytes = allocated();
+    assert!(bytes >= 8 * REGION, "large chunks take the space back: {bytes} bytes, {:?}", store.status());
 }
 
 #[tokio::test]
