@@ -223,7 +223,8 @@ fn skip_host(text: &[u8]) -> &[u8] {
 }
 
 fn is_ip_address(word: &[u8]) -> bool {
-    let address = word.trim_prefix(b"[").trim_suffix(b"]");
+    // A link-local address may have a zone, as in `fe80::1%eth0`.
+    let (address, _) = split_before(word.trim_prefix(b"["), |byte| matches!(byte, b']' | b'%'));
     std::str::from_utf8(address).is_ok_and(|address| address.parse::<IpAddr>().is_ok())
 }
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::predicate::samples::damaged;
 
 /// Headers without their priority, as senders write them.
-const HEADERS: [&str; 20] = [
+const HEADERS: [&str; 21] = [
     "",
     "app: ",
     "app[7]:",
@@ -17,6 +17,7 @@ const HEADERS: [&str; 20] = [
     "Jan  5 10:00:00 web1 app ",
     "Jan  5 10:00:00 web1 app[7]:",
     "Jan  5 10:00:00 app:",
+    "Jan  5 10:00:00 fe80::1%eth0 app: ",
     "Jan  5 10:00:00 [fe80::1] shop:worker[3]: ",
     "Jan  5 2027 10:00:00 web1 app: ",
     "Jan 15 10:00:00 web1 nginx: ",
