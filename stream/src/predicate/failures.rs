@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
-use cel::common::ast::{Expr, operators};
+use cel::common::ast::{ComprehensionExpr, Expr, operators};
 use cel::{Context, ExecutionError, IdedExpr, Program, Value};
 
 use super::matcher::MAX_REASON;
@@ -99,24 +100,67 @@ pub(super) fn execute(program: &Program, context: &Context<'_, '_>) -> Result<bo
     }
 }
 
-/// Evaluates `&&`, `||` and `!` as CEL does, but never lets a missing field hide another failure.
+/// Evaluates `&&`, `||`, `!`, `all` and `exists` as CEL does, but never lets a missing field hide another failure.
 fn execute_logic(expression: &IdedExpr, context: &Context<'_, '_>) -> Result<bool, Failure> {
-    let Expr::Call(call) = &expression.expr else { return truth(context.resolve(expression)) };
-    let (decisive, left, right) = match (call.func_name.as_str(), call.args.as_slice()) {
-        (operators::LOGICAL_NOT, [inner]) => return Ok(!execute_logic(inner, context)?),
-        (operators::LOGICAL_AND, [left, right]) => (false, left, right),
-        (operators::LOGICAL_OR, [left, right]) => (true, left, right),
-        _ => return truth(context.resolve(expression)),
+    if let Some((decisive, sides)) = connective(expression) {
+        return any_is(decisive, sides.iter().map(|side| execute_logic(side, context)));
+    }
+    match &expression.expr {
+        Expr::Call(call)
+            if call.func_name == operators::LOGICAL_NOT
+                && let [inner] = call.args.as_slice() =>
+        {
+            Ok(!execute_logic(inner, context)?)
+        }
+        // The interpreter runs first, because it limits the iterations.
+        Expr::Comprehension(list_loop) => match truth(context.resolve(expression)) {
+            Err(failure) if failure.is_missing_field => {
+                execute_loop(list_loop, context).unwrap_or(Err(failure))
+            }
+            result => result,
+        },
+        _ => truth(context.resolve(expression)),
+    }
+}
+
+/// Evaluates `all` or `exists`. Returns `None` for another loop, or if it has no items to loop over.
+fn execute_loop(list_loop: &ComprehensionExpr, context: &Context<'_, '_>) -> Option<Result<bool, Failure>> {
+    let (decisive, [_, test]) = connective(&list_loop.loop_step)? else { return None };
+    let items: Vec<Value> = match context.resolve(&list_loop.iter_range).ok()? {
+        Value::List(items) => Arc::unwrap_or_clone(items),
+        Value::Map(map) => map.map.keys().map(Value::from).collect(),
+        _ => return None,
     };
-    let left = execute_logic(left, context);
-    if left == Ok(decisive) {
-        return left;
+    let result = |item| {
+        let mut scope = context.new_inner_scope();
+        scope.add_variable_from_value(list_loop.iter_var.as_str(), item);
+        execute_logic(test, &scope)
+    };
+    Some(any_is(decisive, items.into_iter().map(result)))
+}
+
+/// Returns the sides of `&&` or `||`, and the result of a side that decides it.
+fn connective(expression: &IdedExpr) -> Option<(bool, &[IdedExpr])> {
+    match &expression.expr {
+        Expr::Call(call) if call.func_name == operators::LOGICAL_AND => Some((false, &call.args)),
+        Expr::Call(call) if call.func_name == operators::LOGICAL_OR => Some((true, &call.args)),
+        _ => None,
     }
-    match (left, execute_logic(right, context)) {
-        (_, Ok(right)) if right == decisive => Ok(decisive),
-        (Err(left), right) if right.is_ok() || !left.is_missing_field => Err(left),
-        (_, right) => right,
+}
+
+/// Returns `decisive` if any result is that. Otherwise it returns a failure if there is one, and a missing field only if there is no other.
+fn any_is(decisive: bool, results: impl Iterator<Item = Result<bool, Failure>>) -> Result<bool, Failure> {
+    let mut worst: Option<Failure> = None;
+    for result in results {
+        match result {
+            Ok(truth) if truth == decisive => return Ok(decisive),
+            Err(failure) if worst.as_ref().is_none_or(|worst| worst.is_missing_field) => {
+                worst = Some(failure)
+            }
+            _ => {}
+        }
     }
+    worst.map_or(Ok(!decisive), Err)
 }
 
 fn truth(result: Result<Value, ExecutionError>) -> Result<bool, Failure> {

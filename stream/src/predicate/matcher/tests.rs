@@ -75,6 +75,8 @@ fn only_a_missing_field_is_no_match() {
         ("value.a > 1 || value.b > 1", r#"{"a": "7"}"#, Outcome::Stop),
         ("value.a > 1 || value.b > 1", r#"{"b": "7"}"#, Outcome::Stop),
         ("!(value.a > 1 && value.b > 1)", r#"{"a": "7"}"#, Outcome::Stop),
+        ("value.a.exists(item, item.c > 1)", r#"{"a": [{}, {"c": "7"}, {}]}"#, Outcome::Stop),
+        ("value.all(name, value[name].c > 1)", r#"{"a": {}, "b": {"c": "7"}, "c": {}}"#, Outcome::Stop),
         ("value.a > 1 || value.b", r#"{"b": 7}"#, Outcome::Stop),
         ("value.a > 1", r#"{"a": null}"#, Outcome::Stop),
         ("value.a.c > 1", r#"{"a": 7}"#, Outcome::Stop),
