@@ -51,6 +51,15 @@ fn lines_are_shown_by_their_verdict() {
 }
 
 #[test]
+fn lines_have_a_program_and_a_message() {
+    let kept =
+        "<11>billing: it is done\0\n<11>1 - - billing 7 - - done\r\nJan  5 02:00:00 web1 billing[7]: done\n";
+    let lines = format!("{kept}<11>cron: billing is done\n<11>billing: done at last\n");
+    let output = try_on(lines, r#"program == "billing" && message.endsWith("done")"#, "--show dropped", 0);
+    assert!(output.starts_with("<11>cron: billing is done\n<11>billing: done at last\n3 of 5"), "{output}");
+}
+
+#[test]
 fn lines_have_a_number_and_a_sender() {
     let sample = r#"number % 2 == 0 && sender == "10.0.1.7""#;
     assert!(try_on("a\nb\nc\n", sample, "--sender 10.0.1.7", 0).starts_with("a\nc\n2 of 3"));

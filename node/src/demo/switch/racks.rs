@@ -25,7 +25,7 @@ The packets are real, and the nodes' own counters tell who has answered.";
 pub(super) const VIP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 1, 100), 11211);
 /// The UDP port whose datagrams node 1 filters.
 pub(super) const SYSLOG_PORT: u16 = 514;
-/// Datagrams pass the filter if they contain this.
+/// Datagrams pass the filter if their message begins with this.
 pub(super) const FILTER_WORD: &str = "error";
 /// The HTTP port for files on both nodes.
 pub(super) const FILES_PORT: u16 = 9340;
@@ -217,7 +217,7 @@ host_interface = "ss0"
 [[filter]]
 name = "errors"
 port = {SYSLOG_PORT}
-contains = "{FILTER_WORD}"
+where = 'message.startsWith("{FILTER_WORD}")'
 
 [[pool]]
 name = "users"

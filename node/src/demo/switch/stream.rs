@@ -46,7 +46,7 @@ impl Collector {
 pub(super) async fn show(racks: &Racks, collector: &Collector, http: &Client) -> Result<(), Failure> {
     let [first, second] = &racks.racks;
     say_lines(format!(
-        "\n4. client1 streams log lines to client2. node1 passes only those with \"{FILTER_WORD}\" to its uplink.\n\n"
+        "\n4. client1 streams log lines to client2. node1 passes only messages that begin with \"{FILTER_WORD}\".\n\n"
     ));
     let socket = first.client.connect(SocketAddrV4::new(second.client_address(), SYSLOG_PORT)).await?;
     let mut counters = Counters::start(http, first).await?;
@@ -54,9 +54,9 @@ pub(super) async fn show(racks: &Racks, collector: &Collector, http: &Client) ->
     let mut received = 0;
     for _ in 0..BATCHES {
         for _ in 1..BATCH_LINES {
-            socket.send(b"info: a request was served").await?;
+            socket.send(b"<14>shop: a request was served").await?;
         }
-        socket.send(format!("{FILTER_WORD}: a request has failed").as_bytes()).await?;
+        socket.send(format!("<11>shop: {FILTER_WORD}: a request has failed").as_bytes()).await?;
         sent += BATCH_LINES;
         let line =
             timeout(TIMEOUT, collector.receive()).await.map_err(|_| "client2 receives no log line")??;

@@ -93,7 +93,7 @@ fn predicate(table: &mut Reader<'_, '_>) -> Option<DatagramPredicate> {
         table.error(
             &span,
             "the filter has no condition",
-            "add a predicate such as `where = 'severity <= 4'`",
+            r#"add a predicate such as `where = 'severity <= 4'` or `where = 'message.contains("error")'`"#,
         );
         return None;
     }

@@ -156,6 +156,18 @@ fn noise_is_dropped_as_by_rsyslog() {
 }
 
 #[test]
+fn programs_and_messages_are_those_of_rsyslog() {
+    let comparison = Comparison {
+        predicate: r#"program == "app" && (message.startsWith("ERROR") || message.endsWith("done"))"#,
+        rsyslog_condition: r#"$programname == "app" and re_match($msg, "^ ?ERROR|done\$")"#,
+        texts: &["ERROR the payment has failed", "the payment is done", "no ERROR until it is done at last"],
+        last: "ERROR the end",
+        kept: FACILITIES * SEVERITIES * 2,
+    };
+    comparison.check();
+}
+
+#[test]
 fn json_behind_a_header_is_read_as_by_rsyslog() {
     let comparison = Comparison {
         predicate: "value.status >= 500",
