@@ -244,7 +244,9 @@ fn rebuild<E>(
         return Ok(Filtered { batches: data.slice(..consumed), kept, unreadable, consumed, excess });
     }
     out.extend_from_slice(&data[unchanged..consumed]);
-    Ok(Filtered { batches: out.freeze(), kept, unreadable, consumed, excess })
+    // The cache counts only the length, so no spare capacity may remain.
+    let batches = Vec::from(out).into_boxed_slice().into();
+    Ok(Filtered { batches, kept, unreadable, consumed, excess })
 }
 
 /// Returns an empty batch that tells a client to go on at the offset `next`.

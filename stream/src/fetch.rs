@@ -50,6 +50,7 @@ use std::time::{Duration, Instant};
 use kafka_protocol::indexmap::IndexSet;
 use kafka_protocol::messages::{FetchRequest, TopicName};
 use naming::Rack;
+use node_budget::Budget;
 use uuid::Uuid;
 
 use self::backlog::Backlog;
@@ -154,6 +155,8 @@ pub struct Fetcher {
     backlog: Backlog,
     pollers: Pollers,
     outbox: Outbox,
+    /// The records of pending responses count in it.
+    budget: Budget,
 }
 
 /// The actions that the caller has not taken yet.
@@ -188,7 +191,13 @@ impl Fetcher {
             backlog: Backlog::default(),
             pollers: Pollers::default(),
             outbox: Outbox::default(),
+            budget: Budget::new(u64::MAX),
         }
+    }
+
+    /// Counts the records of pending responses in `budget`. A response for which it has no room waits no longer.
+    pub fn set_budget(&mut self, budget: &Budget) {
+        self.budget = budget.clone();
     }
 
     /// Returns the next thing to do.

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::access::Access;
+use crate::buffers::ResponseBuffer;
 use crate::connection::{decode_response, encode_request, encode_request_as};
 use crate::hedge::first_success;
 use crate::{BoxError, REFRESH, codes};
@@ -321,7 +322,8 @@ impl Cluster {
         max_wait: Duration,
     ) -> Result<R::Response, BoxError> {
         let message = encode_request(version, request)?;
-        self.exchange::<R>(broker, version, &message, RESPONSE_TIMEOUT + max_wait, |_| true).await
+        let time_limit = RESPONSE_TIMEOUT + max_wait;
+        Ok(self.exchange::<R>(broker, version, &message, None, time_limit, |_| true).await?.0)
     }
 
     /// Asks the best broker that answers. The request must change nothing, because several brokers may get it.
@@ -335,17 +337,18 @@ impl Cluster {
         first_success(groups, ask).await
     }
 
-    /// Reads records, within the quota of `client_id`.
+    /// Reads records, within the quota of `client_id`. Returns the response and its length.
     pub(crate) async fn fetch(
         &self,
         broker: &str,
         request: &FetchRequest,
         client_id: Option<StrBytes>,
+        buffer: &ResponseBuffer,
         time_limit: Duration,
-    ) -> Result<FetchResponse, BoxError> {
+    ) -> Result<(FetchResponse, usize), BoxError> {
         let message = encode_request_as(FETCH_VERSION, request, client_id)?;
         // A broker does not listen to a connection while it throttles it.
-        self.exchange::<FetchRequest>(broker, FETCH_VERSION, &message, time_limit, |answer| {
+        self.exchange::<FetchRequest>(broker, FETCH_VERSION, &message, Some(buffer), time_limit, |answer| {
             answer.throttle_time_ms <= 0
         })
         .await
@@ -356,17 +359,19 @@ impl Cluster {
         broker: &str,
         version: i16,
         message: &[u8],
+        buffer: Option<&ResponseBuffer>,
         time_limit: Duration,
         is_reusable: fn(&R::Response) -> bool,
-    ) -> Result<R::Response, BoxError> {
+    ) -> Result<(R::Response, usize), BoxError> {
         let access = self.access();
-        let answer = timeout(time_limit, access.exchange(broker, message, &self.restarted)).await;
+        let answer = timeout(time_limit, access.exchange(broker, message, buffer, &self.restarted)).await;
         let (answer, connection) = answer.map_err(|_| "no answer in time")??;
+        let len = answer.len();
         let answer = decode_response::<R>(version, answer)?;
         if is_reusable(&answer) {
             access.keep(broker, connection);
         }
-        Ok(answer)
+        Ok((answer, len))
     }
 
     pub(crate) fn roster(&self) -> MutexGuard<'_, Roster> {

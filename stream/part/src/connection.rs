@@ -2,10 +2,13 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use kafka_protocol::messages::{
-    RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslHandshakeRequest,
+    RequestHeader, ResponseHeader, SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest,
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 use nix::libc;
@@ -24,6 +27,7 @@ use tokio::sync::oneshot;
 use tokio_util::either::Either;
 
 use crate::BoxError;
+use crate::buffers::ResponseBuffer;
 
 /// Bytes that a connection keeps for each direction, however long its messages are.
 const BUFFER: usize = 16 << 10;
@@ -81,19 +85,29 @@ impl Connection {
         version: i16,
         request: &R,
     ) -> Result<R::Response, BoxError> {
-        let answer = self.exchange(&encode_request(version, request)?, MAX_ANSWER).await?;
+        let answer = self.exchange(&encode_request(version, request)?, MAX_ANSWER, None).await?;
         decode_response::<R>(version, answer)
     }
 
     /// Sends a whole message, and returns the next one that comes. The connection is of no use after an error, or if this is cancelled.
-    pub(crate) async fn exchange(&mut self, message: &[u8], most: usize) -> io::Result<Bytes> {
+    pub(crate) async fn exchange(
+        &mut self,
+        message: &[u8],
+        most: usize,
+        buffer: Option<&ResponseBuffer>,
+    ) -> io::Result<Bytes> {
         self.writer.write_all(message).await?;
         self.writer.flush().await?;
-        read_response(&mut self.reader, most).await
+        read_response(&mut self.reader, most, buffer).await
     }
 
-    /// Proves to a broker who the node is.
-    pub(crate) async fn log_in(&mut self, login: &Login) -> Result<(), BoxError> {
+    /// Returns whether the broker has ended a connection that has no request in flight.
+    pub(crate) fn is_closed(&mut self) -> bool {
+        self.reader.fill_buf().now_or_never().is_some()
+    }
+
+    /// Proves to a broker who the node is. Returns the lifetime of the login, if it is limited (KIP-368).
+    pub(crate) async fn log_in(&mut self, login: &Login) -> Result<Option<Duration>, BoxError> {
         let name = StrBytes::from_static_str(login.mechanism.name());
         let handshake = self.ask(HANDSHAKE, &SaslHandshakeRequest::default().with_mechanism(name)).await?;
         if handshake.error_code != 0 {
@@ -106,28 +120,35 @@ impl Connection {
             .into());
         }
         if login.mechanism == Mechanism::Plain {
-            self.authenticate(login.plain()).await?;
-            return Ok(());
+            return Ok(lifetime(&self.authenticate(login.plain()).await?));
         }
         let mut nonce = [0; 18];
         SystemRandom::new().fill(&mut nonce).map_err(|_| "the system has no random numbers")?;
         let scram = login.scram(&nonce);
-        let (second, expected) = scram.second(&self.authenticate(scram.first()).await?)?;
-        if self.authenticate(second).await? != expected {
+        let challenge = self.authenticate(scram.first()).await?;
+        let (second, expected) = scram.second(&String::from_utf8_lossy(&challenge.auth_bytes))?;
+        let last = self.authenticate(second).await?;
+        if last.auth_bytes != expected {
             return Err("the broker's SCRAM signature is wrong, so it may be an impostor".into());
         }
-        Ok(())
+        Ok(lifetime(&last))
     }
 
-    async fn authenticate(&mut self, message: String) -> Result<String, BoxError> {
+    async fn authenticate(&mut self, message: String) -> Result<SaslAuthenticateResponse, BoxError> {
         let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
         let answer = self.ask(AUTHENTICATE, &request).await?;
         if answer.error_code != 0 {
             let text = answer.error_message.map_or_else(String::new, |text| format!(": {text}"));
             return Err(format!("the broker refuses the user in [kafka.sasl]{text}").into());
         }
-        Ok(String::from_utf8_lossy(&answer.auth_bytes).into_owned())
+        Ok(answer)
     }
+}
+
+/// Returns the lifetime of a login, from its last response.
+fn lifetime(response: &SaslAuthenticateResponse) -> Option<Duration> {
+    (response.session_lifetime_ms > 0)
+        .then(|| Duration::from_millis(response.session_lifetime_ms.unsigned_abs()))
 }
 
 /// A request of the node on a client's connection to its broker.
@@ -141,6 +162,8 @@ pub(crate) struct NodeReceiver {
     correlation_id: i32,
     has_begun: oneshot::Sender<()>,
     message: oneshot::Sender<Bytes>,
+    /// Counts a response with records.
+    pub(crate) buffer: Option<Arc<ResponseBuffer>>,
 }
 
 /// The response to a [`NodeRequest`]. Both channels close if the connection ends.
@@ -166,7 +189,8 @@ impl NodeRequest {
     pub(crate) fn encoded(message: Bytes, correlation_id: i32) -> (Self, NodeResponse) {
         let (begun_sender, has_begun) = oneshot::channel();
         let (message_sender, response) = oneshot::channel();
-        let receiver = NodeReceiver { correlation_id, has_begun: begun_sender, message: message_sender };
+        let receiver =
+            NodeReceiver { correlation_id, has_begun: begun_sender, message: message_sender, buffer: None };
         (Self { message, receiver }, NodeResponse { has_begun, message: response })
     }
 }
@@ -175,7 +199,7 @@ impl NodeReceiver {
     /// Reads the response, whose first bytes have arrived.
     pub(crate) async fn receive(self, broker: &mut Reader) -> Result<(), BoxError> {
         _ = self.has_begun.send(());
-        let message = read_response(broker, MAX_ANSWER).await?;
+        let message = read_response(broker, MAX_ANSWER, self.buffer.as_deref()).await?;
         if !message.starts_with(&self.correlation_id.to_be_bytes()) {
             return Err("the broker sent a response that does not match the node's request".into());
         }
@@ -184,9 +208,16 @@ impl NodeReceiver {
     }
 }
 
-/// Reads the next message, which is a response to the node of at most `most` bytes.
-async fn read_response(reader: &mut Reader, most: usize) -> io::Result<Bytes> {
+/// Reads the next message, which is a response to the node of at most `most` bytes. It stays in the socket until `buffer` admits it.
+async fn read_response(
+    reader: &mut Reader,
+    most: usize,
+    buffer: Option<&ResponseBuffer>,
+) -> io::Result<Bytes> {
     let len = reader.read_u32().await? as usize;
+    if let Some(buffer) = buffer {
+        buffer.admit(len).await;
+    }
     let mut response = reserve(len, most, RESERVED)?;
     let max_mark = if len > BUFFER { max_low_water_mark(reader)? } else { 1 };
     let mut current_mark = 1;
@@ -313,8 +344,6 @@ pub(crate) fn encode(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use kafka_protocol::messages::ShareFetchRequest;
     use tokio::net::{TcpListener, TcpStream};
 
@@ -359,7 +388,7 @@ mod tests {
         broker.write_u32(16 << 20).await.unwrap();
         broker.shutdown().await.unwrap();
         let mut connection = Connection::from(Stream::Plain(tcp));
-        assert!(read_response(&mut connection.reader, MAX_ANSWER).await.is_err());
+        assert!(read_response(&mut connection.reader, MAX_ANSWER, None).await.is_err());
         // Linux has clamped the window to the mark if it has had to enlarge the buffer for it.
         assert_eq!(socket.recv_buffer_size().unwrap(), size);
     }
@@ -383,7 +412,7 @@ mod tests {
                 }
             };
             let receive =
-                tokio::time::timeout(Duration::from_secs(20), connection.exchange(b"?", MAX_ANSWER));
+                tokio::time::timeout(Duration::from_secs(20), connection.exchange(b"?", MAX_ANSWER, None));
             assert!(tokio::join!(send, receive).1.unwrap().unwrap() == answer, "{len} in pieces of {piece}");
         }
     }

@@ -106,6 +106,21 @@ impl Fetcher {
         self.run(now);
     }
 
+    /// Returns the source for a [`FilterJob`](super::FilterJob) that has dropped it while it waited for memory.
+    ///
+    /// Returns `None` if the source is not cached. The job has then ended, and its cursors read the source again.
+    pub fn resume_filter(&mut self, id: RequestId, now: Instant) -> Option<Chunk> {
+        let filter = self.backlog.take_filter(id)?;
+        let source = self.cache.lookup(&filter.read.of_source());
+        if source.is_some() {
+            self.backlog.add_filter(id, filter);
+        } else {
+            filter.waiters.into_iter().for_each(|cursor| self.wake(cursor, None));
+            self.run(now);
+        }
+        source
+    }
+
     fn complete_backlog_request(
         &mut self,
         request: BacklogRequest,

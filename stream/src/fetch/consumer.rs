@@ -271,7 +271,10 @@ impl Consumer {
             && delivery.is_some()
         {
             let new_buffer = || PartitionBuffer::new(cursor.offset, cursor.max_bytes);
-            response.buffers.entry(key.clone()).or_insert_with(new_buffer).delivery = delivery;
+            let buffer = response.buffers.entry(key.clone()).or_insert_with(new_buffer);
+            if buffer.is_open() {
+                buffer.delivery = delivery;
+            }
         }
         self.awake.insert(key);
     }

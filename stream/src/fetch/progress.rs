@@ -32,6 +32,11 @@ impl Fetcher {
         }
         self.runnable.insert(id);
         self.run(now);
+        if let Some(response) = self.consumers.get_mut(&id).and_then(|consumer| consumer.response.as_mut())
+            && now >= response.begun + TICK
+        {
+            response.copy_records();
+        }
     }
 
     pub(super) fn wake(&mut self, (id, partition): CursorId, delivery: Option<Delivery>) {
@@ -45,7 +50,8 @@ impl Fetcher {
         for id in std::mem::take(&mut self.runnable) {
             let Some(mut consumer) = self.consumers.remove(&id) else { continue };
             if let Some(mut response) = consumer.response.take() {
-                let is_done = self.fill_response(&mut consumer, &mut response, now);
+                let is_done = self.fill_response(&mut consumer, &mut response, now)
+                    || !response.try_reserve(&self.budget);
                 consumer.response = Some(response);
                 if is_done
                     && let Some(response) = consumer.finish_response(&self.cache, &mut self.pollers, now)

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kafka_protocol::indexmap::IndexMap;
 use kafka_protocol::messages::fetch_response::{AbortedTransaction, FetchableTopicResponse, PartitionData};
 use kafka_protocol::messages::{FetchResponse, ProducerId};
+use node_budget::{Budget, PIECE_BYTES, Priority, Reservation};
 
 use super::cache::Watermarks;
 use super::pacing::Demand;
@@ -42,6 +43,8 @@ pub(super) struct PendingResponse {
     pub(super) totals: Totals,
     /// Whether a cursor has left cached records for later, so that other consumers get their turn.
     pub(super) has_yielded: bool,
+    /// Counts the records while the response waits.
+    reservation: Option<Reservation>,
 }
 
 /// Sums over all partitions of a [`PendingResponse`].
@@ -49,6 +52,8 @@ pub(super) struct PendingResponse {
 pub(super) struct Totals {
     /// The bytes that the response may still take.
     pub(super) free_bytes: u64,
+    /// The bytes that the response has taken.
+    taken_bytes: u64,
     /// The bytes that count for `fetch.min.bytes`. A full partition counts with its limit.
     available_bytes: u64,
     /// Whether the response has anything but the empty batches of views.
@@ -72,6 +77,7 @@ impl PendingResponse {
             buffers: IndexMap::new(),
             totals: Totals { free_bytes: max_bytes, ..Totals::default() },
             has_yielded: false,
+            reservation: None,
         }
     }
 
@@ -86,6 +92,30 @@ impl PendingResponse {
     /// Returns whether the response waits for a backlog request or a filter job even if it is due.
     pub(super) fn awaits_a_read(&self) -> bool {
         self.totals.required > 0 || (self.totals.required_if_empty > 0 && !self.totals.has_records)
+    }
+
+    /// Counts the records so far in `budget`, unless they are few. Returns `false` if it has no room for them.
+    pub(super) fn try_reserve(&mut self, budget: &Budget) -> bool {
+        if self.totals.taken_bytes <= PIECE_BYTES as u64 {
+            return true;
+        }
+        let missing = self.totals.taken_bytes - self.reservation.as_ref().map_or(0, Reservation::bytes);
+        let Some(mut reservation) = budget.try_reserve(missing, Priority::Transfer) else { return false };
+        if let Some(earlier) = self.reservation.take() {
+            reservation.merge(earlier);
+        }
+        self.reservation = Some(reservation);
+        true
+    }
+
+    /// Copies the records so far. A slice would keep its whole range in memory, even after the cache has evicted that.
+    pub(super) fn copy_records(&mut self) {
+        for buffer in self.buffers.values_mut() {
+            for chunk in buffer.chunks.iter_mut().skip(buffer.copied_chunks) {
+                chunk.batches = Bytes::copy_from_slice(&chunk.batches);
+            }
+            buffer.copied_chunks = buffer.chunks.len();
+        }
     }
 
     /// Moves the deadline to `latest`, unless it is earlier.
@@ -106,6 +136,8 @@ pub(super) struct PartitionBuffer {
     /// The consumer's limit for the partition.
     max_bytes: u64,
     chunks: Vec<Chunk>,
+    /// The number of chunks, from the first one on, that share no memory with the cache.
+    copied_chunks: usize,
     bytes: u64,
     pub(super) error_code: i16,
     /// Whether the error is that of a read. Other errors come from the rights or the metadata.
@@ -127,6 +159,7 @@ impl PartitionBuffer {
             next_offset: offset,
             max_bytes,
             chunks: Vec::new(),
+            copied_chunks: 0,
             bytes: 0,
             error_code: 0,
             has_failed: false,
@@ -155,6 +188,7 @@ impl PartitionBuffer {
             return self.close(totals);
         }
         totals.free_bytes = totals.free_bytes.saturating_sub(chunk.kept.bytes);
+        totals.taken_bytes += chunk.kept.bytes;
         totals.available_bytes += chunk.kept.bytes;
         totals.has_records |= chunk.kept.records > 0 || self.log.is_some_and(|log| log.view == 0);
         self.bytes += chunk.kept.bytes;

@@ -119,7 +119,7 @@ impl Router {
         let rack = if role == Role::Fallback { StrBytes::new() } else { self.rack.clone() };
         let route = Route { server: Server::Broker(address), role, committed, view: 0, rack };
         let max_bytes = if view == 0 { read.max_bytes } else { read.max_bytes.max(MIN_SOURCE_BYTES) };
-        (route, Read { log: Log { view: 0, ..read.log }, max_bytes, stops_at_errors: false, ..read.clone() })
+        (route, Read { max_bytes, ..read.of_source() })
     }
 
     fn choose_broker(&self, read: &Read, leader: &Leader<'_>) -> (Arc<str>, Role) {

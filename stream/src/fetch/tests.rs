@@ -6,12 +6,13 @@
 //! | `client`, `oracle` | a consumer, and the checks of each response that it gets |
 //! | `world`, `shell` | the clock and the network, and the code that calls the fetchers of two nodes |
 //! | `simulation` | random clients and faults |
-//! | `backlogs`, `long_polls`, `sessions`, `rights` | single scenarios, which count requests and bytes |
+//! | `backlogs`, `long_polls`, `memory`, `sessions`, `rights` | single scenarios, which count requests and bytes |
 
 mod backlogs;
 mod client;
 mod cluster;
 mod long_polls;
+mod memory;
 mod oracle;
 mod partition;
 mod rights;

@@ -42,6 +42,11 @@ impl Read {
         (self.log, self.offset)
     }
 
+    /// Returns the same read without its view.
+    pub(super) fn of_source(&self) -> Self {
+        Self { log: Log { view: 0, ..self.log }, stops_at_errors: false, ..self.clone() }
+    }
+
     pub(super) fn at(&self, offset: i64) -> Self {
         Self { offset, ..self.clone() }
     }
@@ -118,8 +123,10 @@ pub(super) struct PartitionReply {
 }
 
 impl UpstreamResponse {
-    /// Converts a message. A peer's `filtered` has an item for each partition: the records that it has looked at, and the failures.
-    pub fn new(message: FetchResponse, filtered: Vec<(Amount, Failures)>) -> Self {
+    /// Converts a message that was decoded from a buffer of `buffer_bytes`.
+    ///
+    /// A peer's `filtered` has an item for each partition: the records that it has looked at, and the failures.
+    pub fn new(message: FetchResponse, buffer_bytes: usize, filtered: Vec<(Amount, Failures)>) -> Self {
         let all = message.responses.iter().flat_map(|topic| &topic.partitions);
         let record_bytes = all.map(|data| data.records.as_ref().map_or(0, Bytes::len)).sum();
         let mut filtered = filtered.into_iter();
@@ -128,7 +135,7 @@ impl UpstreamResponse {
             let key = TopicKey::of(&topic.topic, topic.topic_id);
             for data in topic.partitions {
                 let partition = (key.clone(), data.partition_index);
-                partitions.push((partition, PartitionReply::new(data, filtered.next(), record_bytes)));
+                partitions.push((partition, PartitionReply::new(data, filtered.next(), buffer_bytes)));
             }
         }
         Self {
@@ -142,7 +149,7 @@ impl UpstreamResponse {
 }
 
 impl PartitionReply {
-    fn new(data: PartitionData, filtered: Option<(Amount, Failures)>, response_bytes: usize) -> Self {
+    fn new(data: PartitionData, filtered: Option<(Amount, Failures)>, buffer_bytes: usize) -> Self {
         let watermarks = Watermarks::of(&data);
         let records = data.records.unwrap_or_default();
         let mut kept = Amount::default();
@@ -152,8 +159,8 @@ impl PartitionReply {
             next = batch.next_offset();
         }
         let len = kept.bytes as usize;
-        // A slice of a response would keep all of it in memory.
-        let batches = if len * 2 > response_bytes {
+        // A slice keeps the whole buffer in memory, but counts only with its own length.
+        let batches = if len >= buffer_bytes - buffer_bytes / 8 {
             records.slice(..len)
         } else {
             Bytes::copy_from_slice(&records[..len])
@@ -196,4 +203,40 @@ pub(super) fn wire_bytes(bytes: u64) -> i32 {
 /// Returns a duration as a message has it, rounded up.
 pub(super) fn wire_millis(duration: Duration) -> i32 {
     duration.as_micros().div_ceil(1000).try_into().unwrap_or(i32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::fetch_response::FetchableTopicResponse;
+    use kafka_protocol::protocol::{Decodable as _, Encodable as _};
+
+    use super::*;
+    use crate::batch::gap_before;
+
+    /// Returns whether the records of the first partition keep the buffer of their response alive.
+    fn keeps_buffer(records: Vec<u8>, empty_partitions: usize) -> bool {
+        let mut partitions = vec![PartitionData::default(); 1 + empty_partitions];
+        partitions[0].records = Some(records.into());
+        let topic = FetchableTopicResponse::default().with_partitions(partitions);
+        let mut buffer = Vec::new();
+        FetchResponse::default().with_responses(vec![topic]).encode(&mut buffer, 13).unwrap();
+        let buffer = Bytes::from(buffer);
+        let message = FetchResponse::decode(&mut buffer.clone(), 13).unwrap();
+        let response = UpstreamResponse::new(message, buffer.len(), Vec::new());
+        assert!(!response.partitions[0].1.chunk.batches.is_empty());
+        !buffer.is_unique()
+    }
+
+    #[test]
+    fn records_share_the_buffer_of_a_response_only_if_they_fill_it() {
+        let batch = gap_before(1);
+        assert!(keeps_buffer(batch.repeat(100), 0));
+        // Without a fetch session, a response lists all partitions.
+        assert!(!keeps_buffer(batch.to_vec(), 1500));
+        // A broker cuts the last batch off at the limit of the request.
+        let mut cut_off = batch.repeat(2);
+        cut_off.truncate(batch.len() * 7 / 4);
+        assert!(!keeps_buffer(cut_off, 0));
+        assert!(!keeps_buffer(batch.repeat(100), 50));
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse};
-use node_budget::{PIECE_BYTES, Permit, guarded};
+use node_budget::{Permit, guarded};
 use stream::fetch::{GAP_DELAY, Response, ResponseLimits, TopicKey};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -38,38 +38,33 @@ impl Requests {
             }
         };
         drop(request);
-        let mut limits = reads.response_limits();
-        let mut permit = None;
-        // A response that finds no room in the node's buffers is dropped, and made anew once there is room.
-        let (message, permit) = loop {
-            let topics = reads.client_topics(self.permitted_topics(&keys).await?);
+        let mut attempts = reads.unsent.attempts();
+        let message = loop {
+            let permitted = attempts.run(pin!(self.permitted_topics(&keys))).await?;
+            let topics = reads.client_topics(permitted);
             let deadline = Instant::now() + max_wait;
-            let response = self.wait_for_response(&keys, &topics, limits).await?;
+            let limits = attempts.limits;
+            let response = attempts.run(pin!(self.wait_for_response(&keys, &topics, limits))).await?;
             if response.is_single_plain_gap() && limits.may_wait {
                 sleep_until(deadline + GAP_DELAY).await;
             }
             let (response, usages) = response.into_message();
             let message = encode(head, &response)?;
             drop(response);
-            let len = message.len() as u64;
-            let is_small = message.len() <= PIECE_BYTES;
-            permit = if is_small { None } else { reads.unsent.try_acquire(len).or(permit) };
-            if is_small || permit.is_some() {
+            let len = message.len();
+            if attempts.try_count(len) {
                 reads.count(&topics, &usages);
                 // The node reached no leader, or a view has stopped. Other codes refuse the request.
                 if usages.iter().any(|usage| matches!(usage.error_code, codes::NOT_LEADER | codes::UNKNOWN)) {
                     self.in_flight.fail_newest();
                 }
-                break (message, permit);
+                break message;
             }
             drop(message);
-            permit = Some(reads.unsent.acquire(len).await);
-            // The next response must fit the permit, and must not keep it while it waits for records.
-            limits =
-                ResponseLimits { max_bytes: len.min(reads.response_limits().max_bytes), may_wait: false };
+            attempts.wait_for_room(len).await;
         };
         reads.fetches.with_fetcher(|fetcher, _| fetcher.end_request(consumer));
-        self.reply_with_permit(message, permit).await
+        self.reply_with_permit(message, attempts.permit).await
     }
 
     /// Waits for the fetcher's response. Meanwhile, it sends the client's backlog requests and renews its rights.

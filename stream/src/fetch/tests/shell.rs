@@ -263,6 +263,7 @@ impl World {
                 world.exchanges[index].response = Some(response.clone());
                 UpstreamResponse::new(
                     response,
+                    0,
                     usages.into_iter().map(|usage| (usage.source, usage.failures)).collect(),
                 )
             });
