@@ -232,7 +232,7 @@ fn rebuild<E>(
             batch.next_offset().checked_sub(first).is_some_and(|len| (1..=i32::MAX.into()).contains(&len))
         };
         // A gap has only one epoch, so that it stays right if `before` cuts it. Clients validate their positions with it.
-        let epoch = batch.gap_epoch();
+        let epoch = batch.leader_epoch();
         let (place, first, _) = gap
             .filter(|(_, first, earlier)| *earlier == epoch && fits(*first))
             .unwrap_or((out.len(), batch.base_offset(), epoch));
@@ -249,10 +249,10 @@ fn rebuild<E>(
     Ok(Filtered { batches, kept, unreadable, consumed, excess })
 }
 
-/// Returns an empty batch that tells a client to go on at the offset `next`.
-pub fn gap_before(next: i64) -> Bytes {
+/// Returns an empty batch that tells a client to go on at the offset `next`, and to validate that position with the leader epoch `epoch`.
+pub fn gap_before((next, epoch): (i64, i32)) -> Bytes {
     let mut out = BytesMut::new();
-    Plain::at(next.saturating_sub(1)).write(0, &[], &mut out);
+    Plain { epoch, ..Plain::at(next.saturating_sub(1)) }.write(0, &[], &mut out);
     out.freeze()
 }
 
@@ -344,6 +344,11 @@ impl<'a> Batch<'a> {
     pub fn next_offset(self) -> i64 {
         let last_delta = if self.is_legacy() { 0 } else { i32::from_be_bytes(self.field(23)) };
         self.base_offset().saturating_add(last_delta.into()).saturating_add(1)
+    }
+
+    /// Returns the epoch of the leader that has written the batch; -1 for a message of an older format.
+    pub fn leader_epoch(self) -> i32 {
+        if self.is_legacy() { -1 } else { i32::from_be_bytes(self.field(12)) }
     }
 
     /// Returns the id of the producer; -1 without one.
@@ -483,16 +488,11 @@ impl<'a> Batch<'a> {
     /// Appends an empty batch from the offset `first` to the end of this one. It belongs to no producer.
     fn write_gap(self, first: i64, out: &mut BytesMut) {
         let last_delta = self.next_offset().saturating_sub(first).saturating_sub(1) as i32;
-        let mut gap = Plain { last_delta, epoch: self.gap_epoch(), ..Plain::at(first) };
+        let mut gap = Plain { last_delta, epoch: self.leader_epoch(), ..Plain::at(first) };
         if !self.is_legacy() {
             (gap.attributes, gap.timestamps) = (self.attributes() & APPEND_TIME, self.timestamps());
         }
         gap.write(0, &[], out);
-    }
-
-    /// Returns the leader epoch for an empty batch that replaces this one; -1 for a message of an older format.
-    fn gap_epoch(self) -> i32 {
-        if self.is_legacy() { -1 } else { i32::from_be_bytes(self.field(12)) }
     }
 
     #[inline]

@@ -11,6 +11,13 @@
 //!
 //! A cursor that waits at a subscription costs nothing until its partition has news.
 //!
+//! No consumer is answered from an older history than it could know:
+//!
+//! - A partition is refused if the consumer names another topic id or leader epoch than the node has.
+//! - A consumer gets nothing of a partition until its leader has answered a request that is newer than the consumer.
+//! - The last cached records of a log are served only beside a subscription, or after a read at the end. So a lag of 0 is true.
+//! - The records of a compacted topic expire well before its tombstones.
+//!
 //! | module | contents |
 //! |---|---|
 //! | `consumer` | the cursors of a consumer, and the server's side of its fetch session |
@@ -69,6 +76,7 @@ pub use self::upstream::{
 use crate::codes;
 use crate::metadata::Metadata;
 use crate::ranges::Log;
+use crate::tails::Position;
 
 /// Maximum number of partitions in the fetch sessions of all consumers. Further consumers must list all their partitions in each request.
 const MAX_SESSION_PARTITIONS: usize = 500_000;
@@ -107,6 +115,8 @@ pub struct Subject {
 pub struct ViewInfo {
     /// Differs between views that show different records. It is never 0.
     pub id: u64,
+    /// The id of the source to which the consumer's offsets belong.
+    pub source_id: u128,
     /// Whether the view ends at a record that it cannot evaluate.
     pub stops_at_errors: bool,
 }
@@ -129,7 +139,7 @@ pub enum Action {
 pub enum RefreshReason {
     /// A partition has no leader, or its leader does not serve it.
     LeaderFailed,
-    /// A consumer knows a higher leader epoch, or more partitions.
+    /// A consumer knows a higher leader epoch, more partitions, or another topic id.
     ConsumerIsAhead,
 }
 
@@ -342,14 +352,21 @@ impl Fetcher {
         self.cache.clear();
     }
 
+    /// Sets `delete.retention.ms` by the ids of topics. It is `None` for a topic that is not compacted.
+    ///
+    /// The records of a topic that is not listed are served only briefly, because it may be compacted.
+    pub fn set_tombstone_retentions(&mut self, retentions: HashMap<u128, Option<Duration>>) {
+        self.cache.set_tombstone_retentions(retentions);
+    }
+
     /// Returns the bytes of the cached records.
     pub fn cached_bytes(&self) -> u64 {
         self.cache.bytes()
     }
 
-    /// Returns a higher offset at which a view has the same next record as at `offset`, if one is known.
-    pub fn skip_unmatched(&self, log: Log, offset: i64) -> Option<i64> {
-        self.cache.skip_unmatched(log, offset)
+    /// Returns a later position at which a view has the same next record as at `position`, if one is known.
+    pub fn skip_unmatched(&self, log: Log, position: Position) -> Option<Position> {
+        self.cache.skip_unmatched(log, position)
     }
 
     /// Returns the addresses of the brokers that keep refusing fetch sessions.

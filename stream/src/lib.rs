@@ -9,6 +9,7 @@
 //! | [`predicate`] | which records a view shows, and which datagrams a filter keeps, in the Common Expression Language |
 //! | [`schema`] | values in Avro and Protobuf |
 //! | [`tails`] | the offsets behind the last match of a view |
+//! | [`view_topics`] | the life of a source to which the topic of a view belongs |
 //! | [`shares`] | the share of its source's bytes that a view keeps |
 //! | [`committed`] | offsets of views, in a form for which brokers see no lag |
 //! | [`hosts`] | Kafka's access rules for hosts |
@@ -39,6 +40,7 @@ pub mod schema;
 pub mod shares;
 pub mod syslog;
 pub mod tails;
+pub mod view_topics;
 
 pub use batch::{Batch, Record, batches};
 pub use predicate::Predicate;

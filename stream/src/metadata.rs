@@ -110,6 +110,11 @@ impl Metadata {
         self.topics.insert(name, topic);
     }
 
+    /// Returns the id of the topic with this name.
+    pub fn topic_id(&self, name: &str) -> Option<u128> {
+        Some(self.topics.get(name)?.topic_id.as_u128())
+    }
+
     /// Returns the name of the topic with this id.
     pub fn topic_name(&self, id: u128) -> Option<&str> {
         let name = self.names.get(&id)?;
@@ -189,7 +194,7 @@ impl Metadata {
     }
 
     /// Returns whether each topic of `other` is here too, with the same id.
-    fn has_topics_of(&self, other: &Self) -> bool {
+    pub fn has_topics_of(&self, other: &Self) -> bool {
         let is_here = |(name, topic): (&String, &MetadataResponseTopic)| {
             self.topics.get(name).is_some_and(|own| own.topic_id == topic.topic_id)
         };

@@ -5,14 +5,14 @@
 
 mod isolation;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::AddAssign;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::batch::batches;
+use crate::batch::{Record, batches, filter};
 
 /// Memory for a range besides its records.
 const OVERHEAD: u64 = 256;
@@ -105,6 +105,20 @@ impl Chunk {
         self
     }
 
+    /// Returns the chunk without the records before `offset`, which must be in its first batch.
+    #[must_use]
+    pub fn without_records_before(self, offset: i64) -> Self {
+        let Some(first) = batches(&self.batches).next() else { return self };
+        if first.base_offset() >= offset || first.records() == 0 {
+            return self;
+        }
+        let cut =
+            filter(&self.batches.slice(..first.byte_len()), &|record: Record<'_>| record.offset >= offset);
+        let batches = Bytes::from([&cut.batches, &self.batches[first.byte_len()..]].concat());
+        let records = (self.kept.records + cut.kept as u64).saturating_sub(first.records() as u64);
+        Self { kept: Amount { records, bytes: batches.len() as u64 }, batches, ..self }
+    }
+
     /// Returns the first batches that fit into `most` bytes, and at least one.
     #[must_use]
     pub fn up_to(mut self, most: u64) -> Self {
@@ -164,19 +178,32 @@ impl Ranges {
         Self { capacity, bytes: 0, entries: BTreeMap::new(), order: VecDeque::new() }
     }
 
-    /// Returns the range with this offset, from there on.
-    pub fn get(&self, log: Log, offset: i64) -> Option<Chunk> {
-        Some(self.range_with(log, offset)?.clone().from(offset))
+    /// Returns the range with this offset, from there on, unless it was stored before `oldest`.
+    pub fn get(&self, log: Log, offset: i64, oldest: Instant) -> Option<Chunk> {
+        let (_, entry) = self.range_with(log, offset)?;
+        (entry.since >= oldest).then(|| entry.chunk.clone().from(offset))
     }
 
-    fn range_with(&self, log: Log, offset: i64) -> Option<&Chunk> {
+    /// Returns the range with this offset, and its first offset.
+    fn range_with(&self, log: Log, offset: i64) -> Option<(i64, &Entry)> {
         let (key, entry) = self.entries.range(..=(log, offset)).next_back()?;
-        (key.0 == log && offset < entry.chunk.next).then_some(&entry.chunk)
+        (key.0 == log && offset < entry.chunk.next).then_some((key.1, entry))
+    }
+
+    /// Removes the ranges with this offset that were stored before `oldest`, so that a new one is not taken for a part of them.
+    pub fn remove_outdated(&mut self, log: Log, offset: i64, oldest: Instant) {
+        while let Some((first, entry)) = self.range_with(log, offset)
+            && entry.since < oldest
+        {
+            self.bytes -= weight(&entry.chunk);
+            self.entries.remove(&(log, first));
+        }
     }
 
     /// Keeps a range that begins at `offset`, unless it is larger than all the room, or lies within another range.
     pub fn insert(&mut self, log: Log, offset: i64, chunk: Chunk, now: Instant) {
-        let is_covered = self.range_with(log, offset).is_some_and(|other| other.next >= chunk.next);
+        let is_covered =
+            self.range_with(log, offset).is_some_and(|(_, other)| other.chunk.next >= chunk.next);
         if is_covered || chunk.next <= offset || weight(&chunk) > self.capacity {
             return;
         }
@@ -202,7 +229,9 @@ impl Ranges {
             *bytes -= if stays { 0 } else { weight(&entry.chunk) };
             stays
         });
-        order.retain(|key| entries.contains_key(key));
+        // A key that was removed and stored again is listed twice.
+        let mut listed = HashSet::new();
+        order.retain(|key| entries.contains_key(key) && listed.insert(*key));
     }
 
     /// Returns the bytes that the ranges take.
@@ -222,6 +251,10 @@ mod tests {
 
     const LOG: Log = Log { topic: 1, partition: 0, epoch: 0, committed: true, view: 0 };
 
+    pub(super) fn long_ago() -> Instant {
+        Instant::now() - std::time::Duration::from_secs(3600)
+    }
+
     fn chunk(parts: &[Bytes], aborted: &[(i64, i64)]) -> Chunk {
         let batches: Bytes = parts.concat().into();
         let next = super::batches(&batches).last().unwrap().next_offset();
@@ -235,13 +268,13 @@ mod tests {
         let first =
             |found: Option<Chunk>| super::batches(&found?.batches).next().map(|batch| batch.base_offset());
         assert_eq!(
-            [9, 10, 11, 12, 13].map(|offset| first(ranges.get(LOG, offset))),
+            [9, 10, 11, 12, 13].map(|offset| first(ranges.get(LOG, offset, long_ago()))),
             [None, Some(10), Some(10), Some(12), None]
         );
         let other = Log { epoch: 1, ..LOG };
-        assert_eq!(ranges.get(other, 11), None);
+        assert_eq!(ranges.get(other, 11, long_ago()), None);
         ranges.retain(|_, next, _| next > 13);
-        assert_eq!((ranges.get(LOG, 11), ranges.bytes()), (None, 0));
+        assert_eq!((ranges.get(LOG, 11, long_ago()), ranges.bytes()), (None, 0));
     }
 
     #[test]
@@ -269,7 +302,8 @@ mod tests {
         for offset in 0..50 {
             let large = chunk(&[batch(offset, &["x".repeat(700).as_str()])], &[]);
             ranges.insert(LOG, offset, large, Instant::now());
-            let cached: Vec<_> = (0..50).filter(|offset| ranges.get(LOG, *offset).is_some()).collect();
+            let cached: Vec<_> =
+                (0..50).filter(|offset| ranges.get(LOG, *offset, long_ago()).is_some()).collect();
             assert_eq!(cached, Vec::from_iter((offset - 2).max(0)..=offset));
         }
     }
@@ -284,7 +318,7 @@ mod tests {
                 ranges.insert(LOG, offset, chunk.clone(), Instant::now());
             }
             assert_eq!(
-                (ranges.get(LOG, 2).map(|chunk| chunk.next), ranges.bytes()),
+                (ranges.get(LOG, 2, long_ago()).map(|chunk| chunk.next), ranges.bytes()),
                 (Some(3), weight(&long))
             );
         }

@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Decodable as _;
 
 use crate::codes::{INVALID_TOPIC, NOT_LEADER, TOPIC_REFUSED};
-use crate::topics::{POLICY, TOPIC};
+use crate::topics::settings::{POLICY, TOPIC};
 use crate::view::{ByTopic, Policy, Views};
 
 /// Requests whose responses are changed.

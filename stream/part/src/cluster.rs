@@ -55,6 +55,8 @@ pub(crate) struct Cluster {
     requested_refresh: watch::Sender<Option<RefreshReason>>,
     /// When the last lookup began, and its scope. Held during a lookup.
     last_lookup: tokio::sync::Mutex<Option<(Instant, Scope)>>,
+    /// Changes when the metadata has a new topic, or one with another id.
+    topic_changes: watch::Sender<()>,
     /// Notified when a broker may have restarted.
     pub(crate) restarted: Notify,
 }
@@ -78,6 +80,7 @@ impl Cluster {
             have_brokers_changed: AtomicBool::new(false),
             requested_refresh: watch::Sender::default(),
             last_lookup: tokio::sync::Mutex::default(),
+            topic_changes: watch::Sender::default(),
             restarted: Notify::new(),
         }
     }
@@ -134,10 +137,15 @@ impl Cluster {
         }
     }
 
+    /// Returns the minimum time between two periodic lookups.
+    pub(crate) fn refresh_interval(&self) -> Duration {
+        let partitions: usize = self.metadata().topics.values().map(|topic| topic.partitions.len()).sum();
+        MAX_REFRESH_INTERVAL.min(REFRESH * (partitions / PARTITIONS_PER_REFRESH) as u32)
+    }
+
     /// Refreshes the metadata, unless it has many partitions, is recent, and the brokers have not changed. Call this every [`REFRESH`].
     pub(crate) async fn refresh_if_due(&self) -> Result<(), BoxError> {
-        let partitions: usize = self.metadata().topics.values().map(|topic| topic.partitions.len()).sum();
-        let interval = MAX_REFRESH_INTERVAL.min(REFRESH * (partitions / PARTITIONS_PER_REFRESH) as u32);
+        let interval = self.refresh_interval();
         let is_recent = self.last_lookup.lock().await.is_some_and(|(begun, _)| begun.elapsed() < interval);
         if !self.have_brokers_changed.swap(false, Ordering::Relaxed) && is_recent {
             return Ok(());
@@ -158,10 +166,7 @@ impl Cluster {
         }
         let begun = Instant::now();
         let names = self.remove_unused_topics();
-        let topic = |name: &String| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
-        let topics = names.iter().map(topic).collect();
-        let request =
-            MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
+        let request = metadata_request(names.iter().map(String::as_str));
         self.learn(self.look_up(scope, &request).await?, &names);
         *last_lookup = Some((begun, scope));
         Ok(())
@@ -240,11 +245,20 @@ impl Cluster {
         }
         drop(followed);
         let mut known = self.known.lock();
+        let has_new_topics = !known.has_topics_of(&metadata);
         *known = Arc::new(metadata);
+        if has_new_topics {
+            self.topic_changes.send_replace(());
+        }
         let roster = self.roster();
         let mut expelled = roster.ranked();
         expelled.retain(|address| roster.standing(address).is_stale() && !known.lists(address));
         self.expelled.send_if_modified(|old| std::mem::replace(old, expelled) != *old);
+    }
+
+    /// Returns a receiver that wakes when the metadata has a new topic, or one with another id.
+    pub(crate) fn topic_changes(&self) -> watch::Receiver<()> {
+        self.topic_changes.subscribe()
     }
 
     /// Waits until the cluster has dropped a broker that still answers.
@@ -382,6 +396,13 @@ impl Cluster {
     pub(crate) fn metadata(&self) -> Arc<Metadata> {
         Arc::clone(&self.known.lock())
     }
+}
+
+/// Returns a request for the metadata of some topics, which creates none of them.
+pub(crate) fn metadata_request<'t>(topics: impl IntoIterator<Item = &'t str>) -> MetadataRequest {
+    let topic = |name| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+    let topics = topics.into_iter().map(topic).collect();
+    MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false)
 }
 
 /// Returns the name of a topic as messages have it.

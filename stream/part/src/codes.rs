@@ -5,7 +5,6 @@ pub(crate) use stream::codes::*;
 
 use crate::BoxError;
 
-pub(crate) const LEADER_NOT_AVAILABLE: i16 = 5;
 pub(crate) const TOO_LARGE: i16 = 10;
 /// Producers do not try again.
 pub(crate) const INVALID_TOPIC: i16 = 17;
@@ -18,6 +17,8 @@ pub(crate) const TOPIC_EXISTS: i16 = 36;
 pub(crate) const INVALID_REQUEST: i16 = 42;
 pub(crate) const SECURITY_DISABLED: i16 = 54;
 pub(crate) const MEMBER_ID_REQUIRED: i16 = 79;
+/// `UNSTABLE_OFFSET_COMMIT`. The client asks for its committed offset again.
+pub(crate) const UNSTABLE_OFFSET: i16 = 88;
 /// The client opens a new share session, and lists all its partitions.
 pub(crate) const SHARE_SESSION_NOT_FOUND: i16 = 122;
 

@@ -1,15 +1,21 @@
 //! Committed offsets of views: a group that has read all matches shows no lag.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use kafka_protocol::messages::{
     ApiKey, OffsetCommitRequest, OffsetFetchResponse, RequestHeader, TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::{Decodable as _, StrBytes};
 use stream::committed;
+use stream::metadata::Metadata;
+use stream::view_topics::Lifetime;
 
+use crate::cluster::{Cluster, METADATA, metadata_request};
+use crate::codes::UNSTABLE_OFFSET;
 use crate::connection::encode;
 use crate::reads::Reads;
-use crate::view::Views;
+use crate::view::{ByTopic, View, Views};
 
 /// Requests that commit offsets.
 pub(crate) const REQUESTS: [ApiKey; 2] = [ApiKey::OffsetCommit, ApiKey::TxnOffsetCommit];
@@ -49,35 +55,84 @@ pub(crate) fn pack(key: ApiKey, version: i16, mut request: Bytes, views: &Views)
     encode(&header, header_version, &commit, version).ok()
 }
 
+/// The committed offset of one partition of a view, in a response of any version.
+struct Commit<'r> {
+    view: &'r View,
+    partition: i32,
+    offset: &'r mut i64,
+    epoch: &'r mut i32,
+    metadata: &'r mut Option<StrBytes>,
+    error_code: &'r mut i16,
+}
+
 /// Unpacks each offset in a view. Raises it to the end of what was filtered, if no record in between matches.
-pub(crate) fn show(response: &mut OffsetFetchResponse, reads: &Reads) {
-    let (views, fetches) = (reads.views.served(), &reads.fetches);
-    let show = |topic: &str,
-                partition: i32,
-                (offset, epoch, metadata): (&mut i64, &mut i32, &mut Option<StrBytes>)| {
-        let Some(view) = views.get(topic) else { return };
+///
+/// Withholds an offset that may belong to an earlier source. The client asks again, and by then the view's topic has been replaced.
+pub(crate) async fn show(response: &mut OffsetFetchResponse, reads: &Reads) {
+    let views = reads.views.served();
+    let cluster = &reads.fetches.cluster;
+    let commits = commits_of_views(response, &views, &cluster.metadata());
+    confirm_sources(cluster, commits.iter().map(|commit| commit.view.source.as_str()).collect()).await;
+    let known = cluster.metadata();
+    for Commit { view, partition, offset, epoch, metadata, error_code } in commits {
+        let Lifetime::Current(_) = reads.views.lifetime(view, &known) else {
+            *offset = -1;
+            *error_code = UNSTABLE_OFFSET;
+            continue;
+        };
         if let Some((real, own)) = metadata.as_deref().and_then(|text| committed::unpack(*offset, text)) {
             (*offset, *metadata) = (real, Some(own.to_owned().into()));
         }
-        if let Some(higher) = fetches.skip_unmatched(view, partition, *offset) {
-            // The committed epoch may have ended before the new offset, which clients would take for a truncated log.
-            (*offset, *epoch) = (higher, -1);
+        if let Some(later) = reads.fetches.skip_unmatched(view, partition, (*offset, *epoch)) {
+            (*offset, *epoch) = later;
         }
+    }
+}
+
+/// Refreshes the metadata if a broker has other ids for the sources. A group may start right after its source was created again.
+async fn confirm_sources(cluster: &Cluster, sources: BTreeSet<&str>) {
+    if sources.is_empty() {
+        return;
+    }
+    let Ok(response) = cluster.ask_any(METADATA, &metadata_request(sources.iter().copied())).await else {
+        return;
     };
+    let latest = Metadata::from(response);
+    let known = cluster.metadata();
+    if sources.iter().any(|source| latest.topic_id(source) != known.topic_id(source)) {
+        _ = cluster.refresh().await;
+    }
+}
+
+fn commits_of_views<'r>(
+    response: &'r mut OffsetFetchResponse,
+    views: &'r ByTopic,
+    known: &Metadata,
+) -> Vec<Commit<'r>> {
+    // The partitions have another type from version 8 on, with the same fields.
+    macro_rules! commit {
+        ($view:expr, $one:expr) => {
+            Commit {
+                view: $view,
+                partition: $one.partition_index,
+                offset: &mut $one.committed_offset,
+                epoch: &mut $one.committed_leader_epoch,
+                metadata: &mut $one.metadata,
+                error_code: &mut $one.error_code,
+            }
+        };
+    }
+    let mut commits = Vec::new();
     for topic in &mut response.topics {
-        for one in &mut topic.partitions {
-            let commit = (&mut one.committed_offset, &mut one.committed_leader_epoch, &mut one.metadata);
-            show(&topic.name, one.partition_index, commit);
-        }
+        let Some(view) = views.get(topic.name.as_str()) else { continue };
+        commits.extend(topic.partitions.iter_mut().map(|one| commit!(view, one)));
     }
-    // Answers have several groups from version 8 on.
     for topic in response.groups.iter_mut().flat_map(|group| &mut group.topics) {
-        // From version 10 on, they have the id of a topic in place of its name.
-        let by_id = fetches.cluster.topic_name(topic.topic_id.as_u128());
-        let name = by_id.as_deref().filter(|_| topic.name.is_empty()).unwrap_or(&topic.name);
-        for one in &mut topic.partitions {
-            let commit = (&mut one.committed_offset, &mut one.committed_leader_epoch, &mut one.metadata);
-            show(name, one.partition_index, commit);
-        }
+        // From version 10 on, a response has the id of a topic in place of its name.
+        let name = known.topic_name(topic.topic_id.as_u128()).unwrap_or(&topic.name);
+        let Some(view) = views.get(name) else { continue };
+        commits.extend(topic.partitions.iter_mut().map(|one| commit!(view, one)));
     }
+    commits.retain(|commit| *commit.offset >= 0);
+    commits
 }

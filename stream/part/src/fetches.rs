@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use node_budget::Budget;
 use parking_lot::Mutex;
 use stream::fetch::{Action, ConsumerId, Fetcher, Response, ResponseLimits, Subject, TopicKey, ViewInfo};
+use stream::tails::Position;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
@@ -148,16 +149,14 @@ impl Fetches {
         ConsumerHandle { id, requests, fetches: Arc::clone(self) }
     }
 
-    /// Returns the subject for the records of `topic`, or for a view of them. The caller must keep the view while it is read.
-    pub(crate) fn subject(&self, topic: &str, view: Option<&Arc<View>>) -> Subject {
-        let view = view.map(|view| {
-            let mut state = self.state.lock();
-            if !state.views_with_id(view.id).any(|known| Arc::ptr_eq(&known, view)) {
-                state.views.entry(view.id).or_default().push(Arc::downgrade(view));
-            }
-            ViewInfo { id: view.id, stops_at_errors: view.options.on_error.can_stop() }
-        });
-        Subject { topic: topic.into(), view }
+    /// Returns the subject for a view of the topic with this name and id. The caller must keep the view while it is read.
+    pub(crate) fn subject_of_view(&self, view: &Arc<View>, source: &str, source_id: u128) -> Subject {
+        let mut state = self.state.lock();
+        if !state.views_with_id(view.id).any(|known| Arc::ptr_eq(&known, view)) {
+            state.views.entry(view.id).or_default().push(Arc::downgrade(view));
+        }
+        let info = ViewInfo { id: view.id, source_id, stops_at_errors: view.options.on_error.can_stop() };
+        Subject { topic: source.into(), view: Some(info) }
     }
 
     /// Waits for the response to the consumer's last request. Returns `None` if the consumer is removed, or sends another request.
@@ -189,10 +188,10 @@ impl Fetches {
         response
     }
 
-    /// Returns a higher offset at which a view has the same next record as at `offset`, if one is known.
-    pub(crate) fn skip_unmatched(&self, view: &View, partition: i32, offset: i64) -> Option<i64> {
+    /// Returns a later position at which a view has the same next record as at `position`, if one is known.
+    pub(crate) fn skip_unmatched(&self, view: &View, partition: i32, position: Position) -> Option<Position> {
         let log = self.cluster.metadata().leader(&view.source, partition)?.log(partition, false, view.id);
-        self.state.lock().fetcher.skip_unmatched(log, offset)
+        self.state.lock().fetcher.skip_unmatched(log, position)
     }
 
     pub(crate) fn cached_bytes(&self) -> u64 {

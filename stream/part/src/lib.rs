@@ -22,7 +22,7 @@
 //! | `filter_threads` | runs predicates and modules within the CPUs and the memory of the node |
 //! | `neighbours`, `peers` | nodes in other racks, and nodes for the same clients |
 //! | `cluster`, `offsets`, `health`, `hedge` | brokers, topics, and requests of the node itself |
-//! | `view`, `topics`, `registry` | views, the topics behind them, and the schemas of values |
+//! | `view`, `topics`, `registry` | views, the topics behind them, the settings of topics, and the schemas of values |
 //! | `trial` | tries a predicate |
 //! | [`filters`], `records` | filters of datagrams, and topics that get what matches |
 //! | `counts`, `responses`, `status` | counters, status, metrics |
@@ -84,10 +84,11 @@ use node_part::status::Status;
 use node_part::tls::Acceptor;
 use node_part::{BoxError, Draining, GRACE, Part};
 use parking_lot::Mutex;
+use stream::view_topics::Lifetime;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, block_in_place};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 pub use config::Config;
 pub use neighbours::Channels;
@@ -103,6 +104,7 @@ use reads::Reads;
 use registry::Registry;
 use relay::Relay;
 use rights::Rules;
+use topics::settings::Compaction;
 use view::{Options, View};
 
 /// How often the node asks for brokers and topics.
@@ -132,6 +134,7 @@ pub struct KafkaPart {
     retries: Arc<Retries>,
     tls: Mutex<Option<Arc<Acceptor>>>,
     relay: Arc<Relay>,
+    compaction: Compaction,
     admission: Admission,
     /// Tells that there are other views or credentials.
     reloaded: Notify,
@@ -200,6 +203,7 @@ impl KafkaPart {
             retries: Arc::default(),
             tls: Mutex::new(tls),
             relay,
+            compaction: Compaction::default(),
             admission,
             reloaded: Notify::new(),
             datagrams,
@@ -216,6 +220,8 @@ impl KafkaPart {
         background.spawn(Arc::clone(&self.relay.cluster).probe_forever(Arc::clone(&self.retries)));
         background.spawn(Arc::clone(&self.relay.reads.fetches).clear_cache_at_restarts());
         background.spawn(Arc::clone(&self.relay.reads.fetches).refresh_metadata_on_demand());
+        let part = Arc::clone(&self);
+        background.spawn(async move { part.compaction.follow(&part.relay.reads.fetches).await });
         let part = Arc::clone(&self);
         background.spawn(async move { part.relay.peers.meet(&part.relay.cluster, || part.group()).await });
         let mut writers = JoinSet::new();
@@ -260,7 +266,25 @@ impl KafkaPart {
                 listeners.spawn(Arc::clone(self).accept(listener, broker, draining.clone()));
             }
             self.relay.reads.fetches.expire();
-            _ = timeout(REFRESH, self.reloaded.notified()).await;
+            tokio::select! {
+                () = sleep(REFRESH) => {}
+                () = self.reloaded.notified() => {}
+                () = self.wait_for_replaced_topic() => {}
+            }
+        }
+    }
+
+    /// Waits until the metadata has a new topic, and a view cannot be served with it.
+    async fn wait_for_replaced_topic(&self) {
+        let Relay { cluster, reads, .. } = &*self.relay;
+        let mut changes = cluster.topic_changes();
+        while changes.changed().await.is_ok() {
+            let metadata = cluster.metadata();
+            let is_current =
+                |view: &Arc<View>| matches!(reads.views.lifetime(view, &metadata), Lifetime::Current(_));
+            if !reads.views.served().values().all(is_current) {
+                return;
+            }
         }
     }
 
@@ -278,7 +302,7 @@ impl KafkaPart {
         topics::inspect(cluster, &views, &reads.views).await;
         for view in reads.views.served().values() {
             let task = format!("view {}", view.topic);
-            match topics::make(cluster, view).await {
+            match topics::maintain(cluster, view, &reads.views).await {
                 Ok(()) => self.retries.succeed(&task),
                 Err(fault) => self.retries.fail(&task, fault),
             }

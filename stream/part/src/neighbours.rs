@@ -21,13 +21,13 @@ use stream::ranges::{Amount, Failures, Log};
 use tokio::sync::mpsc;
 
 use crate::BoxError;
-use crate::codes::OUT_OF_RANGE;
+use crate::codes::{OLD_EPOCH, OUT_OF_RANGE};
 use crate::connection::NODE_CLIENT_ID;
 use crate::reads::Reads;
 use crate::view::{MODULE, Options, View};
 
-/// The version in which nodes read from each other: the last one that names topics.
-const VERSION: i16 = 12;
+/// The version in which nodes read from each other. It has the ids of topics.
+const VERSION: i16 = 13;
 /// Reads of views by other nodes. The number is part of the protocol between nodes.
 const VIEWS: Calls = Calls::new(20, "kafka-views").max_bytes(1 << 20, 64 << 20).concurrent(1024);
 /// How long a node may take for an answer, besides the time it may wait for records.
@@ -48,8 +48,8 @@ struct ViewRequest {
     /// The predicate.
     #[prost(string, tag = "2")]
     predicate: String,
-    /// A request of Kafka for the topics with the records.
-    #[prost(bytes = "bytes", tag = "3")]
+    /// A request of Kafka for the topics with the records. Another [`VERSION`] needs another tag, so that no node misreads it.
+    #[prost(bytes = "bytes", tag = "8")]
     fetch: Bytes,
     /// The options of the view.
     #[prost(uint32, tag = "4")]
@@ -58,7 +58,7 @@ struct ViewRequest {
     tombstones: bool,
     #[prost(string, optional, tag = "6")]
     schema_context: Option<String>,
-    /// The client id in whose quota a backlog counts. Releases before 0.8.0 neither send nor use it.
+    /// The client id in whose quota a backlog counts.
     #[prost(string, optional, tag = "7")]
     client_id: Option<String>,
 }
@@ -245,7 +245,8 @@ impl Neighbours {
         let answer = FetchResponse::decode(&mut fetch, VERSION)?;
         let mut errors =
             answer.responses.iter().flat_map(|topic| &topic.partitions).map(|data| data.error_code);
-        if let Some(error) = errors.find(|error| ![0, OUT_OF_RANGE].contains(error)) {
+        // If the peer has the newer leader epoch, this node has to refresh its metadata.
+        if let Some(error) = errors.find(|error| ![0, OUT_OF_RANGE, OLD_EPOCH].contains(error)) {
             return Err(format!("it cannot read the source: Kafka error {error}").into());
         }
         Ok(UpstreamResponse::new(answer, len, amounts.collect()))

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest};
+use stream::tails::Position;
 
 use crate::cluster::{Cluster, topic_name};
 
@@ -23,8 +24,8 @@ pub(crate) enum End {
 pub(crate) type Partition = (String, i32);
 
 impl Cluster {
-    /// Returns an end of each partition whose leader tells it.
-    pub(crate) async fn offsets(&self, partitions: &[Partition], end: End) -> HashMap<Partition, i64> {
+    /// Returns an end of each partition whose leader tells it, with the leader epoch at that offset.
+    pub(crate) async fn offsets(&self, partitions: &[Partition], end: End) -> HashMap<Partition, Position> {
         let mut by_broker: HashMap<_, HashMap<&str, Vec<_>>> = HashMap::new();
         let metadata = self.metadata();
         for (topic, index) in partitions {
@@ -47,14 +48,15 @@ impl Cluster {
         let mut offsets = HashMap::new();
         for topic in join_all(questions).await.into_iter().flatten().flat_map(|answer| answer.topics) {
             let found = topic.partitions.iter().filter(|found| found.error_code == 0);
-            offsets
-                .extend(found.map(|found| ((topic.name.to_string(), found.partition_index), found.offset)));
+            offsets.extend(found.map(|found| {
+                ((topic.name.to_string(), found.partition_index), (found.offset, found.leader_epoch))
+            }));
         }
         offsets
     }
 
     /// Returns an end of one partition.
-    pub(crate) async fn offset(&self, topic: &str, partition: i32, end: End) -> Option<i64> {
+    pub(crate) async fn offset(&self, topic: &str, partition: i32, end: End) -> Option<Position> {
         self.offsets(&[(topic.to_owned(), partition)], end).await.into_values().next()
     }
 }

@@ -11,6 +11,7 @@ use kafka_protocol::protocol::Encodable as _;
 use node_budget::{Budget, Permit};
 use parking_lot::Mutex;
 use stream::fetch::{ClientInfo, PartitionUsage, Subject, TopicKey};
+use stream::view_topics::Lifetime;
 
 use self::unsent::Unsent;
 use crate::fetches::Fetches;
@@ -56,13 +57,18 @@ impl Reads {
     /// Finds the topic or the view behind each name.
     pub(crate) fn client_topics(&self, names: PermittedTopics) -> ClientTopics {
         let views = self.views.served();
+        let metadata = self.fetches.cluster.metadata();
         let subject = |name: &Result<String, i16>| {
             let name = name.as_ref().map_err(|code| *code)?;
-            match views.get(name) {
-                None => Ok(self.fetches.subject(name, None)),
-                // Consumers try again after this error, and keep their offsets.
-                Some(view) if self.views.is_withheld(view) => Err(codes::NOT_LEADER),
-                Some(view) => Ok(self.fetches.subject(&view.source, Some(view))),
+            let Some(view) = views.get(name) else {
+                return Ok(Subject { topic: name.as_str().into(), view: None });
+            };
+            match self.views.lifetime(view, &metadata) {
+                Lifetime::Current(source_id) if !self.views.is_withheld(view) => {
+                    Ok(self.fetches.subject_of_view(view, &view.source, source_id))
+                }
+                // If the source exists, this is an error after which consumers keep their offsets, and try again.
+                _ => Err(metadata.why_no_leader(&view.source, 0)),
             }
         };
         let subjects = names.iter().map(|(key, name)| (key.clone(), subject(name))).collect();
@@ -89,6 +95,16 @@ impl Reads {
                     Some(format!("the node may not read `{source}`; allow its user `Read` on it")),
                 );
             }
+            if let Some(usage) = of_topic.iter().find(|usage| is_broker_failure(usage.error_code))
+                && let Err(error) = codes::check(usage.error_code)
+            {
+                let partition = usage.partition;
+                counts.note_stop(
+                    name,
+                    partition,
+                    format!("partition {partition} cannot be read: {error}; see the log of its leader"),
+                );
+            }
         }
     }
 
@@ -113,10 +129,12 @@ impl Reads {
             Ok(accepted) => accepted,
             Err(code) => return Ok((FetchResponse::default().with_error_code(code), Vec::new(), None)),
         };
-        fetches.cluster.follow(topics.iter().filter_map(TopicKey::as_name)).await;
-        let subject =
-            |key: &TopicKey| Ok(fetches.subject(key.as_name().ok_or(codes::UNKNOWN_TOPIC)?, Some(view)));
-        let subjects = topics.iter().map(|key| (key.clone(), subject(key))).collect();
+        let mut subjects = HashMap::new();
+        for key in topics {
+            let TopicKey::Id(id) = key else { return Err("it names a topic without its id".into()) };
+            let source = fetches.cluster.find_name(id.as_u128()).await;
+            subjects.insert(key, source.map(|source| fetches.subject_of_view(view, &source, id.as_u128())));
+        }
         let mut attempts = self.unsent_to_peers.attempts();
         loop {
             let response = pin!(fetches.response(consumer, &subjects, attempts.limits));
@@ -161,4 +179,10 @@ impl Reads {
         peer_views.insert(key, Arc::clone(&view));
         Ok(view)
     }
+}
+
+/// Returns whether the error of a partition says that a broker cannot read its log. A view that stops reports its own error.
+fn is_broker_failure(code: i16) -> bool {
+    ![0, codes::OUT_OF_RANGE, codes::TOPIC_REFUSED, codes::UNKNOWN].contains(&code)
+        && !codes::means_old_metadata(code)
 }

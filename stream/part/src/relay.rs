@@ -24,7 +24,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{self, Decodable};
 use node_part::Draining;
-use stream::fetch::{ClientInfo, Gaps};
+use stream::fetch::{ClientInfo, Gaps, RefreshReason};
 use stream::hosts::{Client, Operation};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot};
@@ -34,7 +34,7 @@ use self::login::{ANONYMOUS, Login};
 use self::rights::ClientRights;
 use crate::address::Address;
 use crate::cluster::{Cluster, METADATA};
-use crate::codes::{LEADER_NOT_AVAILABLE, TOPIC_REFUSED, UNSUPPORTED_VERSION};
+use crate::codes::UNSUPPORTED_VERSION;
 use crate::connection::{
     Connection, MAX_ANSWER, NodeReceiver, NodeRequest, Reader, Writer, decode_response, pass, read,
 };
@@ -162,25 +162,17 @@ impl Relay {
         replies.await
     }
 
-    /// Gives views the partitions of their sources. Without epochs, because the epochs of a view and of its source differ.
-    pub(crate) fn show_views(&self, metadata: &mut MetadataResponse) {
-        let views = self.reads.views.served();
-        for topic in &mut metadata.topics {
-            let view = topic.name.as_ref().and_then(|name| views.get(name.as_str()));
-            let Some(view) = view.filter(|_| topic.error_code == 0) else { continue };
-            match self.cluster.topic(&view.source) {
-                Some(source) => {
-                    // A group can commit offsets only for partitions that the view's own topic has.
-                    let known = topic.partitions.len() as i32;
-                    topic.partitions = source.partitions;
-                    topic.partitions.retain(|partition| partition.partition_index < known);
-                    topic.partitions.iter_mut().for_each(|partition| partition.leader_epoch = -1);
-                }
-                None if self.cluster.metadata().why_no_leader(&view.source, 0) == TOPIC_REFUSED => {
-                    topic.error_code = TOPIC_REFUSED
-                }
-                None => topic.error_code = LEADER_NOT_AVAILABLE,
+    /// Gives views the partitions of their sources, with their leaders and leader epochs.
+    pub(crate) fn show_views(&self, response: &mut MetadataResponse) {
+        let views = &self.reads.views;
+        let served = views.served();
+        let known = self.cluster.metadata();
+        for topic in response.topics.iter_mut().filter(|topic| topic.error_code == 0) {
+            let Some(view) = topic.name.as_ref().and_then(|name| served.get(name.as_str())) else { continue };
+            if !topic.topic_id.is_nil() && known.topic_id(&view.topic) != Some(topic.topic_id.as_u128()) {
+                self.cluster.request_refresh(RefreshReason::ConsumerIsAhead);
             }
+            views.with_topics(|topics| topics.show(&view.topic, &view.source, &known, topic));
         }
     }
 }
@@ -238,7 +230,7 @@ async fn pass_replies(
                 in_flight.complete_oldest();
                 let len = broker.read_u32().await? as usize;
                 let reply = read(&mut broker, len, MAX_ANSWER).await?;
-                client.write_all(&request.rewritten(&relay, reply, &node)?).await?;
+                client.write_all(&request.rewritten(&relay, reply, &node).await?).await?;
             }
             Some(Reply::ForNode(receiver)) => {
                 for_node.push_back(receiver);

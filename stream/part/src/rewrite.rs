@@ -46,7 +46,7 @@ impl Request {
     }
 
     /// Changes the broker's reply. The client knows the node by the address `node`.
-    pub(crate) fn rewritten(
+    pub(crate) async fn rewritten(
         &self,
         relay: &Relay,
         mut reply: Bytes,
@@ -78,7 +78,7 @@ impl Request {
             }
             ApiKey::OffsetFetch => {
                 let mut committed = OffsetFetchResponse::decode(&mut reply, version)?;
-                commits::show(&mut committed, &relay.reads);
+                commits::show(&mut committed, &relay.reads).await;
                 answer(key, version, id, &committed)
             }
             ApiKey::DeleteRecords => {

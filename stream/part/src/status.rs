@@ -118,7 +118,11 @@ impl KafkaPart {
         });
         let hidden = self.relay.rules.are_hidden().then(|| rights::HIDDEN.to_owned());
         let brokers = away.chain(self.relay.cluster.disagreements()).chain(refusing);
-        brokers.chain(hidden).collect()
+        brokers
+            .chain(hidden)
+            .chain(self.compaction.problem())
+            .chain(self.relay.reads.views.problems())
+            .collect()
     }
 
     pub(crate) fn collect(&self, metrics: &mut Metrics) {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use stream::Predicate;
 use stream::allowance::{Allowance, Excess};
 use stream::batch::{Batch, Filter, Record, UNREADABLE_BATCH, Verdict, batches, filter};
-use stream::fetch::{ClientInfo, ConsumerId, TopicKey};
+use stream::fetch::{ClientInfo, ConsumerId, Subject, TopicKey};
 use stream::predicate::Matcher;
 
 use crate::BoxError;
@@ -88,7 +88,7 @@ pub(crate) async fn run(reads: &Reads, source: &str, text: &str, last: u64) -> R
     for partition in topic.partitions {
         let partition = partition.partition_index;
         let [start, end] = [End::Earliest, End::Latest].map(|end| cluster.offset(source, partition, end));
-        let (start, end) =
+        let ((start, _), (end, _)) =
             start.await.zip(end.await).ok_or("the leader of a partition does not answer; try again")?;
         let range = start.max(end - each)..end;
         let mut offset = range.start;
@@ -127,7 +127,7 @@ async fn fetch(
     fetches
         .with_fetcher(|fetcher, now| fetcher.handle_request(consumer, &request, client, now))
         .map_err(failure)?;
-    let subjects = [(TopicKey::Name(topic.into()), Ok(fetches.subject(topic, None)))].into();
+    let subjects = [(TopicKey::Name(topic.into()), Ok(Subject { topic: topic.into(), view: None }))].into();
     let response = fetches.response(consumer, &subjects, reads.unsent.attempts().limits).await;
     let (message, _) = response.ok_or("the request was cancelled")?.into_message();
     let data = message.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();

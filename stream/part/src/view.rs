@@ -10,8 +10,10 @@ use parking_lot::Mutex;
 use stream::Predicate;
 use stream::allowance::Allowance;
 use stream::batch::{Filtered, filter, transform};
+use stream::metadata::Metadata;
 use stream::predicate::{NoPredicate, Notes, OnError};
 use stream::schema::Schemas;
+use stream::view_topics::{Lifetime, ViewTopics};
 use stream_operator::Operator;
 
 use crate::BoxError;
@@ -172,6 +174,9 @@ struct Table {
     ends: HashMap<Partition, i64>,
     /// By the name of the source.
     policies: HashMap<String, Policy>,
+    topics: ViewTopics,
+    /// By the name of the view: why its topic has no mark.
+    problems: HashMap<String, String>,
     served: Arc<ByTopic>,
 }
 
@@ -229,6 +234,34 @@ impl Views {
     pub(crate) fn policy(&self, topic: &str) -> Option<Policy> {
         let table = self.0.lock();
         table.policies.get(&table.served.get(topic)?.source).cloned()
+    }
+
+    /// Reads or changes the sources to which the topics of views belong.
+    pub(crate) fn with_topics<T>(&self, call: impl FnOnce(&mut ViewTopics) -> T) -> T {
+        call(&mut self.0.lock().topics)
+    }
+
+    /// Returns whether the topic of a view belongs to its present source.
+    pub(crate) fn lifetime(&self, view: &View, metadata: &Metadata) -> Lifetime {
+        self.with_topics(|topics| topics.lifetime(&view.topic, &view.source, metadata))
+    }
+
+    /// Notes a problem that does not keep consumers from a view, or that it has none.
+    pub(crate) fn note_problem(&self, topic: &str, problem: Option<String>) {
+        let problems = &mut self.0.lock().problems;
+        let Some(problem) = problem else {
+            problems.remove(topic);
+            return;
+        };
+        if problems.insert(topic.to_owned(), problem.clone()).is_none() {
+            tracing::warn!("{problem}");
+        }
+    }
+
+    /// Returns the problems of the configured views.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let table = self.0.lock();
+        table.configured.iter().filter_map(|view| table.problems.get(&view.topic).cloned()).collect()
     }
 
     /// Notes where the topics with the names of views end.

@@ -185,15 +185,21 @@ fn a_batch_that_is_cut_off_is_left_out() {
 
 #[test]
 fn an_answer_has_an_empty_batch_only_at_its_end() {
-    let joined =
-        join(&[gap_before(2), gap_before(4), batch(4, &["a"]), mark(5), gap_before(8), gap_before(9)]);
+    let joined = join(&[
+        gap_before((2, -1)),
+        gap_before((4, -1)),
+        batch(4, &["a"]),
+        mark(5),
+        gap_before((8, -1)),
+        gap_before((9, -1)),
+    ]);
     assert_eq!(batches(&joined).map(Batch::next_offset).collect::<Vec<_>>(), [5, 6, 9]);
 }
 
 #[test]
 fn a_response_without_new_records_becomes_a_control_batch() {
     let first_only = filter(&batch(4, &["a"; 3]), &|record: Record<'_>| record.offset == 4).batches;
-    for (data, from) in [(gap_before(7), 2), (first_only.clone(), 5)] {
+    for (data, from) in [(gap_before((7, -1)), 2), (first_only.clone(), 5)] {
         let gap = with_control_gap(data, from);
         assert!(batches(&gap).map(|batch| (batch.is_control(), batch.next_offset())).eq([(true, 7)]));
     }

@@ -4,6 +4,7 @@
 //! same offset wait for that request, unless it has stalled or has much lower limits.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use kafka_protocol::indexmap::IndexMap;
 
@@ -15,6 +16,7 @@ use crate::ranges::Log;
 pub(super) struct BacklogRequest {
     pub(super) owner: ConsumerId,
     pub(super) route: Route,
+    pub(super) sent: Instant,
     pub(super) reads: IndexMap<PartitionKey, Read>,
     /// The owner's cursors, each with the position whose result it needs. It has `None` if it only waits for its turn to send a request.
     pub(super) waiters: Vec<(CursorId, Option<Position>)>,
@@ -23,8 +25,8 @@ pub(super) struct BacklogRequest {
 }
 
 impl BacklogRequest {
-    pub(super) fn new(owner: ConsumerId, route: Route) -> Self {
-        Self { owner, route, reads: IndexMap::new(), waiters: Vec::new(), joined: IndexMap::new() }
+    pub(super) fn new(owner: ConsumerId, route: Route, sent: Instant) -> Self {
+        Self { owner, route, sent, reads: IndexMap::new(), waiters: Vec::new(), joined: IndexMap::new() }
     }
 
     /// Adds the read of a cursor. Returns `false` if the cursor has to wait for the next request.
@@ -32,15 +34,14 @@ impl BacklogRequest {
     /// Two views of one source may be at different offsets, and a request must not name a partition twice.
     pub(super) fn add(&mut self, read: Read, cursor: CursorId) -> bool {
         let position = read.position();
-        let is_added =
-            self.reads.entry(self.route.partition_key(&read)).or_insert(read).position() == position;
+        let is_added = self.reads.entry(read.partition_key()).or_insert(read).position() == position;
         self.waiters.push((cursor, is_added.then_some(position)));
         is_added
     }
 
     /// Returns whether the request asks for at least half the bytes of a read. A smaller one would hold the read's consumer to its pace.
     fn is_large_enough_for(&self, read: &Read) -> bool {
-        self.reads.get(&self.route.partition_key(read)).is_some_and(|own| own.max_bytes >= read.max_bytes / 2)
+        self.reads.get(&read.partition_key()).is_some_and(|own| own.max_bytes >= read.max_bytes / 2)
     }
 }
 
@@ -61,8 +62,8 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Lets a cursor wait for a request that has its read, with either isolation level. Returns `false` if there is none.
-    pub(super) fn join_request(&mut self, read: &Read, cursor: &CursorId) -> bool {
+    /// Lets a cursor wait for a request that has its read, with either isolation level. Returns the time at which that was sent.
+    pub(super) fn join_request(&mut self, read: &Read, cursor: &CursorId) -> Option<Instant> {
         let other_level = Log { committed: !read.log.committed, ..read.log };
         for position in [read.position(), (other_level, read.offset)] {
             let id = self.shared_requests.get(&position);
@@ -70,10 +71,10 @@ impl Backlog {
                 && request.is_large_enough_for(read)
             {
                 request.joined.insert(cursor.clone(), position);
-                return true;
+                return Some(request.sent);
             }
         }
-        false
+        None
     }
 
     /// Returns the consumer's request in flight on a route.

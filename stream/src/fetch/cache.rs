@@ -10,10 +10,17 @@ use crate::batch::batches;
 use crate::metadata::Metadata;
 use crate::ranges::{Chunk, Log, Ranges};
 use crate::shares::Shares;
-use crate::tails::Tails;
+use crate::tails::{Position, Tails};
 
 /// Maximum age of cached records. Compaction removes records in the middle of a log, and tells nobody.
 const MAX_AGE: Duration = Duration::from_secs(600);
+/// Maximum age of the cached records of a topic that may be compacted, while the node does not know its settings.
+const MAX_AGE_WITHOUT_SETTINGS: Duration = Duration::from_secs(1);
+/// The records of a compacted topic expire after this fraction of `delete.retention.ms`.
+///
+/// A consumer must reach a tombstone within that time after it has read the old value, and the age of the cache counts. Records may
+/// age three times: as a peer's source, as its view, and as this node's view.
+const RETENTION_DIVISOR: u32 = 10;
 
 /// The offsets at which a partition begins and ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +52,8 @@ struct KnownWatermarks {
     watermarks: Watermarks,
     /// The time of the last response that listed the partition.
     received: Instant,
+    /// The time at which the last request was sent that has brought the leader's watermarks.
+    leader_asked: Option<Instant>,
 }
 
 pub(super) struct Cache {
@@ -53,6 +62,8 @@ pub(super) struct Cache {
     watermarks: HashMap<Log, KnownWatermarks>,
     unmatched_tails: Tails,
     shares: Shares,
+    /// `delete.retention.ms` by the ids of topics. It is `None` for a topic that is not compacted.
+    tombstone_retentions: HashMap<u128, Option<Duration>>,
 }
 
 impl Cache {
@@ -62,17 +73,31 @@ impl Cache {
             watermarks: HashMap::new(),
             unmatched_tails: Tails::default(),
             shares: Shares::default(),
+            tombstone_retentions: HashMap::new(),
+        }
+    }
+
+    pub(super) fn set_tombstone_retentions(&mut self, retentions: HashMap<u128, Option<Duration>>) {
+        self.tombstone_retentions = retentions;
+    }
+
+    /// Returns the earliest time at which a range of this log may have been stored, if it is to be served now.
+    fn oldest_usable(&self, log: Log, now: Instant) -> Instant {
+        now - match self.tombstone_retentions.get(&log.topic) {
+            Some(Some(retention)) => MAX_AGE.min(*retention / RETENTION_DIVISOR),
+            Some(None) => MAX_AGE,
+            None => MAX_AGE_WITHOUT_SETTINGS,
         }
     }
 
     /// Returns the cached records of a read.
-    pub(super) fn lookup(&self, read: &Read) -> Option<Chunk> {
+    pub(super) fn lookup(&self, read: &Read, now: Instant) -> Option<Chunk> {
         let watermarks = self.watermarks(read.log)?;
         // Only the leader can say what a consumer has to do before the start of the log.
         if !(watermarks.log_start..watermarks.high).contains(&read.offset) {
             return None;
         }
-        self.ranges.lookup(read.log, read.offset, watermarks.last_stable)
+        self.ranges.lookup(read.log, read.offset, watermarks.last_stable, self.oldest_usable(read.log, now))
     }
 
     /// Caches the result of a read.
@@ -80,6 +105,7 @@ impl Cache {
         let Some(first) = batches(&chunk.batches).next() else { return };
         // A view that stops at errors has not looked at the records before the offset.
         let start = if read.stops_at_errors { read.offset } else { first.base_offset().min(read.offset) };
+        self.ranges.remove_outdated(read.log, read.offset, self.oldest_usable(read.log, now));
         self.ranges.insert(read.log, start, chunk.clone(), now);
         if read.log.view != 0 {
             self.unmatched_tails.note(read.log, start, chunk);
@@ -91,20 +117,37 @@ impl Cache {
         Some(self.watermarks.get(&log.partition_only())?.watermarks)
     }
 
+    /// Returns the watermarks of a log, if the leader has answered a request that was sent at `time` or later.
+    pub(super) fn watermarks_since(&self, log: Log, time: Instant) -> Option<Watermarks> {
+        let known = self.watermarks.get(&log.partition_only())?;
+        (known.leader_asked? >= time).then_some(known.watermarks)
+    }
+
     /// Returns the time of the last response that listed the partition.
     pub(super) fn watermarks_received(&self, log: Log) -> Option<Instant> {
         Some(self.watermarks.get(&log.partition_only())?.received)
     }
 
     /// Notes the watermarks in a response. They never fall under one leader: lower ones come from a lagging replica or an older response.
-    pub(super) fn note_watermarks(&mut self, log: Log, new: Watermarks, now: Instant) {
-        let old = self.watermarks(log).unwrap_or(new);
+    ///
+    /// `leader_asked` is the time of the request, if the watermarks are those that the leader had afterwards.
+    pub(super) fn note_watermarks(
+        &mut self,
+        log: Log,
+        new: Watermarks,
+        leader_asked: Option<Instant>,
+        now: Instant,
+    ) {
+        let known = self.watermarks.get(&log.partition_only());
+        let old = known.map_or(new, |known| known.watermarks);
+        let leader_asked = leader_asked.max(known.and_then(|known| known.leader_asked));
         let watermarks = Watermarks {
             log_start: old.log_start.max(new.log_start),
             last_stable: old.last_stable.max(new.last_stable),
             high: old.high.max(new.high),
         };
-        self.watermarks.insert(log.partition_only(), KnownWatermarks { watermarks, received: now });
+        self.watermarks
+            .insert(log.partition_only(), KnownWatermarks { watermarks, received: now, leader_asked });
     }
 
     /// Notes that the leader has refused the offset of a read. If the watermarks include that offset, they are outdated.
@@ -122,8 +165,8 @@ impl Cache {
         self.shares.is_dense(log)
     }
 
-    pub(super) fn skip_unmatched(&self, log: Log, offset: i64) -> Option<i64> {
-        self.unmatched_tails.skip(log, offset)
+    pub(super) fn skip_unmatched(&self, log: Log, position: Position) -> Option<Position> {
+        self.unmatched_tails.skip(log, position)
     }
 
     pub(super) fn bytes(&self) -> u64 {

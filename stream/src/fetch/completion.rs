@@ -45,21 +45,25 @@ struct Replies {
     retries_missing: bool,
     /// Whether any partition has records. If so, the response may have had no room for those of the others.
     has_records: bool,
+    /// The time of the request, if the watermarks in the response are those that the leader had afterwards.
+    leader_asked: Option<Instant>,
 }
 
 impl Replies {
-    fn new(outcome: Result<UpstreamResponse, UpstreamFailure>) -> Self {
+    fn new(outcome: Result<UpstreamResponse, UpstreamFailure>, leader_asked: Option<Instant>) -> Self {
         match outcome {
             Ok(response) => Self {
                 // Over a quota, brokers answer without partitions.
                 retries_missing: !response.throttle.is_zero(),
                 has_records: response.partitions.iter().any(|(_, reply)| !reply.chunk.batches.is_empty()),
                 partitions: response.partitions.into_iter().collect(),
+                leader_asked,
             },
             Err(failure) => Self {
                 partitions: HashMap::new(),
                 retries_missing: failure == UpstreamFailure::Aborted,
                 has_records: false,
+                leader_asked,
             },
         }
     }
@@ -81,7 +85,7 @@ impl Fetcher {
         if let Some(request) = self.backlog.take_request(id) {
             self.complete_backlog_request(request, outcome, now);
         } else if let Some(poll) = self.pollers.complete(id, outcome.as_ref().ok(), now) {
-            self.complete_poll(poll, Replies::new(outcome), now);
+            self.complete_poll(poll, Replies::new(outcome, None), now);
         }
         self.run(now);
     }
@@ -111,7 +115,7 @@ impl Fetcher {
     /// Returns `None` if the source is not cached. The job has then ended, and its cursors read the source again.
     pub fn resume_filter(&mut self, id: RequestId, now: Instant) -> Option<Chunk> {
         let filter = self.backlog.take_filter(id)?;
-        let source = self.cache.lookup(&filter.read.of_source());
+        let source = self.cache.lookup(&filter.read.of_source(), now);
         if source.is_some() {
             self.backlog.add_filter(id, filter);
         } else {
@@ -133,7 +137,9 @@ impl Fetcher {
         {
             owner.note_throttle(now + response.throttle, now);
         }
-        let mut replies = Replies::new(outcome);
+        // For a peer, each backlog request is a new consumer, so it asks the leader too.
+        let leader_asked = (request.route.role != Role::Replica).then_some(request.sent);
+        let mut replies = Replies::new(outcome, leader_asked);
         let mut deliveries = HashMap::new();
         let mut reads_at_end = Vec::new();
         for (key, read) in &request.reads {
@@ -143,7 +149,7 @@ impl Fetcher {
             {
                 let next_read = read.at(chunk.next);
                 // Another response may have overtaken this one.
-                if self.cache.lookup(&next_read).is_none()
+                if self.cache.lookup(&next_read, now).is_none()
                     && self.router.is_current(&request.route, read, &self.cache)
                 {
                     reads_at_end.push((next_read, *end));
@@ -203,9 +209,12 @@ impl Fetcher {
         now: Instant,
     ) -> ReadOutcome {
         match replies.partitions.remove(key) {
-            Some(PartitionReply { error_code: 0, preferred_replica: Some(broker), .. })
+            Some(PartitionReply { error_code: 0, preferred_replica: Some(broker), watermarks, .. })
                 if route.role == Role::Leader =>
             {
+                if let Some(watermarks) = watermarks {
+                    self.cache.note_watermarks(read.log, watermarks, replies.leader_asked, now);
+                }
                 self.router.prefer_replica(read.log, broker, now);
                 ReadOutcome::Retry
             }
@@ -213,7 +222,7 @@ impl Fetcher {
                 if chunk.batches.is_empty() {
                     chunk.next = read.offset;
                 }
-                self.cache.note_watermarks(read.log, watermarks, now);
+                self.cache.note_watermarks(read.log, watermarks, replies.leader_asked, now);
                 self.cache.store(read, &chunk, now);
                 ReadOutcome::Records { chunk, end: watermarks.end_of(read.log) }
             }
@@ -233,8 +242,10 @@ impl Fetcher {
                 self.cache.note_out_of_range(read);
                 ReadOutcome::Failed(codes::OUT_OF_RANGE)
             }
-            Some(PartitionReply { error_code: codes::TOPIC_REFUSED, .. }) => {
-                ReadOutcome::Failed(codes::TOPIC_REFUSED)
+            Some(PartitionReply { error_code, .. })
+                if error_code != 0 && !codes::means_old_metadata(error_code) =>
+            {
+                ReadOutcome::Failed(error_code)
             }
             _ => {
                 self.outbox.request_refresh(RefreshReason::LeaderFailed);

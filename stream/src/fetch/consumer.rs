@@ -70,6 +70,7 @@ pub(super) struct Consumer {
     pub(super) id: ConsumerId,
     pub(super) is_peer: bool,
     pub(super) client: ClientInfo,
+    first_request: Option<Instant>,
     pub(super) last_request: Option<Instant>,
     /// The epoch of the next request of the session, or `None` without a session.
     session_epoch: Option<i32>,
@@ -93,6 +94,7 @@ impl Consumer {
             id,
             is_peer,
             client: ClientInfo::default(),
+            first_request: None,
             last_request: None,
             session_epoch: None,
             committed: false,
@@ -136,6 +138,7 @@ impl Consumer {
         }
         self.unacknowledged.clear();
         self.client = client;
+        self.first_request.get_or_insert(now);
         self.last_request = Some(now);
         self.update_cursors(request, pollers);
         let committed = request.isolation_level == 1;
@@ -250,6 +253,7 @@ impl Consumer {
         self.response = Some(PendingResponse::new(
             Demand { min_bytes, max_wait, deadline: now + max_wait },
             max_bytes,
+            self.first_request.unwrap_or(now),
             now,
         ));
     }
@@ -327,8 +331,9 @@ impl Consumer {
         let mut partitions = Vec::new();
         let mut served = Vec::new();
         for (key, buffer) in pending.buffers {
+            let watermarks = buffer
+                .watermarks(buffer.log.and_then(|log| cache.watermarks_since(log, pending.first_request)));
             let Some(cursor) = self.cursor_mut(&key) else { continue };
-            let watermarks = buffer.watermarks(buffer.log.and_then(|log| cache.watermarks(log)));
             let has_new_watermarks = cursor.listed_watermarks.replace(watermarks) != Some(watermarks);
             let needs_control_gap = gaps.are_control(cursor.max_bytes);
             if !buffer.is_empty() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::cache::Watermarks;
 use super::consumer::{Consumer, Cursor};
 use super::progress::TICK;
 use super::response::{Delivery, PartitionBuffer, PendingResponse, Totals};
@@ -29,6 +30,14 @@ pub(super) enum Need {
     Turn,
 }
 
+/// The times that decide whether watermarks are recent enough for a response.
+#[derive(Clone, Copy)]
+struct Times {
+    first_request: Instant,
+    response_begun: Instant,
+    now: Instant,
+}
+
 impl Fetcher {
     /// Lets each cursor that is awake take its records. Returns the cursors that need a request or a filter job.
     pub(super) fn advance_cursors(
@@ -38,6 +47,7 @@ impl Fetcher {
         now: Instant,
     ) -> Vec<(PartitionKey, Need)> {
         let metadata = Arc::clone(&self.router.metadata);
+        let times = Times { first_request: response.first_request, response_begun: response.begun, now };
         let mut needs = Vec::new();
         for key in std::mem::take(&mut consumer.awake) {
             let Some(topic) = consumer.topics.get_mut(&key.0) else { continue };
@@ -65,7 +75,7 @@ impl Fetcher {
                 Ok((read, leader))
             });
             let need = match located {
-                Ok((read, leader)) => self.take_records(read, &leader, buffer, totals, now),
+                Ok((read, leader)) => self.take_records(read, &leader, buffer, totals, times),
                 Err(code) => {
                     // The response does not leave at once, because some clients would ask again without a pause.
                     buffer.refuse(code, totals);
@@ -103,18 +113,26 @@ impl Fetcher {
             }
             return Err(code);
         };
-        // A view has an id and epochs of its own.
-        if subject.view.is_some() {
-            return Ok(leader);
-        }
-        if matches!(topic, TopicKey::Id(id) if id.as_u128() != leader.topic_id) {
-            return Err(codes::UNKNOWN_TOPIC_ID);
+        let wanted_id = match (subject.view, topic) {
+            (Some(view), _) => view.source_id,
+            (None, TopicKey::Id(id)) => id.as_u128(),
+            (None, TopicKey::Name(_)) => leader.topic_id,
+        };
+        if wanted_id != leader.topic_id {
+            self.outbox.request_refresh(RefreshReason::ConsumerIsAhead);
+            return Err(if topic.as_name().is_some() {
+                codes::UNKNOWN_TOPIC
+            } else {
+                codes::UNKNOWN_TOPIC_ID
+            });
         }
         if (0..leader.epoch).contains(&cursor.leader_epoch) {
             return Err(codes::OLD_EPOCH);
         }
+        // The consumer has validated its position in the new leader's log, and does not do so again.
         if cursor.leader_epoch > leader.epoch {
             self.outbox.request_refresh(RefreshReason::ConsumerIsAhead);
+            return Err(codes::NEW_EPOCH);
         }
         Ok(leader)
     }
@@ -126,7 +144,7 @@ impl Fetcher {
         leader: &Leader<'_>,
         buffer: &mut PartitionBuffer,
         totals: &mut Totals,
-        now: Instant,
+        times: Times,
     ) -> Option<Need> {
         // A new leader may have other records after those in the buffer.
         if !buffer.is_empty() && buffer.log != Some(read.log) {
@@ -134,61 +152,80 @@ impl Fetcher {
             return None;
         }
         buffer.log = Some(read.log);
-        let (route, mut upstream) = self.router.route(&read, leader, &self.cache);
+        let watermarks = self.cache.watermarks_since(read.log, times.first_request);
+        let (mut route, mut upstream) = self.router.route(&read, leader, &self.cache);
+        if watermarks.is_none() {
+            route = route.via_leader(leader);
+        }
         let filters_here = upstream.log != read.log;
-        let mut is_confirmed = false;
+        let mut is_accepted = false;
         if let Some(Delivery { position, result }) = buffer.delivery.take() {
             let is_of_source = filters_here && position == upstream.position();
             match result {
-                Ok(chunk) if chunk.batches.is_empty() => is_confirmed = position == upstream.position(),
+                Ok(chunk) if chunk.batches.is_empty() => is_accepted = position == upstream.position(),
+                // The request was older than the consumer. Its records wait in the cache for the leader's watermarks.
+                Ok(chunk) if watermarks.is_none() && chunk.source.bytes > 0 => {}
                 Ok(chunk) if position == read.position() => buffer.take(chunk, totals),
                 Ok(chunk) if is_of_source => return Some(Need::Filter { read, source: Some(chunk) }),
                 Err(codes::OUT_OF_RANGE) if is_of_source => return Some(Need::Filter { read, source: None }),
                 // The result for another offset or isolation level says nothing about this one.
                 Ok(_) => {}
                 Err(codes::OUT_OF_RANGE) if position != read.position() => {}
+                Err(code @ (codes::NOT_LEADER | codes::TOPIC_REFUSED)) => buffer.fail(code, totals),
+                // A damaged batch at the end of the log must not keep a consumer from the records before it.
+                Err(_) if position.1 != read.offset => return Some(Need::Request { route, read: upstream }),
                 Err(code) => buffer.fail(code, totals),
             }
         }
         for _ in 0..MAX_RANGES_PER_TURN {
-            if !buffer.is_open() {
-                return None;
-            }
             read.offset = buffer.next_offset;
             upstream.offset = buffer.next_offset;
-            let cached = self.cache.lookup(&read);
-            let cached_source =
-                if filters_here && cached.is_none() { self.cache.lookup(&upstream) } else { None };
-            if cached.is_none() && cached_source.is_none() {
-                return Some(self.handle_miss(route, upstream, is_confirmed));
+            if buffer.error_code != 0 {
+                return None;
             }
-            if let Some(read) = self.revalidation(&upstream, now) {
-                return Some(Need::Request { route, read });
+            // Even a full buffer watches, because its response may tell the consumer that it has reached the end.
+            if !buffer.is_open() {
+                return self.watch(&upstream, watermarks?, false);
+            }
+            let cached = self.cache.lookup(&read, times.now);
+            let cached_source =
+                if filters_here && cached.is_none() { self.cache.lookup(&upstream, times.now) } else { None };
+            let Some(found) = cached.as_ref().or(cached_source.as_ref()) else {
+                let watch = watermarks.and_then(|watermarks| self.watch(&upstream, watermarks, is_accepted));
+                return watch.or(Some(Need::Request { route, read: upstream }));
+            };
+            if !watermarks
+                .is_some_and(|watermarks| self.may_serve(&upstream.at(found.next), watermarks, times))
+            {
+                // A read at the end of the log renews the watermarks, and brings at most one batch.
+                let end = self.cache.watermarks(read.log)?.end_of(read.log);
+                return Some(Need::Request { route, read: Read { max_bytes: 1, ..upstream.at(end) } });
             }
             match cached {
                 Some(chunk) => buffer.take(chunk, totals),
                 None => return Some(Need::Filter { read, source: cached_source }),
             }
-            is_confirmed = false;
+            is_accepted = false;
         }
         Some(Need::Turn)
     }
 
-    fn handle_miss(&self, route: Route, read: Read, is_confirmed: bool) -> Need {
-        let watermarks = self.cache.watermarks(read.log);
-        match watermarks.and_then(|watermarks| self.pollers.subscription_for(&read, watermarks, is_confirmed))
-        {
-            Some(log) => Need::Watch { log, is_guest: log != read.log },
-            None => Need::Request { route, read },
-        }
+    /// Returns the subscription that has news as soon as `read` has records. `is_accepted` says that the server has just had none for it.
+    fn watch(&self, read: &Read, watermarks: Watermarks, is_accepted: bool) -> Option<Need> {
+        let log = self.pollers.subscription_for(read, watermarks, is_accepted)?;
+        Some(Need::Watch { log, is_guest: log != read.log })
     }
 
-    /// Returns a read that renews the watermarks of a log, if they are too old. It is at the end of the log, and so brings at most one batch.
-    fn revalidation(&self, read: &Read, now: Instant) -> Option<Read> {
-        let confirmed = self.cache.watermarks_received(read.log).max(self.pollers.confirmed_at(read.log))?;
-        if now < confirmed + WATERMARK_TTL {
-            return None;
+    /// Returns whether the watermarks are recent enough to serve the cached records in front of the read `next`.
+    fn may_serve(&self, next: &Read, watermarks: Watermarks, times: Times) -> bool {
+        let received = self.cache.watermarks_received(next.log);
+        let confirmed = received.max(self.pollers.confirmed_at(next.log));
+        if confirmed.is_none_or(|confirmed| times.now >= confirmed + WATERMARK_TTL) {
+            return false;
         }
-        Some(Read { max_bytes: 1, ..read.at(self.cache.watermarks(read.log)?.end_of(read.log)) })
+        // The consumer must not see a lag of 0 at an old end. If it watches a subscription, the response waits for a poller that has paused.
+        next.offset < watermarks.end_of(next.log)
+            || received >= Some(times.response_begun)
+            || self.watch(next, watermarks, false).is_some()
     }
 }

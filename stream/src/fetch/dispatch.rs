@@ -41,14 +41,15 @@ impl Fetcher {
                 Need::Request { route, read } if (lacks_result && may_repeat) || !is_due => {
                     let urgency =
                         if self.is_scan(&route, &read) { Urgency::IfEmpty } else { Urgency::Required };
-                    if self.backlog.join_request(&read, &cursor) {
-                        buffer.was_requested = true;
+                    if let Some(sent) = self.backlog.join_request(&read, &cursor) {
+                        // A request that is older than the consumer does not confirm the watermarks for it.
+                        buffer.was_requested |= sent >= response.first_request;
                     } else if !consumer.throttle(now).is_zero() {
                         continue;
                     } else if let Some(request) = self.backlog.request_of(consumer.id, &route) {
                         request.waiters.push((cursor, None));
                     } else {
-                        let new_request = || BacklogRequest::new(consumer.id, route.clone());
+                        let new_request = || BacklogRequest::new(consumer.id, route.clone(), now);
                         buffer.was_requested |=
                             new_requests.entry(route.clone()).or_insert_with(new_request).add(read, cursor);
                     }

@@ -117,13 +117,13 @@ impl Pollers {
     fn add_to_poller(&mut self, id: PollerId, read: &Read) {
         let Some(poller) = self.pollers.get_mut(&id) else { return };
         poller.logs.insert(read.log);
-        poller.session.set(poller.route.partition_key(read), read.clone());
+        poller.session.set(read.partition_key(), read.clone());
     }
 
     fn remove_from_poller(&mut self, id: PollerId, read: &Read) {
         let Some(poller) = self.pollers.get_mut(&id) else { return };
         poller.logs.swap_remove(&read.log);
-        poller.session.remove(poller.route.partition_key(read));
+        poller.session.remove(read.partition_key());
     }
 }
 
@@ -229,6 +229,12 @@ impl Pollers {
 
     fn is_throttled(&self, route: &Route, now: Instant) -> bool {
         self.throttles.get(&route.server).is_some_and(|until| now < *until)
+    }
+
+    /// Returns whether a consumer watches a poller without a request, which may have missed records that were written before `time`.
+    pub(super) fn has_paused_before(&self, consumer: ConsumerId, time: Instant) -> bool {
+        let mut pollers = self.watched_by(consumer).into_iter().filter_map(|id| self.pollers.get(&id));
+        pollers.any(|poller| poller.in_flight.is_none() && time > poller.confirmed + MAX_PAUSE)
     }
 
     /// Returns whether a consumer has to wait for a long poll, although its own response is due.

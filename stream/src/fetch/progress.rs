@@ -77,7 +77,7 @@ impl Fetcher {
         self.start_reads(consumer, response, needs, is_due, now);
         // Even a response that is complete polls, so that cached records of one partition do not starve the others.
         let is_first_look = now == response.begun;
-        if is_first_look || !is_due {
+        if is_first_look || !is_due || self.pollers.has_paused_before(consumer.id, response.begun) {
             self.pollers.poll_for(consumer.id, response.demand, &mut self.outbox, now);
         }
         if !is_due {

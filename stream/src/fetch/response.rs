@@ -35,6 +35,8 @@ pub(super) enum Urgency {
 /// A response that is being filled.
 pub(super) struct PendingResponse {
     pub(super) begun: Instant,
+    /// The time of the consumer's first request. It gets no watermarks that are older.
+    pub(super) first_request: Instant,
     pub(super) demand: Demand,
     /// The consumer's limit for the whole response.
     pub(super) max_bytes: u64,
@@ -69,9 +71,10 @@ pub(super) struct Totals {
 }
 
 impl PendingResponse {
-    pub(super) fn new(demand: Demand, max_bytes: u64, now: Instant) -> Self {
+    pub(super) fn new(demand: Demand, max_bytes: u64, first_request: Instant, now: Instant) -> Self {
         Self {
             begun: now,
+            first_request,
             demand,
             max_bytes,
             buffers: IndexMap::new(),
@@ -180,7 +183,11 @@ impl PartitionBuffer {
     }
 
     /// Takes the batches that fit. As in Kafka, only the first batch of a response may be longer than the limits (KIP-74).
-    pub(super) fn take(&mut self, chunk: Chunk, totals: &mut Totals) {
+    pub(super) fn take(&mut self, mut chunk: Chunk, totals: &mut Totals) {
+        // A client skips only the records before its own offset. If a view has led it to the start of the log, it would get deleted ones.
+        if !self.is_empty() && self.log.is_some_and(|log| log.view != 0) {
+            chunk = chunk.without_records_before(self.next_offset);
+        }
         let room = totals.free_bytes.min(self.max_bytes.saturating_sub(self.bytes));
         let is_filled = chunk.kept.bytes >= room;
         let chunk = chunk.up_to(room);

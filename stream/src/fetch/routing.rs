@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::protocol::StrBytes;
 use naming::{NodeId, Rack};
-use uuid::Uuid;
 
+use super::Read;
 use super::cache::Cache;
-use super::{PartitionKey, Read, TopicKey};
 use crate::metadata::{Leader, Metadata};
 use crate::ranges::Log;
 
@@ -60,13 +59,12 @@ pub(super) struct Route {
 }
 
 impl Route {
-    /// Returns the partition of a read, as the messages on this route name it.
-    pub(super) fn partition_key(&self, read: &Read) -> PartitionKey {
-        let topic = match self.server {
-            Server::Broker(_) => TopicKey::Id(Uuid::from_u128(read.log.topic)),
-            Server::Peer(_) => TopicKey::Name(Arc::clone(&read.topic)),
-        };
-        (topic, read.log.partition)
+    /// Returns the route on which the leader is asked in place of a replica. It answers with its watermarks, and names the replica again.
+    pub(super) fn via_leader(self, leader: &Leader<'_>) -> Self {
+        if self.role != Role::Replica {
+            return self;
+        }
+        Self { server: Server::Broker(Arc::clone(&leader.broker.address)), role: Role::Leader, ..self }
     }
 
     /// Sets the fields of a request that follow from the route.

@@ -8,6 +8,7 @@ use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use kafka_protocol::protocol::StrBytes;
+use uuid::Uuid;
 
 use super::cache::Watermarks;
 use super::routing::Server;
@@ -47,6 +48,11 @@ impl Read {
         Self { log: Log { view: 0, ..self.log }, stops_at_errors: false, ..self.clone() }
     }
 
+    /// Returns the partition as requests name it. They have the topic's id, so that no server answers from another topic of that name.
+    pub(super) fn partition_key(&self) -> PartitionKey {
+        (TopicKey::Id(Uuid::from_u128(self.log.topic)), self.log.partition)
+    }
+
     pub(super) fn at(&self, offset: i64) -> Self {
         Self { offset, ..self.clone() }
     }
@@ -57,7 +63,7 @@ impl Read {
 pub struct UpstreamRequest {
     /// The id for the outcome.
     pub id: RequestId,
-    /// The receiver. A broker gets the ids of topics, and a peer their names.
+    /// The receiver.
     pub server: Server,
     /// The id of the view that a peer has to apply. It is 0 for a broker.
     pub view: u64,
@@ -229,7 +235,7 @@ mod tests {
 
     #[test]
     fn records_share_the_buffer_of_a_response_only_if_they_fill_it() {
-        let batch = gap_before(1);
+        let batch = gap_before((1, -1));
         assert!(keeps_buffer(batch.repeat(100), 0));
         // Without a fetch session, a response lists all partitions.
         assert!(!keeps_buffer(batch.to_vec(), 1500));

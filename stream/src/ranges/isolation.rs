@@ -4,6 +4,7 @@
 //! transactions. A range without that list is safe as far as it is stable, and all its transactions are known to be committed.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use super::{Chunk, Log, Ranges};
 use crate::batch::{Batch, batches};
@@ -13,12 +14,12 @@ const LOOK_AHEAD: usize = 1024;
 
 impl Ranges {
     /// Like [`Self::get`], but also uses the ranges of the other isolation level. `last_stable` is the log's last stable offset.
-    pub fn lookup(&self, log: Log, offset: i64, last_stable: i64) -> Option<Chunk> {
-        if let Some(chunk) = self.get(log, offset) {
+    pub fn lookup(&self, log: Log, offset: i64, last_stable: i64, oldest: Instant) -> Option<Chunk> {
+        if let Some(chunk) = self.get(log, offset, oldest) {
             return Some(chunk);
         }
         let other = Log { committed: !log.committed, ..log };
-        let chunk = self.get(other, offset)?;
+        let chunk = self.get(other, offset, oldest)?;
         if !log.committed {
             return Some(chunk);
         }
@@ -61,13 +62,12 @@ fn committed_end<'a>(batches: impl Iterator<Item = Batch<'a>>, mut end: i64) -> 
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use proptest::prelude::*;
 
     use super::*;
     use crate::batch::tests::{batch, transactional};
     use crate::ranges::Amount;
+    use crate::ranges::tests::long_ago;
 
     const COMMITTED: Log = Log { topic: 1, partition: 0, epoch: 0, committed: true, view: 0 };
     const UNCOMMITTED: Log = Log { committed: false, ..COMMITTED };
@@ -109,9 +109,9 @@ mod tests {
             ("axaA", 4, None),
             ("a_aA", 4, None),
         ] {
-            let found = cached(UNCOMMITTED, letters).lookup(COMMITTED, 0, last_stable);
+            let found = cached(UNCOMMITTED, letters).lookup(COMMITTED, 0, last_stable, long_ago());
             assert_eq!(found.map(|chunk| chunk.next), end, "{letters}");
-            assert_eq!(cached(COMMITTED, letters).lookup(UNCOMMITTED, 0, -1).unwrap().next, 3);
+            assert_eq!(cached(COMMITTED, letters).lookup(UNCOMMITTED, 0, -1, long_ago()).unwrap().next, 3);
         }
     }
 
@@ -119,7 +119,7 @@ mod tests {
         #[test]
         fn no_aborted_or_unstable_record_is_shared(letters in "[-_aAxbBy]{1,15}", last_stable in 0..16_i64) {
             let ranges = cached(UNCOMMITTED, &letters);
-            for chunk in (0..15).filter_map(|offset| ranges.lookup(COMMITTED, offset, last_stable)) {
+            for chunk in (0..15).filter_map(|offset| ranges.lookup(COMMITTED, offset, last_stable, long_ago())) {
                 for batch in batches(&chunk.batches) {
                     let rest = &letters[batch.base_offset() as usize..];
                     prop_assert!(batch.next_offset() <= last_stable);

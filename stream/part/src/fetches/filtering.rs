@@ -37,11 +37,11 @@ impl Fetches {
     /// clients commit. An error would make them jump to the end, and miss the matches in between.
     async fn skip_to_start(&self, read: &Read) -> Outcome {
         let start = self.cluster.offset(&read.topic, read.log.partition, End::Earliest).await;
-        let next = start.ok_or(codes::NOT_LEADER)?;
+        let (next, epoch) = start.ok_or(codes::NOT_LEADER)?;
         if !(0..next).contains(&read.offset) {
             return Err(codes::OUT_OF_RANGE);
         }
-        let batches = gap_before(next);
+        let batches = gap_before((next, epoch));
         Ok(Chunk {
             kept: Amount { records: 0, bytes: batches.len() as u64 },
             batches,

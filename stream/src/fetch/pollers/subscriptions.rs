@@ -43,19 +43,19 @@ impl Subscription {
 impl Pollers {
     /// Returns the log of a subscription that has news as soon as `read` has records.
     ///
-    /// `is_confirmed` says that the server has just accepted the read, and had no records for it.
+    /// `is_accepted` says that the server has just accepted the read, and had no records for it.
     pub(in crate::fetch) fn subscription_for(
         &self,
         read: &Read,
         watermarks: Watermarks,
-        is_confirmed: bool,
+        is_accepted: bool,
     ) -> Option<Log> {
         let is_at_end = (watermarks.end_of(read.log)..=watermarks.high).contains(&read.offset);
         if is_at_end && let Some(host) = self.host_of_guest(read) {
             return Some(host);
         }
         let offset = self.subscriptions.get(&read.log)?.read.offset;
-        (offset == read.offset || (offset < read.offset && (is_at_end || is_confirmed))).then_some(read.log)
+        (offset == read.offset || (offset < read.offset && (is_at_end || is_accepted))).then_some(read.log)
     }
 
     /// Returns the subscription that a `read_committed` read at the end of its log can watch as a guest.

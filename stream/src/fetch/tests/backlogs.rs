@@ -232,6 +232,7 @@ fn a_response_joins_more_cached_ranges_than_one_turn_takes() {
     world.run_to_end([first], seconds(40));
     let min_bytes = world.cluster.partition(TOPIC, 0).bytes() as i32;
     let user = world.add_client(Settings { min_bytes, ..Settings::reading([0]) });
-    world.run_to_end([user], ROUND_TRIP);
+    // One round trip checks the rights, and one confirms the end.
+    world.run_to_end([user], 2 * ROUND_TRIP);
     assert_one_copy(&world);
 }

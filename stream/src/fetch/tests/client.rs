@@ -80,6 +80,7 @@ pub(super) struct Client {
     pub(super) receipts: Vec<Receipt>,
     /// The offset and the leader epoch of each partition in the last request and its session.
     pub(super) asked: BTreeMap<(Topic, i32), (i64, i32)>,
+    pub(super) connected: Instant,
     pub(super) requested: Instant,
     /// The last time at which the user got back a right.
     pub(super) granted: Option<Instant>,
@@ -97,6 +98,7 @@ impl Client {
             settings,
             receipts: Vec::new(),
             asked: BTreeMap::new(),
+            connected: now,
             requested: now,
             granted: None,
             ignores_throttles: false,

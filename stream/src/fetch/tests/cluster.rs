@@ -20,12 +20,13 @@ use crate::batch::batches;
 use crate::codes;
 use crate::fetch::{Subject, TopicKey, ViewInfo, group_by_topic};
 use crate::metadata::Metadata;
+use crate::tails::Position;
+use crate::view_topics::Mark;
 
 /// The broker in the node's rack. It leads no partition. The brokers with lower ids are in the peer's rack.
 pub(super) const NEAR_BROKER: usize = 2;
 pub(super) const NEAR_RACK: &str = "near";
-/// `UNKNOWN_LEADER_EPOCH`
-const NEW_EPOCH: i16 = 75;
+pub(super) const CORRUPT_MESSAGE: i16 = 2;
 
 /// A topic, or a view of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,7 +41,10 @@ pub(super) const TOPIC: Topic = Topic { index: 0, view: 0 };
 impl Topic {
     pub(super) fn of(key: &TopicKey) -> Self {
         match key {
-            TopicKey::Id(id) => Self { index: id.as_u64_pair().1 as usize - 1, view: id.as_u64_pair().0 },
+            TopicKey::Id(id) => {
+                let (view, low) = id.as_u64_pair();
+                Self { index: low as u32 as usize - 1, view }
+            }
             TopicKey::Name(name) => {
                 let (index, view) = name.split_once('.').unwrap();
                 Self { index: index.parse().unwrap(), view: view.parse().unwrap() }
@@ -48,19 +52,35 @@ impl Topic {
         }
     }
 
+    /// Returns the id of the first topic with this name.
     pub(super) fn id(self) -> TopicKey {
-        TopicKey::Id(Uuid::from_u64_pair(self.view, self.index as u64 + 1))
+        self.id_after(0)
+    }
+
+    /// Returns the id after so many recreations.
+    fn id_after(self, recreations: u64) -> TopicKey {
+        TopicKey::Id(Uuid::from_u64_pair(self.view, recreations << 32 | (self.index as u64 + 1)))
+    }
+
+    pub(super) fn text(self) -> String {
+        format!("{}.{}", self.index, self.view)
+    }
+
+    pub(super) fn source(self) -> Self {
+        Self { view: 0, ..self }
     }
 
     pub(super) fn name(self) -> TopicKey {
-        TopicKey::Name(format!("{}.{}", self.index, self.view).into())
+        TopicKey::Name(self.text().into())
     }
 
     pub(super) fn subject(self) -> Subject {
-        Subject {
-            topic: Self { view: 0, ..self }.name().as_name().unwrap().into(),
-            view: (self.view != 0).then_some(ViewInfo { id: self.view, stops_at_errors: false }),
-        }
+        self.subject_in(self.source().id().id().as_u128())
+    }
+
+    pub(super) fn subject_in(self, source_id: u128) -> Subject {
+        let view = ViewInfo { id: self.view, source_id, stops_at_errors: false };
+        Subject { topic: self.source().text().into(), view: (self.view != 0).then_some(view) }
     }
 
     pub(super) fn shows(self, offset: i64) -> bool {
@@ -117,6 +137,11 @@ pub(super) struct Cluster {
     pub(super) quotas: BTreeMap<String, Quota>,
     /// The time since which a user may not read a topic.
     pub(super) revoked: BTreeMap<(usize, Topic), Instant>,
+    /// The views that have a topic of their own, each with the mark of that topic.
+    pub(super) marks: BTreeMap<Topic, Option<Mark>>,
+    /// The committed positions, by the topic and the group.
+    pub(super) commits: BTreeMap<(Topic, (Topic, bool)), Position>,
+    recreations: BTreeMap<Topic, u64>,
     sessions: BTreeMap<i32, Session>,
     last_session: i32,
 }
@@ -134,6 +159,24 @@ impl Cluster {
 
     pub(super) fn partition(&self, topic: Topic, index: i32) -> &Partition {
         &self.topics[topic.index][index as usize]
+    }
+
+    pub(super) fn id(&self, topic: Topic) -> TopicKey {
+        topic.id_after(self.recreations.get(&topic).copied().unwrap_or(0))
+    }
+
+    /// Deletes a topic with its committed offsets, and creates it again.
+    pub(super) fn recreate(&mut self, topic: Topic) {
+        *self.recreations.entry(topic).or_default() += 1;
+        self.commits.retain(|(committed, _), _| *committed != topic);
+        if topic.view != 0 {
+            self.marks.insert(topic, None);
+            return;
+        }
+        for partition in &mut self.topics[topic.index] {
+            partition.truncate(0);
+            partition.epoch = 0;
+        }
     }
 
     pub(super) fn session_count(&self) -> usize {
@@ -160,15 +203,16 @@ impl Cluster {
                 .with_leader_epoch(partition.epoch)
                 .with_isr_nodes((0..3).map(Into::into).collect())
         };
-        let topic = |(index, partitions): (usize, &Vec<Partition>)| {
+        let topic = |topic: Topic| {
             MetadataResponseTopic::default()
-                .with_name(Some(Topic { index, view: 0 }.name().name()))
-                .with_topic_id(Topic { index, view: 0 }.id().id())
-                .with_partitions((0..).zip(partitions).map(partition).collect())
+                .with_name(Some(topic.name().name()))
+                .with_topic_id(self.id(topic).id())
+                .with_partitions((0..).zip(&self.topics[topic.index]).map(partition).collect())
         };
+        let sources = (0..self.topics.len()).map(|index| Topic { index, view: 0 });
         let response = MetadataResponse::default()
             .with_brokers((0..3).map(broker).collect())
-            .with_topics(self.topics.iter().enumerate().map(topic).collect());
+            .with_topics(sources.chain(self.marks.keys().copied()).map(topic).collect());
         Arc::new(response.into())
     }
 
@@ -222,8 +266,7 @@ impl Cluster {
         let mut bytes = 0;
         let mut results = Vec::new();
         for (key, wanted) in partitions {
-            let data =
-                self.read(fetch, Topic::of(&key.0), wanted, limit.saturating_sub(bytes), bytes == 0, now);
+            let data = self.read(fetch, &key.0, wanted, limit.saturating_sub(bytes), bytes == 0, now);
             bytes += record_bytes(&data);
             results.push((key.clone(), data.with_partition_index(key.1)));
         }
@@ -268,13 +311,17 @@ impl Cluster {
     fn read(
         &self,
         fetch: &Fetch,
-        topic: Topic,
+        key: &TopicKey,
         wanted: &FetchPartition,
         free_bytes: usize,
         is_first: bool,
         now: Instant,
     ) -> PartitionData {
         let failure = |code| PartitionData::default().with_error_code(code).with_high_watermark(-1);
+        let topic = Topic::of(key);
+        if key.as_name().is_none() && *key != self.id(topic) {
+            return failure(codes::UNKNOWN_TOPIC_ID);
+        }
         if fetch.sender.user.is_some_and(|user| self.revoked.contains_key(&(user, topic))) {
             return failure(codes::TOPIC_REFUSED);
         }
@@ -285,7 +332,7 @@ impl Cluster {
             return failure(if wanted.current_leader_epoch < partition.epoch {
                 codes::OLD_EPOCH
             } else {
-                NEW_EPOCH
+                codes::NEW_EPOCH
             });
         }
         let is_leader = fetch.broker == partition.leader;
@@ -304,8 +351,11 @@ impl Cluster {
         if !(partition.log_start..=high).contains(&offset) {
             return failure(codes::OUT_OF_RANGE);
         }
+        if partition.damaged == Some(offset) {
+            return failure(CORRUPT_MESSAGE);
+        }
         let committed = fetch.request.isolation_level == 1;
-        let end = if committed { last_stable } else { high };
+        let end = if committed { last_stable } else { high }.min(partition.damaged.unwrap_or(high));
         let limit = free_bytes.min(wanted.partition_max_bytes as usize);
         let records = if offset < end { partition.read(offset..end, limit, is_first) } else { Bytes::new() };
         let next = batches(&records).last().map(|batch| batch.next_offset());

@@ -97,7 +97,7 @@ fn no_consumer_waits_for_the_min_bytes_of_another() {
     let patient = Settings { min_bytes: 100_000, max_wait: seconds(10), ..Settings::reading([0]) };
     let mut world = with_waiting(1, [patient]);
     let user = world.add_client(Settings::reading([0]));
-    world.run_for(3 * ROUND_TRIP);
+    world.run_for(4 * ROUND_TRIP);
     for _ in 0..10 {
         assert_eq!(world.latency_of(user, 0), LATENCY);
         world.run_for(ROUND_TRIP);

@@ -1,12 +1,13 @@
 //! Checks each response that a client gets against the logs of the brokers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::PartitionData;
 
 use super::client::{Client, Settings};
-use super::cluster::{Cluster, Topic, record_bytes};
+use super::cluster::{CORRUPT_MESSAGE, Cluster, Topic, record_bytes};
 use super::seconds;
 use crate::batch::{batches, each_record};
 use crate::codes;
@@ -41,7 +42,7 @@ pub(super) fn check_partition(client: &Client, topic: Topic, data: &PartitionDat
     let revoked = cluster.revoked.get(&(client.user, topic));
     let place = (client.user, topic, data.partition_index, offset);
     match data.error_code {
-        0 | codes::NOT_LEADER | codes::OLD_EPOCH => {}
+        0 | codes::NOT_LEADER | codes::OLD_EPOCH | codes::NEW_EPOCH => {}
         codes::OUT_OF_RANGE => {
             let (_, high) = partition.ends_at(client.requested);
             assert!(!(partition.log_start..=high).contains(&offset), "{place:?} is in the log");
@@ -51,8 +52,14 @@ pub(super) fn check_partition(client: &Client, topic: Topic, data: &PartitionDat
             let was_revoked = client.granted.is_some_and(|granted| client.requested < granted + seconds(10));
             assert!(revoked.is_some() || was_revoked, "{place:?} is refused despite its right");
         }
+        CORRUPT_MESSAGE => assert_eq!(partition.damaged, Some(offset), "{place:?} is not damaged"),
         code => panic!("{place:?} has the error {code}"),
     }
+    let (_, first_high) = partition.ends_at(client.connected - Duration::from_nanos(1));
+    assert!(
+        !(0..first_high).contains(&data.high_watermark),
+        "{place:?} gets an end that is older than the connection"
+    );
     if record_bytes(data) == 0 {
         return offset;
     }

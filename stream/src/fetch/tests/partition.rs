@@ -15,6 +15,8 @@ struct StoredBatch {
     is_marker: bool,
     is_aborted: bool,
     producer: Option<i64>,
+    /// The key and the value of the first record.
+    row: (Option<Bytes>, Option<Bytes>),
     appended: Instant,
     /// The last stable offset after this batch was appended.
     last_stable: i64,
@@ -27,8 +29,12 @@ pub(super) struct Partition {
     /// Whether the broker in the node's rack has a replica.
     pub(super) has_near_replica: bool,
     pub(super) log_start: i64,
+    /// The offset of a batch that the brokers cannot read.
+    pub(super) damaged: Option<i64>,
     /// It also has the batches before the start of the log, for the oracle.
     batches: Vec<StoredBatch>,
+    /// The first offset of each leader epoch that has records.
+    epoch_starts: BTreeMap<i32, i64>,
     /// The first offset of each producer's open transaction.
     open: BTreeMap<i64, i64>,
     /// The producer of each aborted transaction, and its offsets up to the marker.
@@ -69,6 +75,33 @@ impl Partition {
         self.push(&Vec::from_iter((0..records).map(record)), producer, now);
     }
 
+    /// Appends a batch with one record that has a key.
+    pub(super) fn append_keyed(&mut self, key: Bytes, value: Option<Bytes>, now: Instant) {
+        self.push(&[Record { key: Some(key), value, ..empty_record(self.high(), None) }], None, now);
+    }
+
+    /// Removes the batches from an offset on, as an unclean election does.
+    pub(super) fn truncate(&mut self, end: i64) {
+        self.batches.retain(|batch| batch.offsets.end <= end);
+        let high = self.high();
+        self.epoch_starts.retain(|_, start| *start < high);
+    }
+
+    /// Removes the old values of each key, and all tombstones. The last batch stays, like the segment that is being written.
+    pub(super) fn compact(&mut self) {
+        let active = self.batches.pop();
+        let latest =
+            BTreeMap::from_iter(self.batches.iter().map(|batch| (batch.row.0.clone(), batch.offsets.end)));
+        self.batches.retain(|batch| batch.row.1.is_some() && latest[&batch.row.0] == batch.offsets.end);
+        self.batches.extend(active);
+    }
+
+    /// Answers `OffsetForLeaderEpoch`: the offset at which an epoch ends, and the last epoch up to it that has records.
+    pub(super) fn end_of_epoch(&self, epoch: i32) -> (i64, i32) {
+        let earlier = self.epoch_starts.range(..=epoch).next_back().map_or(-1, |(epoch, _)| *epoch);
+        (self.epoch_starts.range(epoch + 1..).next().map_or(self.high(), |(_, start)| *start), earlier)
+    }
+
     /// Appends the marker of a producer's transaction, if one is open.
     pub(super) fn end_transaction(&mut self, producer: i64, commits: bool, now: Instant) {
         let Some(first) = self.open.remove(&producer) else { return };
@@ -86,8 +119,10 @@ impl Partition {
     fn push(&mut self, records: &[Record], producer: Option<i64>, now: Instant) {
         let mut bytes = BytesMut::new();
         let options = RecordEncodeOptions { version: 2, compression: Compression::None };
-        RecordBatchEncoder::encode(&mut bytes, records, &options).unwrap();
+        let stamp = |record: &Record| Record { partition_leader_epoch: self.epoch, ..record.clone() };
+        RecordBatchEncoder::encode(&mut bytes, &Vec::from_iter(records.iter().map(stamp)), &options).unwrap();
         let offsets = self.high()..self.high() + records.len() as i64;
+        self.epoch_starts.entry(self.epoch).or_insert(offsets.start);
         self.batches.push(StoredBatch {
             last_stable: self.open.values().copied().min().unwrap_or(offsets.end),
             offsets,
@@ -95,6 +130,7 @@ impl Partition {
             is_marker: records[0].control,
             is_aborted: false,
             producer,
+            row: (records[0].key.clone(), records[0].value.clone()),
             appended: now,
         });
     }

@@ -58,6 +58,7 @@ impl World {
         };
         self.connections.insert(user, connection);
         self.clients[user].reset_session();
+        self.clients[user].connected = self.now;
         self.after(Duration::ZERO, move |world| world.send_request(user, consumer));
         self.renew_rights_forever(user, consumer);
     }
@@ -189,7 +190,7 @@ impl World {
         }
     }
 
-    fn begin_response(
+    pub(super) fn begin_response(
         &mut self,
         node: usize,
         consumer: ConsumerId,
@@ -228,11 +229,12 @@ impl World {
             let kept = Amount { records: filtered.kept as u64, bytes: filtered.batches.len() as u64 };
             return Ok(Chunk { batches: filtered.batches, source: source.kept, kept, ..source });
         }
-        let next = self.cluster.partition(view, job.read.log.partition).log_start;
+        let partition = self.cluster.partition(view, job.read.log.partition);
+        let next = partition.log_start;
         if job.read.offset >= next {
             return Err(codes::OUT_OF_RANGE);
         }
-        let batches = gap_before(next);
+        let batches = gap_before((next, partition.epoch));
         Ok(Chunk {
             kept: Amount { records: 0, bytes: batches.len() as u64 },
             batches,
@@ -320,8 +322,8 @@ impl World {
                 return self.transmit((FetchResponse::default().with_error_code(code), Vec::new()), reply);
             }
         };
-        let subjects =
-            topics.iter().map(|key| (key.clone(), Ok(Topic { view, ..Topic::of(key) }.subject()))).collect();
+        let subject = |key: &TopicKey| Topic { view, ..Topic::of(key) }.subject_in(key.id().as_u128());
+        let subjects = topics.iter().map(|key| (key.clone(), Ok(subject(key)))).collect();
         let respond = move |world: &mut Self, response: Response| {
             world.update(PEER, |fetcher, _| fetcher.end_request(consumer));
             world.transmit(response.into_message(), reply);

@@ -2,7 +2,6 @@
 //!
 //! `SEED=7 cargo test -p stream --lib fetch::tests::simulation` repeats one run.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -11,7 +10,7 @@ use super::client::Settings;
 use super::cluster::{Cluster, Topic};
 use super::shell::NODE_CLIENT_ID;
 use super::world::{Faults, LATENCY, NODE, PEER, World};
-use super::{millis, seconds};
+use super::{is_full_size, millis, pick, run_seeds, seconds};
 use crate::fetch::Gaps;
 
 /// The producers that write transactions.
@@ -23,13 +22,7 @@ const SLACK: Duration = LATENCY.saturating_mul(20);
 
 #[test]
 fn clients_get_their_records_despite_faults() {
-    let count = if is_full_size() { 500 } else { 30 };
-    let seeds =
-        std::env::var("SEED").map_or(0..count, |seed| seed.parse().map(|seed| seed..seed + 1).unwrap());
-    let fails = |seed: &u64| catch_unwind(AssertUnwindSafe(|| simulate(*seed, Instant::now()))).is_err();
-    let failed =
-        Vec::from_iter(seeds.filter(fails).inspect(|seed| eprintln!("SEED={seed} has failed")).take(10));
-    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+    run_seeds(30, |seed| _ = simulate(seed, Instant::now()));
 }
 
 #[test]
@@ -41,10 +34,6 @@ fn a_seed_repeats_its_run() {
             "SEED={seed} has two runs"
         );
     }
-}
-
-fn is_full_size() -> bool {
-    std::env::var_os("FULL_SIZE").is_some()
 }
 
 fn simulate(seed: u64, start: Instant) -> World {
@@ -65,10 +54,6 @@ fn simulate(seed: u64, start: Instant) -> World {
     check_idle_clients_are_cheap(&mut world);
     check_nothing_remains(&mut world);
     world
-}
-
-fn pick<T: Copy>(rng: &mut Rng, values: &[T]) -> T {
-    values[rng.usize(..values.len())]
 }
 
 fn random_world(mut rng: Rng, start: Instant) -> World {

@@ -16,6 +16,7 @@ use super::cluster::{Cluster, Fetch, NEAR_RACK, Quota, Sender, Topic, partitions
 use super::shell::{Connection, Waiter};
 use super::{millis, seconds};
 use crate::fetch::{ConsumerId, Fetcher, Peers, TopicKey};
+use crate::metadata::Metadata;
 use crate::ranges::Log;
 
 /// The node of all clients.
@@ -154,6 +155,9 @@ impl World {
         };
         world.refresh_metadata(NODE);
         world.refresh_metadata(PEER);
+        let metadata = world.cluster.metadata();
+        let uncompacted = || metadata.topics.values().map(|topic| (topic.topic_id.as_u128(), None)).collect();
+        world.fetchers.iter_mut().for_each(|fetcher| fetcher.set_tombstone_retentions(uncompacted()));
         world.expire_forever();
         world
     }
@@ -297,6 +301,11 @@ impl World {
     pub(super) fn refresh_metadata(&mut self, node: usize) {
         let metadata = self.cluster.metadata();
         self.update(node, |fetcher, now| fetcher.set_metadata(&metadata, now));
+    }
+
+    /// Returns the metadata that the clients' node has.
+    pub(super) fn node_metadata(&self) -> Arc<Metadata> {
+        Arc::clone(&self.fetchers[NODE].router.metadata)
     }
 
     fn expire_forever(&mut self) {
