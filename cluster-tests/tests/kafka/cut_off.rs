@@ -19,10 +19,10 @@ const FIRST: &str = "listeners=PLAINTEXT://127.0.0.1:19092,CONTROLLER://0.0.0.0:
 /// Broker 2 reaches the controller at 127.0.0.9, so that a rule can cut only its link.
 const SECOND: &str = "node.id=2\nprocess.roles=broker\nlisteners=PLAINTEXT://127.0.0.2:19092\n\
                       controller.quorum.voters=1@127.0.0.9:19093";
-const CUT: &str =
+pub(crate) const CUT: &str =
     "table ip cut { chain in { type filter hook input priority 0; ip daddr 127.0.0.9 drop; }; }";
 
-fn nft(script: &str) {
+pub(crate) fn nft(script: &str) {
     run(command(None, "nft").unwrap().args(["-f", "-"]), &format!("{script}\n")).unwrap();
 }
 

@@ -2,7 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
 mod cut_off;
+mod history;
+mod memory;
 mod operating;
+mod readers;
 mod reading;
 mod restore;
 mod share_groups;
