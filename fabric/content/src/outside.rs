@@ -84,7 +84,7 @@ pub trait Tickets: Send + Sync {
 /// The reason why a node gave no answer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {
-    /// The node runs an earlier release, or has no `[content]`.
+    /// The node has no `[content]`.
     #[error("the node does not serve this kind of request")]
     Unsupported,
     /// The node cannot be reached, or is too slow.
@@ -100,8 +100,6 @@ pub trait Directory: Send + Sync {
     fn publish<'a>(&'a self, copies: &'a [Stored]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>>;
     /// Withdraws copies of this node.
     fn withdraw<'a>(&'a self, names: &'a [Name]) -> BoxFuture<'a, Result<(), DirectoryError>>;
-    /// Returns the names that this node has published below these objects.
-    fn own_below<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>>;
     /// Withdraws everything that earlier runs of this node published.
     fn retire(&self) -> BoxFuture<'_, Result<(), DirectoryError>>;
 }

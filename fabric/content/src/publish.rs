@@ -24,8 +24,6 @@ use crate::outside::{Directory, Store};
 const PAUSE: Duration = Duration::from_secs(1);
 /// Names in a batch.
 const MAX_BATCH: usize = 4096;
-/// Objects that are withdrawn at once. Each costs a listing.
-const MAX_OBJECTS: usize = 256;
 /// How long the withdrawal of chunks may hold up their removal.
 const MAX_DELAY: Duration = Duration::from_secs(5);
 /// Names to withdraw that are remembered while the directory is away. More are withdrawn when they are asked for in vain.
@@ -41,8 +39,8 @@ pub(crate) fn start(
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let (store, directory, counts) = (Arc::clone(store), Arc::clone(directory), Arc::clone(counts));
-    let (gone, gone_objects) = Default::default();
-    tasks.spawn(Publisher { store, directory, counts, gone, gone_objects }.run(missing, is_clean));
+    let gone = BTreeSet::new();
+    tasks.spawn(Publisher { store, directory, counts, gone }.run(missing, is_clean));
     tasks
 }
 
@@ -52,7 +50,6 @@ struct Publisher {
     counts: Arc<Counts>,
     /// Chunks and objects that are gone and not withdrawn yet.
     gone: BTreeSet<Name>,
-    gone_objects: BTreeSet<Name>,
 }
 
 impl Publisher {
@@ -85,7 +82,7 @@ impl Publisher {
                     _ = timeout(PAUSE, self.forget_missing(names)).await;
                     self.withdraw().await;
                 }
-                () = sleep(PAUSE), if !(self.gone.is_empty() && self.gone_objects.is_empty()) => self.withdraw().await,
+                () = sleep(PAUSE), if !self.gone.is_empty() => self.withdraw().await,
             }
         }
     }
@@ -134,7 +131,6 @@ impl Publisher {
         let names: Vec<Name> = stored.into_iter().map(|stored| stored.name).collect();
         for Stored { name, .. } in &copies {
             self.gone.remove(name);
-            self.gone_objects.remove(name);
         }
         add(&self.counts.totals.published_copies, names.len().saturating_sub(refused.len()));
         self.store.mark_published(&names).await;
@@ -155,27 +151,19 @@ impl Publisher {
             let Some(stored) = self.store.list(object.as_name(), leaving.len() + 2).await else { return };
             let stays =
                 |chunk: &Stored| !leaving.contains(&chunk.name) && object_for(chunk.name.as_name()).is_some();
-            if !stored.iter().any(stays) && self.gone_objects.len() < limit::scaled_len(MAX_GONE) {
-                self.gone_objects.insert(object);
+            if !stored.iter().any(stays) && self.gone.len() < limit::scaled_len(MAX_GONE) {
+                self.gone.insert(object);
             }
         }
     }
 
     async fn withdraw(&mut self) {
-        let chunks: Vec<Name> = self.gone.iter().take(MAX_BATCH).cloned().collect();
-        let objects: Vec<Name> = self.gone_objects.iter().take(MAX_OBJECTS).cloned().collect();
-        let withdrawn = async {
-            let mut names = [&chunks[..], &objects].concat();
-            // Earlier releases have published each chunk by its own name.
-            let earlier = self.directory.own_below(&objects).await?;
-            names.extend(earlier.into_iter().filter(|name| object_for(name.as_name()).is_some()));
-            if names.is_empty() { Ok(()) } else { self.directory.withdraw(&names).await }
-        };
-        match timeout(MAX_DELAY, withdrawn).await {
-            Ok(Ok(())) => {
-                chunks.iter().for_each(|name| _ = self.gone.remove(name));
-                objects.iter().for_each(|name| _ = self.gone_objects.remove(name));
-            }
+        let names: Vec<Name> = self.gone.iter().take(MAX_BATCH).cloned().collect();
+        if names.is_empty() {
+            return;
+        }
+        match timeout(MAX_DELAY, self.directory.withdraw(&names)).await {
+            Ok(Ok(())) => names.iter().for_each(|name| _ = self.gone.remove(name)),
             Ok(Err(error)) => tracing::debug!(%error, "copies are not withdrawn yet"),
             Err(_) => tracing::debug!("the directory did not withdraw copies in time"),
         }

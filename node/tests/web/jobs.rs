@@ -149,6 +149,34 @@ fn a_prefetch_orders_many_small_files_before_its_list_has_ended() {
 }
 
 #[test]
+fn a_purge_costs_the_directory_no_request_for_each_file() {
+    const FILES: usize = 60;
+    let file = random(1, MIB + 1);
+    let origin = Origin::start(move |request| request.file("1", file));
+    let nodes = Nodes::start(&origin.section("web", ""));
+    for number in 0..FILES {
+        get(&nodes.url(0, &format!("web/{number}")), &[]).assert(200, file);
+    }
+    let names = || {
+        let listing = nodes.shell.run(&nodes.command(0, "directory ls /web --json"));
+        serde_json::from_str::<Vec<Value>>(&listing).unwrap().len()
+    };
+    let requests =
+        || (0..2).map(|node| nodes[node].metric("smartswitch_directory_requests_total")).sum::<f64>();
+    // Each file has a name for its record, and one for its body.
+    wait("the names of the files", || (names() >= 2 * FILES).then_some(()));
+    let before = requests();
+    nodes.shell.run(&nodes.command(0, "forget web"));
+    let mut listings = 0;
+    wait("the withdrawal", || {
+        listings += 1;
+        (names() == 0).then_some(())
+    });
+    let cost = (requests() - before) as usize;
+    assert!(cost < listings + FILES, "{cost} requests, of which {listings} are this test's listings");
+}
+
+#[test]
 fn a_pin_outlasts_a_restart_and_ends_with_forget() {
     let file = random(1, 3 * MIB);
     let origin = Origin::start(move |request| request.file("1", file));

@@ -277,18 +277,6 @@ impl Directory for Network {
         })
     }
 
-    fn own_below<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {
-        Box::pin(async move {
-            let book = self.book().await?;
-            let own =
-                book.iter().filter(|(_, holders)| holders.contains(&id(self.node))).map(|(name, _)| name);
-            Ok(own
-                .filter(|name| objects.iter().any(|object| name.as_name().starts_with(object.as_name())))
-                .cloned()
-                .collect())
-        })
-    }
-
     fn retire(&self) -> BoxFuture<'_, Result<(), DirectoryError>> {
         Box::pin(async move { self.book().await.map(drop) })
     }

@@ -436,14 +436,6 @@ impl Directory for Neighbours {
         })
     }
 
-    fn own_below<'a>(&'a self, objects: &'a [Name]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {
-        Box::pin(async move {
-            let listed = try_join_all(objects.iter().map(|object| self.list(object.as_name()))).await;
-            let listed = listed.map_err(|error| DirectoryError(error.to_string()))?.into_iter().flatten();
-            Ok(listed.filter(|(_, node)| self.is_this(*node)).map(|(name, _)| name).collect())
-        })
-    }
-
     fn publish<'a>(&'a self, copies: &'a [Stored]) -> BoxFuture<'a, Result<Vec<Name>, DirectoryError>> {
         let copy = |stored: &Stored| Copy {
             name: stored.name.clone(),
