@@ -149,9 +149,9 @@ test-debian-13: setup-test-debian-13 ## Build and test in a root of Debian 13, a
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
 	ops/debian-13/test $(or $(SMARTSWITCH_BIN),$(FAST))
 
-test-releases: setup-test ## Run this code beside the last release. RELEASES=all for each release; ONLY=hdfs for some checks. Needs root. (*)
+test-releases: setup-test ## Run this code beside the last release. ONLY=hdfs for some checks. Needs root. (*)
 	$(if $(SMARTSWITCH_BIN),,$(BUILD_WITHOUT_DPDK))
-	released=$$(ops/releases $(RELEASES)) && \
+	released=$$(ops/releases) && \
 	  python3 -B -m cluster-tests.releases $(ONLY:%=--only %) $(or $(SMARTSWITCH_BIN),$(FAST)) $$released
 
 test-kube: $(if $(SMARTSWITCH_BIN),,setup-sockets) ## Run the chart and its image in a cluster with three kubelets. ONLY=upgrade for one check. Needs root. (*)

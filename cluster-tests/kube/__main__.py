@@ -37,7 +37,6 @@ CHECKS: dict[str, Callable[[Release], None]] = {
     "new-machine": managed.a_new_machine_gets_its_zone_and_loses_its_taint,
     "upgrade": lifecycle.an_upgrade_fails_no_pull,
     "uninstall": lifecycle.uninstalling_leaves_nothing,
-    "old-chart": managed.an_upgrade_from_the_last_release_removes_its_default,
     # These two are last, because they leave too few machines, and one whose `config_path` turns the mirror off.
     "dead-machine": failures.a_dead_machine_blocks_nothing,
     "helm-test": lifecycle.helm_test_names_the_cause,

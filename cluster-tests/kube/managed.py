@@ -3,12 +3,9 @@
 from ..rig.expectations import expect
 from ..rig.waiting import eventually
 from . import workloads
-from .cluster import CONFIG_PATH, Machine
+from .cluster import Machine
 from .commands import TIMEOUT_S, get, run
-from .release import CHART, NAMESPACE, OLD_TAINT, TAINT, VALUES, Release, await_published, pods, published
-
-# The commit of release 0.4.0.
-OLD_COMMIT = "fc9187ed"
+from .release import OLD_TAINT, TAINT, Release, pods
 
 
 def taints(machine: Machine) -> list[str]:
@@ -46,35 +43,3 @@ def a_new_machine_gets_its_zone_and_loses_its_taint(release: Release) -> None:
     run("kubectl", "taint", "node", machine.name, TAINT, OLD_TAINT)
     await_no_taints(machine)
     release.cluster.destroy(machine)
-
-
-def an_upgrade_from_the_last_release_removes_its_default(release: Release) -> None:
-    """The old chart runs today's image. This check needs a cluster without the release."""
-    old = release.unpack_chart(OLD_COMMIT)
-    values: dict[str, object] = {"registries": VALUES["registries"], "cache": {"maxUnavailable": "100%"}, "startupTaint": {"enabled": True}}
-    # The old chart has no quota for its priority classes.
-    no_priority = ["--set=cache.priorityClassName=", "--set=directory.priorityClassName="]
-    release.apply(values, *no_priority, chart=old)
-    release.ensure(values)
-    sample = release.origins.sample()
-    holder, *others = release.machines
-    workloads.finish(workloads.start(sample, [holder], hub=""))
-    before = release.identities()
-    cached = published(holder)
-    expect(holder.path(f"{CONFIG_PATH}/_default/hosts.toml").exists(), "the old chart has written no _default")
-
-    # With the old defaults, the values have patterns, and lack all new keys.
-    run("helm", "upgrade", "smartswitch", CHART, NAMESPACE, "--reuse-values")
-    release.ensure(values)
-    expect(holder.path(f"{CONFIG_PATH}/_default/hosts.toml").exists(), "the patterns have lost their _default")
-
-    release.apply(values)
-    release.ensure(values)
-    for machine in release.machines:
-        folders = {path.name for path in machine.path(CONFIG_PATH).iterdir()}
-        expect({"registry.k8s.io", "private.test"} <= folders and not {"_default", "own.test"} & folders, f"{machine.name} has {folders}")
-    expect(release.identities() == before, "the upgrade has changed the CA or a node's id")
-    await_published(holder, cached)
-    workloads.finish(workloads.start(sample, others, hub=""))
-    release.origins.expect_one_image(sample)
-    release.test()

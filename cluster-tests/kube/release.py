@@ -67,11 +67,11 @@ class Release:
     def machines(self) -> list[Machine]:
         return self.cluster.machines
 
-    def apply(self, values: dict[str, object], *flags: str, chart: Path = CHART) -> None:
+    def apply(self, values: dict[str, object], *flags: str) -> None:
         """Installs or upgrades the release."""
         required = {"image": "own.test/smartswitch:1", "originCAs": (self.cluster.folder / "ca.crt").read_text()}
         options = [NAMESPACE, "--create-namespace", "--values=-", *flags]
-        run("helm", "upgrade", "--install", "smartswitch", chart, *options, stdin=json.dumps(required | values))
+        run("helm", "upgrade", "--install", "smartswitch", CHART, *options, stdin=json.dumps(required | values))
         self.values = values
 
     def ensure(self, values: dict[str, object] = VALUES) -> None:
@@ -92,15 +92,6 @@ class Release:
                 expect(sorted((node["name"], node["health"]) for node in live) == expected, f"{fleet['node']} sees {live}")
 
         eventually(attempt, TIMEOUT_S)
-
-    def unpack_chart(self, commit: str) -> Path:
-        """Returns the chart of a released commit. A shallow clone needs `git fetch --unshallow`."""
-        archive = self.cluster.folder / f"{commit}.tar"
-        run(
-            "git", "-c", "safe.directory=*", "-C", OPS.parent, "archive", f"--output={archive}", f"--prefix={commit}/", f"{commit}:ops/helm"
-        )
-        run("tar", "-xf", archive, "-C", self.cluster.folder)
-        return self.cluster.folder / commit
 
     def identities(self) -> object:
         """Returns the ids of the caches, and the CA."""

@@ -1,7 +1,6 @@
-"""Runs a new binary beside released ones. It needs root.
+"""Runs a new binary beside the last release. It needs root.
 
-Three nodes start with a release. One is upgraded under load, each check runs in both directions, and then the others are upgraded.
-If the release is too old to be a peer, the upgraded node must refuse the others instead.
+Three nodes start with the release. One is upgraded under load, each check runs in both directions, and then the others are upgraded.
 """
 
 import argparse
@@ -14,8 +13,8 @@ from functools import partial
 from pathlib import Path
 
 from ..rig.isolation import isolate
-from . import commands, directory, folders, hdfs, pools, refusal, web
-from .fleet import FAILURES, NEW, OLDEST_PEER, Fleet, Member, NotApplicableError, Release
+from . import commands, directory, folders, hdfs, pools, web
+from .fleet import FAILURES, NEW, Fleet, Member, NotApplicableError, Release
 from .upgrade import upgrade_under_load
 
 Check = Callable[[Fleet, Member, Member], None]
@@ -41,11 +40,11 @@ CHECKS = [
     pools.shared_value,
     commands.prefetch_and_where,
     commands.fleet_status,
-    commands.new_kind_is_refused,
+    commands.new_key_is_refused,
     commands.forget,
     directory.replication,
 ]
-# Maximum duration of the test of one release.
+# Maximum duration of the test.
 TIMEOUT_S = 1800
 
 
@@ -75,13 +74,6 @@ def run_check(check: Check, fleet: Fleet, source: Member, reader: Member) -> Non
         check(fleet, source, reader)
 
 
-def test_refusal(fleet: Fleet, binary: Path) -> list[bool | None]:
-    return [
-        passes("refusal of the release", partial(refusal.old_peers_are_refused, fleet, binary)),
-        passes("upgrade of the refused nodes", partial(refusal.fault_ends_with_upgrade, fleet, binary)),
-    ]
-
-
 def test_rolling_upgrade(fleet: Fleet, binary: Path, only: list[str]) -> list[bool | None]:
     old, new, far = fleet.nodes
     results = [passes(f"upgrade of {new}", partial(upgrade_under_load, fleet, new, binary))]
@@ -101,10 +93,7 @@ def test_rolling_upgrade(fleet: Fleet, binary: Path, only: list[str]) -> list[bo
 def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
     print(f"{binary} beside {release.binary}")
     fleet = Fleet(release, folder)
-    if release.version < OLDEST_PEER:
-        results = test_refusal(fleet, binary)
-    else:
-        results = test_rolling_upgrade(fleet, binary, only)
+    results = test_rolling_upgrade(fleet, binary, only)
     if all(node.process for node in fleet.nodes):
         results.append(passes("clean stop", fleet.stop))
     print(f"{results.count(True)} passed, {results.count(False)} failed, {results.count(None)} skipped")
@@ -114,10 +103,9 @@ def test(release: Release, binary: Path, folder: Path, only: list[str]) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 -m cluster-tests.releases", description=__doc__)
     parser.add_argument("binary", type=Path, help="the new smartswitch binary")
-    parser.add_argument("releases", type=Release.parse, nargs="+", metavar="VERSION=BINARY", help="as ops/releases prints them")
+    parser.add_argument("release", type=Release.parse, metavar="VERSION=BINARY", help="as ops/releases prints it")
     parser.add_argument("--only", action="append", default=[], metavar="TEXT", help="runs the checks with this text in their names")
     parser.add_argument("--folder", type=Path, help=argparse.SUPPRESS)
-    parser.add_argument("--index", type=int, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("the test needs root for its namespaces and disks")
@@ -125,8 +113,8 @@ def main() -> int:
         if not any(word in name_of(check) for check in CHECKS):
             parser.error(f"no check has `{word}` in its name")
     if options.folder:
-        return int(not test(options.releases[options.index], options.binary.resolve(), options.folder, options.only))
-    return int(any(isolate("releases", TIMEOUT_S, "--index", str(index)) for index in range(len(options.releases))))
+        return int(not test(options.release, options.binary.resolve(), options.folder, options.only))
+    return isolate("releases", TIMEOUT_S)
 
 
 sys.exit(main())

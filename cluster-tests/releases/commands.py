@@ -4,7 +4,7 @@ import json
 import subprocess
 from random import randbytes
 
-from .fleet import DEADLINE_S, LENGTH, V0_8, Fleet, Member, NotApplicableError, wait
+from .fleet import DEADLINE_S, LENGTH, NEW, Fleet, Member, NotApplicableError, wait
 from .server import URL, File
 from .web import assert_sent_once
 
@@ -27,16 +27,16 @@ def fleet_status(_: Fleet, source: Member, reader: Member) -> None:
     wait(f"the report of {source}", is_reported)
 
 
-def new_kind_is_refused(fleet: Fleet, source: Member, reader: Member) -> None:
-    """The reader tries to share a kind that the source does not know."""
-    if source.version >= V0_8:
-        raise NotApplicableError(f"{source} knows all kinds")
+def new_key_is_refused(fleet: Fleet, source: Member, reader: Member) -> None:
+    """The reader tries to share a key that the source does not know."""
+    if source.version == NEW:
+        raise NotApplicableError(f"{source} knows all keys")
     fleet_status(fleet, source, reader)
     with reader.file.open("a") as file:
-        file.write(f'[[origin]]\nname = "shared"\nurl = "{URL}/shared/"\nkind = "pypi"\nfleet = true\n')
+        file.write(f'[[origin]]\nname = "shared"\nurl = "{URL}/shared/"\nstale_if_error = true\nfleet = true\n')
     applied = subprocess.run(reader.command_line("config", "apply"), capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     reader.configure()
-    assert applied.returncode == 1 and "needs release 0.8.0" in applied.stderr, applied
+    assert applied.returncode == 1 and "needs release 0.9.0" in applied.stderr, applied
     assert f"({source.number:016x}) runs " in applied.stderr, applied.stderr
     assert reader.query("config", "show")["version"] == 0, "the refused change was stored"
 

@@ -16,12 +16,7 @@ from ..rig.origins import HOST, MIB
 from .server import URL, Server
 
 Version = tuple[int, ...]
-V0_2 = (0, 2, 0)
-V0_4 = (0, 4, 0)
-V0_8 = (0, 8, 0)
 NEW = (999,)
-# The new binary refuses the releases before this one.
-OLDEST_PEER = (0, 5, 0)
 DEADLINE_S = 60
 # The length of a file of several chunks, the last of them short.
 LENGTH = 3 * MIB + 17
@@ -49,9 +44,6 @@ class Release(NamedTuple):
 class Member(Node):
     """All nodes have the origins `plain`, `registry` and `packages`. Only node N has `plain-N` and so on, and `folder-N`."""
 
-    # Older releases accept only one folder in `disk`.
-    drive_count = 1
-
     def __init__(self, version: Version, number: int, binary: Path, folder: Path) -> None:
         self.version, self.files = version, folder / f"memory/folder-{number}"
         self.files.mkdir()
@@ -68,15 +60,14 @@ class Member(Node):
         ]
         if self.number == 3:
             sections.append(f'[[origin]]\nname = "folder"\npath = "{self.folder}/memory/folder"')
-        for kind in ("plain", "registry", "packages") if self.version >= V0_2 else ("plain",):
+        for kind in ("plain", "registry", "packages"):
             for name in (kind, f"{kind}-{self.number}"):
                 sections.append(f'[[origin]]\nname = "{name}"\nurl = "{URL}/{name}/"')
                 if kind != "plain":
                     sections.append(f'kind = "{kind}"')
-        if self.version >= V0_2:
-            # A fleet that is being upgraded knows one origin by two kinds.
-            sections.append(f'[[origin]]\nname = "python"\nurl = "{URL}/python/"')
-            sections.append('kind = "pypi"' if self.version == NEW else 'kind = "packages"')
+        # A fleet that is being upgraded knows one origin by two kinds.
+        sections.append(f'[[origin]]\nname = "python"\nurl = "{URL}/python/"')
+        sections.append('kind = "pypi"' if self.version == NEW else 'kind = "packages"')
         self.file.write_text("\n".join(sections) + "\n")
 
     def start_upgraded(self, binary: Path) -> None:

@@ -7,13 +7,13 @@ import sys
 import tempfile
 
 
-def isolate(name: str, timeout_s: float, *arguments: str) -> int:
+def isolate(name: str, timeout_s: float) -> int:
     """Runs this program again in namespaces without names. All processes, mounts and interfaces end with it, however it ends."""
     folder = tempfile.mkdtemp(prefix=f"smartswitch-{name}-")
     unshare = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
     # Ctrl-C reaches the test too, which then prints its report.
     signal.signal(signal.SIGINT, lambda *_: None)
-    command = [*unshare, sys.executable, "-uB", *sys.orig_argv[1:], *arguments, "--folder", folder]
+    command = [*unshare, sys.executable, "-uB", *sys.orig_argv[1:], "--folder", folder]
     status = subprocess.run(command, check=False, timeout=timeout_s).returncode
     if status:
         print(f"The configurations and the logs are in {folder}")

@@ -123,14 +123,12 @@ class BaseNode(Machine):
 class Node(BaseNode):
     """Node 1 has the origin `folder`, nodes 1 and 2 have `web`, and all have `pooled`. No fault restarts node 3, so a leak shows there."""
 
-    drive_count = 2
-
     def __init__(self, number: int, binary: Path, folder: Path) -> None:
         super().__init__(number, binary, folder)
         self.is_restarted = number != 3
         # True from the start of a partition until service is back.
         self.is_cut_off = False
-        self.drives = [Drive(self.home / f"drive{index}") for index in range(self.drive_count)]
+        self.drives = [Drive(self.home / f"drive{index}") for index in range(2)]
         self.configure(0)
 
     def base_sections(self, rack: str) -> list[str]:

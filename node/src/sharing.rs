@@ -4,14 +4,14 @@
 //! |---|---|
 //! | `cli` | `smartswitch config apply`, `diff`, `show` and `rollback` |
 //! | `api` | the routes of those commands, which write the directory's record |
-//! | `compatibility` | refuses a change, or a joining node, if a release is too old for the sections |
+//! | `compatibility` | refuses a change, a joining node or an upgrade if the release of a node is too old for it |
 //! | `follow` | the task that applies the record's newest version, and its status |
 //! | `state` | the file with the version that the node runs |
 //! | `rollout` | describes which version each node runs |
 
 pub(crate) mod api;
 pub(crate) mod cli;
-mod compatibility;
+pub(crate) mod compatibility;
 pub(crate) mod follow;
 pub(crate) mod rollout;
 pub(crate) mod state;

@@ -158,19 +158,22 @@ impl Upgrader {
         let (reloader, registry) = (Arc::clone(&self.reloader), &self.reloader.registry);
         let reloaded = reloader.reloaded.subscribe();
         let running = registry.describe().into_iter().filter(|part| part.runs);
-        let mut offer = Offer {
-            binary: self.binary.clone(),
-            lacks_ebpf: self.lacks_ebpf,
-            running_parts: running.map(|part| part.name).collect(),
-            known_problems: reloader.known_problems(),
-            rollback: None,
-            condition: None,
-            interface: self.interface.clone(),
-        };
+        let running_parts = running.map(|part| part.name).collect();
+        let binary = self.binary.clone();
+        let lacks_ebpf = self.lacks_ebpf;
+        let interface = self.interface.clone();
         let check = move || {
             let file = reloader.file_in_force();
             let shared_version = reloader.shared_version();
-            offer.condition = Some(Condition::of(&reloader).map_err(UpgradeError::failed)?);
+            let offer = Offer {
+                binary,
+                lacks_ebpf,
+                running_parts,
+                known_problems: reloader.known_problems(),
+                rollback: None,
+                condition: Condition::of(&reloader).map_err(UpgradeError::failed)?,
+                interface,
+            };
             let texts = file.texts().map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
             Ok((
                 Successor::check(&offer.binary, &offer)?,

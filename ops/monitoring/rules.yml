@@ -150,17 +150,6 @@ groups:
           summary: "Node {{ $labels.instance }} cannot register in the directory."
           action: "`smartswitch status` on the host gives the reason, such as a refused certificate."
 
-      - alert: SmartSwitchNodeWaits
-        # Only nodes before 0.4.0 need this alert. They also count as waiting while they work without a replica.
-        expr: >-
-          smartswitch_directory_waits == 1 unless smartswitch_join_member == 1
-          unless ignoring (cause) smartswitch_directory_fault
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.instance }} has no part in the directory yet."
-          action: "Its log says what it waits for: `journalctl -u smartswitch`."
-
       - alert: SmartSwitchDirectoryWritesFail
         expr: increase(smartswitch_directory_lives_failed_total[10m]) > 0
         labels: {severity: critical}

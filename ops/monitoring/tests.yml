@@ -16,9 +16,6 @@ tests:
       - {series: 'smartswitch_content_disk_index_resets_total{instance="a"}', values: "1x90"}
       - {series: 'smartswitch_uptime_seconds{instance="a"}', values: "0+60x90"}
       - {series: 'smartswitch_certificate_expires_seconds{instance="a"}', values: "9000000x90"}
-      - {series: 'smartswitch_directory_waits{instance="a"}', values: "0x90"}
-      - {series: 'smartswitch_directory_waits{instance="joined"}', values: "1x90"}
-      - {series: 'smartswitch_join_member{instance="joined"}', values: "1x90"}
       - {series: 'smartswitch_info{instance="a",version="1"}', values: "1x90"}
       - {series: 'smartswitch_fabric_certificate_expires_seconds{instance="a"}', values: "9000000x90"}
       - {series: 'smartswitch_proxy_server_alive{instance="a",pool="web",server="s"}', values: "1x90"}
@@ -26,7 +23,6 @@ tests:
       - {eval_time: 80m, alertname: SmartSwitchNodeDown}
       - {eval_time: 80m, alertname: SmartSwitchShardWithoutLeader}
       - {eval_time: 80m, alertname: SmartSwitchShardWithFewCopies}
-      - {eval_time: 80m, alertname: SmartSwitchNodeWaits}
       - {eval_time: 80m, alertname: SmartSwitchPartWaits}
       - {eval_time: 80m, alertname: SmartSwitchPartHasFault}
       - {eval_time: 80m, alertname: SmartSwitchCacheDiskErrors}
@@ -48,7 +44,6 @@ tests:
       - {series: 'smartswitch_directory_fault{instance="i",cause="barred"}', values: "1x20"}
       - {series: 'smartswitch_directory_fault{instance="j",cause="store"}', values: "1x20"}
       - {series: 'smartswitch_part_troubles{instance="a",part="directory"}', values: "1x20"}
-      - {series: 'smartswitch_directory_waits{instance="a"}', values: "1x20"}
       - {series: 'smartswitch_directory_fault{instance="g",cause="gone"}', values: "0x20"}
       - {series: 'smartswitch_part_troubles{instance="g",part="directory"}', values: "1x20"}
       - {series: 'smartswitch_part_faults{instance="h",part="directory"}', values: "1x20"}
@@ -97,7 +92,6 @@ tests:
       - {series: 'smartswitch_content_disk_index_resets_total{instance="c"}', values: "1x90"}
       - {series: 'smartswitch_uptime_seconds{instance="c"}', values: "600x90"}
       - {series: 'smartswitch_certificate_expires_seconds{instance="b"}', values: "91200x90"}
-      - {series: 'smartswitch_directory_waits{instance="b"}', values: "1x90"}
       - {series: 'smartswitch_directory_lives_failed_total{instance="b"}', values: "0+1x90"}
       - {series: 'smartswitch_info{instance="b",version="1"}', values: "1x90"}
       - {series: 'smartswitch_info{instance="c",version="2"}', values: "1x90"}
@@ -116,7 +110,6 @@ tests:
           - {labels: '{alertname="SmartSwitchNodeDown"}', value: 1}
           - {labels: '{alertname="SmartSwitchShardWithoutLeader"}', value: 1}
           - {labels: '{alertname="SmartSwitchShardWithFewCopies"}', value: 1}
-          - {labels: '{alertname="SmartSwitchNodeWaits"}', value: 1}
           - {labels: '{alertname="SmartSwitchPartWaits"}', value: 1}
           - {labels: '{alertname="SmartSwitchPartHasFault"}', value: 1}
           - {labels: '{alertname="SmartSwitchLinkDown"}', value: 2}
@@ -134,7 +127,7 @@ tests:
           - {labels: '{alertname="SmartSwitchClientsRejected"}', value: 1}
           - {labels: '{alertname="SmartSwitchDamagedCopies"}', value: 1}
 
-  - name: An ordinary day, single failures on an idle node, and a node of 0.6.0 raise no alert on requests
+  - name: An ordinary day, and single failures on an idle node, raise no alert on requests
     interval: 30s
     input_series:
       - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="complete"}', values: "0+100x40"}
@@ -178,9 +171,6 @@ tests:
       - {series: 'smartswitch_proxy_requests_total{instance="idle",pool="web",verb="get",outcome="unavailable"}', values: "0x10 1x29"}
       - {series: 'smartswitch_proxy_server_answer_seconds_sum{instance="idle",pool="web",server="s"}', values: "0x10 1x29"}
       - {series: 'smartswitch_proxy_server_answer_seconds_count{instance="idle",pool="web",server="s"}', values: "0x10 1x29"}
-      - {series: 'smartswitch_content_requests_total{instance="old",origin="web",outcome="stale",reason="unreachable"}', values: "0+100x40"}
-      - {series: 'smartswitch_hdfs_served_bytes_total{instance="old"}', values: "0+100x40"}
-      - {series: 'smartswitch_http_rejected_connections_total{instance="old",server="content"}', values: "7x40"}
     promql_expr_test:
       - expr: count by (alertname, instance) (count_over_time(ALERTS[20m]))
         eval_time: 20m

@@ -145,7 +145,7 @@ fn the_package_upgrades_running_nodes(lab: &Lab) {
     }
 }
 
-/// The switch refuses `smartswitch upgrade` with the same exit status as a node of an older release.
+/// The switch refuses `smartswitch upgrade` with the exit status 3.
 fn a_node_that_cannot_hand_over_is_restarted(lab: &Lab) {
     lab.on(4, "cd /usr/bin && cp smartswitch changed && echo >>changed && mv changed smartswitch");
     lab.play("site.yml", &["--limit", "host4"]).unwrap();

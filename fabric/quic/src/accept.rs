@@ -13,7 +13,6 @@ use crate::error::Farewell;
 use crate::handover;
 use crate::link::Origin;
 use crate::node_name;
-use crate::release;
 use crate::shared::{Introduced, Shared};
 
 /// Who waited so long for its turn has given up by now, or tries again.
@@ -94,9 +93,6 @@ async fn admit(shared: &Arc<Shared>, incoming: Incoming, handshake: OwnedSemapho
         one(&shared.counters.connections_full);
         return Farewell::Full.say(&quic);
     };
-    if let Err(error) = release::check(shared, node, &quic) {
-        return failed(&error);
-    }
     match timeout(HANDSHAKE, connection::tell(&quic, Control::Welcome)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return failed(&error),

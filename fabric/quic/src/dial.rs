@@ -14,7 +14,6 @@ use crate::identity::Identity;
 use crate::link::Origin;
 use crate::node_name;
 use crate::peer::Peer;
-use crate::release::{self, TooOld};
 use crate::shared::{Introduced, Shared};
 use crate::transport;
 
@@ -33,8 +32,6 @@ pub(crate) enum DialError {
     Identity(String),
     #[error("the peer speaks another protocol")]
     Protocol,
-    #[error(transparent)]
-    TooOld(#[from] TooOld),
 }
 
 /// TLS alerts come as numbers; those about certificates want words.
@@ -118,7 +115,6 @@ pub(crate) async fn introduce(
         shared.revoked.closed_by(node, error);
     }
     welcome?;
-    release::check(shared, node, &quic)?;
     Ok(Introduced { quic, origin: Origin::Dialed, chain, expires, slot })
 }
 

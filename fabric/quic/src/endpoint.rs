@@ -316,12 +316,6 @@ impl Endpoint {
         self.shared().revoked.refused_by()
     }
 
-    /// Returns the peers that are refused as [too old](crate::TOO_OLD). A peer stays listed until it is upgraded, or has been
-    /// unreachable for a minute.
-    pub fn outdated_peers(&self) -> Vec<NodeId> {
-        self.shared().outdated.nodes()
-    }
-
     /// Returns when the certificate of this node expires.
     pub fn certificate_expires(&self) -> SystemTime {
         self.shared().identity().expires()

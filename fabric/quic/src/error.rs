@@ -53,7 +53,7 @@ impl Refusal {
     }
 }
 
-/// Why a connection was closed. The numbers go over the wire, the words with them.
+/// Why a connection was closed. The numbers go over the wire, the words with them. Do not reuse the number 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Farewell {
     Shutdown,
@@ -64,7 +64,6 @@ pub(crate) enum Farewell {
     Expired,
     Revoked,
     Upgrade,
-    TooOld,
 }
 
 impl Farewell {
@@ -89,7 +88,6 @@ impl Farewell {
             Farewell::Expired => (5, "the certificate has expired or is no longer trusted"),
             Farewell::Revoked => (6, "this node was revoked"),
             Farewell::Upgrade => (7, "a new process takes the node over"),
-            Farewell::TooOld => (8, "this node is too old for its peer; install release 0.6.0 first"),
         }
     }
 }

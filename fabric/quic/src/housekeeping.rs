@@ -1,11 +1,10 @@
-//! What is looked after from time to time: connections that nobody uses, certificates that end, and peers that were too old.
+//! What is looked after from time to time: connections that nobody uses, and certificates that end.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::counters::one;
 use crate::error::Farewell;
-use crate::release;
 use crate::shared::Shared;
 
 /// Between two looks, at most.
@@ -21,7 +20,6 @@ pub(crate) async fn keep(shared: Arc<Shared>) {
     while !shared.is_closed() {
         rounds.tick().await;
         let (now, date) = (Instant::now(), SystemTime::now());
-        release::recheck(&shared, now);
         for connection in shared.connections() {
             connection.tcp.expire(now);
             if connection.expires + LAST <= date {

@@ -23,8 +23,10 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::node_name::{self, NoNode};
 use crate::pki::{Authority, Facts, PkiError};
-use crate::release::{ALPN, LEGACY_ALPN};
 use crate::tcp;
+
+/// The name of the protocol between nodes. A peer that does not offer it fails the handshake.
+const ALPN: &[u8] = b"smartswitch/2";
 
 /// The files of an identity, all in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -248,7 +250,7 @@ fn server(
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain, key)?;
     // The server chooses the first of its names that the client offers.
-    config.alpn_protocols = vec![ALPN.to_vec(), LEGACY_ALPN.to_vec()];
+    config.alpn_protocols = vec![ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)
@@ -263,7 +265,7 @@ fn client(
         .with_protocol_versions(&[&TLS13])?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain, key)?;
-    config.alpn_protocols = vec![ALPN.to_vec(), LEGACY_ALPN.to_vec()];
+    config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
 }

@@ -24,7 +24,6 @@
 //! | `services` | [`Services`]: the channels that a node serves, and their receivers |
 //! | [`config`] | limits and times |
 //! | [`identity`] | certificate, key, authorities, and TLS's settings |
-//! | `release` | refuses peers whose release is too old |
 //! | `revoked` | the nodes that are refused although their certificates are valid |
 //! | [`node_name`] | how a certificate names a node |
 //! | [`pki`] | an authority of one's own: makes, renews and shows certificates |
@@ -66,7 +65,6 @@ pub mod node_name;
 mod peer;
 pub mod pki;
 mod probe;
-mod release;
 mod revoked;
 mod runtime;
 mod serve;
@@ -86,7 +84,6 @@ pub use identity::{Files, Identity, IdentityError};
 pub use inbox::{Message, MessageInbox};
 pub use incoming::{IncomingCall, IncomingStream};
 pub use probe::Reach;
-pub use release::TOO_OLD;
 pub use services::Services;
 pub use shared::MAX_PEERS;
 pub use tcp::reply::TcpReply;

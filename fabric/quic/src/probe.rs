@@ -17,8 +17,6 @@ pub enum Reach {
     Connected,
     /// The handshake at this address fails for this reason, such as a certificate of another CA.
     Refused(SocketAddr, String),
-    /// The peer answers, but its release is [too old](crate::TOO_OLD).
-    TooOld,
     /// This address accepts TCP connections, but does not answer over UDP.
     TcpOnly(SocketAddr),
     /// Nothing answers. Has the peer's first address, if one is known.
@@ -52,7 +50,6 @@ impl Endpoint {
                         reach = Reach::TcpOnly(address);
                     }
                 }
-                Ok(Ok(Err(DialError::TooOld(_)))) => return Reach::TooOld,
                 Ok(Ok(Err(error))) => reach = Reach::Refused(address, error.to_string()),
             }
         }

@@ -22,7 +22,6 @@ use crate::herald::Herald;
 use crate::identity::Identity;
 use crate::link::{Backoff, Origin, Want};
 use crate::peer::Peer;
-use crate::release::OutdatedPeers;
 use crate::revoked::Revoked;
 use crate::serve::{self, Served};
 
@@ -42,7 +41,6 @@ pub(crate) struct Shared {
     pub(crate) transport: Arc<TransportConfig>,
     pub(crate) identity: RwLock<Identity>,
     pub(crate) revoked: Revoked,
-    pub(crate) outdated: OutdatedPeers,
     pub(crate) counters: Counters,
     pub(crate) runtime: Handle,
     /// Places for connections, for handshakes of others, for dials.
@@ -91,7 +89,6 @@ impl Shared {
             transport,
             identity: RwLock::new(identity),
             revoked: Revoked::default(),
-            outdated: OutdatedPeers::default(),
             counters: Counters::default(),
             runtime: Handle::current(),
             connection_slots: Arc::new(Semaphore::new(config.max_connections)),

@@ -9,7 +9,7 @@
 //! A node that stores the marker while it is still counted holds no write, because all earlier values are under its promises.
 //!
 //! Only a writer stores the marker. A minute after its last write, a node lets the marker expire, and its next write begins again at step 1.
-//! The marker's value names the writer, for the operator. No node reads the value, so earlier releases with the value `1` work as before.
+//! The marker's value names the writer, for the operator. No node reads the value.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::Coherence;
 use super::agreement::with_drift;
 use super::leases::{NEVER, Time};
 
-/// The request that stores the marker without a signature, as release 0.5.0 does.
+/// The request that stores the marker without a signature.
 pub const STORE_UNSIGNED: &[u8] = b"set smartswitch:writer 0 4 1\r\n1\r\n";
 /// The request that looks for the marker. Unlike a get, it does not change the server's hit ratio.
 pub const CHECK: &[u8] = b"me smartswitch:writer\r\n";

@@ -24,7 +24,7 @@ pub enum Request {
         token: Token,
         /// The node's name, for `token list`. The certificate does not have it.
         name: String,
-        /// The node's release, such as `0.8.0`. Releases up to 0.7.0 send none.
+        /// The node's release, such as `0.8.0`. A request without one is refused.
         release: Option<String>,
     },
     /// The client has a valid certificate of the CA.

@@ -12,25 +12,10 @@ use toml::{Table, Value};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release([u32; 3]);
 
-const V0_7: Release = Release([0, 7, 0]);
-const V0_8: Release = Release([0, 8, 0]);
 const V0_9: Release = Release([0, 9, 0]);
 
-/// The keys and values that are newer than the oldest release that works as a peer. A test compares them with the released interfaces.
-pub const ADDITIONS: &[Addition] = &[
-    Addition::key("origin.immutable_paths", V0_7),
-    Addition::key("origin.node_names", V0_8),
-    Addition::key("origin.permission_folders", V0_8),
-    Addition::key("origin.stale_if_error", V0_9),
-    Addition::word("origin.kind", "apt", V0_8),
-    Addition::word("origin.kind", "cargo", V0_8),
-    Addition::word("origin.kind", "conda", V0_8),
-    Addition::word("origin.kind", "go", V0_8),
-    Addition::word("origin.kind", "helm", V0_8),
-    Addition::word("origin.kind", "http", V0_8),
-    Addition::word("origin.kind", "maven", V0_8),
-    Addition::word("origin.kind", "pypi", V0_8),
-];
+/// The keys and values that are newer than [`Release::OLDEST_PEER`]. A test compares them with the released interfaces.
+pub const ADDITIONS: &[Addition] = &[Addition::key("origin.stale_if_error", V0_9)];
 
 /// A key of a section, or one value of a key, and the release that has added it.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,11 +29,13 @@ pub struct Addition {
 }
 
 impl Addition {
-    const fn key(path: &'static str, release: Release) -> Self {
+    /// Describes a new key.
+    pub const fn key(path: &'static str, release: Release) -> Self {
         Self { path, word: None, release }
     }
 
-    const fn word(path: &'static str, word: &'static str, release: Release) -> Self {
+    /// Describes a new value of an existing key.
+    pub const fn word(path: &'static str, word: &'static str, release: Release) -> Self {
         Self { path, word: Some(word), release }
     }
 
@@ -83,22 +70,30 @@ impl fmt::Display for Addition {
 }
 
 impl Release {
-    /// Returns the release of a joining node from the version in its request. Releases up to 0.7.0 send none. They count as 0.7.0,
-    /// because the earlier ones leave `immutable_paths` out of their copies by themselves.
-    pub fn of_joining_node(version: Option<&str>) -> Self {
-        version.and_then(|version| version.parse().ok()).unwrap_or(V0_7)
+    /// The oldest release that works in one fleet with this one.
+    pub const OLDEST_PEER: Self = Self([0, 8, 0]);
+
+    /// Returns the release of a joining node from the version in its request.
+    ///
+    /// # Errors
+    /// A message for a node that is older than [`Self::OLDEST_PEER`], or names no version.
+    pub fn of_joining_node(version: Option<&str>) -> Result<Self, String> {
+        match version.and_then(|version| version.parse().ok()) {
+            Some(release) if release >= Self::OLDEST_PEER => Ok(release),
+            _ => Err(format!("install release {} or later on this machine first", Self::OLDEST_PEER)),
+        }
     }
 }
 
 /// A text that does not begin with the number of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is not a version such as 0.7.0")]
+#[error("this is not a version such as 0.8.0")]
 pub struct BadRelease;
 
 impl FromStr for Release {
     type Err = BadRelease;
 
-    /// Reads `0.7.0`, or a version with its commit, such as `0.7.0+1a2b3c4d`.
+    /// Reads `0.8.0`, or a version with its commit, such as `0.8.0+1a2b3c4d`.
     fn from_str(version: &str) -> Result<Self, BadRelease> {
         let release = version.split(['+', '-']).next().unwrap_or_default();
         let numbers: Option<Vec<u32>> = release.split('.').map(|number| number.parse().ok()).collect();

@@ -206,7 +206,7 @@ fn origins_lose_what_is_local_and_those_with_secrets_stay() {
 
 #[test]
 fn a_joining_node_gets_no_copy_that_would_lack_the_client_ca() {
-    let release = Release::of_joining_node(Some(env!("CARGO_PKG_VERSION")));
+    let release = Release::of_joining_node(Some(env!("CARGO_PKG_VERSION"))).unwrap();
     for (tls, is_copied) in [("key = '/key'", true), ("key = '/key', client_ca = '/ca'", false)] {
         let origin = format!("name = 'a'\nurl = 'https://hub.example/'\ntls = {{ {tls} }}").parse().unwrap();
         assert_eq!(shareable_with(release, &origin).is_some(), is_copied, "{tls}");
@@ -214,18 +214,23 @@ fn a_joining_node_gets_no_copy_that_would_lack_the_client_ca() {
 }
 
 #[test]
+fn a_node_before_the_oldest_peer_may_not_join() {
+    for version in [None, Some("0.7.0+0b1c4bfa"), Some("unknown")] {
+        assert!(
+            Release::of_joining_node(version).unwrap_err().contains("install release 0.8.0"),
+            "{version:?}"
+        );
+    }
+    assert_eq!(Release::of_joining_node(Some("0.8.0+c6a17a88")), Ok(Release::OLDEST_PEER));
+}
+
+#[test]
 fn a_joining_node_gets_no_origin_that_is_too_new_for_it() {
-    let token = serde_json::json!(token(&mut Random::new(1)));
-    let former_request = serde_json::json!({ "join": { "token": token, "name": "a" } }).to_string();
-    let Ok(Request::Join { release, .. }) = decode(former_request.as_bytes()) else { panic!("no request") };
-    let older = Release::of_joining_node(release.as_deref());
-    let current = Release::of_joining_node(Some(env!("CARGO_PKG_VERSION")));
-    for (keys, is_old) in [
-        ("kind = 'packages'\nimmutable_paths = ['/*']", true),
-        ("kind = 'pypi'", false),
-        ("kind = 's3'\nnode_names = []", false),
-        ("permission_folders = ['/a/']", false),
-    ] {
+    let older = Release::OLDEST_PEER;
+    let current = Release::of_joining_node(Some(env!("CARGO_PKG_VERSION"))).unwrap();
+    for (keys, is_old) in
+        [("kind = 'pypi'\nimmutable_paths = ['/*']", true), ("stale_if_error = true", false)]
+    {
         let origin = format!("name = 'pypi'\nurl = 'https://pypi.org'\n{keys}").parse().unwrap();
         assert_eq!(shareable_with(older, &origin).is_some(), is_old, "{keys}");
         assert_eq!(shareable_with(current, &origin), Some(origin), "{keys}");

@@ -79,7 +79,7 @@ impl Admin {
         json(self.ask(Method::GET, path, query, None, Some(TIMEOUT))?)
     }
 
-    /// Like [`get`](Self::get), but returns `None` if the node lacks the route, as an earlier release may.
+    /// Like [`get`](Self::get), but returns `None` if the status is 404, as for a part that the node lacks.
     ///
     /// # Errors
     /// As [`get`](Self::get).

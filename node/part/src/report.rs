@@ -46,7 +46,7 @@ pub struct Report {
     pub settings: Vec<Setting>,
     /// Whether some settings did not fit into the report.
     pub omits_settings: bool,
-    /// The node's use of the shared configuration. `None` if its release has none.
+    /// The node's use of the shared configuration. `None` if that part has not reported.
     pub config: Option<SharedConfig>,
 }
 

@@ -25,9 +25,9 @@ const NODE_HEADS = ["Node", "Health", "~Version", "~Rack", "~#Uptime", "~#Req/s"
 const choices = { search: "", toggled: /** @type {Set<string>} */ (new Set()) };
 
 /** @type {(member: Member) => boolean} */
-const isUnwell = member => member.health !== "healthy" && member.health !== "older";
+const isUnwell = member => member.health !== "healthy";
 /** @type {(member: Member) => string} */
-const versionOf = member => member.version ?? (member.health === "older" ? "before 0.5.0" : "");
+const versionOf = member => member.version ?? "";
 /** @type {(member: Member) => Node} */
 const healthOf = member => node("span", { class: `health ${member.health}` }, node("i", {}), member.health);
 /** Returns a text that is cut if it is long. @type {(text: string, kind?: string) => Node} */
@@ -150,9 +150,8 @@ const searchResults = (fleet, rates) => {
 /** @type {(fleet: Fleet, rates: Rates) => Node[]} */
 const fleetView = (fleet, rates) => {
   const unwell = fleet.nodes.filter(isUnwell);
-  const older = fleet.nodes.filter(member => member.health === "older").length;
   const members = new Map(fleet.nodes.map(member => [member.id, member]));
-  const note = `in ${plural(fleet.zones.length, "zone")}${older ? `; ${older} too old to report` : ""}`;
+  const note = `in ${plural(fleet.zones.length, "zone")}`;
   const search = node("input", {
     id: "search", type: "search", value: choices.search, placeholder: "Search name, rack, health, version", "aria-label": "Search nodes", "aria-keyshortcuts": "/",
   });

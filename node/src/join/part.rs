@@ -174,7 +174,7 @@ impl Server {
             .ok_or("it has no address for other nodes; see its `smartswitch status`")?;
         // Only a client with a valid token may learn about the shared sections.
         self.issuer.ledger().check_token(token, unix(SystemTime::now()))?;
-        let release = Release::of_joining_node(release.as_deref());
+        let release = Release::of_joining_node(release.as_deref())?;
         sharing::check_joining_node(&self.directory, release)?;
         let (node, certificate) = self.issuer.join(token, name, shown, life)?;
         tracing::info!(%node, %client, name, token = token.id(), "a node has joined");

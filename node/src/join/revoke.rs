@@ -52,23 +52,22 @@ pub(super) fn revoke(admin: &Admin, id_or_name: &str, force: bool, strict: bool)
 
 /// Prints where the revocation is in force. Fails if a running node still accepts the revoked one.
 fn report(node: NodeId, enforcement: &Enforcement) -> Outcome {
-    let Enforcement { pending, confirmed, older, behind, silent } = enforcement;
+    let Enforcement { pending, confirmed, behind, silent } = enforcement;
     if let Some(reason) = pending {
         let later =
             "This node has saved the revocation and keeps trying. `smartswitch status` shows it until then.";
         return Err(format!("node {node} is not locked out yet: {reason}. {later}").into());
     }
-    let all = confirmed.len() + older.len() + behind.len() + silent.len();
+    let all = confirmed.len() + behind.len() + silent.len();
     say(format_args!("node {node} is locked out by {} of {all} nodes", confirmed.len()));
     for (nodes, state) in [
-        (older, "runs an older release, and accepts it until it is upgraded"),
         (behind, "accepts it until it reaches the directory"),
         (silent, "does not answer; it learns of the revocation when it returns"),
     ] {
         nodes.iter().for_each(|other| say(format_args!("  node {other} {state}")));
     }
     say(format_args!("`smartswitch directory remove-node {node}` takes it off the list of nodes"));
-    if older.is_empty() && behind.is_empty() {
+    if behind.is_empty() {
         Ok(())
     } else {
         Err("the revocation is saved, but not in force on all running nodes yet; repeat the command to check again".into())
@@ -84,7 +83,6 @@ mod tests {
         let (one, none) = (|| vec!["2".to_owned()], Enforcement::default);
         let succeeds = |enforcement| report(NodeId::FIRST, &enforcement).is_ok();
         assert!(succeeds(Enforcement { silent: one(), ..none() }));
-        assert!(!succeeds(Enforcement { older: one(), ..none() }));
         assert!(!succeeds(Enforcement { behind: one(), ..none() }));
         let error = report(NodeId::FIRST, &Enforcement { behind: one(), ..none() }).unwrap_err();
         assert!(error.to_string().contains("is saved"), "{error}");

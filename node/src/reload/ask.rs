@@ -45,9 +45,7 @@ pub struct ReloadOptions {
 pub fn reload(options: &ReloadOptions) -> Result<(), Box<dyn Error>> {
     let dry_run = [("dry_run", options.dry_run.to_string())];
     let report: Report = match &options.socket {
-        Some(path) if path.exists() => socket::ask::<Result<Report, String>>(path, socket::RELOAD)?
-            .ok_or("the node has not answered")??,
-        // After an upgrade of the package, the running node may be of a release without the socket.
+        Some(path) if path.exists() => socket::ask::<Result<Report, String>>(path, socket::RELOAD)??,
         _ => options.admin.client().post("/api/reload", &dry_run)?,
     };
     if options.json {

@@ -78,10 +78,11 @@ async fn answer(
     Ok(client.write_all(&outcome).await?)
 }
 
-/// Sends a request to the node at `path`. Returns `None` if the node hangs up, as it does for a request that it does not know.
-pub(crate) fn ask<T: DeserializeOwned>(path: &Path, request: &Request) -> Result<Option<T>, Box<dyn Error>> {
+/// Sends a request to the node at `path`. Fails if the node hangs up without an answer.
+pub(crate) fn ask<T: DeserializeOwned>(path: &Path, request: &Request) -> Result<T, Box<dyn Error>> {
     let mut node = UnixStream::connect(path)
         .map_err(|error| format!("no node answers at {}: {error}", path.display()))?;
     node.write_all(request)?;
-    Ok(serde_json::Deserializer::from_reader(io::BufReader::new(node)).into_iter().next().transpose()?)
+    let answer = serde_json::Deserializer::from_reader(io::BufReader::new(node)).into_iter().next();
+    Ok(answer.ok_or("the node has not answered")??)
 }

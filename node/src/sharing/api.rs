@@ -19,7 +19,6 @@ use tokio::task::spawn_blocking;
 use super::{RECORD, compatibility, history_in};
 use crate::config;
 use crate::reload::Reloader;
-use crate::status::fleet::Fleet;
 use crate::status::fleet::gather::Gatherer;
 
 pub(super) const SHOW: &str = "/api/config";
@@ -157,8 +156,8 @@ async fn check_releases(
     if requirements.is_empty() {
         return Ok(None);
     }
-    let fleet: Fleet = serde_json::from_slice(&gatherer.view(Arc::clone(node), Right::Change).await?)?;
-    Ok(compatibility::check_fleet(&requirements, &fleet)?)
+    let versions = serde_json::from_slice(&gatherer.view(Arc::clone(node), Right::Change).await?)?;
+    Ok(compatibility::check_fleet(&requirements, &versions)?)
 }
 
 fn explain(error: RecordError) -> String {

@@ -16,8 +16,6 @@ pub(super) enum Progress {
     Behind,
     /// The node is down or silent.
     Unreachable,
-    /// The node's release has no shared configuration.
-    Older,
 }
 
 impl Progress {
@@ -25,9 +23,8 @@ impl Progress {
         match &node.config {
             Some(config) if config.failed >= Some(version) => Self::Failed,
             Some(config) if config.version >= version => Self::Applied,
-            Some(_) => Self::Behind,
             None if matches!(node.health, Health::Down | Health::Silent) => Self::Unreachable,
-            None => Self::Older,
+            _ => Self::Behind,
         }
     }
 }
@@ -41,7 +38,6 @@ pub(super) fn describe(node: &Member, version: u64) -> String {
         Progress::Failed => format!("FAILED: {}", fault.unwrap_or("run `smartswitch status` there")),
         Progress::Behind => format!("still runs version {}; run `smartswitch status` there", config.version),
         Progress::Unreachable => "down or silent; it applies the newest version when it is back".to_owned(),
-        Progress::Older => "its older release ignores the shared configuration; upgrade it".to_owned(),
     };
     if config.overrides.is_empty() {
         return progress;
@@ -62,7 +58,7 @@ pub(crate) fn summary(fleet: &Fleet, max_nodes: usize) -> Vec<String> {
     };
     let applied = fleet.nodes.iter().filter(|node| Progress::of(node, newest) == Progress::Applied).count();
     let mut deviating = fleet.nodes.iter().filter(|node| {
-        matches!(Progress::of(node, newest), Progress::Behind | Progress::Older)
+        Progress::of(node, newest) == Progress::Behind
             || node.config.as_ref().is_some_and(|config| !config.overrides.is_empty())
     });
     let mut lines =

@@ -74,14 +74,7 @@ pub fn status(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
 }
 
 fn status_of_all(options: &StatusOptions) -> Result<(), Box<dyn Error>> {
-    let admin = options.admin.client();
-    let fleet: Fleet =
-        admin.get("/api/fleet", &[]).map_err(|error| match admin.get::<Status>("/api/status", &[]) {
-            Ok(Status { node, .. }) if node.version == "0.1.0" => {
-                "this node is too old to show the fleet: give --admin a node of version 0.3.0 or later".into()
-            }
-            _ => error,
-        })?;
+    let fleet: Fleet = options.admin.client().get("/api/fleet", &[])?;
     let is_wanted = |node: &&Member| options.find.as_ref().is_none_or(|find| text::matches(node, find));
     let nodes: Vec<&Member> = fleet.nodes.iter().filter(is_wanted).collect();
     let lines = match &options.find {

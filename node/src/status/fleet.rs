@@ -30,8 +30,6 @@ use tree::Tree;
 pub enum Answer {
     /// The node has sent its report.
     Report(Report),
-    /// The node runs, but is refused because its release is too old.
-    Older,
     /// The node is registered, but has sent no report for this reason.
     Silent(String),
     /// The node's lease in the directory has expired, so it was not asked.
@@ -48,8 +46,6 @@ pub enum Health {
     Silent,
     /// One of its parts waits for something, or has a fault.
     Degraded,
-    /// Its release is too old. The nodes that refuse it report that as their fault.
-    Older,
     /// All its parts serve.
     Healthy,
 }
@@ -57,7 +53,7 @@ pub enum Health {
 impl Health {
     /// Whether the node needs attention.
     pub fn is_unwell(self) -> bool {
-        self < Self::Older
+        self != Self::Healthy
     }
 }
 
@@ -131,7 +127,7 @@ impl Fleet {
             _ => None,
         }));
         let mut nodes: Vec<Member> = answers.into_iter().map(Member::new).collect();
-        nodes.sort_by_cached_key(|node| (node.health.min(Health::Older), node.rack.clone(), node.id.clone()));
+        nodes.sort_by_cached_key(|node| (node.health, node.rack.clone(), node.id.clone()));
         let (mut zones, mut traffic) = (BTreeMap::<&str, Zone>::new(), BTreeMap::<String, Traffic>::new());
         for node in &nodes {
             let new = || Zone { name: node.zone.clone(), ..Zone::default() };
@@ -203,7 +199,6 @@ impl Member {
         let (health, problems, report) = match answer {
             Answer::Report(report) if report.problems.is_empty() => (Health::Healthy, vec![], Some(report)),
             Answer::Report(report) => (Health::Degraded, report.problems.clone(), Some(report)),
-            Answer::Older => (Health::Older, vec![], None),
             Answer::Silent(reason) => (Health::Silent, vec![reason], None),
             Answer::Down => (Health::Down, vec!["its lease in the directory has expired".to_owned()], None),
         };

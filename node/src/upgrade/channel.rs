@@ -29,9 +29,8 @@ pub(super) struct Offer {
     pub(super) known_problems: Vec<String>,
     /// The names and texts of the configuration in force, if the old binary is started again.
     pub(super) rollback: Option<Vec<(String, String)>>,
-    /// The condition that the new process must reach. Release 0.4.0 sends none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) condition: Option<Condition>,
+    /// The condition that the new process must reach.
+    pub(super) condition: Condition,
     /// The interface or the bridge at which the old process has its packet path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) interface: Option<String>,
@@ -67,11 +66,11 @@ mod tests {
 
     use super::*;
 
-    /// The messages of release 0.4.0, which later releases must understand too.
-    const OFFER: &str = r#"{"binary":"/a","lacks_ebpf":true,"running_parts":["b"],"known_problems":["c"],"rollback":[["d","e"]]}"#;
+    /// The messages of release 0.8.0, which later releases must understand too.
+    const OFFER: &str = r#"{"binary":"/a","lacks_ebpf":true,"running_parts":["b"],"known_problems":["c"],"rollback":[["d","e"]],"condition":{"sound_parts":["b"],"has_lease":true,"ports":[80]}}"#;
     const PROGRESS: [&str; 5] = [
         r#"{"started":{"pid":7}}"#,
-        r#"{"checked":{"version":"0.4.0"}}"#,
+        r#"{"checked":{"version":"0.8.0"}}"#,
         r#""serving""#,
         r#"{"failed":{"failed":"a"}}"#,
         r#"{"failed":{"needs_restart":"a"}}"#,

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::channel::Offer;
 use super::preflight;
 use crate::reload::Reloader;
-use crate::sharing;
 
 /// The part whose work the old process keeps for a while after the handover. Its clients reach their servers in any case.
 const INTERCEPT: &str = "intercept";
@@ -20,7 +19,7 @@ pub(super) struct Condition {
     /// The parts that have neither a trouble nor a fault.
     sound_parts: Vec<String>,
     /// Whether the node is registered in the directory.
-    has_lease: bool,
+    pub(super) has_lease: bool,
     /// The ports that the process has, or may be waiting for.
     pub(super) ports: BTreeSet<u16>,
 }
@@ -53,39 +52,24 @@ fn has_lease(node: &Reloader) -> bool {
     registration.is_some_and(|registration| Instant::now() < registration.until.into_std())
 }
 
-/// Release 0.4.0 sends no condition. It was sound if it names no problem.
 impl Offer {
-    pub(super) fn has_lease(&self) -> bool {
-        self.condition.as_ref().map_or_else(|| self.is_sound("directory"), |condition| condition.has_lease)
-    }
-
-    fn is_sound(&self, part: &str) -> bool {
-        let parts = match &self.condition {
-            Some(condition) => &condition.sound_parts,
-            None if self.known_problems.is_empty() && part != sharing::PART => &self.running_parts,
-            None => return false,
-        };
-        parts.iter().any(|sound| sound == part)
-    }
-
     /// Names the first thing that worked in the old process, and does not work in this one. Blocks.
     pub(super) fn regression(&self, node: &Reloader) -> Option<String> {
         let mut stopped = node.registry.describe().into_iter().filter(|part| !part.runs);
         if let Some(part) = stopped.find(|part| self.running_parts.contains(&part.name)) {
             return Some(part.lines().join("\n"));
         }
-        for name in self.running_parts.iter().filter(|name| *name != INTERCEPT && self.is_sound(name)) {
+        for name in self
+            .running_parts
+            .iter()
+            .filter(|name| *name != INTERCEPT && self.condition.sound_parts.contains(name))
+        {
             let Some(part) = node.registry.part(name) else { continue };
-            let mut problems = part.troubles();
-            // Release 0.4.0 may have had the same fault without reporting it.
-            if self.condition.is_some() {
-                problems.extend(part.faults());
-            }
-            if let Some(problem) = problems.first() {
+            if let Some(problem) = part.troubles().into_iter().chain(part.faults()).next() {
                 return Some(format!("{name}: {problem}"));
             }
         }
-        if self.has_lease() && node.directory().is_some() && !has_lease(node) {
+        if self.condition.has_lease && node.directory().is_some() && !has_lease(node) {
             return Some(NO_LEASE.to_owned());
         }
         None

@@ -103,9 +103,7 @@ impl Predecessor {
         if !errors.is_empty() {
             return Err(format!("the configuration has errors\n{}", errors.join("\n")).into());
         }
-        if let Some(condition) = &self.offer.condition {
-            preflight::check_ports(&file.document(), &condition.ports)?;
-        }
+        preflight::check_ports(&file.document(), &self.offer.condition.ports)?;
         preflight::check_disks(&file.document(), &self.offer)
     }
 

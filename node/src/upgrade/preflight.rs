@@ -29,7 +29,7 @@ pub(super) fn check_disks(document: &Document<'_>, offer: &Offer) -> Result<(), 
         let name = folder.display().to_string();
         let has_failed = offer.known_problems.iter().any(|problem| problem.contains(&name));
         // A process keeps its lease when the directory's store fails. A new process gets none without the store.
-        let is_needed = !has_failed || part == "directory" && offer.has_lease();
+        let is_needed = !has_failed || part == "directory" && offer.condition.has_lease;
         if is_needed && offer.running_parts.iter().any(|running| running == part) {
             on_drive(&folder, |folder| space::check(folder, MARGIN_BYTES + log_bytes(folder)))??;
         }

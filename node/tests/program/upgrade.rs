@@ -1,7 +1,7 @@
 //! `smartswitch upgrade`: the listeners, the failures of the new process, and the messages to systemd.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
+use std::io::{BufReader, Read as _, Write as _};
 use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::os::unix::net::{UnixDatagram, UnixStream};
@@ -12,7 +12,9 @@ use cluster_tests::loopback::free_address;
 use cluster_tests::upgrade::Successor;
 
 use crate::support::upgrade::wait_for_end;
-use crate::support::{DEADLINE, Node, SMARTSWITCH, assert_has, fresh_directory, is_served, write_config};
+use crate::support::{
+    DEADLINE, Node, SMARTSWITCH, assert_has, fresh_directory, is_served, line, smartswitch, write_config,
+};
 
 const CONFIG: &str = "[admin]\nlisten = '127.0.0.1:0'\n[embedded]\nlisten = '127.0.0.1:0'\n";
 
@@ -72,6 +74,42 @@ fn items_on_disk_have_every_write_that_was_acknowledged_during_an_upgrade() {
     let stored: u64 = node.ask("get a\r\n").lines().nth(1).unwrap().parse().unwrap();
     assert!((acknowledged..=acknowledged + 1).contains(&stored), "{stored} after {acknowledged} writes");
     fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
+fn an_upgrade_is_refused_while_the_fleet_has_a_node_before_the_oldest_peer() {
+    let member = |id: u64, version: Option<&str>, health: &str| {
+        serde_json::json!({
+            "id": format!("{id:016x}"), "name": format!("cache-{id}"), "version": version, "health": health, "problems": []
+        })
+    };
+    let nodes = [
+        member(1, Some("0.8.0+c6a17a88"), "healthy"),
+        member(2, Some("0.7.0+0b1c4bfa"), "healthy"),
+        member(3, Some("0.4.0+689c7ef2"), "degraded"),
+        member(4, None, "older"),
+    ];
+    let body = serde_json::json!({ "nodes": nodes }).to_string();
+    // This admin server answers one request, so a request for the upgrade would fail with another message.
+    let admin = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = admin.local_addr().unwrap().to_string();
+    thread::spawn(move || {
+        let mut client = BufReader::new(admin.accept().unwrap().0);
+        assert!(line(&mut client).starts_with("GET /api/fleet"));
+        while !line(&mut client).trim().is_empty() {}
+        let head = format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}", body.len());
+        client.get_mut().write_all(format!("{head}\r\n\r\n{body}").as_bytes()).unwrap();
+    });
+    let said = smartswitch(&["upgrade", "--admin", &address], 1);
+    assert_has(
+        &said,
+        &[
+            "cache-2 (0000000000000002) runs 0.7.0",
+            "cache-3 (0000000000000003) runs 0.4.0",
+            "Install release 0.8.0 on these nodes first",
+        ],
+    );
+    assert!(!said.contains("cache-1"), "{said}");
 }
 
 #[test]

@@ -3,8 +3,7 @@
 {{- range list .Values.cache .Values.directory }}
 {{- if hasPrefix "system-" (.priorityClassName | default "") }}{{ $classes = append $classes .priorityClassName }}{{ end }}
 {{- end }}
-{{- /* The value is missing after `helm upgrade --reuse-values` from 0.4.0. */}}
-{{- if and $classes (ne (toString .Values.priorityQuota) "false") }}
+{{- if and $classes .Values.priorityQuota }}
 apiVersion: v1
 kind: ResourceQuota
 metadata: {{- include "smartswitch.metadata" (list . "priority") | nindent 2 }}

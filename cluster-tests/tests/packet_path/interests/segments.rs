@@ -120,13 +120,7 @@ fn files_of_any_size_have_segments() {
     }
     assert!(site.fetched() < 3_000_000 + MIB + 10_000, "a chunk came twice");
 
-    // Earlier releases gave a small file a version that is its ETag.
     assert_eq!(face.ask("/files/site/one/v=7/seg=0"), None);
-    let url = format!("http://{NODE_ADDRESS}:9340/site/one");
-    let head = site.rack.client(0).exec("curl", &["-sSfI", "--noproxy", "*", &url]).unwrap();
-    let hash = u64::from_str_radix(head.split('"').nth(1).unwrap(), 16).unwrap();
-    let old_name = face.ask(&format!("/files/site/one/v={hash}/seg=0")).unwrap();
-    assert_eq!(old_name.content, Random::new(1300).bytes(1300));
 }
 
 #[test]

@@ -119,10 +119,9 @@ impl Interests {
         };
         match &answer.known {
             Known::Neighbour(mac) => {
-                // An Interest that came from a neighbour ends here, so that it does not travel in circles. Earlier releases know no
-                // implicit digests.
+                // An Interest that came from a neighbour ends here, so that it does not travel in circles.
                 let port = context.port_of(udp.vlan, *mac).filter(|port| *port != packet.ingress());
-                if port.is_none() || !self.is_own_address(&udp) || request.digest.is_some() {
+                if port.is_none() || !self.is_own_address(&udp) {
                     return self.wait(packet, &udp, subject, false, now);
                 }
                 self.counters.passed_on += 1;

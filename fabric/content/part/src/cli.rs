@@ -139,7 +139,7 @@ struct NodeOptions {
 }
 
 impl NodeOptions {
-    /// Asks the node what a path stands for. Returns `None` if its release is too old to tell.
+    /// Asks the node what a path stands for. Returns `None` if it has no `[content]`.
     fn describe(&self, path: &str) -> Result<Option<Description>, Box<dyn Error>> {
         self.admin.client().get_optional("/api/content/describe", &[("path", encode(path))])
     }

@@ -93,7 +93,7 @@ pub(crate) struct Report {
     #[prost(string, optional, tag = "9")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) warning: Option<String>,
-    /// Present if the error may pass: the seconds that the origin has asked to wait, or 0. Releases up to 0.6.0 do not send it.
+    /// Present if the error may pass: the seconds that the origin has asked to wait, or 0.
     #[prost(uint64, optional, tag = "10")]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_after_s: Option<u64>,

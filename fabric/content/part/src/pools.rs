@@ -1,7 +1,7 @@
 //! Applies the [`DiskPolicy`] of each origin, and keeps the members of its [pool](fabric_content::pool) up to date.
 //!
-//! A member publishes its capacity in the directory, as an [`Offer`]. Nodes of earlier releases publish none, and so own
-//! nothing. Only one node has the section of a folder, so that node publishes the policy for the others.
+//! A member publishes its capacity in the directory, as an [`Offer`]. A node without an offer owns nothing.
+//! Only one node has the section of a folder, so that node publishes the policy for the others.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -21,8 +21,8 @@ use percent_encoding::percent_encode;
 use serde::{Deserialize, Serialize};
 
 use crate::folder::origin::object;
-use crate::http::file_version;
 use crate::jobs::describe::PathQuery;
+use crate::peer::wire::File;
 use crate::pools::PoolStatus;
 use crate::tables::Fill;
 use crate::{ContentPart, UNRESERVED};
@@ -250,7 +250,7 @@ impl ContentPart {
                 let Some(ContentLength(length)) = response.headers().typed_get::<ContentLength>() else {
                     return Err(format!("the origin does not report the length of {name}"));
                 };
-                file_version::describe(response.headers(), length)
+                File { length, ..File::default() }
             }
             None => {
                 let thing = self.files.find(name).await.map_err(|failure| failure.text)?;

@@ -234,7 +234,7 @@ impl World {
         self.nodes()[node].set_stopped(true);
     }
 
-    /// Lets a node refuse claims, as earlier releases do.
+    /// Lets a node refuse claims, as one without `[content]` does.
     pub fn make_old(&self, node: usize) {
         self.nodes()[node].is_old.store(true, Relaxed);
     }

@@ -14,7 +14,7 @@ pub struct Offer {
     /// Makes the name unique. The directory lists only 64 nodes for one name.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The run of the node. A later run may be of an earlier release.
+    /// The run of the node. An offer of an earlier run does not count.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     /// The bytes of its healthy drives. 0 if it owns nothing.

@@ -5,7 +5,6 @@ mod bounds;
 mod bulk;
 mod faults;
 mod relay;
-mod releases;
 mod stranger;
 mod support;
 mod talk;

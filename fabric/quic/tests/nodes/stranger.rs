@@ -67,12 +67,8 @@ impl Stranger {
         Self::new(believing(ca).with_client_auth_cert(chain, key).unwrap())
     }
 
-    pub(crate) fn speaking(self, protocol: &[u8]) -> Self {
-        self.offering(&[protocol])
-    }
-
-    pub(crate) fn offering(mut self, protocols: &[&[u8]]) -> Self {
-        self.config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    pub(crate) fn speaking(mut self, protocol: &[u8]) -> Self {
+        self.config.alpn_protocols = vec![protocol.to_vec()];
         self
     }
 

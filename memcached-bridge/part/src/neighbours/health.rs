@@ -16,8 +16,8 @@ const NEEDS_RESTART: &str =
     "does not see the writes of other nodes, because it started without [fabric]; restart the node";
 /// The fault of a pool whose servers have a marker that this node has not stored.
 const FOREIGN_MARKER: &str = "caches no hot keys, because its servers have the marker of a node \
-     that is not a member; `get smartswitch:writer` on a server names that node \
-     (before release 0.6.0 the value is 1): connect it to the directory, or stop it. \
+     that is not a member; `get smartswitch:writer` on a server names that node: \
+     connect it to the directory, or stop it. \
      If no node stores the item, delete it on each server";
 /// The note about a directory that has refused this node's names.
 const DIRECTORY_IS_FULL: &str = "the directory is too full for the names of this node's pools: \

@@ -54,11 +54,10 @@ struct Wire {
     life_us: u64,
     #[prost(message, optional, tag = "13")]
     item: Option<Item>,
-    // Earlier releases use tag 14.
+    // Do not reuse tag 14.
     #[prost(message, repeated, tag = "15")]
     batch: Vec<Wire>,
-    /// Set in `LeaseOfMissing` and `Fetched` if the server has no item. Releases up to 0.6.0 ignore this field. They then read the
-    /// message as one about a value that cannot be cached.
+    /// Set in `LeaseOfMissing` and `Fetched` if the server has no item.
     #[prost(bool, tag = "16")]
     is_absent: bool,
 }
@@ -89,7 +88,7 @@ enum Kind {
     LeaseToFetch = 10,
     LeaseOfMissing = 11,
     LeaseOfValue = 12,
-    // Earlier releases send kind 13 to readers in other zones. This release asks no home outside its zone.
+    // Do not reuse kind 13.
     Fetched = 14,
 }
 

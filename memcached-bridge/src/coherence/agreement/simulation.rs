@@ -27,7 +27,6 @@ const CALM: Plan = Plan {
     has_prices: false,
     is_rough: false,
     has_deletes: false,
-    has_old_node: false,
     is_on_path: false,
     broken: Broken::Nothing,
 };
@@ -88,7 +87,6 @@ fn run_with_faults(seed: u64, broken: Broken) -> Result<Tally, Violation> {
         write_pause,
         is_rough,
         has_deletes: seed % 5 >= 2,
-        has_old_node: seed % 5 == 4,
         broken,
         ..CALM
     };

@@ -148,8 +148,6 @@ impl Members<'_> {
                 return Ok(());
             }
             let learns = shard.learners.contains(&new.get());
-            let has_log =
-                shard.progress.iter().any(|progress| progress.node == new.get() && progress.has_replica());
             if !votes(new) && !learns {
                 self.check_stranger(&shard, new).await?;
             }
@@ -158,8 +156,6 @@ impl Members<'_> {
                 Some(old) if shard.leader == old.get() => self.hand_over(&shard, old).await,
                 _ if !shard.outgoing.is_empty() => Ok(()),
                 _ if !votes(new) && !learns => self.change(&[(Kind::AddLearner, new)]).await,
-                // A leader of 0.5.0 or earlier would promote a learner that has no replica.
-                _ if learns && !has_log => Ok(()),
                 Some(old) if votes(new) => self.change(&[(Kind::Remove, old)]).await,
                 Some(old) => self.change(&[(Kind::AddVoter, new), (Kind::Remove, old)]).await,
                 None => self.change(&[(Kind::AddVoter, new)]).await,

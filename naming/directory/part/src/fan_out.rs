@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use fabric_quic::{CallFailure, Calls, Refusal, StreamError, TOO_OLD};
+use fabric_quic::{CallFailure, Calls, Refusal, StreamError};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use naming::NodeId;
@@ -24,8 +24,6 @@ pub enum NoReply {
     NoEndpoint,
     #[error("not asked, because too many other nodes were silent")]
     Skipped,
-    #[error("it {TOO_OLD}")]
-    TooOld,
     #[error("it does not serve this request")]
     Unsupported,
     #[error(transparent)]
@@ -64,7 +62,6 @@ impl Directory {
         let endpoint = self.endpoint().ok_or(NoReply::NoEndpoint)?;
         endpoint.call(node, &channel, request, timeout).await.map_err(|error| match error.reason {
             CallFailure::Stream(StreamError::Refused(Refusal::Channel)) => NoReply::Unsupported,
-            _ if endpoint.outdated_peers().contains(&node) => NoReply::TooOld,
             reason => NoReply::Failed(reason),
         })
     }

@@ -108,11 +108,6 @@ impl Directory {
         (is_listed && self.has_lease()) || self.health_contacts(self.own_shard().as_ref()).is_empty()
     }
 
-    /// Returns a fault while this node refuses peers because of their release.
-    pub(super) fn outdated_peers_fault(&self) -> Option<String> {
-        diagnosis::explain_outdated_peers(&self.endpoint()?.outdated_peers())
-    }
-
     fn lease_end(&self) -> Option<Instant> {
         self.registration.borrow().map(|registration| registration.until)
     }

@@ -1,7 +1,7 @@
 //! `smartswitch leave`: the node hands over its votes, removes itself from the directory, and stops.
 //!
-//! The node lets its lease run out instead of ending it. Its pools rely on the lease, and earlier releases recognize a removal only
-//! after an expiry. Meanwhile it tells nodes that still take it for a voter who the new voters are.
+//! The node lets its lease run out instead of ending it. Its pools rely on the lease.
+//! Meanwhile it tells nodes that still take it for a voter who the new voters are.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

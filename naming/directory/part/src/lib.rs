@@ -430,7 +430,6 @@ impl Part for Directory {
         faults.extend(self.addresses.borrow().fault.clone());
         faults.extend(self.signer_fault.borrow().clone());
         faults.extend(self.identity_fault());
-        faults.extend(self.outdated_peers_fault());
         faults.extend(self.records.faults());
         faults.extend(self.failed_replica_fault());
         faults.extend(self.retries.faults());

@@ -35,8 +35,6 @@ pub struct Enforcement {
     pub pending: Option<String>,
     /// The nodes that have confirmed that they lock the node out.
     pub confirmed: Vec<String>,
-    /// The nodes whose release knows no revocations.
-    pub older: Vec<String>,
     /// The nodes that answer, but have not received the revocation.
     pub behind: Vec<String>,
     /// The nodes that are down, or do not answer.

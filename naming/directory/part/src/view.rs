@@ -181,10 +181,6 @@ pub struct Resolved {
     pub name: String,
     /// Of an immutable name: its content, and who holds copies.
     pub copies: Option<Copies>,
-    /// Always `null`. Scripts may expect the field.
-    pub authority: (),
-    /// Always `null`, too.
-    pub route: (),
 }
 
 /// Copies of immutable content.
@@ -333,8 +329,6 @@ pub fn resolved(name: NameRef<'_>, copies: Option<catalog::Copies>) -> Resolved 
             length: copies.length,
             holders: copies.holders.iter().map(NodeId::to_string).collect(),
         }),
-        authority: (),
-        route: (),
     }
 }
 

@@ -21,8 +21,7 @@ pub const SINCE_VERSION: u32 = 2;
 /// The key of a revocation is this prefix, followed by the id of the revoked node.
 pub const REVOCATION_PREFIX: &str = "revoked/";
 
-/// Returns the name that all records belong to. Only a listing or a watch of exactly this name has them, because clients
-/// of earlier releases fail on unknown events.
+/// Returns the name that all records belong to. Only a listing or a watch of exactly this name has them.
 pub fn name() -> Name {
     // The name is never too long.
     Name::of([Component::generic(b"record")]).unwrap_or_default()

@@ -71,7 +71,7 @@ pub fn reply(shard: ShardId, client: NodeId, id: u64, reply: Reply) -> Request {
     envelope(shard.0, Body::ForwardedReply(ForwardedReply { client: client.get(), id, reply: Some(reply) }))
 }
 
-/// Returns a request with the id 0, which no client waits for. So a refusal by an earlier release has no effect.
+/// Returns a request with the id 0, which no client waits for.
 fn envelope(shard: u64, body: Body) -> Request {
     Request { shard, body: Some(body), ..Request::default() }
 }

@@ -19,7 +19,7 @@ use naming_directory::{Position, proto as log};
 /// server.
 pub const PROGRESS: Duration = Duration::from_secs(1);
 
-/// The timeout of a request that names none. No client of an earlier release waits longer for one try.
+/// The timeout of a request that names none.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Request {
@@ -55,14 +55,14 @@ impl ChangeMembers {
         let changes =
             changes.iter().map(|(kind, node)| MemberChange { kind: (*kind).into(), node: node.get() });
         let voters = voters.iter().map(|voter| voter.get());
-        Self { changes: changes.collect(), voters: voters.collect(), checks_versions: true }
+        Self { changes: changes.collect(), voters: voters.collect() }
     }
 }
 
 impl Description {
     /// Returns whether the server's release can have a replica of the shard.
     pub fn can_read(&self, shard: &Shard) -> bool {
-        self.known_version.max(1) >= shard.version
+        self.known_version >= shard.version
     }
 }
 

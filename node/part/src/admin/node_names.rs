@@ -11,13 +11,12 @@ use super::Admin;
 pub struct NodeNames(Vec<(NodeId, Option<String>)>);
 
 impl NodeNames {
-    /// Asks a node for the names of all nodes. A release before 0.6.0 tells none, so only ids work there.
+    /// Asks a node for the names of all nodes.
     ///
     /// # Errors
     /// If the node does not answer.
     pub fn fetch(admin: &Admin) -> Result<Self, Box<dyn Error>> {
-        let listed: BTreeMap<String, Option<String>> =
-            admin.get_optional("/api/fleet/names", &[])?.unwrap_or_default();
+        let listed: BTreeMap<String, Option<String>> = admin.get("/api/fleet/names", &[])?;
         let mut names = Self(Vec::new());
         for (id, name) in listed {
             names.add(id.parse()?, name);

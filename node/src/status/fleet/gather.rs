@@ -27,15 +27,13 @@ use crate::reload::Reloader;
 
 /// Requests a node's [`Report`]. The number is part of the protocol between nodes.
 const REPORTS: Calls = Calls::new(30, "node-reports").max_bytes(1 << 10, report::MAX_BYTES).concurrent(64);
-/// The request for a report. Releases 0.5.0 and 0.6.0 leave their settings out if it is empty.
-const WITH_SETTINGS: &[u8] = b"settings";
 /// How long a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A view is reused for this time for each of its nodes, and at least for the second one.
 const TTL_PER_NODE: Duration = Duration::from_millis(5);
 const MIN_TTL: Duration = Duration::from_secs(1);
 /// The problem of a gathering node that may not know all nodes.
-const INCOMPLETE: &str =
+pub(crate) const INCOMPLETE: &str =
     "this list of nodes may be incomplete or outdated, because this node has no lease in the directory";
 
 /// Gathers the view of the fleet for the admin server.
@@ -143,7 +141,7 @@ impl Gatherer {
         let live: Vec<NodeId> =
             nodes.iter().filter(|(_, known)| known.lives).map(|(node, _)| *node).collect();
         let mut replies: BTreeMap<_, _> =
-            directory.call_all(live, REPORTS, WITH_SETTINGS.into(), TIMEOUT).collect().await;
+            directory.call_all(live, REPORTS, Bytes::new(), TIMEOUT).collect().await;
         let mut answers = Vec::new();
         for (node, known) in nodes {
             let answer = replies.remove(&node).map_or(Answer::Down, decode_answer);
@@ -168,7 +166,6 @@ fn decode_answer(reply: Result<Bytes, NoReply>) -> Answer {
     match reply {
         Ok(bytes) => Report::decode(&bytes)
             .map_or_else(|_| Answer::Silent("its report is malformed".to_owned()), Answer::Report),
-        Err(NoReply::TooOld) => Answer::Older,
         Err(error) => Answer::Silent(error.to_string()),
     }
 }

@@ -21,16 +21,17 @@ fn fleet(answers: impl IntoIterator<Item = Answer>) -> Fleet {
 }
 
 #[test]
-fn unwell_nodes_and_their_zones_come_first_and_an_older_node_is_not_unwell() {
+fn unwell_nodes_and_their_zones_come_first() {
     let degraded = Report { problems: vec!["content: no disk".to_owned()], ..reader([0; 2]) };
-    let answers = [Answer::Report(reader([0; 2])), Answer::Older, Answer::Report(degraded)];
+    let answers =
+        [Answer::Report(reader([0; 2])), Answer::Report(Report::default()), Answer::Report(degraded)];
     let fleet = fleet(answers.into_iter().chain([Answer::Silent("late".to_owned()), Answer::Down]));
     let names: Vec<&str> = fleet.nodes.iter().map(|node| &*node.name).collect();
     assert_eq!(names, ["node 5", "node 4", "node 3", "node 2", "node 1"]);
     let zones: Vec<_> = fleet.zones.iter().map(|zone| (&*zone.name, zone.nodes, zone.unwell)).collect();
     assert_eq!(zones, [("site/row1", 3, 2), ("site/row0", 2, 1)]);
     assert_eq!(fleet.traffic["files"].spared_bytes(), 150);
-    assert_eq!(text::summary(&fleet)[0], "nodes: degraded (1), down (1), healthy (1), older (1), silent (1)");
+    assert_eq!(text::summary(&fleet)[0], "nodes: healthy (2), degraded (1), down (1), silent (1)");
 }
 
 #[test]

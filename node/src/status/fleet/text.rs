@@ -14,7 +14,6 @@ use crate::sharing::rollout;
 const MAX_ROWS: usize = 30;
 /// The most versions and reasons in a line.
 const MAX_COUNTS: usize = 8;
-const OLDER: &str = "before 0.5.0";
 
 /// Returns the lines of the whole view.
 pub(crate) fn summary(fleet: &Fleet) -> Vec<String> {
@@ -166,13 +165,12 @@ fn health(node: &Member) -> &'static str {
         Health::Down => "down",
         Health::Silent => "silent",
         Health::Degraded => "degraded",
-        Health::Older => "older",
         Health::Healthy => "healthy",
     }
 }
 
 fn version(node: &Member) -> Option<&str> {
-    node.version.as_deref().or((node.health == Health::Older).then_some(OLDER))
+    node.version.as_deref()
 }
 
 /// Returns the largest counts, as in `healthy (3), down (1)`.

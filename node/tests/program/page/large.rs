@@ -49,7 +49,6 @@ fn answer(number: u64, seconds: u64) -> (NodeId, Rack, Answer) {
     let answer = match number {
         901..=906 => Answer::Down,
         950 => Answer::Silent("no reply within 2000 ms".to_owned()),
-        990.. => Answer::Older,
         _ => Answer::Report(report.bounded()),
     };
     let zone = (number - 1) / 25;
@@ -92,15 +91,7 @@ fn start_proxy(admin: SocketAddr) -> SocketAddr {
 fn a_terminal_shows_1000_nodes_on_a_few_screens() {
     let node = Node::start();
     let text = smartswitch(&["status", "--all", "--admin", &start_proxy(node.admin).to_string()], 1);
-    assert_has(
-        &text,
-        &[
-            "healthy (981), older (11), down (6)",
-            "before 0.5.0 (11)",
-            "992 nodes are not listed",
-            "8 of 1000",
-        ],
-    );
+    assert_has(&text, &["healthy (992), down (6)", "992 nodes are not listed", "8 of 1000"]);
     assert!(text.lines().count() < 100, "{text}");
     assert!(text.contains("forged") && !text.contains('\x1b') && !text.contains("\nforged"), "{text}");
 }
@@ -110,10 +101,7 @@ fn a_terminal_shows_1000_nodes_on_a_few_screens() {
 fn the_page_stays_short_with_1000_nodes_and_works_by_keyboard() {
     let (node, browser) = (Node::start(), Browser::start());
     browser.open(&format!("http://{}/", start_proxy(node.admin)));
-    browser.wait_for_text(
-        "main",
-        &["992 of 1000", "11 too old to report", "HDFS", "Kafka", "982 readers", "Show all 40 zones"],
-    );
+    browser.wait_for_text("main", &["992 of 1000", "HDFS", "Kafka", "993 readers", "Show all 40 zones"]);
     browser.wait_for_text("#nodes tbody tr", &["sin/row6", "6 of 25 unhealthy"]);
     assert!(browser.count("tbody tr") < 60);
 

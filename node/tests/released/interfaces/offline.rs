@@ -8,8 +8,8 @@ use std::process::Command;
 use node_join::release::ADDITIONS;
 use serde_json::Value;
 
-use super::{RELEASES, assert_found, listed, of_kind};
-use crate::released::{released, run};
+use super::{assert_found, listed, of_kind};
+use crate::released::run;
 use crate::support::{SMARTSWITCH, fresh_directory, said};
 
 /// The kinds of lines that this module checks.
@@ -42,7 +42,6 @@ fn released_commands_and_settings_exist() {
 
 #[test]
 fn each_key_and_value_that_an_older_peer_rejects_is_listed_with_its_release() {
-    const OLDEST_PEER: &str = "0.5.0";
     let folder = fresh_directory();
     let page = run(&folder, "help config");
     let mut lines = Vec::new();
@@ -58,17 +57,9 @@ fn each_key_and_value_that_an_older_peer_rejects_is_listed_with_its_release() {
         }
     }
     fs::remove_dir_all(folder).unwrap();
-    let texts = RELEASES.map(|release| fs::read_to_string(released(release).join("interfaces.txt")).unwrap());
-    let first_release = |line: &str| texts.iter().position(|text| text.lines().any(|listed| listed == line));
-    let oldest_peer = RELEASES.iter().position(|release| *release == OLDEST_PEER).unwrap();
-    let mut expected = BTreeSet::new();
-    for line in lines {
-        match first_release(&line) {
-            Some(index) if index <= oldest_peer => {}
-            Some(index) => _ = expected.insert(format!("{line} {}", RELEASES[index])),
-            None => _ = expected.insert(format!("{line} {}", env!("CARGO_PKG_VERSION"))),
-        }
-    }
+    let released = listed();
+    let added = lines.iter().filter(|line| !released.contains(*line));
+    let expected = BTreeSet::from_iter(added.map(|line| format!("{line} {}", env!("CARGO_PKG_VERSION"))));
     let additions = ADDITIONS.iter().map(|addition| match addition.word {
         Some(word) => format!("word {} {word} {}", addition.path, addition.release),
         None => format!("key {} {}", addition.path, addition.release),

@@ -27,10 +27,7 @@ impl Location {
             return Ok(vec![Self { path: argument.to_owned(), query: None }]);
         };
         let without_secrets = url.origin().ascii_serialization() + url.path();
-        let paths: Option<Vec<String>> =
-            admin.get_optional("/api/content/locate", &[("url", without_secrets)])?;
-        let paths = paths
-            .ok_or("the node at --admin has no [content], or its release takes no URL: give ORIGIN/PATH")?;
+        let paths: Vec<String> = admin.get("/api/content/locate", &[("url", without_secrets)])?;
         Ok(paths.into_iter().map(|path| Self { path, query: url.query().map(str::to_owned) }).collect())
     }
 

@@ -31,14 +31,6 @@ pub(super) fn prefetch(options: &GetOptions, location: &Location, nodes: &str) -
     let admin = options.node.admin.client();
     let nodes = resolve_nodes(&admin, nodes)?;
     let description = options.node.describe(&location.path)?;
-    if description.is_none() && (options.pin.is_some() || !options.headers.is_empty()) {
-        // Tells if the node has no [content].
-        options.node.listener()?;
-        return Err(
-            "the node at --admin is of an earlier release: ask a newer node, or use that release's binary"
-                .into(),
-        );
-    }
     let progress = Progress::new()?;
     let pacer = Arc::new(Pacer::new(RATE_LIMIT_TIMEOUT, progress.bar()));
     let expand_options = ExpandOptions {

@@ -71,8 +71,7 @@ impl Folders {
             }
             return (!is_withdrawn).then_some(file);
         }
-        // Earlier releases named a file of one packet by its hash.
-        let is_it = |file: &File| number(*file) == version || file.version == version && fits_packet(*file);
+        let is_it = |file: &File| number(*file) == version;
         let mut file = self.files.find(name).await.ok()?.file?;
         if !is_it(&file) && version > number(file) {
             // The client may have learned of a newer version at another node.

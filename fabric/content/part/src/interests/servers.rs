@@ -22,14 +22,14 @@ use fabric_web::fields::has_directive;
 use fabric_web::sharing::is_personal;
 use fabric_web::{Outcome, Part, Reason};
 use futures_util::StreamExt as _;
-use headers::{ContentRange, HeaderMapExt as _};
+use headers::{ContentRange, HeaderMapExt as _, LastModified};
 use naming::Digest;
+use node_budget::unix_time;
 use node_part::http::Peer;
 use reqwest::Url;
 
 use super::host::Read;
 use crate::folder::numbering::Numbering;
-use crate::http::file_version::describe;
 use crate::server::frontend::Frontend;
 
 /// Redirects within the node that a read follows.
@@ -63,7 +63,8 @@ impl Servers {
         if matches!(outcome, Outcome::Bypass(_)) && is_personal(headers) {
             return None;
         }
-        let modified = Duration::from_secs(describe(headers, 0).modified);
+        let modified =
+            headers.typed_get::<LastModified>().map_or(Duration::ZERO, |date| unix_time(date.into()));
         let number_of = |identity: Digest| {
             Some(self.numbering.assign(
                 wanted.file,
@@ -86,13 +87,11 @@ impl Servers {
             }
             _ => return None,
         };
-        let file = describe(headers, file_length);
-        let version = wanted.version.unwrap_or(number);
-        // Earlier releases named a file of one packet by the hash of its headers.
-        let is_current = version == number
-            || version == file.version && data.len() as u64 == file_length && data.len() <= MAX_DATA;
+        if wanted.version.is_some_and(|version| version != number) {
+            return None;
+        }
         let is_reusable = has_validator && !is_personal(headers) && !has_directive(headers, &["no-cache"]);
-        is_current.then_some(Read { version, file_length, data, is_reusable })
+        Some(Read { version: number, file_length, data, is_reusable })
     }
 
     /// Sends a request to the cache, and follows the redirects that stay within the node's HTTP origins.

@@ -9,7 +9,7 @@ pub(super) enum Order {
     Prefetch(FileRequest),
     /// Brings a file to the node, and keeps it on the disk for `seconds`, which is never 0.
     Pin { file: FileRequest, seconds: u64 },
-    /// Removes all files at or below `path`. `id` is that of the purge in the fleet's log. Nodes of earlier releases send 0.
+    /// Removes all files at or below `path`. `id` is that of the purge in the fleet's log.
     Purge { id: u64, path: String },
 }
 

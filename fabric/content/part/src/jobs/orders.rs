@@ -11,7 +11,6 @@ use fabric_content::job_log::Purge;
 use fabric_quic::{IncomingStream, Refusal, StreamError};
 use futures_util::{StreamExt as _, stream};
 use naming::{NodeId, Rack};
-use naming_directory::catalog::records::SINCE_VERSION;
 use naming_directory_part::Directory;
 use node_part::BoxError;
 use prost::Message as _;
@@ -233,22 +232,13 @@ impl Dispatcher {
         for (node, error) in absent {
             let text = match &logged {
                 None => error.to_string(),
-                Some(Ok(())) if self.replays_log(node).await => {
-                    format!("{error}; it will catch up when it returns")
-                }
-                Some(Ok(())) => format!("{error}; it will miss this until it is upgraded"),
+                Some(Ok(())) => format!("{error}; it will catch up when it returns"),
                 Some(Err(why)) => {
                     format!("{error}; it will miss this, so repeat the command when it is back: {why}")
                 }
             };
             _ = reports.send(Report::failure(node, text)).await;
         }
-    }
-
-    /// Returns whether an absent node last ran a release that replays the log.
-    async fn replays_log(&self, node: NodeId) -> bool {
-        let Some(directory) = &self.directory else { return false };
-        directory.client().registered_version(node).await.is_ok_and(|version| version >= SINCE_VERSION)
     }
 
     /// Sends an order to another node, and passes on its reports. Returns whether the order has succeeded there.

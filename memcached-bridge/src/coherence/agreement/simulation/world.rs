@@ -45,8 +45,6 @@ pub(super) struct Plan {
     pub(super) is_rough: bool,
     /// Whether each key is absent at first, and every third write deletes it.
     pub(super) has_deletes: bool,
-    /// Whether the first node reads and writes messages as release 0.6.0 does, which knows no cached misses.
-    pub(super) has_old_node: bool,
     /// Whether workers of the packet path serve the clients.
     pub(super) is_on_path: bool,
     pub(super) broken: Broken,
@@ -215,19 +213,6 @@ pub(super) struct World {
 
 fn id_of(host: usize) -> NodeId {
     NodeId::new(host as u64 + 1).unwrap()
-}
-
-/// Returns a message as it arrives if its sender or receiver is of release 0.6.0.
-fn without_cached_miss(message: Message) -> Message {
-    match message {
-        Message::Lease { number, lease, content: Content::Value { value: Value::Absent, .. } } => {
-            Message::Lease { number, lease, content: Content::Missing }
-        }
-        Message::Fetched { ticket, name, value: Some((Value::Absent, _)) } => {
-            Message::Fetched { ticket, name, value: None }
-        }
-        message => message,
-    }
 }
 
 impl World {
@@ -581,8 +566,7 @@ impl World {
             self.tally.values_between_zones += u64::from(is_far && message.has_value());
             let is_cut = [from, to].iter().any(|host| self.now < self.hosts[*host].cut_until)
                 || self.hosts[from].cut_links.get(&to).is_some_and(|until| self.now < *until);
-            let is_old = self.plan.has_old_node && (from == 0 || to == 0);
-            let event = Event::Receive(from, if is_old { without_cached_miss(message) } else { message });
+            let event = Event::Receive(from, message);
             match self.random.below(100) {
                 _ if is_cut => {}
                 // In order, as on one connection.

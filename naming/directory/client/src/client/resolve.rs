@@ -108,7 +108,6 @@ impl Client {
     }
 
     /// Lists all registered nodes. A node whose lease has expired has two events: `NodeUp`, and then `NodeDown`.
-    /// Servers of earlier releases list only live nodes.
     ///
     /// # Errors
     /// If the directory does not answer.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fabric_quic::{Reach, TOO_OLD};
+use fabric_quic::Reach;
 use naming::NodeId;
 use naming_directory_client::ShardId;
 
@@ -126,9 +126,6 @@ impl Evidence {
                 "this node cannot connect to node {node} at {address}: {reason}; check the certificates, the CA and the \
                  clocks of both nodes"
             ))),
-            Reach::TooOld => {
-                Some(Cause::Refused.fault(format!("this node cannot connect to the directory: node {node} {TOO_OLD}")))
-            }
             Reach::Connected | Reach::Silent(_) => None,
         })
     }
@@ -164,27 +161,17 @@ impl Evidence {
     }
 }
 
-/// Explains that these peers are refused because of their release. Returns `None` if there are none.
-pub(super) fn explain_outdated_peers(nodes: &[NodeId]) -> Option<String> {
-    let (first, others) = nodes.split_first()?;
-    if others.is_empty() {
-        return Some(format!("node {first} {TOO_OLD}"));
-    }
-    Some(format!("node {first} {TOO_OLD}; this applies to {} nodes, which the log names", nodes.len()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns the findings of node 9. `peers` has a letter for each of the nodes 1, 2 and so on: connected, empty, TCP only, refused,
-    /// too old or silent.
+    /// Returns the findings of node 9. `peers` has a letter for each of the nodes 1, 2 and so on: connected, empty, TCP only, refused
+    /// or silent.
     fn evidence(voters: &[u64], peers: &str) -> Evidence {
         let address = "10.0.0.1:7000".parse().unwrap();
         let reach = |letter| match letter {
             'c' | 'e' => Reach::Connected,
             't' => Reach::TcpOnly(address),
-            'o' => Reach::TooOld,
             'r' => Reach::Refused(address, "expired".to_owned()),
             _ => Reach::Silent(Some(address)),
         };
@@ -200,22 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn outdated_peers_are_one_fault_with_the_release_to_install() {
-        assert_eq!(explain_outdated_peers(&[]), None);
-        let nodes: Vec<NodeId> = (1..=100).filter_map(NodeId::new).collect();
-        let fault = explain_outdated_peers(&nodes).unwrap();
-        for words in ["node 0000000000000001", "install release 0.6.0", "100 nodes"] {
-            assert!(fault.contains(words), "{fault}");
-        }
-    }
-
-    #[test]
     fn the_causes_of_a_missing_lease_are_told_apart() {
-        let table: [(&[u64], _, _, _); 12] = [
+        let table: [(&[u64], _, _, _); 11] = [
             (&[], "st", Cause::UdpBlocked, "open UDP port 7000"),
             (&[1, 2, 9], "tt", Cause::UdpBlocked, "10.0.0.1:7000"),
             (&[], "r", Cause::Refused, "expired"),
-            (&[1, 2, 9], "oo", Cause::Refused, "install release 0.6.0"),
             (
                 &[1, 2, 3],
                 "csst",

@@ -26,11 +26,6 @@ const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of peers that a starting node asks.
 const MAX_PEERS: usize = 16;
 
-enum NoList {
-    OlderRelease,
-    Silent,
-}
-
 pub(super) async fn serve(
     mut calls: mpsc::Receiver<IncomingCall>,
     revoked: watch::Receiver<BTreeSet<NodeId>>,
@@ -42,13 +37,10 @@ pub(super) async fn serve(
     }
 }
 
-fn decode_list(reply: Result<Bytes, NoReply>) -> Result<BTreeSet<NodeId>, NoList> {
-    let ids: Vec<u64> = match reply {
-        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|_| NoList::Silent)?,
-        Err(NoReply::TooOld) => return Err(NoList::OlderRelease),
-        Err(_) => return Err(NoList::Silent),
-    };
-    Ok(ids.into_iter().filter_map(NodeId::new).take(MAX_NODES).collect())
+/// Returns `None` if the peer has not answered with a list.
+fn decode_list(reply: Result<Bytes, NoReply>) -> Option<BTreeSet<NodeId>> {
+    let ids: Vec<u64> = serde_json::from_slice(&reply.ok()?).ok()?;
+    Some(ids.into_iter().filter_map(NodeId::new).take(MAX_NODES).collect())
 }
 
 /// Asks all registered nodes whether they lock `revoked` out. A node whose lease has expired may still run, so it is asked too.
@@ -62,13 +54,13 @@ pub(super) async fn confirm(directory: &Directory, revoked: NodeId) -> Enforceme
         let mut replies = directory.call_all(std::mem::take(&mut peers), REVOKED, Bytes::new(), CALL_TIMEOUT);
         while let Some((peer, reply)) = replies.next().await {
             let answer = decode_list(reply).map(|list| list.contains(&revoked));
-            if matches!(answer, Ok(false)) {
+            if answer == Some(false) {
                 peers.push(peer);
             }
             answers.insert(peer, answer);
         }
         let is_enforced_here = directory.revocations.nodes().contains(&revoked);
-        answers.insert(directory.node, Ok(is_enforced_here));
+        answers.insert(directory.node, Some(is_enforced_here));
         if is_last_round || (is_enforced_here && peers.is_empty()) {
             break;
         }
@@ -77,10 +69,9 @@ pub(super) async fn confirm(directory: &Directory, revoked: NodeId) -> Enforceme
     let mut enforcement = Enforcement::default();
     for (node, answer) in answers {
         let group = match answer {
-            Ok(true) => &mut enforcement.confirmed,
-            Ok(false) => &mut enforcement.behind,
-            Err(NoList::OlderRelease) => &mut enforcement.older,
-            Err(NoList::Silent) => &mut enforcement.silent,
+            Some(true) => &mut enforcement.confirmed,
+            Some(false) => &mut enforcement.behind,
+            None => &mut enforcement.silent,
         };
         group.push(node.to_string());
     }
@@ -100,9 +91,8 @@ pub(super) async fn catch_up(directory: &Directory) {
         while let Some((peer, reply)) = replies.next().await {
             match decode_list(reply) {
                 _ if directory.is_revoked(peer) => {}
-                Ok(list) => directory.lock_out(&list),
-                Err(NoList::Silent) => peers.push(peer),
-                Err(NoList::OlderRelease) => {}
+                Some(list) => directory.lock_out(&list),
+                None => peers.push(peer),
             }
         }
     }

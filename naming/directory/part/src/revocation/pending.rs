@@ -100,11 +100,6 @@ pub(super) async fn keep(directory: &Directory) {
 async fn attempt(directory: &Directory, node: NodeId) -> Result<(), BoxError> {
     let (records, key) = (directory.records(), format!("{REVOCATION_PREFIX}{node}"));
     if records.get(&key).await?.is_none() {
-        // While no record can be written, the balancer would only give the votes back.
-        match directory.client.check_record_support().await {
-            Err(RecordError::OldNodes(old)) if old == [node] => {}
-            support => _ = support?,
-        }
         take_votes(&directory.client, node).await?;
         match records.put(&key, 0, Bytes::from(format!("by node {}", directory.node))).await {
             Ok(_) | Err(RecordError::Conflict) => {}

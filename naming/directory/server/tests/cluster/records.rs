@@ -18,7 +18,8 @@ async fn the_first_record_raises_only_its_own_shard() {
     let cluster = Cluster::found(&[1]);
     let client = cluster.client(100);
     client.split(name("/m").as_name()).await.unwrap();
-    let shard = client.check_record_support().await.unwrap();
+    let shard =
+        client.members_of(naming_directory::catalog::records::name().as_name()).await.unwrap().shard();
     let version = async |shard| client.members(shard).status().await.unwrap().version;
     assert_eq!(client.put_record(put(0, MAX_RECORD_LEN + 1)).await, Err(RecordError::TooLarge));
     assert_eq!(version(shard).await, 1);
@@ -31,6 +32,6 @@ async fn the_first_record_raises_only_its_own_shard() {
     assert_eq!([version(ShardId::FIRST).await, version(shard).await], [1, 2]);
     assert_eq!(client.put_record(put(0, 1)).await, Err(RecordError::Conflict));
     assert!(client.records().await.unwrap().into_iter().eq(puts.into_iter().filter_map(|put| put.record)));
-    // A client of an earlier release would fail on a record.
+    // Only a listing of the records themselves has them.
     assert!(client.list(name("/").as_name(), Freshness::Linearizable).await.unwrap().0.is_empty());
 }

@@ -20,12 +20,12 @@
 - name: Start a new process
   when: node_quorum.problems | length == 0
   block:
-    # The status is 2 if the installed release lacks the command, and 3 if the running node cannot hand over, such as one with ports of DPDK.
+    # The status is 3 if the running node cannot hand over, such as one with ports of DPDK.
     - name: Hand over to a new process
       ansible.builtin.command: smartswitch upgrade
       register: node_upgrade
       changed_when: node_upgrade.rc == 0
-      failed_when: node_upgrade.rc not in [0, 2, 3]
+      failed_when: node_upgrade.rc not in [0, 3]
       # The new process would inherit the old sandbox.
       when: "'service' not in node_pending"
     - name: Restart a node that cannot hand over

@@ -1,7 +1,3 @@
-- name: Remove the sysctl of releases up to 0.5.0, which counts pages of the default size and can shrink their pool
-  ansible.builtin.file:
-    path: /etc/sysctl.d/60-smartswitch.conf
-    state: absent
 - name: Reserve huge pages at each start of the node, unless the host has enough
   ansible.builtin.copy:
     content: |
