@@ -124,7 +124,7 @@ def changes_restart_no_node(hadoop: Hadoop, stream: Stream) -> None:
     with stream.filtered_by("error"):
         a_rack_with_an_interface_is_added(hadoop)
     with stream.filtered_by("error", "fatal"):
-        inventory.edit("group_vars/smartswitch.yml", "contains: error", "contains: fatal")
+        inventory.edit("group_vars/smartswitch.yml", 'hasText("error")', 'hasText("fatal")')
         play("-e", "smartswitch_restart=false")
     with stream.filtered_by("fatal"):
         job_moves(hadoop, 4, into_rack=1, from_hdfs=0)
@@ -193,7 +193,7 @@ def main() -> None:
     memcached.start_server("cache4", network.PLAIN_RACK_CACHE, *PLAIN_RACK_POOL)
     hadoop = Hadoop()
     inventory.copy_example(binary)
-    inventory.edit("group_vars/smartswitch.yml", "where: severity <= 4, count_only: true", "contains: error")
+    inventory.edit("group_vars/smartswitch.yml", "where: severity <= 4, count_only: true", 'where: payload.hasText("error")')
     inventory.edit("host_vars/tor1.yml", "  bridge:\n", f"  bridge:\n    origin: [{{name: files, path: {upgrades.FOLDER}}}]\n")
     for host in "tor2", "tor3":
         inventory.write(f"host_vars/{host}.json", {"rack_form": "switch"})

@@ -78,9 +78,9 @@ fn pass(rack: &Rack, port: u16, filter: usize, lines: &[String]) -> Vec<String> 
 #[test]
 fn only_matching_datagrams_reach_their_receiver() {
     let rack = rack(
-        "[[filter]]\nname = \"syslog\"\nport = 514\nbytes = \"<3>\"\n\
-         [[filter]]\nname = \"statsd\"\nport = 8125\ncontains = \"errors:\"\n\
-         [[filter]]\nname = \"json\"\nport = 5140\nfield = \"status\"\nat_least = 500\n",
+        "[[filter]]\nname = \"syslog\"\nport = 514\nwhere = 'payload.hasTextAt(0, \"<3>\")'\n\
+         [[filter]]\nname = \"statsd\"\nport = 8125\nwhere = 'payload.hasText(\"errors:\")'\n\
+         [[filter]]\nname = \"json\"\nport = 5140\nwhere = 'payload.hasFieldBetween(\"status\", 500, 1e308)'\n",
     );
     for (filter, (port, is_match, line)) in [
         (
@@ -111,8 +111,9 @@ fn only_matching_datagrams_reach_their_receiver() {
 #[test]
 fn a_reload_adds_changes_and_removes_filters() {
     let rack = rack("");
-    let filter =
-        |name: &str, word: &str| format!("[[filter]]\nname = '{name}'\nport = 514\ncontains = '{word}'\n");
+    let filter = |name: &str, word: &str| {
+        format!("[[filter]]\nname = '{name}'\nport = 514\nwhere = 'payload.hasText(\"{word}\")'\n")
+    };
     let matched = || rack.admin().metrics().unwrap().sum("filter_matched");
     let lines = ["error", "status", "last"].map(str::to_owned);
     reload(&rack, &filter("a", "error"));
@@ -129,7 +130,7 @@ fn a_reload_adds_changes_and_removes_filters() {
 fn matching_datagrams_become_records() {
     let rack = rack(
         "[kafka]\nbrokers = [\"127.0.0.1:19092\"]\n\
-         [[filter]]\nname = \"syslog\"\nport = 514\ncontains = \"error\"\ntopic = \"syslog.errors\"\n",
+         [[filter]]\nname = \"syslog\"\nport = 514\nwhere = 'payload.hasText(\"error\")'\ntopic = \"syslog.errors\"\n",
     );
     let namespace = Some(rack.switch_host().namespace.as_str());
     let more = "auto.create.topics.enable=true";
@@ -155,7 +156,10 @@ fn matching_datagrams_become_records() {
     assert_eq!(keys_and_headers, format!("-1 sender={}\n", rack.client(0).address).repeat(101));
 
     kcat(namespace, &["-b", &broker.address, "-P", "-t", "other"], "first\n").unwrap();
-    reload(&rack, "[[filter]]\nname = 'syslog'\nport = 514\ncontains = 'error'\ntopic = 'other'\n");
+    reload(
+        &rack,
+        "[[filter]]\nname = 'syslog'\nport = 514\nwhere = 'payload.hasText(\"error\")'\ntopic = 'other'\n",
+    );
     pass(&rack, 514, 0, &[]);
     let read = || kcat(namespace, &["-b", &broker.address, "-C", "-e", "-t", "other"], "").unwrap();
     wait::until_true("the record in the new topic", PATIENCE, || read() == format!("first\n{LAST}\n"))
@@ -192,9 +196,9 @@ fn send_unreadable(rack: &Rack, port: u16) {
 
 fn count_unreadable(form: Form) {
     let filters = "[kafka]\nbrokers = ['127.0.0.1:19092']\n\
-         [[filter]]\nname = 'errors'\nport = 514\ncontains = 'error'\ntopic = 'logs'\n\
-         [[filter]]\nname = 'warnings'\nport = 514\ncontains = 'warning'\n\
-         [[filter]]\nname = 'elsewhere'\nport = 515\nreceiver = '192.0.2.1'\ncontains = 'error'\n";
+         [[filter]]\nname = 'errors'\nport = 514\nwhere = 'payload.hasText(\"error\")'\ntopic = 'logs'\n\
+         [[filter]]\nname = 'warnings'\nport = 514\nwhere = 'payload.hasText(\"warning\")'\n\
+         [[filter]]\nname = 'elsewhere'\nport = 515\nreceiver = '192.0.2.1'\nwhere = 'payload.hasText(\"error\")'\n";
     let builder = smart(Driver::AfXdp, 1).form(form).host("receiver");
     let rack = builder.configure(|config| config.more = filters.parse().unwrap()).build().unwrap();
     for port in [516, 515, 514] {

@@ -158,14 +158,14 @@ groups:
           action: "Look for a full or broken disk: `df -h /var/lib/smartswitch` and `dmesg`."
 
       - alert: SmartSwitchCertificateExpires
-        expr: smartswitch_fabric_certificate_expires_seconds - time() < 30 * 86400
+        expr: smartswitch_certificate_expires_seconds{file=""} - time() < 30 * 86400
         labels: {severity: warning}
         annotations:
           summary: "The certificate of node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           action: "Run site.yml. It renews certificates, and no node restarts."
 
       - alert: SmartSwitchCertificateFileExpires
-        expr: smartswitch_certificate_expires_seconds - time() < 14 * 86400
+        expr: smartswitch_certificate_expires_seconds{file!=""} - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.file }} of [{{ $labels.section }}] on node {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
@@ -180,7 +180,7 @@ groups:
           action: "Run site.yml again. It completes an interrupted upgrade."
 
       - alert: SmartSwitchServerDown
-        expr: max by (pool, server) (smartswitch_proxy_server_alive) == 0
+        expr: max by (pool, server) (smartswitch_server_up) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -266,9 +266,9 @@ groups:
       - alert: SmartSwitchHttpRequestsSlow
         # Clients with a timeout below 2.5 s show only as `gave_up`.
         expr: >-
-          (increase(smartswitch_content_wait_seconds_count[5m])
-            - ignoring (le) increase(smartswitch_content_wait_seconds_bucket{le="2.5"}[5m]) > 3)
-          / increase(smartswitch_content_wait_seconds_count[5m]) > 0.1
+          (sum without (outcome) (increase(smartswitch_content_wait_seconds_count[5m]))
+            - sum without (outcome, le) (increase(smartswitch_content_wait_seconds_bucket{le="2.5"}[5m])) > 3)
+          / sum without (outcome) (increase(smartswitch_content_wait_seconds_count[5m])) > 0.1
           or
           (sum without (result) (increase(smartswitch_content_responses_total{result="gave_up"}[5m])) > 3)
           / sum without (result) (increase(smartswitch_content_responses_total[5m])) > 0.1

@@ -15,10 +15,10 @@ tests:
       - {series: 'smartswitch_content_disk_bypasses_total{instance="a"}', values: "0x77 1x12"}
       - {series: 'smartswitch_content_disk_index_resets_total{instance="a"}', values: "1x90"}
       - {series: 'smartswitch_uptime_seconds{instance="a"}', values: "0+60x90"}
-      - {series: 'smartswitch_certificate_expires_seconds{instance="a"}', values: "9000000x90"}
+      - {series: 'smartswitch_certificate_expires_seconds{instance="a",section="admin.tls",file="admin.pem"}', values: "9000000x90"}
       - {series: 'smartswitch_info{instance="a",version="1"}', values: "1x90"}
-      - {series: 'smartswitch_fabric_certificate_expires_seconds{instance="a"}', values: "9000000x90"}
-      - {series: 'smartswitch_proxy_server_alive{instance="a",pool="web",server="s"}', values: "1x90"}
+      - {series: 'smartswitch_certificate_expires_seconds{instance="a",section="fabric"}', values: "9000000x90"}
+      - {series: 'smartswitch_server_up{instance="a",pool="web",server="s"}', values: "1x90"}
     alert_rule_test:
       - {eval_time: 80m, alertname: SmartSwitchNodeDown}
       - {eval_time: 80m, alertname: SmartSwitchShardWithoutLeader}
@@ -91,12 +91,12 @@ tests:
       - {series: 'smartswitch_content_disk_damaged_chunks_total{instance="b"}', values: "0+1x90"}
       - {series: 'smartswitch_content_disk_index_resets_total{instance="c"}', values: "1x90"}
       - {series: 'smartswitch_uptime_seconds{instance="c"}', values: "600x90"}
-      - {series: 'smartswitch_certificate_expires_seconds{instance="b"}', values: "91200x90"}
+      - {series: 'smartswitch_certificate_expires_seconds{instance="b",section="admin.tls",file="admin.pem"}', values: "91200x90"}
       - {series: 'smartswitch_directory_lives_failed_total{instance="b"}', values: "0+1x90"}
       - {series: 'smartswitch_info{instance="b",version="1"}', values: "1x90"}
       - {series: 'smartswitch_info{instance="c",version="2"}', values: "1x90"}
-      - {series: 'smartswitch_fabric_certificate_expires_seconds{instance="b"}', values: "91200x90"}
-      - {series: 'smartswitch_proxy_server_alive{instance="b",pool="web",server="s"}', values: "0x90"}
+      - {series: 'smartswitch_certificate_expires_seconds{instance="b",section="fabric"}', values: "91200x90"}
+      - {series: 'smartswitch_server_up{instance="b",pool="web",server="s"}', values: "0x90"}
       - {series: 'smartswitch_kafka_broker_alive{instance="b",broker="k"}', values: "0x90"}
       - {series: 'smartswitch_kafka_topic_records_failed_total{instance="b",topic="v"}', values: "0+5x90"}
       - {series: 'smartswitch_kafka_topic_stopped{instance="b",topic="v"}', values: "1x90"}
@@ -136,8 +136,10 @@ tests:
       - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="gave_up"}', values: "0+5x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="server_error"}', values: "0+1x40"}
       - {series: 'smartswitch_content_responses_total{instance="a",origin="web",result="cut"}', values: "0+1x40"}
-      - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="web"}', values: "0+407x40"}
-      - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="web",le="2.5"}', values: "0+400x40"}
+      - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="web",outcome="hit"}', values: "0+400x40"}
+      - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="web",outcome="hit",le="2.5"}', values: "0+400x40"}
+      - {series: 'smartswitch_content_wait_seconds_count{instance="a",origin="web",outcome="miss"}', values: "0+7x40"}
+      - {series: 'smartswitch_content_wait_seconds_bucket{instance="a",origin="web",outcome="miss",le="2.5"}', values: "0x40"}
       - {series: 'smartswitch_hdfs_reads_total{instance="a",result="complete"}', values: "0+10x40"}
       - {series: 'smartswitch_hdfs_reads_total{instance="a",result="client_error"}', values: "0+10x40"}
       - {series: 'smartswitch_hdfs_reads_total{instance="a",result="left"}', values: "0+200x40"}

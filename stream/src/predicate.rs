@@ -33,7 +33,6 @@ use self::matcher::{VARIABLES, Variable};
 use self::names::Names;
 pub(crate) use self::names::Usage;
 use self::needed::Needed;
-pub use self::payload::ShortForm;
 
 /// A compiled predicate.
 pub struct Predicate {

@@ -174,7 +174,11 @@ fn a_broken_package_stops_at_the_first_node(lab: &Lab) {
 }
 
 fn a_new_rack_and_new_certificates(lab: &mut Lab) {
-    let expires = || admin(2).metrics().unwrap().sum("smartswitch_fabric_certificate_expires_seconds");
+    let expires = || {
+        let series = r#"smartswitch_certificate_expires_seconds{section="fabric",file=""} "#;
+        let text = admin(2).get("/metrics").unwrap();
+        text.lines().find_map(|line| line.strip_prefix(series)?.parse::<f64>().ok()).unwrap()
+    };
     let before = expires();
     switch::connect_clients(lab, 4);
     lab.add_inventory("new-rack.yml", NEW_RACK);

@@ -44,7 +44,9 @@ fn builder(form: Form) -> RackBuilder {
     smart(Driver::AfXdp, 2).form(form).configure(|config| {
         config.pool[0].listen = Some(format!("{VIP}:{MEMCACHED_PORT}"));
         config.more =
-            format!("[[filter]]\nname = 'errors'\nport = {SYSLOG}\ncontains = 'error'").parse().unwrap();
+            format!("[[filter]]\nname = 'errors'\nport = {SYSLOG}\nwhere = 'payload.hasText(\"error\")'")
+                .parse()
+                .unwrap();
     })
 }
 
@@ -189,7 +191,9 @@ fn other_traffic_never_reaches_the_worker() {
     let rack = smart(Driver::AfXdp, 1).form(Form::BesideBridge);
     let rack = rack.configure(|config| {
         config.more =
-            "[[filter]]\nname = 'a'\nport = 514\nreceiver = '10.77.0.99'\ncontains = 'a'".parse().unwrap();
+            "[[filter]]\nname = 'a'\nport = 514\nreceiver = '10.77.0.99'\nwhere = 'payload.hasText(\"a\")'"
+                .parse()
+                .unwrap();
     });
     let rack = rack.build().unwrap();
     // The server's replies to probes would count as frames for the worker.

@@ -95,7 +95,7 @@ fn a_server_that_hung_is_emptied_before_it_is_used_again() {
         rack.server(0).pause().unwrap();
         // These writes wait in the server's socket.
         lost.iter().for_each(|key| assert!(!stores(&mut udp, key), "{key}"));
-        let down = || rack.admin().metrics().unwrap().sum("smartswitch_pool_server_alive") == 1.0;
+        let down = || rack.admin().metrics().unwrap().sum("smartswitch_server_up") == 1.0;
         wait::until_true("the server to be down", IN_TIME, down).unwrap();
         rack.server(0).resume();
         let mut first = None;
@@ -149,7 +149,7 @@ fn change_servers(rack: &Rack, serves_tcp: bool) {
         let before = requests();
         reload(rack, &original, servers);
         assert!(requests() >= before, "a server that stays keeps its counters");
-        let shown = rack.admin().metrics().unwrap().sum("smartswitch_pool_server_alive");
+        let shown = rack.admin().metrics().unwrap().sum("smartswitch_server_up");
         assert_eq!(shown, servers.len() as f64);
 
         let value = format!("{servers:?}");

@@ -188,10 +188,8 @@ fn a_port_works_again_when_its_interface_is_created_anew() {
             metrics.lines().find(is_redirect).map(str::to_owned)
         };
         // The server's probes have failed meanwhile.
-        wait::until_true("a live server", IN_TIME, || {
-            rack.admin().metrics().unwrap().sum("server_alive") > 0.0
-        })
-        .unwrap();
+        wait::until_true("a live server", IN_TIME, || rack.admin().metrics().unwrap().sum("server_up") > 0.0)
+            .unwrap();
         let before = in_kernel();
         use_pool(&rack);
         assert!(driver == Driver::AfPacket || before.is_none() || in_kernel() != before, "{before:?}");

@@ -47,7 +47,7 @@ impl StationsConfig {
 
 impl Default for StationsConfig {
     fn default() -> Self {
-        Self { capacity: 16_384, aging: Duration::from_secs(300), seed: 0 }
+        Self { capacity: 65_536, aging: Duration::from_secs(300), seed: 0 }
     }
 }
 

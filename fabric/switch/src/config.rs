@@ -48,8 +48,6 @@ pub struct Config {
     pub mtu: u16,
     /// What workers do while nothing arrives.
     pub idle: Idle,
-    /// Number of stations that the switch remembers.
-    pub stations: usize,
     /// How long the switch remembers a silent station.
     pub station_age: Duration,
     /// Whether the BPDUs of spanning tree protocols are flooded.
@@ -133,6 +131,7 @@ impl Config {
             [("auto", KernelPath::Auto), ("require", KernelPath::Require), ("never", KernelPath::Never)];
         let kernel_path = table.word("kernel_path", &kernel_path).map(|word| word.value);
         let packet_buffers = table.integer("packet_buffers", 1024..=1 << 22);
+        table.refuse_removed("stations", "remove it: the MAC table has 65,536 entries");
         let mtu = table.integer("mtu", 576..=9000);
         let host_interface = interface(&mut table, "host_interface", "ss0").map(|name| name.value);
         let beside_key = beside::read(&mut table);
@@ -148,7 +147,6 @@ impl Config {
             packet_buffers: packet_buffers.as_ref().map(|count| count.value as u32),
             mtu: mtu.as_ref().map_or(1500, |mtu| mtu.value as u16),
             idle,
-            stations: integer(&mut table, "stations", 16..=1 << 24, 16_384) as usize,
             station_age: Duration::from_secs(integer(&mut table, "station_age_s", 1..=86_400, 300)),
             forward_bpdus: table.boolean("forward_bpdus").is_none_or(|key| key.value),
             kernel_path: kernel_path.unwrap_or_default(),

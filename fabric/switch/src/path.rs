@@ -383,9 +383,9 @@ fn announcer(config: &Config, functions: &[Arc<dyn Functions>], is_due: Arc<Atom
 /// Returns the settings of the MAC table, with a random seed.
 fn stations_config(config: &Config) -> StationsConfig {
     StationsConfig {
-        capacity: config.stations,
         aging: config.station_age,
         seed: RandomState::new().hash_one(0),
+        ..StationsConfig::default()
     }
 }
 

@@ -41,8 +41,6 @@ pub struct Config {
     pub as_observer: bool,
     /// Address for WebHDFS.
     pub web: Option<SocketAddr>,
-    /// Whether WebHDFS answers `OPEN` with a redirect to the node, as a NameNode does. Otherwise it answers with the bytes.
-    pub web_redirect: bool,
     /// Whether the switch hands the connections of `clients` to the NameNodes to the bridge.
     pub intercept: bool,
 }
@@ -104,7 +102,7 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
         ("none", ErasureCoded::None),
     ];
     let erasure_coded = table.word("erasure_coded", &choices).map(|word| word.value).unwrap_or_default();
-    let web_redirect = table.boolean("web_redirect").is_none_or(|flag| flag.value);
+    table.refuse_removed("web_redirect", "remove it, and let clients follow redirects, as with `curl -L`");
     let intercept = intercept::config::read(&mut table);
     table.finish();
     if let Some(web) = &web {
@@ -136,7 +134,6 @@ fn read(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<Config> {
         erasure_coded,
         as_observer,
         web,
-        web_redirect,
         intercept,
     };
     for namenode in &config.namenodes {

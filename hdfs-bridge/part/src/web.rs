@@ -128,7 +128,7 @@ async fn answer_read(proxy: &Proxy, mut request: Parts, client: IpAddr) -> Respo
     if let Some(open) = Open::of_redirect(&location).filter(|_| !reply.headers().contains_key(FILE_KEY))
         && let Ok(Some(blocks)) = file::locate(part, namenode, &open).await.map_err(note)
     {
-        if let Some(own) = own_location(&request).filter(|_| part.config.web_redirect && !is_redirected) {
+        if !is_redirected && let Some(own) = own_location(&request) {
             record.pass_on();
             reply.headers_mut().insert(header::LOCATION, own);
             return reply;

@@ -476,6 +476,21 @@ fn two_pools_must_not_share_an_address() {
 }
 
 #[test]
+fn a_removed_key_is_an_error_with_its_own_remedy() {
+    for (text, key) in [
+        (RACK.replace("cores = [1, 2]", "cores = [1, 2]\nstations = 16384"), "`stations` in [dataplane]"),
+        ("[proxy]\ncoalesce_us = 50\n".to_owned(), "`coalesce_us` in [proxy]"),
+        ("[hdfs]\nweb_redirect = true\n".to_owned(), "`web_redirect` in [hdfs]"),
+    ] {
+        let problems = problems(&text).join("\n");
+        assert!(
+            problems.contains(&format!("error: {key} has been removed\n  remedy: remove it")),
+            "{problems}"
+        );
+    }
+}
+
+#[test]
 fn packet_buffers_and_mtu_that_suffice_are_no_problem() {
     let enough = RACK.replace("cores = [1, 2]", "cores = [1, 2]\nmtu = 1428\npacket_buffers = 45184");
     assert_eq!(problems(&enough), Vec::<String>::new());

@@ -39,7 +39,7 @@ content = { disk = "FOLDER", capacity = "1GiB", clients = ["127.0.0.0/8", "192.0
 origin = [{ name = "web", url = "http://192.0.2.254:1/", intercept = true }]
 route = [{ name = "front", listen = "198.51.100.1:0", pool = "web" }]
 function = [{ name = "firewall", socket = "FOLDER/f.sock" }]
-filter = [{ name = "errors", port = 514, contains = "error" }]
+filter = [{ name = "errors", port = 514, where = 'message.contains("error")' }]
 
 [[pool]]
 name = "web"

@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 use crate::health::wait_for;
 use crate::support::{Node, assert_has, fresh_directory, refusal, said, smartswitch, wait};
 
-const EXPIRES: &str = "smartswitch_fabric_certificate_expires_seconds";
+const EXPIRES: &str = r#"smartswitch_certificate_expires_seconds{section="fabric",file=""}"#;
 /// The command for an ECDSA key in SEC1, with a block of parameters before it.
 const P256: &str = "ecparam -genkey -name prime256v1";
 

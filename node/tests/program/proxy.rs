@@ -173,7 +173,7 @@ fn hot_keys_are_answered_here_and_never_from_before_a_write() {
         &fleet.node.http("/metrics").1,
         &[
             "smartswitch_proxy_requests_total{pool=\"web\",verb=\"set\",outcome=\"done\"} 50\n",
-            "smartswitch_proxy_server_alive{pool=\"web\",server=\"mc0\"} 1\n",
+            "smartswitch_server_up{pool=\"web\",server=\"mc0\"} 1\n",
             "# TYPE smartswitch_proxy_server_seconds histogram\n",
             "smartswitch_proxy_server_seconds_bucket{pool=\"web\",le=\"+Inf\"} ",
         ],

@@ -67,7 +67,7 @@ fn a_paused_server_holds_up_only_its_keys() {
     fleet.node.wait_metric("smartswitch_proxy_server_ejected", 1.0);
     fleet.servers[0].resume();
     wait("the return", || slow.ask(&get).starts_with("VALUE").then_some(()));
-    assert_eq!(fleet.node.metric("smartswitch_proxy_server_alive"), 2.0);
+    assert_eq!(fleet.node.metric("smartswitch_server_up"), 2.0);
     wait("the metric", || (fleet.node.metric("smartswitch_proxy_server_ejected") == 0.0).then_some(()));
 }
 
@@ -119,7 +119,7 @@ fn a_write_that_a_paused_server_still_has_is_never_behind_a_cached_value() {
 
 /// Waits until as many servers are up.
 fn wait_alive(fleet: &Fleet, servers: usize) {
-    let alive = || fleet.node.metric("smartswitch_proxy_server_alive") == servers as f64;
+    let alive = || fleet.node.metric("smartswitch_server_up") == servers as f64;
     wait("servers to go down or to come back", || alive().then_some(()));
 }
 
@@ -138,7 +138,7 @@ fn by_default_a_server_that_hung_does_not_bring_old_values_back() {
     for _ in 0..3 {
         write();
         fleet.servers[0].pause().unwrap();
-        while fleet.node.metric("smartswitch_proxy_server_alive") == 2.0 {
+        while fleet.node.metric("smartswitch_server_up") == 2.0 {
             write();
         }
         // Long after an ejection.
@@ -206,7 +206,7 @@ fn a_dead_server_is_shown_and_logged_with_the_reason_before_any_client_asks() {
             (server["alive"] == false).then_some(server)
         });
         assert_eq!((&server["down"], &server["ejected"]), (&reason.into(), &false.into()), "the last stays");
-        assert_eq!(node.metric("smartswitch_proxy_server_alive"), 0.0);
+        assert_eq!(node.metric("smartswitch_server_up"), 0.0);
         assert_has(&node.run("top --once", 0), &["DOWN", reason]);
         // Many tries, one line.
         node.wait_metric("smartswitch_proxy_probes_lost_total", 5.0);
@@ -256,7 +256,7 @@ fn a_node_that_stood_still_does_not_blame_its_server() {
     thread::sleep(Duration::from_millis(1500));
     node.signal(Signal::SIGCONT);
     assert_eq!(line(&mut client), "END\r\n");
-    assert_eq!(node.metric("smartswitch_proxy_server_alive"), 1.0);
+    assert_eq!(node.metric("smartswitch_server_up"), 1.0);
 }
 
 #[test]

@@ -173,7 +173,7 @@ fn the_header_the_log_and_the_metrics_tell_the_same_outcome() {
         12.0
     );
     assert_eq!(
-        nodes[0].metric("smartswitch_content_request_seconds_count{origin=\"web\",outcome=\"bypass\"}"),
+        nodes[0].metric("smartswitch_content_wait_seconds_count{origin=\"web\",outcome=\"bypass\"}"),
         2.0
     );
 }

@@ -72,7 +72,8 @@ fn folders_are_counted_and_unknown_names_make_no_series() {
     assert_eq!(get(&nodes.url(0, "unknown/file"), &[]).status, 404);
     wait_results(&nodes, "folder-0", [1, 0, 0, 0, 0, 0]);
     let (_, text) = nodes[0].http("/metrics");
-    assert!(text.contains("smartswitch_content_response_bytes_total{origin=\"folder-0\"} 100\n"), "{text}");
+    let served = "smartswitch_content_served_bytes_total{origin=\"folder-0\",from=\"origin\"} 100\n";
+    assert!(text.contains(served), "{text}");
     assert!(!text.contains("origin=\"unknown\""));
 }
 

@@ -2,6 +2,7 @@
 
 mod config;
 pub mod kind;
+mod removed_keys;
 mod status;
 mod unfiltered;
 

@@ -3,7 +3,7 @@
 use cluster_tests::rack::{Form, MEMCACHED_PORT, RackBuilder};
 
 /// A filter for syslog. No benchmark sends to its port, but the node has to tell other traffic from it.
-const FILTER: &str = "[[filter]]\nname = \"errors\"\nport = 514\ncontains = \"error\"\n";
+const FILTER: &str = "[[filter]]\nname = \"errors\"\nport = 514\nwhere = 'payload.hasText(\"error\")'\n";
 
 /// Gives a rack a node in this `form`. The node has a filter, and a pool with both `vip` and `listen`.
 pub(crate) fn add_to(rack: RackBuilder, form: Form) -> RackBuilder {

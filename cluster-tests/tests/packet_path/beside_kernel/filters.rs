@@ -136,7 +136,10 @@ fn a_frame_keeps_its_mark() {
 fn a_frame_that_is_too_long_for_the_worker_passes_unfiltered() {
     let rack = smart(Driver::AfXdp, 1).form(Form::BesideBridge).mtu(9000).configure(|config| {
         config.dataplane.mtu = 1500;
-        config.more = format!("[[filter]]\nname = 'a'\nport = {SYSLOG}\ncontains = 'error'").parse().unwrap();
+        config.more =
+            format!("[[filter]]\nname = 'a'\nport = {SYSLOG}\nwhere = 'payload.hasText(\"error\")'")
+                .parse()
+                .unwrap();
     });
     let rack = rack.build().unwrap();
     let flow = Flow::across(&rack, SYSLOG);
@@ -178,7 +181,8 @@ fn the_ports_have_a_program_only_while_there_is_a_filter() {
     let runs_on = |interface| has_program(rack.switch_host(), rack.switch_process_id().unwrap(), interface);
     assert!(runs_on("br0") && !runs_on("sw1"));
 
-    let filter = format!("[[filter]]\nname = 'a'\nport = {SYSLOG}\ncontains = 'error'\n[node]");
+    let filter =
+        format!("[[filter]]\nname = 'a'\nport = {SYSLOG}\nwhere = 'payload.hasText(\"error\")'\n[node]");
     edit_config(&rack, "[node]", &filter);
     smartswitch(&rack, "reload");
     assert!(runs_on("sw1"));

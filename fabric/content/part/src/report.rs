@@ -15,7 +15,7 @@ impl ContentPart {
         let folders = self.content.fetched_bytes("files");
         let mut traffic = Traffic {
             requests: self.frontend.folder_requests.get(),
-            served_bytes: self.files.served_bytes.get(),
+            served_bytes: self.web.sites.responses.served_bytes(),
             peer_bytes: folders.nodes + self.content.streamed_bytes(),
             origin_bytes: folders.origin,
             ..Traffic::default()

@@ -69,7 +69,6 @@ impl Bridge {
             as_observer: true,
             erasure_coded: Default::default(),
             web: None,
-            web_redirect: true,
             intercept: false,
         };
         change(&mut config);

@@ -28,8 +28,6 @@ mod server;
 mod source;
 mod types;
 
-use std::time::Duration;
-
 use memcached_kernel::Mode;
 use memcached_server::store::MIN_MEMORY_BYTES;
 use memcached_server::store::disk::MIN_DISK_BYTES;
@@ -172,9 +170,10 @@ fn proxy(mut table: Reader<'_, '_>) -> Proxy {
     // A polling thread for each core would leave none for the rest of the machine.
     let default_threads = if polls { 1 } else { default_threads() };
     let threads = integer(&mut table, "threads", 1..=64, default_threads as u64) as usize;
-    let coalesce = Duration::from_micros(integer(&mut table, "coalesce_us", 0..=1000, Proxy::COALESCE_US));
+    table
+        .refuse_removed("coalesce_us", "remove it: a thread pauses only while it is busy with many requests");
     let modes = [("auto", Mode::Auto), ("xdp", Mode::Xdp), ("never", Mode::Never)];
     let kernel_path = table.word("kernel_path", &modes).map(|word| word.value).unwrap_or_default();
     table.finish();
-    Proxy { threads, coalesce, polls, kernel_path }
+    Proxy { threads, polls, kernel_path }
 }

@@ -61,27 +61,15 @@ impl Config {
 pub struct Proxy {
     /// Threads that serve pools.
     pub threads: usize,
-    /// How long a busy thread waits before it looks for more to do.
-    pub coalesce: Duration,
     /// Whether an idle thread polls its sockets instead of sleeping.
     pub polls: bool,
     /// Whether the kernel answers hot keys, also those of the built-in server.
     pub kernel_path: Mode,
 }
 
-impl Proxy {
-    /// Default of `coalesce_us`: a fraction of the time that a busy server and two hops take.
-    pub(super) const COALESCE_US: u64 = 50;
-}
-
 impl Default for Proxy {
     fn default() -> Self {
-        Self {
-            threads: default_threads(),
-            coalesce: Duration::from_micros(Self::COALESCE_US),
-            polls: false,
-            kernel_path: Mode::default(),
-        }
+        Self { threads: default_threads(), polls: false, kernel_path: Mode::default() }
     }
 }
 

@@ -130,11 +130,6 @@ fn collect_pool(state: &PoolState, metrics: &mut Metrics) {
             metrics.counter("smartswitch_pool_server_requests_total", help, &labels, requests);
         }
     }
-    for (index, server) in servers.configured().iter().enumerate() {
-        let labels = [("pool", pool.name.as_str()), ("server", server.name.as_str())];
-        let alive = f64::from(u8::from(servers.is_up(index)));
-        metrics.gauge("smartswitch_pool_server_alive", "1 if the server answers probes.", &labels, alive);
-    }
     let coherence = state.coherence().statistics();
     let labels = [("pool", pool.name.as_str())];
     let help = "Writes whose reply is awaited.";

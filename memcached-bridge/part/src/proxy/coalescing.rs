@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 
+/// Length of a pause: a fraction of the time that a busy server and two hops take.
+const PAUSE: Duration = Duration::from_micros(50);
 /// Requests in flight from which on a pause pays.
 const LEAST_IN_FLIGHT: usize = 8;
 /// Of the time, the share from which on a thread is busy: one in so many parts.
@@ -19,7 +21,6 @@ const HORIZON: Duration = Duration::from_millis(5);
 /// One thread's pauses.
 #[derive(Debug)]
 pub(super) struct Coalescing {
-    pause: Duration,
     /// When the round began that is under way, or that ended last.
     woke: Nanos,
     /// When the last round ended.
@@ -29,10 +30,8 @@ pub(super) struct Coalescing {
 }
 
 impl Coalescing {
-    /// Pauses of `pause`; none if that is 0.
-    pub(super) const fn new(pause: Duration) -> Self {
-        let (woke, parked) = (Nanos(0), Nanos(0));
-        Self { pause, woke, parked, busy: Duration::ZERO, idle: Duration::ZERO }
+    pub(super) const fn new() -> Self {
+        Self { woke: Nanos(0), parked: Nanos(0), busy: Duration::ZERO, idle: Duration::ZERO }
     }
 
     /// All that was ready is done, and `in_flight` requests are with the servers. How long to wait before the look for
@@ -45,7 +44,7 @@ impl Coalescing {
             self.idle /= 2;
         }
         let is_busy = self.busy * (BUSY_PART as u32 - 1) >= self.idle;
-        (is_busy && in_flight >= LEAST_IN_FLIGHT && !self.pause.is_zero()).then_some(self.pause)
+        (is_busy && in_flight >= LEAST_IN_FLIGHT).then_some(PAUSE)
     }
 
     /// There is something to do.
@@ -60,8 +59,8 @@ mod tests {
     use super::*;
 
     /// Rounds of `busy` and `idle` microseconds, for 50 ms; the share of them that ended in a pause.
-    fn share_of_pauses(busy: u64, idle: u64, in_flight: usize, pause: u64) -> f64 {
-        let mut coalescing = Coalescing::new(Duration::from_micros(pause));
+    fn share_of_pauses(busy: u64, idle: u64, in_flight: usize) -> f64 {
+        let mut coalescing = Coalescing::new();
         let (mut now, mut pauses, mut rounds) = (Nanos(0), 0, 0);
         while now < Nanos(50_000_000) {
             now = now + Duration::from_micros(busy);
@@ -75,21 +74,20 @@ mod tests {
 
     #[test]
     fn a_busy_thread_with_much_under_way_pauses() {
-        assert!(share_of_pauses(20, 5, 50, 50) > 0.99);
+        assert!(share_of_pauses(20, 5, 50) > 0.99);
         // Also if it is the pauses that make it less busy.
-        assert!(share_of_pauses(40, 60, 50, 50) > 0.99);
+        assert!(share_of_pauses(40, 60, 50) > 0.99);
     }
 
     #[test]
     fn nobody_waits_for_a_thread_that_is_not_busy_or_for_few_requests() {
-        assert!(share_of_pauses(10, 90, 50, 50) < 0.01);
-        assert_eq!(share_of_pauses(20, 5, LEAST_IN_FLIGHT - 1, 50), 0.0);
-        assert_eq!(share_of_pauses(20, 5, 50, 0), 0.0);
+        assert!(share_of_pauses(10, 90, 50) < 0.01);
+        assert_eq!(share_of_pauses(20, 5, LEAST_IN_FLIGHT - 1), 0.0);
     }
 
     #[test]
     fn a_long_rest_makes_no_thread_idle_for_long() {
-        let mut coalescing = Coalescing::new(Duration::from_micros(50));
+        let mut coalescing = Coalescing::new();
         coalescing.parks(Nanos(1000), 0);
         let mut now = Nanos(3_600_000_000_000);
         let begun = now;

@@ -206,7 +206,7 @@ impl Proxies {
     /// # Errors
     /// [`StartError`]; nothing is served then.
     pub fn start(config: &Config, shared: &Shared) -> Result<Option<Self>, StartError> {
-        let config::Proxy { threads, coalesce, polls, .. } = config.proxy;
+        let config::Proxy { threads, polls, .. } = config.proxy;
         let Shared { kernel, interceptor, on_path, returned, spans, draining, .. } = shared;
         let clock = shared.clock;
         let (serving, generations) = generation::next(
@@ -226,7 +226,6 @@ impl Proxies {
             let (draining, started) = (draining.clone(), started.clone());
             let fixed = thread::Fixed {
                 index,
-                coalesce,
                 polls,
                 clock,
                 spans: spans.clone(),

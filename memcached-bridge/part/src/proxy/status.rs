@@ -280,15 +280,9 @@ fn collect_servers(pool: &OpenPool, metrics: &mut Metrics) {
         let (name, answers) = ("smartswitch_proxy_server_answer_seconds", latency.requests.iter().sum());
         let help = "Response time of the server, as a sum and a count.";
         metrics.histogram(name, help, &labels, &[], &[answers], latency.sum_us as f64 / 1e6);
-        let alive = f64::from(u8::from(shared.health().is_up(index)));
-        metrics.gauge("smartswitch_proxy_server_alive", "1 if the server is up.", &labels, alive);
         let ejected = f64::from(u8::from(shared.members().is_ejected(index)));
         let help = "1 if the server's keys go to the others, since it is down.";
         metrics.gauge("smartswitch_proxy_server_ejected", help, &labels, ejected);
-        let requests =
-            shared.threads().iter().filter_map(|thread| thread.status.server_requests().nth(index));
-        let help = "Requests sent to the server.";
-        metrics.counter("smartswitch_proxy_server_requests_total", help, &labels, requests.sum());
     }
     let coherence = shared.coherence().statistics();
     let labels = [("pool", pool.config.name.as_str())];

@@ -10,7 +10,6 @@ use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
 use fabric_dataplane::time::Nanos;
 use fabric_switch::Clock;
@@ -49,15 +48,13 @@ const TASKS_IN_A_ROW: u32 = 1024;
 thread_local! {
     /// Requests that this thread has with servers: the runtime's hooks take no state.
     static IN_FLIGHT: Cell<usize> = const { Cell::new(0) };
-    static COALESCING: RefCell<Coalescing> = const { RefCell::new(Coalescing::new(Duration::ZERO)) };
+    static COALESCING: RefCell<Coalescing> = const { RefCell::new(Coalescing::new()) };
 }
 
 /// What a thread keeps through all reloads.
 pub(super) struct Fixed {
     /// Its number.
     pub(super) index: u16,
-    /// How long it waits, while it is busy, before it looks for more to do.
-    pub(super) coalesce: Duration,
     /// Whether it polls its sockets instead of sleeping.
     pub(super) polls: bool,
     pub(super) clock: Clock,
@@ -70,13 +67,12 @@ pub(super) struct Fixed {
 
 /// Serves `first`, and then what comes by `reloads`, until `draining` turns true. Says in `started` whether it can.
 pub(super) fn run(
-    Fixed { index, coalesce, polls, clock, spans, returned, barrier }: Fixed,
+    Fixed { index, polls, clock, spans, returned, barrier }: Fixed,
     first: Generation,
     reloads: UnboundedReceiver<Generation>,
     draining: watch::Receiver<bool>,
     started: &mpsc::Sender<io::Result<()>>,
 ) {
-    COALESCING.set(Coalescing::new(coalesce));
     // A pause is to last as long as it says, not up to the 50 us longer that the kernel may take to save wake-ups.
     _ = nix::sys::prctl::set_timerslack(TIMER_SLACK_NS);
     let mut builder = Builder::new_current_thread();

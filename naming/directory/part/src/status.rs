@@ -86,8 +86,10 @@ impl Directory {
         }
         if let Some(endpoint) = self.link.endpoint() {
             let expires = unix_time(endpoint.certificate_expires());
-            let help = "Unix time at which the node's certificate expires.";
-            metrics.gauge("smartswitch_fabric_certificate_expires_seconds", help, &[], expires.as_secs_f64());
+            let help = "Unix time at which a certificate expires.";
+            // The certificate in use has no file if the node has signed it itself.
+            let labels = [("section", "fabric"), ("file", "")];
+            metrics.gauge("smartswitch_certificate_expires_seconds", help, &labels, expires.as_secs_f64());
         }
         self.collect_health(metrics);
         let waits = self.waits().is_some();

@@ -90,7 +90,20 @@ impl<'a, 't> Reader<'a, 't> {
         if let Some(value) = self.take(key) {
             self.warn(&value.span(), format!("`{key}` has no effect: {reason}"), remedy);
         }
-        self.known.retain(|known| *known != key);
+        self.hide(&[key]);
+    }
+
+    /// Refuses a key that has been removed. `remedy` names its replacement. No list of known keys shows it.
+    pub fn refuse_removed(&mut self, key: &'static str, remedy: &str) {
+        if let Some(value) = self.take(key) {
+            self.error(&value.span(), format!("`{key}` in {} has been removed", self.title), remedy);
+        }
+        self.hide(&[key]);
+    }
+
+    /// Leaves keys that were asked for out of the lists of known keys.
+    pub fn hide(&mut self, keys: &[&str]) {
+        self.known.retain(|known| !keys.contains(known));
     }
 
     /// Returns whether `key` was there, right or wrong.

@@ -9,7 +9,7 @@ use crate::parts;
 
 const ADDRESS: &str = "address = \"10.0.0.254/24\"\n";
 const VIP: &str = "vip = \"10.0.0.100\"\n";
-const FILTER: &str = "[[filter]]\nname = \"errors\"\nport = 514\ncontains = \"error\"\n";
+const FILTER: &str = "[[filter]]\nname = \"errors\"\nport = 514\nwhere = 'payload.hasText(\"error\")'\n";
 
 #[test]
 fn what_does_not_go_with_a_bridge_is_named() {

@@ -85,7 +85,7 @@ admin = { listen = "127.0.0.1:0" }
 content = { listen = "127.0.0.1:0", clients = ["192.0.2.0/24", "127.0.0.1"] }
 origin = [{ name = "docs", path = "FOLDER/files" }]
 pool = [{ name = "web", vip = "192.0.2.100", coherence = "node", clients = ["192.0.2.0/24"], server = [{ name = "mc1", mac = "02:00:00:00:01:01" }] }]
-filter = [{ name = "errors", port = 514, contains = "error" }]
+filter = [{ name = "errors", port = 514, where = 'message.contains("error")' }]
 function = [{ name = "firewall", socket = "FOLDER/f.sock", match = [{ protocol = "udp", port = 53 }] }]
 [dataplane]
 cores = [CORE]

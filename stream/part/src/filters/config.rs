@@ -6,8 +6,9 @@ use std::sync::Arc;
 use node_part::config::values::name;
 use node_part::config::{Document, Reader};
 use stream::datagram::{Filter, LastFailure};
-use stream::predicate::{DatagramPredicate, ShortForm};
+use stream::predicate::DatagramPredicate;
 
+use super::removed_keys;
 use crate::config::{Config, topic_name};
 
 /// The words of `on_error`, and whether a datagram that cannot be evaluated then passes.
@@ -60,7 +61,7 @@ fn filter(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<FilterCo
     let port = table.required("port", "514", port);
     let receiver = table.parsed::<Ipv4Addr>("receiver", "an IPv4 address such as \"10.0.1.9\"");
     let predicate = predicate(&mut table);
-    let passes_failures = passes_failures(&mut table);
+    let passes_failures = table.word("on_error", &ON_ERROR).is_none_or(|on_error| on_error.value);
     let count_only = table.boolean("count_only").is_some_and(|count_only| count_only.value);
     let to = table.text("topic").and_then(|topic| topic_name(&table, topic));
     if to.is_some() && !document.has("kafka") {
@@ -80,97 +81,62 @@ fn filter(mut table: Reader<'_, '_>, document: &Document<'_>) -> Option<FilterCo
     })
 }
 
-/// Reads `where` and its short forms. A datagram must match all of them.
+/// Reads `where`.
 fn predicate(table: &mut Reader<'_, '_>) -> Option<DatagramPredicate> {
-    let mut expressions: Vec<String> = short_forms(table).iter().map(ShortForm::expression).collect();
-    let mut span = table.span.clone();
-    if let Some(text) = table.text("where") {
-        span = text.span;
-        // The line break ends a comment in the expression.
-        expressions.push(if expressions.is_empty() { text.value } else { format!("({}\n)", text.value) });
-    }
-    if expressions.is_empty() {
-        table.error(
-            &span,
-            "the filter has no condition",
-            r#"add a predicate such as `where = 'severity <= 4'` or `where = 'message.contains("error")'`"#,
-        );
+    let text = table.text("where");
+    if removed_keys::refuse(table) {
         return None;
     }
+    let text = table.required("where", "'severity <= 4'", text)?;
     let report = |error: &_| {
         let message = format!("the filter cannot use this predicate: {error}");
-        table.error(&span, message, "correct `where`, and test it with `smartswitch stream try --file`");
+        let remedy = "correct `where`, and test it with `smartswitch stream try --file`";
+        table.error(&text.span, message, remedy);
     };
-    DatagramPredicate::compile(&expressions.join(" && ")).inspect_err(report).ok()
-}
-
-fn passes_failures(table: &mut Reader<'_, '_>) -> bool {
-    let Some(on_error) = table.word("on_error", &ON_ERROR) else { return true };
-    if !table.has("where") {
-        let remedy = "write the condition as `where`: the short forms drop what they cannot read";
-        table.error(&on_error.span, "`on_error` applies only to `where`", remedy);
-    }
-    on_error.value
-}
-
-fn short_forms(table: &mut Reader<'_, '_>) -> Vec<ShortForm> {
-    let contains = table.text("contains").map(|text| ShortForm::Contains(text.value));
-    let offset = table.integer("offset", 0..=9000).map_or(0, |offset| offset.value as usize);
-    let bytes = table.text("bytes").map(|bytes| ShortForm::Bytes(offset, bytes.value));
-    let field = table.text("field");
-    let is = table.text("is");
-    let [least, most] =
-        ["at_least", "at_most"].map(|key| table.float(key, f64::MIN).map(|limit| limit.value));
-    let value = match (field, is, least, most) {
-        (None, None, None, None) => None,
-        (Some(field), Some(text), None, None) => Some(ShortForm::FieldIs(field.value, text.value)),
-        (Some(field), None, least, most) if least.is_some() || most.is_some() => {
-            let range = least.unwrap_or(f64::MIN)..=most.unwrap_or(f64::MAX);
-            Some(ShortForm::FieldBetween(field.value, range))
-        }
-        _ => {
-            let span = table.span.clone();
-            let remedy = "give `field` with `is` for a text, or with `at_least` and `at_most` for a number";
-            table.error(&span, "the condition on a field is not complete", remedy);
-            None
-        }
-    };
-    [contains, bytes, value].into_iter().flatten().collect()
+    DatagramPredicate::compile(&text.value).inspect_err(report).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns the filters, and the messages of all problems.
-    fn read(filter: &str) -> (Vec<FilterConfig>, Vec<String>) {
+    /// Returns the filters, and the message and the remedy of each problem.
+    fn read(filter: &str) -> (Vec<FilterConfig>, Vec<(String, String)>) {
         let text = format!("[dataplane]\n[[filter]]\nname = \"errors\"\nport = 514\n{filter}");
         let document = Document::parse("node.toml", &text);
         _ = document.table("dataplane");
         let filters = FilterConfig::read(&document);
-        (filters, document.finish().into_iter().map(|problem| problem.message).collect())
+        (filters, document.finish().into_iter().map(|problem| (problem.message, problem.remedy)).collect())
     }
 
     fn problems(filter: &str) -> Vec<String> {
-        read(filter).1
+        read(filter).1.into_iter().map(|(message, _)| message).collect()
     }
 
     #[test]
-    fn short_forms_become_a_part_of_the_predicate() {
+    fn a_removed_key_is_refused_with_the_equal_predicate() {
         for (keys, predicate) in [
             ("contains = 'a'", r#"payload.hasText("a")"#),
+            (r#"contains = "'\"\\\n""#, r#"payload.hasText("\u0027\u0022\u005c\u000a")"#),
             (
                 "bytes = 'a'\noffset = 2\nfield = 'b'\nis = 'c'",
                 r#"payload.hasTextAt(2, "a") && payload.hasField("b", "c")"#,
             ),
-            ("field = 'a'\nat_least = 5\nat_most = 5.5", r#"payload.hasFieldBetween("a", 5.0, 5.5)"#),
-            (
-                "contains = 'a'\nwhere = 'true || false // note'",
-                "payload.hasText(\"a\") && (true || false // note\n)",
-            ),
+            ("field = 'a'\nat_least = 5", r#"payload.hasFieldBetween("a", 5.0, 1e308)"#),
+            ("field = 'a'\nat_most = 5.5", r#"payload.hasFieldBetween("a", -1e308, 5.5)"#),
         ] {
-            assert_eq!(read(keys).0[0].filter.predicate.source(), predicate);
+            let (filters, problems) = read(keys);
+            assert!(filters.is_empty() && problems.len() == 1, "{problems:?}");
+            let replacement = problems[0].1.split('`').nth(1).unwrap();
+            assert_eq!(read(replacement).0[0].filter.predicate.source(), predicate);
         }
+    }
+
+    #[test]
+    fn a_removed_key_is_refused_beside_where() {
+        let (_, problems) = read("contains = 'a'\nwhere = 'severity <= 4'");
+        assert_eq!(problems[0].0, "`where` has replaced `contains` in [[filter]]");
+        assert!(problems[0].1.contains(r#"payload.hasText("a") && (...)"#), "{problems:?}");
     }
 
     #[test]
@@ -181,15 +147,10 @@ mod tests {
 
     #[test]
     fn mistakes_are_reported() {
-        assert_eq!(problems("contains = \"error\"\n"), [""; 0]);
-        assert_eq!(problems("bytes = \"<3>\"\nfield = \"level\"\nis = \"error\"\n"), [""; 0]);
-        assert_eq!(problems("field = \"status\"\nat_least = 500\n"), [""; 0]);
-        assert_eq!(problems(""), ["the filter has no condition"]);
-        assert_eq!(problems("contains = 'a'\non_error = 'pass'"), ["`on_error` applies only to `where`"]);
+        assert_eq!(problems(""), ["`where` is missing in [[filter]]"]);
         assert!(problems("where = 'level <= 4'")[0].contains("`level` is not known"));
-        let incomplete = problems("contains = \"error\"\nfield = \"status\"\n");
-        assert_eq!(incomplete, ["the condition on a field is not complete"]);
-        let topic = problems("contains = \"error\"\ntopic = \"errors\"\n");
+        assert_eq!(problems("offset = 1"), ["`where` has replaced `offset` in [[filter]]"]);
+        let topic = problems("where = 'severity <= 4'\ntopic = \"errors\"\n");
         assert_eq!(topic, ["`topic` in [[filter]] needs Kafka"]);
     }
 }

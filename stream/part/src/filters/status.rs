@@ -14,7 +14,7 @@ use super::FilterConfig;
 pub(crate) struct FilterStatus {
     name: String,
     topic: Option<String>,
-    /// The predicate, with the expressions of the short forms.
+    /// The predicate.
     r#where: String,
     /// Whether datagrams that cannot be evaluated pass.
     passes_failures: bool,

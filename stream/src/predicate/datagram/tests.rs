@@ -3,7 +3,6 @@ use proptest::sample::select;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::predicate::ShortForm;
 use crate::predicate::samples::{damaged, expression, object};
 use crate::syslog::samples::{AS_BY_RSYSLOG, UNLIKE_RSYSLOG};
 
@@ -198,23 +197,49 @@ fn mistakes_are_explained() {
     }
 }
 
-/// The meaning of the keys in release 0.7.0. It must not change, and so shares no code with the product.
-fn released_meaning(form: &ShortForm, payload: &[u8]) -> bool {
+/// A call of a method of `payload`.
+#[derive(Clone, Debug)]
+enum Search {
+    Text(String),
+    TextAt(usize, String),
+    Field(String, String),
+    FieldBetween(String, std::ops::RangeInclusive<f64>),
+}
+
+impl Search {
+    fn expression(&self) -> String {
+        let literal = |text: &str| {
+            let escapes = text.chars().map(|character| format!("\\U{:08x}", u32::from(character)));
+            format!("'{}'", String::from_iter(escapes))
+        };
+        match self {
+            Self::Text(text) => format!("payload.hasText({})", literal(text)),
+            Self::TextAt(offset, text) => format!("payload.hasTextAt({offset}, {})", literal(text)),
+            Self::Field(name, text) => format!("payload.hasField('{name}', {})", literal(text)),
+            Self::FieldBetween(name, range) => {
+                format!("payload.hasFieldBetween('{name}', {:?}, {:?})", range.start(), range.end())
+            }
+        }
+    }
+}
+
+/// The released meaning of the methods. It must not change, and so shares no code with the product.
+fn released_meaning(search: &Search, payload: &[u8]) -> bool {
     let values_of = |name: &str| -> Vec<&[u8]> {
         let quoted = format!("\"{name}\"");
         let ends = memchr::memmem::find_iter(payload, &quoted).map(|start| start + quoted.len());
         let values = ends.filter_map(|end| payload[end..].trim_ascii_start().strip_prefix(b":"));
         values.map(<[u8]>::trim_ascii_start).collect()
     };
-    match form {
-        ShortForm::Contains(text) => memchr::memmem::find(payload, text.as_bytes()).is_some(),
-        ShortForm::Bytes(offset, text) => {
+    match search {
+        Search::Text(text) => memchr::memmem::find(payload, text.as_bytes()).is_some(),
+        Search::TextAt(offset, text) => {
             payload.get(*offset..).is_some_and(|rest| rest.starts_with(text.as_bytes()))
         }
-        ShortForm::FieldIs(name, text) => {
+        Search::Field(name, text) => {
             values_of(name).iter().any(|value| value.starts_with(format!("\"{text}\"").as_bytes()))
         }
-        ShortForm::FieldBetween(name, range) => values_of(name).iter().any(|value| {
+        Search::FieldBetween(name, range) => values_of(name).iter().any(|value| {
             let number = value.iter().take_while(|byte| b"0123456789-+.eE".contains(byte));
             let number: String = number.map(|byte| char::from(*byte)).collect();
             number.parse().is_ok_and(|number: f64| range.contains(&number))
@@ -222,7 +247,7 @@ fn released_meaning(form: &ShortForm, payload: &[u8]) -> bool {
     }
 }
 
-fn short_form() -> impl Strategy<Value = ShortForm> {
+fn search() -> impl Strategy<Value = Search> {
     let name = || "[abc]";
     let text = || prop_oneof!["(|a|ab|5|\\{|\"a\"|\\\\|\\\\/b\\\\n|\n\t|\0|ü|\u{fffd}|')", ".{0,3}"];
     let limit = || {
@@ -232,11 +257,10 @@ fn short_form() -> impl Strategy<Value = ShortForm> {
         ]
     };
     prop_oneof![
-        text().prop_map(ShortForm::Contains),
-        (0..8_usize, text()).prop_map(|(offset, text)| ShortForm::Bytes(offset, text)),
-        (name(), text()).prop_map(|(name, text)| ShortForm::FieldIs(name, text)),
-        (name(), limit(), limit())
-            .prop_map(|(name, least, most)| ShortForm::FieldBetween(name, least..=most)),
+        text().prop_map(Search::Text),
+        (0..8_usize, text()).prop_map(|(offset, text)| Search::TextAt(offset, text)),
+        (name(), text()).prop_map(|(name, text)| Search::Field(name, text)),
+        (name(), limit(), limit()).prop_map(|(name, least, most)| Search::FieldBetween(name, least..=most)),
     ]
 }
 
@@ -268,10 +292,10 @@ proptest! {
     }
 
     #[test]
-    fn short_forms_keep_their_released_meaning(form in short_form(), payloads in payloads()) {
-        let predicate = DatagramPredicate::compile(&form.expression()).unwrap();
+    fn searches_in_the_payload_keep_their_released_meaning(search in search(), payloads in payloads()) {
+        let predicate = DatagramPredicate::compile(&search.expression()).unwrap();
         for payload in &payloads {
-            let expected = released_meaning(&form, payload);
+            let expected = released_meaning(&search, payload);
             prop_assert_eq!(predicate.expression.compiled.evaluate(&datagram(payload)), Ok(expected));
             prop_assert_eq!(predicate.interpret(datagram(payload)), Ok(expected));
         }

@@ -55,7 +55,9 @@ pub(super) fn configuration(case: &Case, setting: &str, [source, sink]: [&str; 2
         }
     }
     if matches!(case.traffic, Traffic::Syslog) {
-        text += &format!("[[filter]]\nname = 'errors'\nport = {SYSLOG_PORT}\ncontains = 'error'\n");
+        text += &format!(
+            "[[filter]]\nname = 'errors'\nport = {SYSLOG_PORT}\nwhere = 'payload.hasText(\"error\")'\n"
+        );
     }
     text
 }

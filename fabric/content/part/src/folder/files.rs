@@ -11,7 +11,7 @@ use fabric_store::Store;
 use naming::{Component, Digest, Name, NameError, NameRef, NodeId};
 use naming_directory::catalog::capacity::COPIES_OF_A_NAME;
 use naming_directory_client::client::Copy;
-use node_budget::{Counter, limit};
+use node_budget::limit;
 use prost::Message as _;
 use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore, watch};
@@ -56,8 +56,6 @@ pub(crate) struct Files {
     origins: Name,
     descriptions: Descriptions,
     started: Instant,
-    /// Bytes of folders that HTTP clients got.
-    pub(crate) served_bytes: Arc<Counter>,
     seen: NameTable<Arc<Mutex<Seen>>>,
     /// The time at which a change of a file last cut a download.
     cut: Cache<Name, Instant>,
@@ -132,7 +130,6 @@ impl Files {
             origins,
             descriptions: Descriptions(Arc::new(store)),
             started: Instant::now(),
-            served_bytes: Arc::default(),
             seen: name_table(DESCRIPTION_BYTES),
             cut: Cache::new(limit::scaled_len(MAX_FILES)),
             versions: Cache::new(limit::scaled_len(MAX_FILES)),

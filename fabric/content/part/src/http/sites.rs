@@ -255,7 +255,11 @@ impl Sites {
     }
 
     fn state(&self, name: &str) -> Arc<State> {
-        let new = || Arc::new(State { responses: self.responses.entry(name), ..State::default() });
+        let new = || {
+            let responses = self.responses.entry(name);
+            let metrics = Arc::new(OriginMetrics::new(Arc::clone(&responses)));
+            Arc::new(State { metrics, responses, ..State::default() })
+        };
         Arc::clone(self.states.lock().entry(name.to_owned()).or_insert_with(new))
     }
 

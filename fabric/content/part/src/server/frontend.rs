@@ -129,10 +129,11 @@ impl Frontend {
             Err(failure) => return refuse(&failure),
         };
         let Some(target) = target else {
-            record.set_responses(self.folder_responses(&request.uri));
+            let responses = self.folder_responses(&request.uri);
+            record.set_responses(Arc::clone(&responses));
             return match self.web.sites.refuse_unlisted(&request.uri) {
                 Some(text) if !self.files.is_folder("v2") => refuse(&Failure::gone(text)),
-                _ => answer_file(self, &request).await,
+                _ => answer_file(self, &request, responses).await,
             };
         };
         record.set_target(&target);
@@ -243,16 +244,16 @@ impl Frontend {
     }
 }
 
-async fn answer_file(frontend: &Frontend, request: &Parts) -> Response {
+async fn answer_file(frontend: &Frontend, request: &Parts, responses: Arc<Responses>) -> Response {
     frontend.folder_requests.add(1);
     if !matches!(request.method, Method::GET | Method::HEAD) {
         let text = "files can only be read here: GET and HEAD\n";
         return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response();
     }
-    read(frontend, request).await.unwrap_or_else(|failure| refuse(&failure))
+    read(frontend, request, responses).await.unwrap_or_else(|failure| refuse(&failure))
 }
 
-async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure> {
+async fn read(frontend: &Frontend, request: &Parts, responses: Arc<Responses>) -> Result<Response, Failure> {
     let files = &frontend.files;
     let uri = &request.uri;
     let name = name(uri.path()).map_err(Failure::gone)?;
@@ -284,7 +285,7 @@ async fn read(frontend: &Frontend, request: &Parts) -> Result<Response, Failure>
                 "the file has changed while it was read: remove the part that you have, and start again\n";
             return Ok((StatusCode::CONFLICT, text).into_response());
         }
-        match reply::reply(files, name.as_name(), file, request).await {
+        match reply::reply(files, name.as_name(), file, request, Arc::clone(&responses)).await {
             // The next description has the new version.
             Err(failure) if failure.kind() == Kind::Changed => {}
             replied => return replied,

@@ -14,11 +14,20 @@ use crate::folder::files::{Files, Found};
 use crate::folder::origin;
 use crate::peer::wire::{Failure, File};
 use crate::reply::frame;
+use crate::responses::Responses;
+
+/// The way in which the bytes of a body reach one client.
+pub(super) struct Delivery {
+    /// The counters of the folder.
+    pub(super) responses: Arc<Responses>,
+    /// Whether the client has asked for the source of each piece.
+    pub(super) with_sources: bool,
+}
 
 struct Sending {
     files: Arc<Files>,
     reader: Reader,
-    with_sources: bool,
+    delivery: Delivery,
 }
 
 /// Returns the body, and the source of its first bytes. These are read now, so that a failure can still become a response.
@@ -27,13 +36,13 @@ pub(super) async fn body(
     name: NameRef<'_>,
     file: File,
     range: Range<u64>,
-    with_sources: bool,
+    delivery: Delivery,
 ) -> Result<(FetchedFrom, Body), Failure> {
     let object = origin::object(name, file).map_err(Failure::gone)?;
     if let Some(bytes) = files.content.lend(&object, &range) {
-        return Ok((FetchedFrom::Memory, deliver(files, FetchedFrom::Memory, bytes, with_sources).into()));
+        return Ok((FetchedFrom::Memory, delivery.deliver(FetchedFrom::Memory, bytes).into()));
     }
-    Ok(Box::pin(streamed(files, files.open(name, file)?, range, with_sources)).await?)
+    Ok(Box::pin(streamed(files, files.open(name, file)?, range, delivery)).await?)
 }
 
 /// Like [`body`], for a range that is not in one chunk in memory.
@@ -41,14 +50,14 @@ async fn streamed(
     files: &Arc<Files>,
     found: Found,
     range: Range<u64>,
-    with_sources: bool,
+    delivery: Delivery,
 ) -> Result<(FetchedFrom, Body), OriginError> {
     let intent = if range == (0..found.object.length) { Intent::Whole } else { Intent::Range };
     let mut reader = files.content.read(&(found as _), range, intent);
     let first = reader.next().await.map_err(OriginError::from);
     let (from, first) = first.inspect_err(|error| _ = files.forget_changed(reader.object(), error))?;
-    let first = deliver(files, from, first, with_sources);
-    let rest = stream::try_unfold(Sending { files: Arc::clone(files), reader, with_sources }, Sending::next);
+    let first = delivery.deliver(from, first);
+    let rest = stream::try_unfold(Sending { files: Arc::clone(files), reader, delivery }, Sending::next);
     Ok((from, Body::from_stream(stream::iter([Ok(first)]).chain(rest))))
 }
 
@@ -62,12 +71,14 @@ impl Sending {
             tracing::warn!(name = %self.reader.object().name, %error, "a reader gets only a part of a file");
             self.files.note_cut(self.reader.object(), error);
         })?;
-        Ok(Some((deliver(&self.files, from, bytes, self.with_sources), self)))
+        Ok(Some((self.delivery.deliver(from, bytes), self)))
     }
 }
 
-/// Counts bytes of the body, and returns them as the client gets them.
-fn deliver(files: &Files, from: FetchedFrom, bytes: Bytes, with_sources: bool) -> Bytes {
-    files.served_bytes.add(bytes.len() as u64);
-    if with_sources { frame(from, bytes) } else { bytes }
+impl Delivery {
+    /// Counts bytes of the body, and returns them as the client gets them.
+    fn deliver(&self, from: FetchedFrom, bytes: Bytes) -> Bytes {
+        self.responses.count_bytes(from, bytes.len());
+        if self.with_sources { frame(from, bytes) } else { bytes }
+    }
 }

@@ -127,7 +127,7 @@ impl Record {
         self.outcome = response.extensions().get().copied();
         self.count_wait(wait);
         if let Some((metrics, outcome)) = self.metrics.take().zip(self.outcome) {
-            metrics.count_request(outcome, wait);
+            metrics.count_request(outcome);
         }
         if let Some(details) = &mut self.details {
             details.from =
@@ -152,7 +152,7 @@ impl Record {
 
     fn count_wait(&self, wait: Duration) {
         if let Some(responses) = self.counters().filter(|_| self.upload.is_none()) {
-            responses.waits.observe(wait);
+            responses.count_wait(self.outcome, wait);
         }
     }
 
@@ -290,11 +290,7 @@ impl HttpBody for RecordedBody {
             Poll::Pending if matches!(record.body, BodyState::Flowing) => BodyState::Waiting(Instant::now()),
             Poll::Pending => record.body,
             Poll::Ready(Some(Ok(frame))) => {
-                let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
-                record.bytes += bytes;
-                if let Some(responses) = record.counters() {
-                    responses.bytes.add(bytes);
-                }
+                record.bytes += frame.data_ref().map_or(0, |data| data.len() as u64);
                 let is_whole = body.is_end_stream() || length.is_some_and(|length| record.bytes >= length);
                 if is_whole { BodyState::Whole } else { BodyState::Flowing }
             }

@@ -17,11 +17,12 @@ use headers::{
 };
 use naming::NameRef;
 
-use super::reader;
+use super::reader::{self, Delivery};
 use crate::folder::files::Files;
 use crate::http::message::response::respond;
 use crate::peer::wire::{Failure, File};
 use crate::reply::{CACHE, SOURCES, cache_header};
+use crate::responses::Responses;
 
 /// Answers with the part of a file that the request asks for. Reads the first chunk before it answers, so that failures still
 /// become an error of HTTP.
@@ -30,6 +31,7 @@ pub(super) async fn reply(
     name: NameRef<'_>,
     file: File,
     request: &Parts,
+    responses: Arc<Responses>,
 ) -> Result<Response, Failure> {
     let headers = &request.headers;
     let mut reply = validators(file);
@@ -63,7 +65,7 @@ pub(super) async fn reply(
     if request.method == Method::HEAD || range.is_empty() {
         return Ok((status, reply, Body::empty()).into_response());
     }
-    let (from, body) = reader::body(files, name, file, range, with_sources).await?;
+    let (from, body) = reader::body(files, name, file, range, Delivery { responses, with_sources }).await?;
     reply.insert(CACHE, cache_header(from));
     Ok(respond(status, reply, body))
 }
