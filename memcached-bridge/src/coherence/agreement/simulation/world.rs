@@ -10,8 +10,7 @@ use naming::NodeId;
 
 use super::Broken;
 use crate::coherence::agreement::{
-    Agreement, Content, Message, Mode, Obstacle, Outbox, Peer, Settings, Uncounted, Value, View,
-    is_registered,
+    Agreement, Message, Mode, Obstacle, Outbox, Peer, Settings, Uncounted, View, is_registered,
 };
 use crate::coherence::{Coherence, CoherenceLimits, Reservation, Tracking};
 use crate::hot::{Fill, HotTable, Source, Wanted, refresh_window};
