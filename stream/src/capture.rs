@@ -19,7 +19,7 @@ use pcap_file::pcapng::{Block, PcapNgReadError, PcapNgReader, PcapNgState, RawBl
 use self::frame::Frame;
 
 /// Number of bytes at the start of the input that decide its format.
-const HEAD_BYTES: u64 = 64;
+const HEAD_BYTES: u64 = 4;
 /// Maximum size of a packet or a block in a capture. The snapshot length of tcpdump is a quarter of it.
 const MAX_BLOCK_BYTES: usize = 1 << 20;
 /// Maximum number of interfaces in a section of pcapng. The reader stores each one.
@@ -29,17 +29,6 @@ const MAX_INTERFACES: usize = 4096;
 const PCAP_MAGICS: [&[u8]; 4] =
     [b"\xa1\xb2\xc3\xd4", b"\xd4\xc3\xb2\xa1", b"\xa1\xb2\x3c\x4d", b"\x4d\x3c\xb2\xa1"];
 const PCAPNG_MAGIC: &[u8] = b"\x0a\x0d\x0d\x0a";
-/// The first bytes of formats that are not read, each with its description and a command that converts it.
-const FOREIGN_FORMATS: [(&[u8], &str, &str); 8] = [
-    (b"\x1f\x8b", "compressed with gzip", "zcat"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd", "zstdcat"),
-    (b"\xfd7zXZ\0", "compressed with xz", "xzcat"),
-    (b"BZh", "compressed with bzip2", "bzcat"),
-    (b"\x04\x22\x4d\x18", "compressed with LZ4", "lz4cat"),
-    (b"PK\x03\x04", "a ZIP archive", "unzip -p"),
-    (b"\xff\xfe", "text in UTF-16", "iconv -f UTF-16 -t UTF-8"),
-    (b"\xfe\xff", "text in UTF-16", "iconv -f UTF-16 -t UTF-8"),
-];
 
 /// Why a recording cannot be read to its end.
 #[derive(Debug, thiserror::Error)]
@@ -47,17 +36,6 @@ pub enum ReadError {
     /// The source of the bytes failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The input has a known format that another program must convert.
-    #[error("it is {format}; use `{command} FILE | smartswitch stream try --file - ...`")]
-    Foreign {
-        /// A description, such as "compressed with gzip".
-        format: &'static str,
-        /// A command that writes the converted file to standard output.
-        command: &'static str,
-    },
-    /// The input has an unknown binary format.
-    #[error("it is neither lines of text nor a capture in pcap or pcapng; make a capture with `tcpdump -w`")]
-    Binary,
     /// The packets have a link-layer header that is not read.
     #[error("its link type is {0}; capture on an Ethernet interface, or with `tcpdump -i any`")]
     LinkType(String),
@@ -93,14 +71,14 @@ pub struct Recording<R> {
 }
 
 impl<R: BufRead> Recording<R> {
-    /// Recognizes the format by the first bytes.
+    /// Recognizes a capture by its magic number. Any other input is lines of text.
     ///
     /// # Errors
-    /// If the input cannot be read, or is neither text nor a capture.
+    /// If the input cannot be read.
     pub fn open(mut input: R) -> Result<Self, ReadError> {
         let mut head = Vec::new();
         input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-        let format = recognize(&head)?;
+        let format = recognize(&head);
         Ok(Self { format, input: io::Cursor::new(head).chain(input) })
     }
 
@@ -134,17 +112,14 @@ impl<R: BufRead> Recording<R> {
     }
 }
 
-fn recognize(head: &[u8]) -> Result<Format, ReadError> {
-    if PCAP_MAGICS.iter().any(|magic| head.starts_with(magic)) {
-        return Ok(Format::Pcap);
+fn recognize(head: &[u8]) -> Format {
+    if PCAP_MAGICS.contains(&head) {
+        Format::Pcap
+    } else if head == PCAPNG_MAGIC {
+        Format::PcapNg
+    } else {
+        Format::Lines
     }
-    if head.starts_with(PCAPNG_MAGIC) {
-        return Ok(Format::PcapNg);
-    }
-    if let Some(&(_, format, command)) = FOREIGN_FORMATS.iter().find(|(magic, ..)| head.starts_with(magic)) {
-        return Err(ReadError::Foreign { format, command });
-    }
-    if lines::is_text(head) { Ok(Format::Lines) } else { Err(ReadError::Binary) }
 }
 
 fn read_pcap(

@@ -68,7 +68,6 @@ fn lines_have_a_number_and_a_sender() {
 
 #[test]
 fn mistakes_are_named() {
-    assert_has(&try_on(b"\x1f\x8b\x08\0", WARNINGS, "", 1), &["input: it is compressed with gzip", "zcat"]);
     assert_has(&try_on("a", "severty < 3", "", 1), &["severty"]);
     assert_has(&said(&mut command("/no/file", WARNINGS, ""), 1), &["cannot read /no/file: No such file"]);
     for options in ["--source clicks", "--last 5"] {

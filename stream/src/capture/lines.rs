@@ -20,14 +20,6 @@ pub enum Line<'a> {
     TooLong,
 }
 
-/// Returns whether the start of a file looks like a log. A log may have colors, and a NUL at the end of a line.
-pub(super) fn is_text(head: &[u8]) -> bool {
-    head.split(|byte| b"\r\n".contains(byte)).all(|line| {
-        let line = line.trim_suffix(b"\0");
-        line.iter().all(|byte| !byte.is_ascii_control() || b"\t\x1b".contains(byte))
-    })
-}
-
 /// Calls `visit` for each line, until the input ends or `visit` breaks.
 pub(super) fn read(
     mut input: impl BufRead,

@@ -171,18 +171,19 @@ fn datagrams_that_a_worker_does_not_evaluate_have_their_reason() {
 }
 
 #[test]
-fn other_inputs_are_refused_with_their_cause() {
+fn any_input_without_the_magic_number_of_a_capture_is_lines() {
+    for line in [&b"BZh is a host"[..], b"\x1f\x8b\x08\0", b"a\x01b"] {
+        read(line, [Entry::Line(Line::Payload(line))]).unwrap();
+    }
+}
+
+#[test]
+fn unreadable_captures_are_refused_with_their_cause() {
     let mut endless = capture(TCPDUMP, &[vec![]]);
     endless[32..36].fill(0xff);
     endless.resize(2 * MAX_BLOCK_BYTES, 0);
     let wireless = capture(Writer { link: DataLink::IEEE802_11, ..TCPDUMP }, &[vec![]]);
-    for (input, cause) in [
-        (&b"\x1f\x8b\x08\0"[..], "gzip; use `zcat FILE |"),
-        (b"\xff\xfea\0\n\0", "UTF-16"),
-        (b"\x7fELF\x02\x01", "neither lines of text nor a capture"),
-        (&wireless, "link type is IEEE802_11"),
-        (&endless, "damaged"),
-    ] {
+    for (input, cause) in [(&wireless, "link type is IEEE802_11"), (&endless, "damaged")] {
         let error = read(input, []).unwrap_err().to_string();
         assert!(error.contains(cause), "{error}");
     }
