@@ -6,6 +6,8 @@
 
 use std::fmt::{self, Write as _};
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
 use crate::component::{Component, ComponentType, DIGEST_LEN};
 use crate::tlv::integer;
 use crate::{Name, NameError, NameRef};
@@ -38,8 +40,7 @@ pub(crate) fn write(f: &mut fmt::Formatter<'_>, name: NameRef<'_>) -> fmt::Resul
 fn write_component(f: &mut fmt::Formatter<'_>, component: Component<'_>) -> fmt::Result {
     let kind = component.kind();
     if let Some((word, _)) = DIGESTS.iter().find(|(_, digest)| *digest == kind) {
-        write!(f, "{word}=")?;
-        return component.value().iter().try_for_each(|byte| write!(f, "{byte:02x}"));
+        return write!(f, "{word}={}", HEXLOWER.encode_display(component.value()));
     }
     let word = NUMBERS.iter().find(|(_, number)| *number == kind);
     if let (Some((word, _)), Some(number)) = (word, component.number(kind)) {
@@ -86,7 +87,9 @@ fn parse_component(text: &str) -> Result<(ComponentType, Vec<u8>), NameError> {
         return Ok((*kind, integer(number)));
     }
     if let Some((_, kind)) = DIGESTS.iter().find(|(other, _)| *other == word) {
-        let digest = hexadecimal(value).ok_or_else(|| NameError::BadDigest(text.to_owned()))?;
+        let digest =
+            HEXLOWER_PERMISSIVE.decode(value.as_bytes()).ok().filter(|bytes| bytes.len() == DIGEST_LEN);
+        let digest = digest.ok_or_else(|| NameError::BadDigest(text.to_owned()))?;
         return Ok((*kind, digest));
     }
     let number = decimal(word).ok_or_else(|| NameError::UnknownType(text.to_owned()))?;
@@ -95,17 +98,6 @@ fn parse_component(text: &str) -> Result<(ComponentType, Vec<u8>), NameError> {
 
 fn decimal(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
-}
-
-fn hexadecimal(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let bytes: Option<Vec<u8>> = pairs.iter().map(hex_byte).collect();
-    bytes.filter(|bytes| bytes.len() == DIGEST_LEN && rest.is_empty())
-}
-
-fn hex_byte([high, low]: &[u8; 2]) -> Option<u8> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    Some((digit(*high)? << 4 | digit(*low)?) as u8)
 }
 
 /// The bytes of `text`, which is `component` or the part behind its type.
@@ -123,7 +115,7 @@ fn unescape(text: &str, component: &str) -> Result<Vec<u8>, NameError> {
             b'%' => {
                 let (pair, after) =
                     after.split_first_chunk::<2>().ok_or_else(|| error(NameError::BadEscape))?;
-                bytes.push(hex_byte(pair).ok_or_else(|| error(NameError::BadEscape))?);
+                bytes.extend(HEXLOWER_PERMISSIVE.decode(pair).map_err(|_| error(NameError::BadEscape))?);
                 rest = after;
             }
             // Written by others without need, and unambiguous: the reserved characters a path may hold.

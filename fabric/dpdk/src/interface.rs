@@ -4,15 +4,9 @@ use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
-use std::{io, iter, mem};
+use std::{io, mem};
 
-use neli::consts::nl::NlmF;
-use neli::consts::socket::NlFamily;
-use neli::genl::{AttrTypeBuilder, Genlmsghdr, GenlmsghdrBuilder, NlattrBuilder};
-use neli::nl::NlPayload;
-use neli::router::synchronous::NlRouter;
-use neli::types::GenlBuffer;
-use neli::utils::Groups;
+use fabric_netlink::{Netlink, attribute, encode};
 use nix::libc;
 use nix::net::if_::if_nametoindex;
 
@@ -177,7 +171,7 @@ impl Interface {
 
     /// Returns whether the interface sends frames that an XDP program redirects to it. The kernel drops them silently if not: for instance on a
     /// virtual interface whose other end has neither GRO nor an XDP program.
-    pub(crate) fn takes_redirected_frames(&self, features: Option<&Features>) -> bool {
+    pub(crate) fn takes_redirected_frames(&self, features: Option<&mut Features>) -> bool {
         let features = features.and_then(|features| features.of(self));
         match features {
             Some(features) => features & SENDS_REDIRECTED != 0,
@@ -232,36 +226,39 @@ impl Request {
 
 /// Asks the kernel what its interfaces can do for XDP.
 pub(crate) struct Features {
-    socket: NlRouter,
+    socket: Netlink,
     family: u16,
 }
 
 impl Features {
     /// Returns `None` before Linux 6.3, which does not tell.
     pub(crate) fn ask() -> Option<Self> {
-        let (socket, _) = NlRouter::connect(NlFamily::Generic, None, Groups::empty()).ok()?;
-        let family = socket.resolve_genl_family("netdev").ok()?;
+        let mut socket = Netlink::open(libc::NETLINK_GENERIC).ok()?;
+        let name = (libc::CTRL_ATTR_FAMILY_NAME as u16, &b"netdev\0"[..]);
+        let reply =
+            request_generic(&mut socket, libc::GENL_ID_CTRL as u16, libc::CTRL_CMD_GETFAMILY as u8, name)?;
+        let family = u16::from_ne_bytes(*attribute(reply, libc::CTRL_ATTR_FAMILY_ID as u16)?.first_chunk()?);
         Some(Self { socket, family })
     }
 
-    fn of(&self, interface: &Interface) -> Option<u64> {
-        let kind = AttrTypeBuilder::default().nla_type(INTERFACE).build().ok()?;
-        let interface = NlattrBuilder::default().nla_type(kind).nla_payload(interface.index).build().ok()?;
-        let interface: GenlBuffer<_, _> = iter::once(interface).collect();
-        let request =
-            GenlmsghdrBuilder::default().cmd(GET_DEVICE).version(1).attrs(interface).build().ok()?;
-        let request = NlPayload::Payload(request);
-        // The request asks for no acknowledgement: neli hands one that nobody has read to the next request, as an error.
-        let mut answers = self
-            .socket
-            .send::<_, _, u16, Genlmsghdr<u8, u16>>(self.family, NlmF::empty(), request)
-            .ok()?
-            .flatten();
-        let features = |attributes: &GenlBuffer<_, _>| {
-            attributes.get_attr_handle().get_attr_payload_as::<u64>(FEATURES).ok()
-        };
-        answers.find_map(|answer| features(answer.get_payload()?.attrs()))
+    fn of(&mut self, interface: &Interface) -> Option<u64> {
+        let index = interface.index.to_ne_bytes();
+        let reply = request_generic(&mut self.socket, self.family, GET_DEVICE, (INTERFACE, &index))?;
+        Some(u64::from_ne_bytes(*attribute(reply, FEATURES)?.first_chunk()?))
     }
+}
+
+/// Sends a command of generic netlink with one attribute. Returns the attributes of the reply, or `None` if the kernel refuses.
+fn request_generic<'a>(
+    socket: &'a mut Netlink,
+    family: u16,
+    command: u8,
+    argument: (u16, &[u8]),
+) -> Option<&'a [u8]> {
+    // A `struct genlmsghdr` of version 1.
+    let header = [command, 1, 0, 0];
+    let payload = [&header[..], &encode(&[argument])].concat();
+    socket.request(family, &payload, family).ok()??.get(header.len()..)
 }
 
 /// Drivers of network cards that can send redirected frames. They are listed because Linux before 6.3 does not tell.
@@ -300,8 +297,9 @@ mod tests {
 
     #[test]
     fn the_kernel_gives_the_same_answer_each_time() {
-        let (features, loopback) = (Features::ask(), Interface::find("lo").unwrap());
-        let ask = || features.as_ref().map(|features| features.of(&loopback));
+        let mut features = Features::ask();
+        let loopback = Interface::find("lo").unwrap();
+        let mut ask = || features.as_mut().map(|features| features.of(&loopback));
         let first = ask();
         assert_ne!(first, Some(None));
         (0..5000).for_each(|_| assert_eq!(ask(), first));

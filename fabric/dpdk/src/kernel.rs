@@ -211,7 +211,7 @@ impl KernelProgram {
             map.set(number, *socket, 0)?;
         }
         let (takes_frames, sockets) =
-            (interface.takes_redirected_frames(self.features.as_ref()), sockets.len() as u32);
+            (interface.takes_redirected_frames(self.features.as_mut()), sockets.len() as u32);
         self.ports.push(RunsOn {
             id: port,
             interface: interface.clone(),
@@ -277,7 +277,7 @@ impl KernelProgram {
     pub fn interfaces(&mut self) -> Result<Vec<(&str, bool)>, KernelError> {
         for index in 0..self.ports.len() {
             let port = &mut self.ports[index];
-            let takes_frames = port.interface.takes_redirected_frames(self.features.as_ref());
+            let takes_frames = port.interface.takes_redirected_frames(self.features.as_mut());
             if takes_frames != port.takes_frames {
                 port.takes_frames = takes_frames;
                 self.describe(index)?;

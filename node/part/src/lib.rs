@@ -9,6 +9,7 @@
 //! | [`kind`] | how the program makes a part, and what it shows of it |
 //! | [`admin`] | the client of the admin server, for commands |
 //! | [`terminal`] | the output of commands, with control characters escaped |
+//! | [`ttl`] | the duration that a command takes for a pin or a token |
 //! | [`cause`] | the innermost cause of an error |
 //! | [`config`] | the configuration file: sections, keys, problems with their line and a remedy |
 //! | [`secret_url`] | URLs that are printed without their login and query |
@@ -52,6 +53,7 @@ pub mod status;
 pub mod systemd;
 pub mod terminal;
 pub mod tls;
+pub mod ttl;
 pub mod watchdog;
 
 use std::error::Error;

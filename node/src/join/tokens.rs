@@ -26,8 +26,6 @@ use serde::{Deserialize, Serialize};
 use super::part::Server;
 use super::unix;
 
-const MAX_TTL_S: u64 = 365 * 86_400;
-const TTLS: &str = "give 1s to 365d, such as 90m or 24h";
 /// The last second that a date can show.
 const LAST_SECOND: u64 = 253_402_300_799;
 
@@ -58,7 +56,7 @@ enum TokenCommand {
     /// Make a token, and print the command that joins with it.
     Create {
         /// How long it is valid, such as 90m, 24h or 7d.
-        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = seconds)]
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = node_part::ttl::parse)]
         ttl: u64,
         /// Print JSON: {"id", "token"}.
         #[arg(long)]
@@ -133,13 +131,6 @@ impl Row {
         let expires = date(UNIX_EPOCH + Duration::from_secs(expires.min(LAST_SECOND)));
         Self { id, state: state.to_owned(), expires, name: None, token: None }
     }
-}
-
-fn seconds(text: &str) -> Result<u64, &'static str> {
-    let of_unit =
-        |(unit, seconds): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
-    let seconds = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400)].into_iter().find_map(of_unit);
-    seconds.filter(|seconds| (1..=MAX_TTL_S).contains(seconds)).ok_or(TTLS)
 }
 
 pub(super) fn token(options: &TokenOptions) -> Outcome {
@@ -232,7 +223,7 @@ struct Create {
 
 async fn create(server: Shared, Query(Create { ttl_s }): Query<Create>) -> Answer<Token> {
     answer(server, move |server| {
-        let ttl = (1..=MAX_TTL_S).contains(&ttl_s).then_some(Duration::from_secs(ttl_s)).ok_or(TTLS)?;
+        let ttl = Duration::from_secs(node_part::ttl::check(ttl_s)?);
         let token = server.issuer.create_token(server.address.clone(), ttl)?;
         tracing::info!(token = token.id(), ttl_s, "a join token was created");
         Ok(token)

@@ -91,7 +91,7 @@ fn the_page_shows_a_transfer_and_unwell_nodes() {
     });
     assert_has(
         &text,
-        &["transfer of /slow/large.bin (256.0 MiB), readers: 3\n  origin\n    tor-", "\n      tor-"],
+        &["transfer of /slow/large.bin (256.00 MiB), readers: 3\n  origin\n    tor-", "\n      tor-"],
     );
     assert!(!racks.nodes[2].http("/api/fleet").1.contains("secret"));
     let proxied = agent().get(format!("http://{}/api/fleet", racks.nodes[2].admin)).header("via", "proxy");

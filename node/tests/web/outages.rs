@@ -269,7 +269,12 @@ fn a_write_through_the_node_ends_stale_reads() {
         ("deleted", "DELETE", "deleted", ""),
         ("parts", "POST", "parts?uploadId=1", "list"),
         ("created", "POST", "form", "new"),
-        ("a%20%26%25", "POST", "?delete", "<Delete><Object><Key>a &amp;%</Key></Object></Delete>"),
+        (
+            "a%20%26%25",
+            "POST",
+            "?delete",
+            "<Delete><Object><Key>a &amp;<![CDATA[%]]></Key></Object></Delete>",
+        ),
     ];
     for (path, method, target, body) in writes {
         get(&url(&nodes, 0, path), &[]).assert(200, b"old");

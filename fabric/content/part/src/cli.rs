@@ -72,7 +72,7 @@ pub struct GetOptions {
     #[arg(long, value_name = "NODES", conflicts_with = "output")]
     pub nodes: Option<String>,
     /// Keep it from being evicted for this time, such as 90m, 24h or 7d. Pins may take half of a node's disk.
-    #[arg(long, value_name = "TIME", requires = "nodes", value_parser = jobs::seconds)]
+    #[arg(long, value_name = "TIME", requires = "nodes", value_parser = node_part::ttl::parse)]
     pub pin: Option<u64>,
     /// Prefetch only the files that FILE lists, one on each line, relative to PATH. `-` is standard input.
     #[arg(long, value_name = "FILE", requires = "nodes", conflicts_with = "platforms", value_hint = ValueHint::FilePath)]

@@ -1,21 +1,14 @@
 //! The lists of files that make up an image, a model, or a prefix of a bucket.
 
 use percent_encoding::percent_decode_str;
-use roxmltree::{Document, ParsingOptions};
 use serde::Deserialize;
 
 use crate::Sha256;
+use crate::xml::{Element, Elements};
 
 /// The `Accept` header for the manifests that [`Manifest::parse`] reads.
 pub const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
-
-/// Maximum number of nodes in a page of a bucket's list. A page of S3 has 1,000 objects, each with about 20 nodes.
-const MAX_XML_NODES: u32 = 1 << 20;
-/// Maximum number of attributes of an element in such a page. The parser compares each with all others, and S3 sends none.
-const MAX_XML_ATTRIBUTES: u32 = 16;
-/// Maximum number of bindings of namespaces in such a page. S3 sends one, and some other stores one for each object.
-const MAX_XML_NAMESPACES: u32 = 1 << 13;
 
 /// A response that is not the expected list.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -185,35 +178,39 @@ pub fn next_query(link: &str) -> Option<&str> {
 /// # Errors
 /// If it is no such page, or is truncated without a token.
 pub fn objects(xml: &[u8]) -> Result<(Vec<Member>, Option<String>), Malformed> {
-    let read = || {
-        let limits = ParsingOptions {
-            nodes_limit: MAX_XML_NODES,
-            attributes_limit: MAX_XML_ATTRIBUTES,
-            namespaces_limit: MAX_XML_NAMESPACES,
-            ..ParsingOptions::default()
-        };
-        let document = Document::parse_with_options(std::str::from_utf8(xml).ok()?, limits).ok()?;
-        let root = Some(document.root_element()).filter(|root| root.has_tag_name("ListBucketResult"))?;
-        let text = |node: roxmltree::Node<'_, '_>, name: &str| {
-            Some(node.children().find(|child| child.has_tag_name(name))?.text()?.to_owned())
-        };
-        // XML cannot have all characters of a key. S3 encodes keys on request, with `+` for a space.
-        let is_encoded = text(root, "EncodingType").is_some_and(|encoding| encoding == "url");
-        let decode = |key: String| match is_encoded {
-            true => Some(percent_decode_str(&key.replace('+', " ")).decode_utf8().ok()?.into_owned()),
-            false => Some(key),
-        };
-        let member = |node| {
-            Some(Member { name: decode(text(node, "Key")?)?, length: text(node, "Size")?.parse().ok()? })
-        };
-        let members = root.children().filter(|node| node.has_tag_name("Contents")).map(member);
-        let next = match text(root, "IsTruncated")?.parse().ok()? {
-            true => Some(text(root, "NextContinuationToken")?),
-            false => None,
-        };
-        Some((members.collect::<Option<_>>()?, next))
-    };
-    read().ok_or(Malformed("list of objects (ListObjectsV2)"))
+    read_objects(xml).ok_or(Malformed("list of objects (ListObjectsV2)"))
+}
+
+fn read_objects(xml: &[u8]) -> Option<(Vec<Member>, Option<String>)> {
+    let mut members = Vec::new();
+    let mut key = None;
+    let mut size = None;
+    let mut is_encoded = false;
+    let mut is_truncated = None;
+    let mut token = None;
+    let mut elements = Elements::new(std::str::from_utf8(xml).ok()?);
+    loop {
+        let Element { depth, name, text } = elements.next()?.ok()?;
+        match (depth, name.as_str()) {
+            (2, "Key") if !text.is_empty() => key = Some(text),
+            (2, "Size") => size = text.parse().ok(),
+            (1, "Contents") => members.push(Member { name: key.take()?, length: size.take()? }),
+            (1, "EncodingType") => is_encoded = text == "url",
+            (1, "IsTruncated") => is_truncated = text.parse().ok(),
+            (1, "NextContinuationToken") if !text.is_empty() => token = Some(text),
+            (0, "ListBucketResult") => break,
+            (0, _) => return None,
+            _ => {}
+        }
+    }
+    // XML cannot have all characters of a key. S3 encodes keys on request, with `+` for a space.
+    if is_encoded {
+        for Member { name, .. } in &mut members {
+            *name = percent_decode_str(&name.replace('+', " ")).decode_utf8().ok()?.into_owned();
+        }
+    }
+    let next = if is_truncated? { Some(token?) } else { None };
+    Some((members, next))
 }
 
 #[cfg(test)]
@@ -253,8 +250,9 @@ mod tests {
         assert!(page("<IsTruncated>true</IsTruncated>").is_err());
         assert!(page("<IsTruncated>false</IsTruncated><Contents><Key>a</Key></Contents>").is_err());
         assert!(page(&"<a>".repeat(1_000_000)).is_err());
-        let attributes = String::from_iter((0..=MAX_XML_ATTRIBUTES).map(|number| format!(" a{number}=''")));
-        assert!(page(&format!("<IsTruncated{attributes}>false</IsTruncated>")).is_err());
+        assert!(page("<IsTruncated>true</IsTruncated><NextContinuationToken/>").is_err());
+        assert!(page("<IsTruncated>false</IsTruncated><Contents></Key>").is_err());
+        assert!(objects(b"<ListBucketResult><IsTruncated>false</IsTruncated>").is_err());
         assert!(objects(b"<html>Log in</html>").is_err());
         assert_eq!(next_query("<h/a?p=1>; rel=\"prev\", <h/a?p=3,4>; rel=\"next\""), Some("p=3,4"));
         assert_eq!(next_query("<h/a?p=1>; rel=\"prev\""), None);

@@ -30,6 +30,7 @@
 //! | [`place`], [`links`], [`page`] | the address of a server, and the links to it in headers and pages |
 //! | [`protocol`] | whether an intercepted connection is plain HTTP |
 //! | [`name`] | cache keys: the names of URLs and digests in the fabric |
+//! | `xml` | the elements of S3's lists and bulk deletes |
 //! | [`fields`], [`range`], [`sha256`] | headers, `Range`, and digests |
 
 pub mod body;
@@ -66,6 +67,7 @@ pub mod sharing;
 pub mod sigv4;
 pub mod vendor;
 pub mod write;
+mod xml;
 
 pub use body::{Body, Part};
 pub use freshness::Freshness;

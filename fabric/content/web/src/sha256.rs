@@ -4,6 +4,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ring::digest::{Context, SHA256};
 
@@ -22,9 +23,7 @@ impl Sha256 {
         let text = text.trim_matches('"');
         let digits: &[u8; 64] = text.trim_prefix("sha256:").as_bytes().try_into().ok()?;
         let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
-            *byte = (char::from(pair[0]).to_digit(16)? << 4 | char::from(pair[1]).to_digit(16)?) as u8;
-        }
+        HEXLOWER_PERMISSIVE.decode_mut(digits, &mut bytes).ok()?;
         Some(Self(bytes))
     }
 
@@ -51,7 +50,7 @@ impl Sha256 {
 
 impl fmt::Display for Sha256 {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
+        HEXLOWER.encode_write(&self.0, formatter)
     }
 }
 
@@ -111,6 +110,7 @@ pub(crate) mod tests {
         fn digests_read_back(bytes: [u8; 32], other in ".{0,63}") {
             let digits = Sha256(bytes).to_string();
             prop_assert_eq!(Sha256::parse(&format!("\"sha256:{digits}\"")), Some(Sha256(bytes)));
+            prop_assert_eq!(Sha256::parse(&digits.to_uppercase()), Some(Sha256(bytes)));
             prop_assert_eq!(Sha256::parse(&other), None);
             let mut headers = HeaderMap::new();
             Sha256(bytes).set(&mut headers);

@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
+use node_budget::atomic_file;
+
 use super::PkiError;
 
 /// The mode of a file.
@@ -41,13 +43,8 @@ pub(super) fn write_new(path: &Path, text: &str, readers: Readers) -> Result<(),
 /// # Errors
 /// If it cannot be written.
 pub fn replace(path: &Path, content: &(impl AsRef<[u8]> + ?Sized), readers: Readers) -> Result<(), PkiError> {
-    let new = path.with_extension("new");
-    let replaced = fs::remove_file(&new)
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
-        .and_then(|()| create(&new, readers))
-        .and_then(|mut file| fill(&mut file, content.as_ref()))
-        .and_then(|()| rename_durably(&new, path));
-    replaced.inspect_err(|_| drop(fs::remove_file(&new))).map_err(|source| unwritable(path, source))
+    atomic_file::replace(path, readers as u32, |file| file.write_all(content.as_ref()))
+        .map_err(|source| unwritable(path, source))
 }
 
 /// Puts a complete file in the place of another one in the same folder.
@@ -55,13 +52,7 @@ pub fn replace(path: &Path, content: &(impl AsRef<[u8]> + ?Sized), readers: Read
 /// # Errors
 /// If it cannot be renamed.
 pub fn rename(new: &Path, path: &Path) -> Result<(), PkiError> {
-    rename_durably(new, path).map_err(|source| unwritable(path, source))
-}
-
-fn rename_durably(new: &Path, path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::rename(new, path)?;
-    File::open(folder)?.sync_all()
+    atomic_file::rename(new, path).map_err(|source| unwritable(path, source))
 }
 
 /// Reads a file.

@@ -27,6 +27,7 @@ use fabric_store::space;
 use memcached_server::session::Server;
 use memcached_server::store::Store;
 use memcached_server::store::disk::{Job, Reading, Stretch, Wanted};
+use node_budget::atomic_file;
 use node_part::config::ByteSize;
 use parking_lot::Mutex;
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
@@ -305,13 +306,9 @@ impl Disk {
 
     fn save(&self, store: &Store) -> io::Result<()> {
         self.file.sync_data()?;
-        let (new, index) = (self.folder.join(INDEX).with_extension("new"), self.folder.join(INDEX));
-        space::remove(&new)?;
-        let mut out = BufWriter::new(File::create(&new)?);
-        store.save(&mut out)?;
-        out.get_ref().sync_data()?;
-        fs::rename(new, index)?;
-        File::open(&self.folder)?.sync_all()
+        atomic_file::replace(&self.folder.join(INDEX), atomic_file::DEFAULT_MODE, |file| {
+            store.save(BufWriter::new(file))
+        })
     }
 }
 
@@ -325,7 +322,7 @@ fn allocate(folder: &Path, capacity: ByteSize) -> io::Result<(File, u64)> {
         Err(TryLockError::WouldBlock) => return Err(io::ErrorKind::ResourceBusy.into()),
         Err(TryLockError::Error(problem)) => return Err(problem),
     }
-    for path in [folder.join(ITEMS), folder.join(INDEX), folder.join(INDEX).with_extension("new")] {
+    for path in [folder.join(ITEMS), folder.join(INDEX), atomic_file::temporary_path(&folder.join(INDEX))] {
         node_budget::private_file::restrict(&path)?;
     }
     // Saved items stay, even if the filesystem is below its floor.

@@ -139,10 +139,8 @@ async fn depart(directory: &Directory) -> Result<usize, LeaveError> {
     let draft = draft_of(&marker);
     on_disk(move || Ok(files::replace(&draft, MARKER_TEXT, Readers::All)?)).await?;
     hand_over(client, node, CHANGE_TIMEOUT).await?;
-    on_disk(move || {
-        Ok(put_in_place(&marker).map_err(|error| format!("cannot write {}: {error}", marker.display()))?)
-    })
-    .await?;
+    // Renaming the draft needs no space.
+    on_disk(move || Ok(files::rename(&draft_of(&marker), &marker)?)).await?;
 
     directory.leaving.phase.send_replace(Phase::Unregistering);
     let deadline = Instant::now() + 3 * LEASE;
@@ -160,12 +158,6 @@ async fn depart(directory: &Directory) -> Result<usize, LeaveError> {
 
 fn draft_of(marker: &Path) -> PathBuf {
     marker.with_extension("draft")
-}
-
-/// Renames the draft to the marker, which needs no space.
-fn put_in_place(marker: &Path) -> std::io::Result<()> {
-    std::fs::rename(draft_of(marker), marker)?;
-    std::fs::File::open(marker.with_file_name("."))?.sync_all()
 }
 
 async fn on_disk(work: impl FnOnce() -> Result<(), BoxError> + Send + 'static) -> Result<(), LeaveError> {

@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | this one | the budget, its priorities and its reservations |
+//! | [`atomic_file`] | replaces a file atomically and durably |
 //! | `bandwidth` | [`ByteLimiter`]: a limit of bytes per second, without I/O |
 //! | [`cgroup`] | finds the memory limit of a container or service |
 //! | `counters` | [`Counter`] and [`atomic_counters!`]: counters that threads share |
@@ -23,6 +24,7 @@
 //!
 //! The byte limiter, the counters and Unix time are here because cores can use this crate, while `node-part` is too heavy for them.
 
+pub mod atomic_file;
 mod bandwidth;
 pub mod cgroup;
 mod counters;

@@ -189,25 +189,9 @@ fn pasted(character: char) -> Option<(&'static str, &'static str)> {
 
 /// Returns the word among `known` that `word` is probably a misspelling of.
 pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
-    let distance = |other: &&&str| edits(word, other);
+    let distance = |other: &&&str| strsim::levenshtein(word, other);
     let best = known.iter().min_by_key(distance)?;
-    (edits(word, best) <= 1 + word.chars().count().max(best.len()) / 4).then_some(*best)
-}
-
-/// The Levenshtein distance.
-fn edits(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, a) in left.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, b) in right.iter().enumerate() {
-            let replaced = diagonal + usize::from(a != *b);
-            diagonal = row[j + 1];
-            row[j + 1] = replaced.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
+    (distance(&best) <= 1 + word.chars().count().max(best.len()) / 4).then_some(*best)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! `id = "auto"`: a random id that the node stores in its data folder at its first start.
 
-use std::fs::{self, File};
+use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use naming::NodeId;
 use naming::node::NoNodeId;
+use node_budget::atomic_file;
 
 /// The file in the data folder that has the id of a node with `id = "auto"`.
 pub const ID_FILE: &str = "node-id";
@@ -64,20 +65,8 @@ pub(super) fn random() -> NodeId {
 
 /// A crash leaves either the whole file or none.
 fn store(data: &Path, id: NodeId) -> io::Result<()> {
-    let path = data.join(ID_FILE);
-    let temporary = path.with_extension("new");
     fs::create_dir_all(data)?;
-    if let Err(error) = write_synced(&temporary, id).and_then(|()| fs::rename(&temporary, path)) {
-        _ = fs::remove_file(temporary);
-        return Err(error);
-    }
-    File::open(data)?.sync_all()
-}
-
-fn write_synced(path: &Path, id: NodeId) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    writeln!(file, "{id}")?;
-    file.sync_all()
+    atomic_file::replace(&data.join(ID_FILE), atomic_file::DEFAULT_MODE, |file| writeln!(file, "{id}"))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use indicatif::HumanBytes;
 use node_part::report::Traffic;
 use node_part::terminal::Escaped;
 
@@ -29,11 +30,15 @@ pub(crate) fn summary(fleet: &Fleet) -> Vec<String> {
         format!("versions: {}", tally(version)),
         format!(
             "bytes by source: {} from the cache, {} from peers, {} from origins",
-            size(total.cache_bytes()),
-            size(total.peer_bytes),
-            size(total.origin_bytes)
+            HumanBytes(total.cache_bytes()),
+            HumanBytes(total.peer_bytes),
+            HumanBytes(total.origin_bytes)
         ),
-        format!("origins were spared {} of {}", size(total.spared_bytes()), size(total.served_bytes)),
+        format!(
+            "origins were spared {} of {}",
+            HumanBytes(total.spared_bytes()),
+            HumanBytes(total.served_bytes)
+        ),
     ];
     lines.extend((!total.bypasses.is_empty()).then(|| format!("bypasses: {}", counts(&total.bypasses))));
     lines.extend(fleet.notes.iter().map(|note| format!("NOTE: {note}")));
@@ -111,14 +116,14 @@ fn tree(fleet: &Fleet, tree: &Tree) -> Vec<String> {
             "  ".repeat(branch.depth + 1) + &branch.node.as_deref().map_or("origin".to_owned(), name);
         if let Some(progress) = &branch.progress {
             let position = percent(progress.position, tree.length);
-            line += &format!(": {position} at {}/s", size(progress.bytes_per_s));
+            line += &format!(": {position} at {}/s", HumanBytes(progress.bytes_per_s));
             line.extend(progress.second_source.as_deref().map(|id| format!(", half from {}", name(id))));
         }
         line.extend((branch.depth == last && branch.below > 0).then(|| format!(", {} below", branch.below)));
         line
     };
     let readers = tree.branches.iter().filter(|branch| branch.progress.is_some()).count();
-    let head = format!("transfer of {} ({}), readers: {readers}", tree.label, size(tree.length));
+    let head = format!("transfer of {} ({}), readers: {readers}", tree.label, HumanBytes(tree.length));
     let shown = tree.branches.iter().filter(|branch| branch.depth <= last).take(MAX_ROWS);
     std::iter::once(head).chain(shown.map(line)).collect()
 }
@@ -144,7 +149,7 @@ fn figures(traffic: &Traffic) -> Vec<String> {
     let mut figures = vec![traffic.requests.to_string(), hit_ratio(traffic)];
     match traffic.served_bytes {
         0 => figures.extend(["-".to_owned(), "-".to_owned()]),
-        served => figures.extend([size(served), size(traffic.spared_bytes())]),
+        served => figures.extend([served, traffic.spared_bytes()].map(|bytes| HumanBytes(bytes).to_string())),
     }
     figures
 }
@@ -186,13 +191,5 @@ fn percent(part: u64, whole: u64) -> String {
         "-".to_owned()
     } else {
         format!("{:.1} %", 100.0 * part.min(whole) as f64 / whole as f64)
-    }
-}
-
-fn size(bytes: u64) -> String {
-    let units = [("PiB", 50), ("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
-    match units.into_iter().find(|(_, shift)| bytes >> shift > 0) {
-        Some((unit, shift)) => format!("{:.1} {unit}", bytes as f64 / (1u64 << shift) as f64),
-        None => format!("{bytes} B"),
     }
 }

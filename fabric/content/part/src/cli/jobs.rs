@@ -10,9 +10,6 @@ use super::progress::Progress;
 use super::{Location, NodeOptions, encode};
 use crate::jobs::describe::Description;
 
-/// The longest pin: a year.
-const MAX_PIN_S: u64 = 365 * 24 * 3600;
-
 /// Options of `forget`.
 #[derive(Debug, Args)]
 #[command(after_help = "Manual: docs/content.md#purge")]
@@ -26,13 +23,6 @@ pub struct ForgetOptions {
     pub nodes: String,
     #[command(flatten)]
     node: NodeOptions,
-}
-
-/// Reads a time such as `90m`, and returns its seconds.
-pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
-    let read = |(unit, seconds)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
-    let seconds = [('s', 1), ('m', 60), ('h', 3600), ('d', 24 * 3600)].into_iter().find_map(read);
-    seconds.filter(|seconds| (1..=MAX_PIN_S).contains(seconds)).ok_or("give 1s to 365d, such as 90m or 24h")
 }
 
 /// Removes the copies of files from nodes.
@@ -84,17 +74,4 @@ pub(super) fn resolve_nodes(admin: &Admin, nodes: &str) -> Result<String, Box<dy
     let names = NodeNames::fetch(admin)?;
     let ids = nodes.split(',').map(|node| names.resolve(node.trim()).map(|id| id.to_string()));
     Ok(ids.collect::<Result<Vec<_>, _>>()?.join(","))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_has_a_unit_and_a_limit() {
-        assert_eq!(["1s", "90m", "24h", "365d"].map(seconds), [1, 5400, 86_400, MAX_PIN_S].map(Ok));
-        for text in ["", "24", "0s", "h", "1.5h", "-1h", "366d", "1h30m", "999999999999999999d"] {
-            assert!(seconds(text).is_err(), "{text}");
-        }
-    }
 }

@@ -13,12 +13,13 @@
 //! ```
 //! Unknown lines are ignored.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 use naming::NodeId;
 use naming_directory::DirectoryId;
+use node_budget::atomic_file;
 
 use super::{Founders, StoreError, StoreId};
 use crate::random::random;
@@ -27,7 +28,6 @@ use crate::random::random;
 pub(super) const FORMAT: u32 = 1;
 
 const FILE: &str = "IDENTITY";
-const ASIDE: &str = "IDENTITY.new";
 const BEGUN: &str = "begun";
 
 /// The content of the file.
@@ -72,8 +72,12 @@ pub(super) fn find(path: &Path, node: NodeId) -> Result<Option<Identity>, StoreE
         Err(problem) if problem.kind() != ErrorKind::NotFound => Err(io(problem)),
         Err(_) if !path.exists() => Ok(None),
         Err(_) => {
+            let temporary = atomic_file::temporary_path(Path::new(FILE));
             let others = fs::read_dir(path).map_err(io)?.filter_map(Result::ok);
-            match others.map(|entry| entry.file_name()).find(|name| name != ASIDE && name != "lost+found") {
+            match others
+                .map(|entry| entry.file_name())
+                .find(|name| *name != temporary && name != "lost+found")
+            {
                 Some(name) => Err(StoreError::NotEmpty { path: path.to_owned(), file: name.into() }),
                 None => Ok(None),
             }
@@ -96,7 +100,7 @@ pub(super) fn exists(path: &Path) -> bool {
 
 /// Removes the identity, if there is one.
 pub(super) fn remove(path: &Path) -> std::io::Result<()> {
-    for file in [ASIDE, FILE].map(|name| path.join(name)) {
+    for file in [atomic_file::temporary_path(&path.join(FILE)), path.join(FILE)] {
         if file.exists() {
             fs::remove_file(file)?;
         }
@@ -150,12 +154,6 @@ pub(super) fn write(path: &Path, identity: &Identity) -> Result<(), StoreError> 
         text += BEGUN;
         text.push('\n');
     }
-    let replace = || {
-        let mut file = File::create(path.join(ASIDE))?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(path.join(ASIDE), path.join(FILE))?;
-        File::open(path)?.sync_all()
-    };
-    replace().map_err(|problem| StoreError::Io { path: path.to_owned(), problem })
+    atomic_file::replace(&path.join(FILE), atomic_file::DEFAULT_MODE, |file| file.write_all(text.as_bytes()))
+        .map_err(|problem| StoreError::Io { path: path.to_owned(), problem })
 }
