@@ -45,6 +45,8 @@ const MAX_MARKER_BYTES: usize = 1 << 10;
 /// The bytes that a record counts at least in the batch of an operator, which has lists of all records.
 const LISTED_RECORD_BYTES: usize = 64;
 
+/// The header in which Confluent's serializers may name the schema of a key.
+pub(crate) const KEY_SCHEMA_HEADER: &[u8] = b"__key_schema_id";
 /// The reason why the records of a batch that cannot be read have no result.
 pub const UNREADABLE_BATCH: &str = "a batch is damaged, too long, or has an unknown codec";
 

@@ -76,7 +76,7 @@ pub use self::upstream::{
 use crate::codes;
 use crate::metadata::Metadata;
 use crate::ranges::Log;
-use crate::tails::Position;
+use crate::tails::OffsetAndEpoch;
 
 /// Maximum number of partitions in the fetch sessions of all consumers. Further consumers must list all their partitions in each request.
 const MAX_SESSION_PARTITIONS: usize = 500_000;
@@ -352,10 +352,10 @@ impl Fetcher {
         self.cache.clear();
     }
 
-    /// Sets `delete.retention.ms` by the ids of topics. It is `None` for a topic that is not compacted.
+    /// Sets `delete.retention.ms` by the ids of topics. It is `Duration::MAX` for a topic that is not compacted.
     ///
     /// The records of a topic that is not listed are served only briefly, because it may be compacted.
-    pub fn set_tombstone_retentions(&mut self, retentions: HashMap<u128, Option<Duration>>) {
+    pub fn set_tombstone_retentions(&mut self, retentions: HashMap<u128, Duration>) {
         self.cache.set_tombstone_retentions(retentions);
     }
 
@@ -365,7 +365,7 @@ impl Fetcher {
     }
 
     /// Returns a later position at which a view has the same next record as at `position`, if one is known.
-    pub fn skip_unmatched(&self, log: Log, position: Position) -> Option<Position> {
+    pub fn skip_unmatched(&self, log: Log, position: OffsetAndEpoch) -> Option<OffsetAndEpoch> {
         self.cache.skip_unmatched(log, position)
     }
 

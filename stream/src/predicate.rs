@@ -107,7 +107,7 @@ mod tests {
     use super::samples::{damaged, expression, object};
     use super::*;
     use crate::allowance::{Allowance, Excess};
-    use crate::batch::tests::batch;
+    use crate::batch::tests::{batch, keyed};
     use crate::batch::{Filter as _, Record, each_record, filter};
 
     fn matches(predicate: &str, value: &str) -> bool {
@@ -252,11 +252,8 @@ mod tests {
             let predicate = Predicate::compile(text).unwrap();
             let tombstone = Record { key: Some(b"eu-1"), ..Record::default() };
             let matcher = predicate.matcher().with_tombstones(true);
-            assert_eq!(
-                (matcher.keeps(tombstone), matcher.into_notes().failures.records),
-                (passes, 0),
-                "{text}"
-            );
+            let kept = filter(&keyed(&[(Some("eu-1"), None)]), &matcher).kept;
+            assert_eq!((kept == 1, matcher.into_notes().failures.records), (passes, 0), "{text}");
             assert_eq!(predicate.matcher().evaluate(tombstone), Ok(false), "{text}");
         }
     }

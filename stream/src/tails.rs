@@ -2,19 +2,19 @@
 //!
 //! Some clients commit the offset behind their last record. If a view shows nothing from there on, their group has no lag.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
-use crate::batch::{Batch, batches, last_offset};
+use crate::batch::{batches, last_offset};
 use crate::ranges::{Chunk, Log};
 
 /// An offset, and the leader epoch of the batch before it, or -1. A consumer needs both to find out whether its log was truncated.
-pub type Position = (i64, i32);
+pub type OffsetAndEpoch = (i64, i32);
 
 struct Tail {
     offsets: Range<i64>,
-    /// The leader epoch of the last batch.
-    epoch: i32,
+    /// For each leader epoch, the highest offset up to which it is known to reach in this log.
+    epoch_ends: BTreeMap<i32, i64>,
 }
 
 /// For each partition of a view, the newest range that is known to have no match.
@@ -25,25 +25,29 @@ impl Tails {
     /// Notes a chunk of a view that begins at the offset `from`.
     pub fn note(&mut self, log: Log, from: i64, chunk: &Chunk) {
         let start = last_offset(&chunk.batches).map_or(from, |last| last.saturating_add(1));
-        let epoch = batches(&chunk.batches).last().map_or(-1, Batch::leader_epoch);
-        let tail = self.0.entry(key(log)).or_insert(Tail { offsets: start..chunk.next, epoch });
+        let tail = self
+            .0
+            .entry(key(log))
+            .or_insert(Tail { offsets: start..chunk.next, epoch_ends: BTreeMap::new() });
         if start > tail.offsets.end {
             tail.offsets.start = start;
         } else if chunk.next >= tail.offsets.start {
             tail.offsets.start = tail.offsets.start.min(start);
         }
-        if chunk.next > tail.offsets.end {
-            tail.offsets.end = chunk.next;
-            tail.epoch = epoch;
+        tail.offsets.end = tail.offsets.end.max(chunk.next);
+        for batch in batches(&chunk.batches) {
+            let end = tail.epoch_ends.entry(batch.leader_epoch()).or_default();
+            *end = batch.next_offset().max(*end);
         }
     }
 
     /// Returns a later position at which a consumer gets the same records as at this one, if one is known.
-    pub fn skip(&self, log: Log, (offset, epoch): Position) -> Option<Position> {
+    pub fn skip(&self, log: Log, (offset, epoch): OffsetAndEpoch) -> Option<OffsetAndEpoch> {
         let tail = self.0.get(&key(log))?;
-        // A position with another epoch may be in a part of the log that was truncated. The consumer has to find that out.
-        let is_in_this_log = epoch < 0 || epoch == tail.epoch;
-        (is_in_this_log && tail.offsets.contains(&offset)).then_some((tail.offsets.end, tail.epoch))
+        // A position beyond the known end of its epoch may have been truncated. The consumer has to find that out.
+        let is_in_this_log = epoch < 0 || tail.epoch_ends.get(&epoch).is_some_and(|end| offset <= *end);
+        let (last_epoch, _) = tail.epoch_ends.last_key_value()?;
+        (is_in_this_log && tail.offsets.contains(&offset)).then_some((tail.offsets.end, *last_epoch))
     }
 
     /// Forgets the logs for which `keep` is false.
@@ -70,11 +74,13 @@ mod tests {
     fn only_a_position_that_cannot_be_truncated_is_raised() {
         let log = Log { topic: 1, partition: 0, epoch: 4, committed: true, view: 1 };
         let mut tails = Tails::default();
-        tails.note(log, 10, &Chunk { batches: gap_before((20, 3)), next: 20, ..Chunk::default() });
-        assert_eq!(
-            [-1, 2, 3].map(|epoch| tails.skip(log, (15, epoch))),
-            [Some((20, 3)), None, Some((20, 3))]
-        );
+        for (from, next, epoch) in [(10, 15, 2), (15, 20, 3)] {
+            tails.note(log, from, &Chunk { batches: gap_before((next, epoch)), next, ..Chunk::default() });
+        }
+        for position in [(16, -1), (15, 2), (16, 3)] {
+            assert_eq!(tails.skip(log, position), Some((20, 3)));
+        }
+        assert_eq!([(16, 2), (12, 1)].map(|position| tails.skip(log, position)), [None; 2]);
     }
 
     proptest! {

@@ -8,6 +8,7 @@ use std::fmt;
 
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use naming::Digest;
+use uuid::Uuid;
 
 use crate::codes;
 use crate::metadata::Metadata;
@@ -16,43 +17,58 @@ use crate::metadata::Metadata;
 pub const MARK_SETTING: &str = "flush.messages";
 /// The first digit of a mark.
 const MARK_PREFIX: &str = "7";
-/// The number of digits for the name, and for the id.
-const DIGITS: usize = 9;
+/// The numbers of digits for the parts of a mark.
+const TOPIC_DIGITS: usize = 5;
+const NAME_DIGITS: usize = 5;
+const ID_DIGITS: usize = 8;
 
-/// Identifies a source. Its text is the digit 7, nine digits of the name's hash, and nine of the id's.
+/// Ties the topic of a view to a source. Its text is the digit 7, and the last digits of a hash of each part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
-    name: u64,
-    id: u64,
+    /// The id of the view's topic. A tool that copies settings to another topic or cluster must not tie that to this source.
+    topic: u64,
+    source_name: u64,
+    source_id: u64,
 }
 
 impl Mark {
-    /// Returns the mark of a source. Returns `None` if the metadata lacks it.
-    pub fn of(source: &str, metadata: &Metadata) -> Option<Self> {
-        let id = metadata.topics.get(source)?.topic_id;
-        Some(Self { name: short_hash(source.as_bytes()), id: short_hash(id.as_bytes()) })
+    /// Returns the mark that ties the two topics together. Returns `None` if the metadata lacks one of them.
+    fn of(view: &str, source: &str, metadata: &Metadata) -> Option<Self> {
+        Some(Self {
+            topic: short_hash(&metadata.topic_id(view)?.to_be_bytes(), TOPIC_DIGITS),
+            source_name: short_hash(source.as_bytes(), NAME_DIGITS),
+            source_id: short_hash(&metadata.topic_id(source)?.to_be_bytes(), ID_DIGITS),
+        })
     }
 
     /// Reads a value of [`MARK_SETTING`]. Returns `None` if it is no mark.
     pub fn parse(value: &str) -> Option<Self> {
         let digits = value.strip_prefix(MARK_PREFIX)?;
-        if digits.len() != 2 * DIGITS || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        if digits.len() != TOPIC_DIGITS + NAME_DIGITS + ID_DIGITS
+            || !digits.bytes().all(|byte| byte.is_ascii_digit())
+        {
             return None;
         }
-        let (name, id) = digits.split_at(DIGITS);
-        Some(Self { name: name.parse().ok()?, id: id.parse().ok()? })
+        let (topic, source) = digits.split_at(TOPIC_DIGITS);
+        let (name, id) = source.split_at(NAME_DIGITS);
+        Some(Self {
+            topic: topic.parse().ok()?,
+            source_name: name.parse().ok()?,
+            source_id: id.parse().ok()?,
+        })
     }
 }
 
 impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{MARK_PREFIX}{:0DIGITS$}{:0DIGITS$}", self.name, self.id)
+        let Self { topic, source_name, source_id } = self;
+        write!(f, "{MARK_PREFIX}{topic:0TOPIC_DIGITS$}{source_name:0NAME_DIGITS$}{source_id:0ID_DIGITS$}")
     }
 }
 
-/// Returns the BLAKE3 hash as a big-endian number, cut to its last [`DIGITS`] decimal digits.
-fn short_hash(bytes: &[u8]) -> u64 {
-    let modulus = 10_u64.pow(DIGITS as u32);
+/// Returns the BLAKE3 hash as a big-endian number, cut to its last decimal `digits`.
+fn short_hash(bytes: &[u8], digits: usize) -> u64 {
+    let modulus = 10_u64.pow(digits as u32);
     Digest::of(bytes).as_bytes().iter().fold(0, |rest, byte| (rest << 8 | u64::from(*byte)) % modulus)
 }
 
@@ -63,8 +79,10 @@ pub enum Reading {
     Marked(Mark),
     /// The topic has no mark.
     Unmarked,
-    /// The broker has not said.
-    Unreadable,
+    /// The node may not read the settings of the topic.
+    Hidden,
+    /// The request has failed.
+    Failed,
 }
 
 /// The relation between the topic of a view and its source. Consumers can read the view only while it is current.
@@ -72,7 +90,7 @@ pub enum Reading {
 pub enum Lifetime {
     /// The topic belongs to the source, which has this id.
     Current(u128),
-    /// One of the two topics does not exist, or the node has not looked for the mark yet.
+    /// One of the two topics does not exist, or the node has not read the mark yet.
     Unknown,
     /// The topic belongs to an earlier source of the same name. The node replaces it.
     Outlived,
@@ -84,7 +102,7 @@ pub enum Lifetime {
 struct Binding {
     /// The id of the view's topic.
     topic_id: u128,
-    /// The last result that was not [`Reading::Unreadable`], if there was one.
+    /// The last result that was not [`Reading::Failed`], if there was one.
     reading: Reading,
     /// The first source that the node has seen beside this topic. It counts while the topic has no mark.
     first_seen: Option<Mark>,
@@ -94,7 +112,8 @@ impl Binding {
     fn source(&self) -> Option<Mark> {
         match self.reading {
             Reading::Marked(mark) => Some(mark),
-            Reading::Unmarked | Reading::Unreadable => self.first_seen,
+            Reading::Unmarked | Reading::Hidden => self.first_seen,
+            Reading::Failed => None,
         }
     }
 }
@@ -107,15 +126,19 @@ impl ViewTopics {
     /// Notes the mark of a view's topic. `metadata` must have been read before the mark.
     pub fn note(&mut self, view: &str, source: &str, metadata: &Metadata, reading: Reading) {
         let Some(topic_id) = metadata.topic_id(view) else { return };
-        let new = Binding { topic_id, reading: Reading::Unreadable, first_seen: None };
+        let new = Binding { topic_id, reading: Reading::Failed, first_seen: None };
         let binding = self.0.entry(view.to_owned()).or_insert(new);
         if binding.topic_id != topic_id {
             *binding = new;
         }
-        binding.first_seen = binding.first_seen.or_else(|| Mark::of(source, metadata));
-        if reading != Reading::Unreadable {
-            binding.reading = reading;
-        }
+        binding.first_seen = binding.first_seen.or_else(|| Mark::of(view, source, metadata));
+        binding.reading = match reading {
+            Reading::Marked(mark) if mark.topic != short_hash(&topic_id.to_be_bytes(), TOPIC_DIGITS) => {
+                Reading::Unmarked
+            }
+            Reading::Failed => binding.reading,
+            reading => reading,
+        };
     }
 
     /// Returns the relation between the two topics in `metadata`.
@@ -124,12 +147,13 @@ impl ViewTopics {
         let Some(bound) = binding.and_then(Binding::source) else {
             return Lifetime::Unknown;
         };
-        let (Some(source_id), Some(current)) = (metadata.topic_id(source), Mark::of(source, metadata)) else {
+        let (Some(source_id), Some(current)) = (metadata.topic_id(source), Mark::of(view, source, metadata))
+        else {
             return Lifetime::Unknown;
         };
-        if bound.name != current.name {
+        if bound.source_name != current.source_name {
             Lifetime::Foreign
-        } else if bound.id != current.id {
+        } else if bound.source_id != current.source_id {
             Lifetime::Outlived
         } else {
             Lifetime::Current(source_id)
@@ -139,7 +163,7 @@ impl ViewTopics {
     /// Returns the mark that has to be written to the topic of a view, if that is current and has none.
     pub fn missing_mark(&self, view: &str, source: &str, metadata: &Metadata) -> Option<Mark> {
         match (self.lifetime(view, source, metadata), self.0.get(view)?.reading) {
-            (Lifetime::Current(_), Reading::Unmarked) => Mark::of(source, metadata),
+            (Lifetime::Current(_), Reading::Unmarked) => Mark::of(view, source, metadata),
             _ => None,
         }
     }
@@ -162,6 +186,8 @@ impl ViewTopics {
                     if is_refused { codes::TOPIC_REFUSED } else { codes::LEADER_NOT_AVAILABLE };
                 // The brokers would lead clients to the empty topic.
                 topic.partitions.clear();
+                // Java notes the id even with an error, and would then keep its old epochs under that id.
+                topic.topic_id = Uuid::nil();
             }
         }
     }
@@ -192,7 +218,6 @@ mod tests {
     use kafka_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponsePartition};
     use kafka_protocol::messages::{MetadataResponse, TopicName};
     use proptest::prelude::*;
-    use uuid::Uuid;
 
     use super::*;
 
@@ -211,7 +236,7 @@ mod tests {
     }
 
     fn marked(source: u128) -> Reading {
-        Reading::Marked(Mark::of("source", &metadata(0, source)).unwrap())
+        Reading::Marked(Mark::of("view", "source", &metadata(1, source)).unwrap())
     }
 
     fn noted(metadata: &Metadata, reading: Reading) -> ViewTopics {
@@ -222,7 +247,7 @@ mod tests {
 
     #[test]
     fn stored_marks_keep_their_meaning() {
-        assert_eq!(Mark::of("source", &metadata(1, 2)).unwrap().to_string(), "7739059975358931921");
+        assert_eq!(Mark::of("view", "source", &metadata(1, 2)).unwrap().to_string(), "7253605997558931921");
         assert_eq!(["9223372036854775807", "7", "7+00000000000000000"].map(Mark::parse), [None; 3]);
     }
 
@@ -230,7 +255,7 @@ mod tests {
     fn a_topic_belongs_to_its_mark_or_else_to_the_first_source_that_was_seen() {
         let (old, new) = (metadata(1, 2), metadata(1, 3));
         assert_eq!(noted(&new, marked(2)).lifetime("view", "source", &new), Lifetime::Outlived);
-        for reading in [Reading::Unmarked, Reading::Unreadable] {
+        for reading in [Reading::Unmarked, Reading::Hidden] {
             let mut topics = noted(&old, reading);
             assert_eq!(topics.lifetime("view", "source", &old), Lifetime::Current(2));
             assert_eq!(topics.missing_mark("view", "source", &old).is_some(), reading == Reading::Unmarked);
@@ -240,6 +265,15 @@ mod tests {
             assert_eq!(topics.missing_mark("view", "source", &new), None);
             assert_eq!(topics.lifetime("view", "source", &metadata(4, 3)), Lifetime::Unknown);
         }
+    }
+
+    #[test]
+    fn a_failed_request_or_a_copied_mark_decides_nothing() {
+        let known = metadata(4, 3);
+        assert_eq!(noted(&known, Reading::Failed).lifetime("view", "source", &known), Lifetime::Unknown);
+        let copied = noted(&known, marked(2));
+        assert_eq!(copied.lifetime("view", "source", &known), Lifetime::Current(3));
+        assert!(copied.missing_mark("view", "source", &known).is_some());
     }
 
     #[test]
@@ -260,6 +294,7 @@ mod tests {
         let epoch = |known: Metadata, id_at_broker| {
             let mut shown = topic("view", id_at_broker);
             topics.show("view", "source", &known, &mut shown);
+            assert_eq!(shown.error_code != 0, shown.topic_id.as_u128() != id_at_broker);
             shown.partitions.first().map(|partition| partition.leader_epoch).ok_or(shown.error_code)
         };
         assert_eq!([epoch(metadata(1, 2), 1), epoch(metadata(1, 2), 0)], [Ok(2); 2]);

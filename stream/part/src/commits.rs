@@ -67,7 +67,7 @@ struct Commit<'r> {
 
 /// Unpacks each offset in a view. Raises it to the end of what was filtered, if no record in between matches.
 ///
-/// Withholds an offset that may belong to an earlier source. The client asks again, and by then the view's topic has been replaced.
+/// Removes an offset whose source was deleted, as brokers do. If the node cannot tell to which source it belongs, the client has to ask again.
 pub(crate) async fn show(response: &mut OffsetFetchResponse, reads: &Reads) {
     let views = reads.views.served();
     let cluster = &reads.fetches.cluster;
@@ -75,11 +75,16 @@ pub(crate) async fn show(response: &mut OffsetFetchResponse, reads: &Reads) {
     confirm_sources(cluster, commits.iter().map(|commit| commit.view.source.as_str()).collect()).await;
     let known = cluster.metadata();
     for Commit { view, partition, offset, epoch, metadata, error_code } in commits {
-        let Lifetime::Current(_) = reads.views.lifetime(view, &known) else {
+        let lifetime = reads.views.lifetime(view, &known);
+        if !matches!(lifetime, Lifetime::Current(_)) {
             *offset = -1;
-            *error_code = UNSTABLE_OFFSET;
+            *epoch = -1;
+            let is_source_deleted = known.knows(&view.topic) && !known.knows(&view.source);
+            if lifetime != Lifetime::Outlived && !is_source_deleted {
+                *error_code = UNSTABLE_OFFSET;
+            }
             continue;
-        };
+        }
         if let Some((real, own)) = metadata.as_deref().and_then(|text| committed::unpack(*offset, text)) {
             (*offset, *metadata) = (real, Some(own.to_owned().into()));
         }

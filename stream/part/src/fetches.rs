@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use node_budget::Budget;
 use parking_lot::Mutex;
 use stream::fetch::{Action, ConsumerId, Fetcher, Response, ResponseLimits, Subject, TopicKey, ViewInfo};
-use stream::tails::Position;
+use stream::tails::OffsetAndEpoch;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
@@ -189,7 +189,12 @@ impl Fetches {
     }
 
     /// Returns a later position at which a view has the same next record as at `position`, if one is known.
-    pub(crate) fn skip_unmatched(&self, view: &View, partition: i32, position: Position) -> Option<Position> {
+    pub(crate) fn skip_unmatched(
+        &self,
+        view: &View,
+        partition: i32,
+        position: OffsetAndEpoch,
+    ) -> Option<OffsetAndEpoch> {
         let log = self.cluster.metadata().leader(&view.source, partition)?.log(partition, false, view.id);
         self.state.lock().fetcher.skip_unmatched(log, position)
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{BrokerId, ListOffsetsRequest};
-use stream::tails::Position;
+use stream::tails::OffsetAndEpoch;
 
 use crate::cluster::{Cluster, topic_name};
 
@@ -25,7 +25,11 @@ pub(crate) type Partition = (String, i32);
 
 impl Cluster {
     /// Returns an end of each partition whose leader tells it, with the leader epoch at that offset.
-    pub(crate) async fn offsets(&self, partitions: &[Partition], end: End) -> HashMap<Partition, Position> {
+    pub(crate) async fn offsets(
+        &self,
+        partitions: &[Partition],
+        end: End,
+    ) -> HashMap<Partition, OffsetAndEpoch> {
         let mut by_broker: HashMap<_, HashMap<&str, Vec<_>>> = HashMap::new();
         let metadata = self.metadata();
         for (topic, index) in partitions {
@@ -56,7 +60,7 @@ impl Cluster {
     }
 
     /// Returns an end of one partition.
-    pub(crate) async fn offset(&self, topic: &str, partition: i32, end: End) -> Option<Position> {
+    pub(crate) async fn offset(&self, topic: &str, partition: i32, end: End) -> Option<OffsetAndEpoch> {
         self.offsets(&[(topic.to_owned(), partition)], end).await.into_values().next()
     }
 }

@@ -14,6 +14,7 @@ use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest};
 use kafka_protocol::protocol::{Request, StrBytes};
 use stream::metadata::Metadata;
+use stream::view_topics::Lifetime;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, topic_name};
@@ -74,6 +75,12 @@ pub(crate) async fn maintain(cluster: &Cluster, view: &Arc<View>, views: &Views)
     create_or_grow(cluster, view).await?;
     if cluster.metadata().topic_id(&view.topic) != old_id {
         inspect(cluster, std::slice::from_ref(view), views).await;
+    }
+    if views.lifetime(view, &cluster.metadata()) == Lifetime::Unknown {
+        return Err(format!(
+            "view `{}` is not served, because the node cannot read the settings of its topic; check the brokers' logs",
+            view.topic
+        ));
     }
     views.note_problem(&view.topic, lifetime::mark(cluster, view, views).await.err());
     Ok(())

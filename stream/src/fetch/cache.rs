@@ -10,7 +10,7 @@ use crate::batch::batches;
 use crate::metadata::Metadata;
 use crate::ranges::{Chunk, Log, Ranges};
 use crate::shares::Shares;
-use crate::tails::{Position, Tails};
+use crate::tails::{OffsetAndEpoch, Tails};
 
 /// Maximum age of cached records. Compaction removes records in the middle of a log, and tells nobody.
 const MAX_AGE: Duration = Duration::from_secs(600);
@@ -62,8 +62,8 @@ pub(super) struct Cache {
     watermarks: HashMap<Log, KnownWatermarks>,
     unmatched_tails: Tails,
     shares: Shares,
-    /// `delete.retention.ms` by the ids of topics. It is `None` for a topic that is not compacted.
-    tombstone_retentions: HashMap<u128, Option<Duration>>,
+    /// `delete.retention.ms` by the ids of topics. It is `Duration::MAX` for a topic that is not compacted.
+    tombstone_retentions: HashMap<u128, Duration>,
 }
 
 impl Cache {
@@ -77,15 +77,14 @@ impl Cache {
         }
     }
 
-    pub(super) fn set_tombstone_retentions(&mut self, retentions: HashMap<u128, Option<Duration>>) {
+    pub(super) fn set_tombstone_retentions(&mut self, retentions: HashMap<u128, Duration>) {
         self.tombstone_retentions = retentions;
     }
 
     /// Returns the earliest time at which a range of this log may have been stored, if it is to be served now.
     fn oldest_usable(&self, log: Log, now: Instant) -> Instant {
         now - match self.tombstone_retentions.get(&log.topic) {
-            Some(Some(retention)) => MAX_AGE.min(*retention / RETENTION_DIVISOR),
-            Some(None) => MAX_AGE,
+            Some(retention) => MAX_AGE.min(*retention / RETENTION_DIVISOR),
             None => MAX_AGE_WITHOUT_SETTINGS,
         }
     }
@@ -165,7 +164,7 @@ impl Cache {
         self.shares.is_dense(log)
     }
 
-    pub(super) fn skip_unmatched(&self, log: Log, position: Position) -> Option<Position> {
+    pub(super) fn skip_unmatched(&self, log: Log, position: OffsetAndEpoch) -> Option<OffsetAndEpoch> {
         self.unmatched_tails.skip(log, position)
     }
 

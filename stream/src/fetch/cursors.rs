@@ -30,6 +30,40 @@ pub(super) enum Need {
     Turn,
 }
 
+/// The meaning of a [`Delivery`] for a cursor.
+enum Delivered {
+    /// The server has accepted the cursor's offset, and has no records there.
+    Nothing,
+    Records(Chunk),
+    /// The source of the cursor's view. It is `None` if the offset is outside of the log.
+    Source(Option<Chunk>),
+    /// An error code for the consumer.
+    Failure(i16),
+    /// The read at the end of the log has failed. A damaged batch there must not keep a consumer from the records before it.
+    FailureElsewhere,
+    /// The result is for another offset or isolation level.
+    Unrelated,
+}
+
+/// Returns what a delivery means for the cursor that wants `read`, and gets it by the request `upstream`.
+fn classify(Delivery { position, result }: Delivery, read: &Read, upstream: &Read) -> Delivered {
+    let is_own = position == read.position();
+    let is_of_upstream = position == upstream.position();
+    let (_, offset) = position;
+    match result {
+        Ok(chunk) if chunk.batches.is_empty() && is_of_upstream => Delivered::Nothing,
+        Ok(chunk) if chunk.batches.is_empty() => Delivered::Unrelated,
+        Ok(chunk) if is_own => Delivered::Records(chunk),
+        Ok(chunk) if is_of_upstream => Delivered::Source(Some(chunk)),
+        Err(codes::OUT_OF_RANGE) if is_own => Delivered::Failure(codes::OUT_OF_RANGE),
+        Err(codes::OUT_OF_RANGE) if is_of_upstream => Delivered::Source(None),
+        Ok(_) | Err(codes::OUT_OF_RANGE) => Delivered::Unrelated,
+        Err(code @ (codes::NOT_LEADER | codes::TOPIC_REFUSED)) => Delivered::Failure(code),
+        Err(code) if offset == read.offset => Delivered::Failure(code),
+        Err(_) => Delivered::FailureElsewhere,
+    }
+}
+
 /// The times that decide whether watermarks are recent enough for a response.
 #[derive(Clone, Copy)]
 struct Times {
@@ -159,23 +193,16 @@ impl Fetcher {
         }
         let filters_here = upstream.log != read.log;
         let mut is_accepted = false;
-        if let Some(Delivery { position, result }) = buffer.delivery.take() {
-            let is_of_source = filters_here && position == upstream.position();
-            match result {
-                Ok(chunk) if chunk.batches.is_empty() => is_accepted = position == upstream.position(),
-                // The request was older than the consumer. Its records wait in the cache for the leader's watermarks.
-                Ok(chunk) if watermarks.is_none() && chunk.source.bytes > 0 => {}
-                Ok(chunk) if position == read.position() => buffer.take(chunk, totals),
-                Ok(chunk) if is_of_source => return Some(Need::Filter { read, source: Some(chunk) }),
-                Err(codes::OUT_OF_RANGE) if is_of_source => return Some(Need::Filter { read, source: None }),
-                // The result for another offset or isolation level says nothing about this one.
-                Ok(_) => {}
-                Err(codes::OUT_OF_RANGE) if position != read.position() => {}
-                Err(code @ (codes::NOT_LEADER | codes::TOPIC_REFUSED)) => buffer.fail(code, totals),
-                // A damaged batch at the end of the log must not keep a consumer from the records before it.
-                Err(_) if position.1 != read.offset => return Some(Need::Request { route, read: upstream }),
-                Err(code) => buffer.fail(code, totals),
-            }
+        match buffer.delivery.take().map(|delivery| classify(delivery, &read, &upstream)) {
+            Some(Delivered::Nothing) => is_accepted = true,
+            // The request was older than the consumer. Its records wait in the cache for the leader's watermarks.
+            Some(Delivered::Records(chunk) | Delivered::Source(Some(chunk)))
+                if watermarks.is_none() && chunk.source.bytes > 0 => {}
+            Some(Delivered::Records(chunk)) => buffer.take(chunk, totals),
+            Some(Delivered::Source(source)) => return Some(Need::Filter { read, source }),
+            Some(Delivered::Failure(code)) => buffer.fail(code, totals),
+            Some(Delivered::FailureElsewhere) => return Some(Need::Request { route, read: upstream }),
+            Some(Delivered::Unrelated) | None => {}
         }
         for _ in 0..MAX_RANGES_PER_TURN {
             read.offset = buffer.next_offset;

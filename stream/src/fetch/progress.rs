@@ -51,7 +51,8 @@ impl Fetcher {
             let Some(mut consumer) = self.consumers.remove(&id) else { continue };
             if let Some(mut response) = consumer.response.take() {
                 let is_done = self.fill_response(&mut consumer, &mut response, now)
-                    || !response.try_reserve(&self.budget);
+                    // Without room for its records it waits only for a poller that has paused, because its end may be old.
+                    || !(response.try_reserve(&self.budget) || self.pollers.is_awaited_by(id, None));
                 consumer.response = Some(response);
                 if is_done
                     && let Some(response) = consumer.finish_response(&self.cache, &mut self.pollers, now)

@@ -139,7 +139,6 @@ impl<'p> Matcher<'p> {
         self.check_size(record)?;
         let result = match record.value {
             Some(_) => self.interpret(record, self.decode(record)),
-            None if self.has_tombstones && record.key.is_some() => Ok(self.may_delete_a_match(record)),
             // That a tombstone has no fields is no fault of its producer.
             None => Ok(self.interpret(record, Ok(Decoded::Whole(Value::Null))) == Ok(true)),
         };

@@ -6,6 +6,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use crate::Record;
+use crate::batch::KEY_SCHEMA_HEADER;
 
 /// The id of a schema. Each context of a registry numbers its schemas anew, and keys and values have subjects of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,7 +41,7 @@ impl<'a> Framed<'a> {
     /// Returns `None` if the key or value is missing, or has no id.
     pub(crate) fn of(record: Record<'a>, side: Side) -> Option<Self> {
         let (data, name, numbered): (_, &[u8], fn(u32) -> Id) = match side {
-            Side::Key => (record.key?, b"__key_schema_id", Id::Key),
+            Side::Key => (record.key?, KEY_SCHEMA_HEADER, Id::Key),
             Side::Value => (record.value?, b"__value_schema_id", Id::Value),
         };
         let number = |bytes: &'a [u8]| {

@@ -24,12 +24,23 @@ type Outcome = Result<Chunk, i16>;
 
 impl Fetches {
     /// Runs a job, and passes its outcome to the fetcher. `view` is `None` if a reload has removed it.
-    pub(super) async fn run_filter(self: Arc<Self>, job: FilterJob, view: Option<Arc<View>>) {
+    ///
+    /// `permit` counts the source in the node's buffers.
+    pub(super) async fn run_filter(
+        self: Arc<Self>,
+        job: FilterJob,
+        view: Option<Arc<View>>,
+        permit: impl Send,
+    ) {
         let outcome = match (job.source, view) {
             (Some(source), Some(view)) => self.matching(source, &view, &job.read).await,
             (None, _) => self.skip_to_start(&job.read).await,
             (_, None) => Err(codes::NOT_LEADER),
         };
+        drop(permit);
+        if outcome == Err(codes::UNKNOWN) {
+            sleep(FAILURE_DELAY).await;
+        }
         self.with_fetcher(|fetcher, now| fetcher.handle_filtered(job.id, outcome, now));
     }
 
@@ -53,10 +64,7 @@ impl Fetches {
     async fn matching(&self, chunk: Chunk, view: &Arc<View>, read: &Read) -> Outcome {
         let filtered = self.apply(view, &chunk.batches, read).await;
         self.counts.note_failure(&view.topic, filtered.as_ref().err().map(ToString::to_string));
-        let Ok((filtered, notes)) = filtered else {
-            sleep(FAILURE_DELAY).await;
-            return Err(codes::UNKNOWN);
-        };
+        let Ok((filtered, notes)) = filtered else { return Err(codes::UNKNOWN) };
         let chunk = chunk.up_to(filtered.consumed as u64);
         if filtered.unreadable > 0 && !view.options.on_error.can_stop() {
             self.counts.unreadable_batches.add(filtered.unreadable as u64);
@@ -80,7 +88,6 @@ impl Fetches {
             offsets.start, offsets.end
         );
         self.counts.note_stop(&view.topic, partition, error);
-        sleep(FAILURE_DELAY).await;
         Err(codes::UNKNOWN)
     }
 

@@ -19,10 +19,7 @@ impl Fetches {
         let bytes = job.source.as_ref().map_or(0, |source| source.batches.len());
         let this = Arc::clone(self);
         if let Some(buffer) = credit.and_then(|credit| credit.take(bytes)) {
-            tokio::spawn(async move {
-                this.run_filter(job, view).await;
-                drop(buffer);
-            });
+            tokio::spawn(this.run_filter(job, view, buffer));
             return;
         }
         let lane = self.buffers.lane(Work::Filter(job.read.log.view));
@@ -30,7 +27,7 @@ impl Fetches {
         // A job that waits leaves its source to the cache, which may evict it.
         let has_dropped_source = permit.is_none() && job.source.take().is_some();
         tokio::spawn(async move {
-            let _permit = match permit {
+            let permit = match permit {
                 Some(permit) => permit,
                 None => lane.acquire(bytes as u64).await,
             };
@@ -39,7 +36,7 @@ impl Fetches {
                 let Some(source) = source else { return };
                 job.source = Some(source.up_to(bytes as u64));
             }
-            this.run_filter(job, view).await;
+            this.run_filter(job, view, permit).await;
         });
     }
 }

@@ -66,7 +66,7 @@ pub(super) async fn read_for_views(cluster: &Cluster, candidates: &[Arc<View>], 
     for view in candidates {
         let (policy, reading) = match &results {
             Ok(results) => (results.get(&view.source).and_then(policy), reading(results.get(&view.topic))),
-            Err(error) => (Some(Policy::Failed(error.to_string())), Reading::Unreadable),
+            Err(error) => (Some(Policy::Failed(error.to_string())), Reading::Failed),
         };
         if let Some(policy) = policy {
             views.note_policy(&view.source, policy);
@@ -92,7 +92,8 @@ fn reading(result: Option<&DescribeConfigsResult>) -> Reading {
         Some(result) if result.error_code == 0 => {
             value(result, MARK_SETTING).and_then(Mark::parse).map_or(Reading::Unmarked, Reading::Marked)
         }
-        _ => Reading::Unreadable,
+        Some(result) if result.error_code == TOPIC_REFUSED => Reading::Hidden,
+        _ => Reading::Failed,
     }
 }
 
@@ -149,10 +150,10 @@ impl Compaction {
     }
 }
 
-/// Returns `delete.retention.ms`, or `Some(None)` for a topic that is not compacted. Returns `None` if the broker does not say.
-fn tombstone_retention(result: &DescribeConfigsResult) -> Option<Option<Duration>> {
+/// Returns `delete.retention.ms` for a compacted topic. Any other topic never loses a tombstone. Returns `None` if the broker does not say.
+fn tombstone_retention(result: &DescribeConfigsResult) -> Option<Duration> {
     if !value(result, POLICY)?.contains("compact") {
-        return Some(None);
+        return Some(Duration::MAX);
     }
-    Some(Some(Duration::from_millis(value(result, TOMBSTONE_RETENTION)?.parse().ok()?)))
+    Some(Duration::from_millis(value(result, TOMBSTONE_RETENTION)?.parse().ok()?))
 }

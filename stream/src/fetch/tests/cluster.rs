@@ -20,7 +20,7 @@ use crate::batch::batches;
 use crate::codes;
 use crate::fetch::{Subject, TopicKey, ViewInfo, group_by_topic};
 use crate::metadata::Metadata;
-use crate::tails::Position;
+use crate::tails::OffsetAndEpoch;
 use crate::view_topics::Mark;
 
 /// The broker in the node's rack. It leads no partition. The brokers with lower ids are in the peer's rack.
@@ -140,7 +140,7 @@ pub(super) struct Cluster {
     /// The views that have a topic of their own, each with the mark of that topic.
     pub(super) marks: BTreeMap<Topic, Option<Mark>>,
     /// The committed positions, by the topic and the group.
-    pub(super) commits: BTreeMap<(Topic, (Topic, bool)), Position>,
+    pub(super) commits: BTreeMap<(Topic, (Topic, bool)), OffsetAndEpoch>,
     recreations: BTreeMap<Topic, u64>,
     sessions: BTreeMap<i32, Session>,
     last_session: i32,

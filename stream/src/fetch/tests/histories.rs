@@ -292,7 +292,10 @@ impl Run {
         }
         self.world.refresh_metadata(node);
         let id = self.world.cluster.id(TOPIC).id().as_u128();
-        self.world.fetchers[node].set_tombstone_retentions(HashMap::from([(id, self.tombstone_retention)]));
+        self.world.fetchers[node].set_tombstone_retentions(HashMap::from([(
+            id,
+            self.tombstone_retention.unwrap_or(Duration::MAX),
+        )]));
     }
 
     /// Creates, replaces and marks the topic of a view.

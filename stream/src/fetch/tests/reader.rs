@@ -20,7 +20,7 @@ use super::world::{NODE, World};
 use crate::batch::{batches, each_record};
 use crate::codes;
 use crate::fetch::{ClientInfo, ConsumerId, TopicKey};
-use crate::tails::Position;
+use crate::tails::OffsetAndEpoch;
 use crate::view_topics::{Lifetime, ViewTopics};
 
 /// `retry.backoff.ms`
@@ -72,8 +72,8 @@ pub(super) struct Reader {
     is_in_group: bool,
     leadership: Option<Leadership>,
     metadata_due: Instant,
-    position: Option<Position>,
-    after_last_record: Option<Position>,
+    position: Option<OffsetAndEpoch>,
+    after_last_record: Option<OffsetAndEpoch>,
     /// The leader epoch under which the position was validated.
     validated: i32,
     /// The last high watermark that a response has listed.
@@ -207,7 +207,7 @@ impl Reader {
     }
 
     /// Returns the position at which the reader begins, unless the node tells it to try again.
-    fn committed(&self, world: &World, view_topics: &ViewTopics) -> Option<Position> {
+    fn committed(&self, world: &World, view_topics: &ViewTopics) -> Option<OffsetAndEpoch> {
         let commit = world.cluster.commits.get(&self.commit_key());
         let (Some(&(offset, epoch)), true) = (commit, self.is_in_group) else { return Some((0, -1)) };
         let named = self.named_topic();

@@ -156,7 +156,8 @@ impl World {
         world.refresh_metadata(NODE);
         world.refresh_metadata(PEER);
         let metadata = world.cluster.metadata();
-        let uncompacted = || metadata.topics.values().map(|topic| (topic.topic_id.as_u128(), None)).collect();
+        let uncompacted =
+            || metadata.topics.values().map(|topic| (topic.topic_id.as_u128(), Duration::MAX)).collect();
         world.fetchers.iter_mut().for_each(|fetcher| fetcher.set_tombstone_retentions(uncompacted()));
         world.expire_forever();
         world

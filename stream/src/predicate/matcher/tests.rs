@@ -138,10 +138,11 @@ fn a_row_that_stops_matching_becomes_a_bare_tombstone() {
         (Some("eu-4"), miss),
     ]);
     for (text, on_error, kept, tombstones) in [
-        ("value.a > 5", OnError::StopUnlessMissing, &[0, 2, 7][..], &[1, 3, 6][..]),
-        ("value.a > 5 && key != 'us-1'", OnError::StopUnlessMissing, &[0, 2, 7], &[1, 6]),
-        ("value.a > 5", OnError::Drop, &[0, 2, 7], &[1, 3, 6, 8, 9]),
-        ("value.a > 5", OnError::Pass, &[0, 2, 6, 7, 8], &[1, 3, 9]),
+        ("value.a > 5", OnError::StopUnlessMissing, &[0, 2][..], &[1, 3, 6, 7][..]),
+        ("value.a > 5 && key != 'us-1'", OnError::StopUnlessMissing, &[0, 2], &[1, 6, 7]),
+        ("value.a > 5", OnError::Drop, &[0, 2], &[1, 3, 6, 7, 8, 9]),
+        ("value.a > 5", OnError::Pass, &[0, 2, 6, 8], &[1, 3, 7, 9]),
+        ("key == 'eu-3'", OnError::Drop, &[7], &[]),
         ("value.a > 5 && partition == 1", OnError::Drop, &[], &[]),
     ] {
         let predicate = Predicate::compile(text).unwrap();
