@@ -212,7 +212,8 @@ impl HdfsPart {
             false => (MIN_PAGE, range.end - range.start <= SMALL),
         };
         // The owner of a pooled block is known without a search.
-        let skips_peers = is_small && self.config.policy.pool.is_none() || version == versions::legacy(block);
+        let skips_peers =
+            is_small && self.config.policy.pool.is_none() || version == versions::earlier::version(block);
         let origin = Arc::new(BlockOrigin { block: Arc::clone(remote), object, page, skips_peers });
         Ok(self.content.read(&(origin as _), range, intent))
     }

@@ -3,12 +3,13 @@
 //! After a rollback or a restore, a NameNode gives the same ids and generation stamps to other bytes. So the version in a block's name
 //! includes its *digest*: the MD5 of its checksums, which a DataNode computes. The node remembers it until a NameNode restarts.
 
+pub(crate) mod earlier;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fabric_content::{Object, OriginError};
 use hdfs_bridge::locations::Served;
 use hdfs_bridge::proto::Block;
-use md5::{Digest as _, Md5};
 use naming::space::{Version, hdfs_chunk};
 use naming::{Digest, Name};
 use node_budget::limit;
@@ -16,7 +17,6 @@ use quick_cache::sync::Cache;
 
 use crate::HdfsPart;
 use crate::login::Credentials;
-use crate::reading::Loaded;
 
 /// Maximum number of remembered versions. A forgotten one costs a request to a DataNode.
 const MAX_VERSIONS: usize = 200_000;
@@ -57,11 +57,6 @@ impl Versions {
     }
 }
 
-/// Returns the version that releases up to 0.4.0 gave a block. Their nodes may have other bytes under it.
-pub(crate) fn legacy(block: &Block) -> Version {
-    Version(block.generation)
-}
-
 impl HdfsPart {
     /// Returns the version under which this node caches a block.
     pub(crate) async fn version(
@@ -73,8 +68,8 @@ impl HdfsPart {
         let key = self.versions.key(block);
         let find = async {
             let digest = self.data_nodes.digest(served, credentials).await?;
-            if self.legacy_digest(block).await.is_some_and(|cached| cached[..] == digest) {
-                return Ok(legacy(block));
+            if earlier::is_cached(self, block, &digest).await {
+                return Ok(earlier::version(block));
             }
             let mixed = Digest::of(&[&block.generation.to_be_bytes(), &digest[..]].concat());
             Ok(Version(mixed.as_bytes().first_chunk().map_or(0, |first| u64::from_le_bytes(*first))))
@@ -82,23 +77,9 @@ impl HdfsPart {
         self.versions.known.get_or_insert_async(&key, Box::pin(find)).await
     }
 
-    /// Returns the digest of a block that an earlier release has cached here, if all of it is still there.
-    async fn legacy_digest(&self, block: &Block) -> Option<[u8; 16]> {
-        let object = self.object(block, legacy(block))?;
-        let mut digest = Md5::new();
-        let mut position = 0;
-        while position < object.length {
-            let fragment = self.content.objects().find(&object, position).await?;
-            let loaded = Loaded::of(fragment, object.length).filter(|loaded| loaded.start == position)?;
-            digest.update(&loaded.checksums.values);
-            position = loaded.range().end;
-        }
-        Some(digest.finalize().into())
-    }
-
     /// Returns the name that all versions of a block begin with. `None` if it is too long for the fabric.
     pub(crate) fn unversioned_name(&self, block: &Block) -> Option<Name> {
-        Some(self.object(block, legacy(block))?.name.as_name().parent()?.to_name())
+        Some(self.object(block, Version(0))?.name.as_name().parent()?.to_name())
     }
 
     /// Returns `None` if the block's name is too long for the fabric.

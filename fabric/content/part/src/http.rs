@@ -11,42 +11,56 @@
 //! | `password` | withholds a client's password until the origin asks for one |
 //! | `page` | rewrites the links of a page while it is served |
 //! | `hub` | learns which models are public, and finds them in an outage |
-//! | `get` | `GET` and `HEAD`: a hit or a miss |
+//! | `registry` | stands in for the login of a registry during an outage |
+//! | `relay` | requests that bypass the cache, such as writes |
+//! | `get` | `GET` and `HEAD`: the phases of a hit and of a miss. Start here |
 //! | `body` | the front end of the read engine |
-//! | `cache` | the state that all requests share, with the cache lock and the downloads that have begun |
+//! | `cache` | the state that all requests share, with the cache lock |
+//! | `access` | gives the permission to read cached bytes, and applies what responses prove |
+//! | `public_check` | asks a registry whether an image is public |
+//! | `locator` | finds the cached bytes of a request |
+//! | `earlier` | opens what earlier releases have stored |
 //! | `upstream` | sends a request to the origin, or to a peer over TCP or QUIC |
+//! | `delivery` | counts the bytes that a client gets |
+//! | `slices` | the parts of a body that single nodes send |
 //! | `request` | a client's request |
-//! | `caller` | the sender of a request: a client, this node, or a peer |
+//! | `caller` | the sender of a request: a client, this node, background work, or a peer |
 //! | `retry_policy` | whether the requests for one client are retried and hedged |
-//! | `sites` | the origins, with their recent permissions and their counters |
-//! | `origin` | the client of an origin |
+//! | `origins` | the origins, with their counters |
+//! | `origin_client` | the client of an origin |
 //! | `records` | cached responses without their bodies |
 //! | `message` | responses and errors |
 //! | `members` | the other nodes, as the directory lists them |
 //! | `clock` | the time of day |
-//! | `file_version` | the version of a file in the names of earlier releases |
 
+mod access;
 mod body;
 mod cache;
 mod caller;
 pub(crate) mod clock;
 mod commands;
-pub(crate) mod file_version;
+mod delivery;
+mod earlier;
 mod get;
 mod hub;
+mod locator;
 mod members;
 pub(crate) mod message;
-pub(crate) mod origin;
+pub(crate) mod origin_client;
+pub(crate) mod origins;
 mod outside;
 mod page;
 mod password;
 pub(crate) mod peers;
+mod public_check;
 mod records;
+mod registry;
+mod relay;
 mod request;
 mod retry_policy;
 #[cfg(test)]
 pub(crate) mod simulation;
-pub(crate) mod sites;
+mod slices;
 mod upstream;
 
 use std::sync::Arc;
@@ -60,6 +74,7 @@ use fabric_content::pool::Placement;
 use fabric_content::read::{EXTENT_BYTES, SEEK_BYTES};
 use fabric_web::hub::Resource;
 use fabric_web::outcome::CACHE_STATUS;
+use fabric_web::registry::describe_blob;
 use fabric_web::{Outcome, Reason, cookies, decision, seek};
 use futures_util::FutureExt as _;
 use node_budget::{Lane, limit};
@@ -73,16 +88,15 @@ use cache::Cache;
 pub(crate) use caller::Caller;
 use caller::Role;
 pub(crate) use commands::CachedEntry;
-use get::serve::{self, Served};
+use message::answer::CacheResponse;
 use message::fetched::{PeerFacts, PeerResponse};
 use message::spelling;
 pub(crate) use message::spelling::Spelling;
+use origins::HttpOrigins;
 pub(crate) use outside::Outside;
 pub(crate) use records::RECORD_BYTES;
 use records::Records;
-pub(crate) use records::purges::PurgeTiming;
 pub(crate) use request::ClientRequest;
-use sites::Sites;
 use upstream::Forwarder;
 pub(crate) use upstream::tunnel::WEB;
 
@@ -93,7 +107,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP cache of this node.
 pub(crate) struct Web {
-    pub(crate) sites: Arc<Sites>,
+    pub(crate) origins: Arc<HttpOrigins>,
     /// Limits the bytes that other nodes get, also those of folders and HDFS.
     pub(crate) peer_limiter: Arc<Limiter>,
     /// Counts the transfers that an upgrade would cut. Each upload between nodes and each intercepted request holds a reference.
@@ -108,21 +122,21 @@ impl Web {
     pub(crate) fn new(content: Content, outside: Outside, config: &crate::Config) -> Arc<Self> {
         let Outside { store, members, tunnel, dialer, purges, clock } = outside;
         let noted = Descriptions(Arc::clone(&store));
-        let sites =
-            Arc::new(Sites::new(Arc::clone(&members), dialer, noted, content.budget().clone(), clock));
+        let origins =
+            Arc::new(HttpOrigins::new(Arc::clone(&members), dialer, noted, content.budget().clone(), clock));
         let records = Arc::new(Records::new(Arc::clone(&store), clock));
         let upstream = Forwarder {
             content: content.clone(),
             members,
             tunnel,
             purges: Arc::clone(&purges),
-            sites: Arc::clone(&sites),
+            origins: Arc::clone(&origins),
             records: Arc::clone(&records),
         };
         let page_decoders = page::decoder_lane(content.budget());
-        let cache = Arc::new(Cache::new(content, store, Arc::clone(&sites), records, upstream, config));
+        let cache = Arc::new(Cache::new(content, store, Arc::clone(&origins), records, upstream, config));
         Arc::new(Self {
-            sites,
+            origins,
             peer_limiter: Arc::default(),
             purges,
             fragile: Arc::default(),
@@ -184,7 +198,7 @@ impl Web {
 
     /// Answers a request of a client or of another node.
     async fn answer_with_facts(&self, request: ClientRequest, body: Body) -> PeerResponse {
-        if password::is_withheld(&self.sites, &request) {
+        if password::is_withheld(&self.origins, &request) {
             let answer = |request, body| Box::pin(self.answer_once(request, body));
             return Box::pin(password::send_when_asked(&self.cache, request, body, answer)).await;
         }
@@ -196,7 +210,7 @@ impl Web {
         if body.is_end_stream() {
             request.http.headers.remove(header::EXPECT);
         }
-        let passes_peer = request.caller.is_peer() || request.site.server.is_none();
+        let passes_peer = request.caller.peer().is_some() || !request.origin.is_own();
         let _upload = (passes_peer && !request.http.method.is_safe()).then(|| Arc::clone(&self.fragile));
         let rewrite = page::Rewrite::prepare(&mut request);
         request.placement = self.placement(&request);
@@ -211,28 +225,36 @@ impl Web {
 
     /// Answers a request with the origin's bytes, and reports its [`Outcome`].
     async fn respond(&self, request: &Arc<ClientRequest>, body: Body) -> PeerResponse {
-        if request.caller.role() == Role::Relay {
-            let relayed = Box::pin(self.cache.upstream.relay(request, body)).await;
+        let cache = &self.cache;
+        if request.caller.has_role(Role::Relay) {
+            let relayed = Box::pin(relay::relay(cache, request, body)).await;
             let response = relayed.map_or_else(|error| error.into_response(), |fetched| fetched.response);
-            return request.for_peer(response, PeerFacts::default());
+            return with_facts(request, response, PeerFacts::default());
         }
         let bypass =
             if body.is_end_stream() { decision::bypass(&request.http) } else { Some((Reason::Method, None)) };
-        let (answered, culprit) = match bypass {
-            Some((reason, culprit)) => {
-                (Box::pin(serve::bypass(&self.cache, request, reason, body)).await, culprit)
+        let answer = if let Some((reason, _)) = bypass {
+            if reason == Reason::VendorHeader {
+                Box::pin(earlier::remove_decrypted(&*cache.store, &cache.records, request)).await;
             }
-            None => match Resource::of(&request.http) {
-                Some(resource) => (Box::pin(hub::answer(&self.cache, request, resource)).await, None),
-                None => (get::answer(&self.cache, request).await, None),
-            },
+            Box::pin(relay::relay(cache, request, body))
+                .await
+                .map(|fetched| delivery::bypass(request, fetched, reason))
+        } else if let Some(resource) = Resource::of(&request.http) {
+            Box::pin(hub::answer(cache, request, resource)).await
+        } else if request.http.rules.is_registry {
+            Box::pin(registry::answer(cache, request)).await
+        } else {
+            get::answer(cache, request).await
         };
-        let Served { outcome, mut response, facts } = answered
-            .unwrap_or_else(|error| Served::new(Outcome::Bypass(error.reason()), error.into_response()));
+        let CacheResponse { outcome, mut response, facts } = answer.unwrap_or_else(|error| {
+            CacheResponse::new(Outcome::Bypass(error.reason()), error.into_response())
+        });
         if let Outcome::Stale(reason) = outcome {
-            request.site.note_stale(reason);
+            request.origin.note_stale(reason);
         }
-        get::describe_blob(request, &mut response);
+        describe_blob(&request.http, response.status(), response.headers_mut());
+        let culprit = bypass.and_then(|(_, culprit)| culprit);
         response.headers_mut().append(CACHE_STATUS, outcome.cache_status(culprit.as_ref()));
         response.extensions_mut().insert(outcome);
         if matches!(outcome, Outcome::Miss(_) | Outcome::Partial | Outcome::Bypass(_))
@@ -240,15 +262,23 @@ impl Web {
         {
             response.extensions_mut().insert(OnDemand(SEEK_BYTES));
         }
-        if !request.caller.is_peer() {
+        if request.caller.is_local_reader() {
             if response.headers().contains_key(header::SET_COOKIE)
-                && self.sites.are_several()
+                && self.origins.are_several()
                 && !request.has_host_of_origin()
             {
-                cookies::mark(&request.site.identity, response.headers_mut());
+                cookies::mark(&request.origin.identity, response.headers_mut());
             }
             spelling::restore(&mut response).await;
         }
-        request.for_peer(response, facts)
+        with_facts(request, response, facts)
     }
+}
+
+/// Adds the facts about a request to those about its response.
+fn with_facts(request: &ClientRequest, response: Response, mut facts: PeerFacts) -> PeerResponse {
+    // A node without the origin has its pages rewritten by its peer.
+    facts.may_be_rewritten |= !request.origin.is_own();
+    facts.is_answered = request.retry_policy.is_answered();
+    PeerResponse { response, facts }
 }

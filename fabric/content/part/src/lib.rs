@@ -241,11 +241,11 @@ impl ContentPart {
 
     /// Serves the origins and addresses of a configuration, at the start and after a reload.
     fn apply(&self, config: &Config, own: OwnOrigins, bound: Bound) {
-        self.web.sites.set(config.origins.iter().filter_map(|(name, place)| match place {
+        self.web.origins.set(config.origins.iter().filter_map(|(name, place)| match place {
             Place::Web(web) => Some((name, &**web)),
             Place::Folder(_) => None,
         }));
-        self.web.sites.set_registries(config.registries.iter());
+        self.web.origins.set_registries(config.registries.iter());
         self.files.set_own(own);
         *self.origin_digests.lock() = report::origin_digests(config);
         self.pools.configure(config);
@@ -399,7 +399,7 @@ impl Part for ContentPart {
     fn faults(&self) -> Vec<String> {
         status::disk::faults(&self.store.status())
             .chain(self.files.own().values().filter_map(|own| own.fault.borrow().clone()))
-            .chain(self.web.sites.faults())
+            .chain(self.web.origins.faults())
             .chain(self.dispatcher.jobs.faults())
             .chain(self.interests_fault.get().cloned())
             .collect()
@@ -417,7 +417,7 @@ impl Part for ContentPart {
         let store = self.store.status();
         [
             self.transport_notes(),
-            self.web.sites.notes(),
+            self.web.origins.notes(),
             Vec::from_iter(status::disk::loading(&store).chain(status::disk::note(&store))),
         ]
         .concat()

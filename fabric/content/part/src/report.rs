@@ -15,12 +15,12 @@ impl ContentPart {
         let folders = self.content.fetched_bytes("files");
         let mut traffic = Traffic {
             requests: self.frontend.folder_requests.get(),
-            served_bytes: self.web.sites.responses.served_bytes(),
+            served_bytes: self.web.origins.responses.served_bytes(),
             peer_bytes: folders.nodes + self.content.streamed_bytes(),
             origin_bytes: folders.origin,
             ..Traffic::default()
         };
-        self.web.sites.add_to(&mut traffic);
+        self.web.origins.add_to(&mut traffic);
         traffic
     }
 

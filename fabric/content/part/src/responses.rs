@@ -12,7 +12,7 @@ use node_part::ending::Endings;
 use node_part::metrics::{Histogram, Metrics};
 use parking_lot::RwLock;
 
-use crate::http::origin::recent::Recent;
+use crate::http::origin_client::recent::Recent;
 
 /// An origin is named in the status after so many failed requests in a row. Hits between them do not count.
 const MAX_FAILURES: u32 = 3;

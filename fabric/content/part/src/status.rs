@@ -122,7 +122,7 @@ impl ContentPart {
             has_tls,
             origins: self.files.own().into_keys().collect(),
             counters: self.content.counters(),
-            received_bytes: self.web.sites.received(),
+            received_bytes: self.web.origins.received(),
             quic_fallbacks: self.quic_fallbacks(),
             tcp_error: self.tcp_error(),
             store: self.store.status(),
@@ -207,13 +207,13 @@ impl ContentPart {
             metrics.counter(&format!("smartswitch_content_{name}_total"), help, &[], value);
         }
         let help = "Bytes that HTTP origins sent to this node, headers included.";
-        metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.sites.received());
+        metrics.counter("smartswitch_content_received_bytes_total", help, &[], self.web.origins.received());
         disk::collect(&self.store.status(), metrics);
         // A series must be at 0 before its first request, or a rate would miss that request.
         for origin in self.files.own().keys().map(String::as_str).chain([""]) {
-            self.web.sites.responses.entry(origin);
+            self.web.origins.responses.entry(origin);
         }
-        self.web.sites.collect(metrics);
+        self.web.origins.collect(metrics);
         self.fills().for_each(|fill| fill.collect(metrics));
     }
 

@@ -2,32 +2,29 @@
 //!
 //! 1. [`bypass`]: may the request use the cache at all?
 //! 2. [`select`]: which bytes of which record does it want?
-//! 3. [`plan`]: is that a hit, a miss, or to be revalidated?
-//! 4. [`judge`]: what does the origin's response to the revalidation mean? If there is none: [`may_serve_stale`].
+//! 3. [`is_usable`]: are enough of them cached? If so, and there is no [proof](crate::proof) for a hit, [`probe`] begins a revalidation.
+//! 4. [`judge`]: what does the origin's response to the revalidation mean for this request?
 //! 5. [`admit`]: may a new response be cached?
 //!
-//! [`is_public`] and [`revokes`] read each response of the origin for later outages.
+//! [`evidence::learn`](crate::evidence::learn) says what each response means for later requests.
 
-mod evidence;
 #[cfg(test)]
 mod model;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fabric_content::chunk::CHUNK_LEN;
-use headers::{Date, HeaderMapExt as _};
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
 
 use crate::body::{self, Body, Part, Validator};
-use crate::fields::{self, MUST_REVALIDATE, directive, has_directive};
+use crate::fields::{self, has_directive};
 use crate::range::{self, Wanted};
-use crate::{Freshness, Reason, Record, Request, folder, head, hub, immutable, name, seek, vendor};
-pub use evidence::{is_denial, is_public, is_refusal, may_end_public, offered_version, revokes};
+use crate::{Freshness, Reason, Record, Request, name, seek, vendor};
 
 /// Maximum length of a cacheable body that each waiter may fetch for itself, after the first reader got another one.
 pub const MAX_UNSHARED_BYTES: u64 = 8 * CHUNK_LEN;
@@ -67,21 +64,12 @@ pub struct Cached {
     pub confirmed: Option<Duration>,
     /// The freshness that the record has left.
     pub freshness: Option<Freshness>,
-    /// Whether the origin has allowed this client the same version within `remember_s`, or another file of the same [scope](crate::permit::scope).
-    pub is_permitted: bool,
-}
-
-/// The first step for a request that has a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plan {
-    /// Serve it without the origin.
-    Hit,
-    /// Serve it without waiting for the origin, and revalidate it in the background for an anonymous client.
-    HitAndRefresh,
-    /// Send this probe to the origin, and [`judge`] the response.
-    Revalidate(Probe),
-    /// Fetch it from a peer or the origin, and [`admit`] the response.
-    Miss,
+    /// Whether the origin has allowed this client the same version within `remember_s`.
+    pub has_permit: bool,
+    /// Whether the origin has allowed this client another file of the same [scope](crate::permit::scope) within `remember_s`.
+    pub has_scope: bool,
+    /// Whether the record comes from another URL with the same digest, and is not stored for this one.
+    pub is_borrowed: bool,
 }
 
 /// A form of the client's request whose response shows whether this client gets the cached version.
@@ -154,10 +142,10 @@ pub fn select(request: &Request, record: &Arc<Record>) -> Option<Selection> {
     }
 }
 
-/// Returns the first step for a request.
-pub fn plan(request: &Request, cached: &Cached) -> Plan {
+/// Whether the cached bytes are worth a revalidation. Otherwise the request is a miss.
+pub fn is_usable(request: &Request, cached: &Cached) -> bool {
     let record = &cached.selection.record;
-    let is_usable = match cached.coverage {
+    match cached.coverage {
         Coverage::Complete => true,
         Coverage::Nothing => false,
         _ if record.body.validator == Validator::Weak => false,
@@ -167,21 +155,7 @@ pub fn plan(request: &Request, cached: &Cached) -> Plan {
         Coverage::Start => !request.fixes_range() || cached.selection.may_be_seek(),
         // A signed range cannot skip cached bytes that follow a gap.
         Coverage::Later => !request.fixes_range(),
-    };
-    if !is_usable {
-        return Plan::Miss;
     }
-    if is_self_contained(request, cached) {
-        if is_fresh(request, cached) {
-            // An epoch reads each file of a data set once, so each hit would cost a revalidation.
-            let is_due = cached.freshness.is_some_and(Freshness::is_due) && !immutable::is_declared(request);
-            return if is_due { Plan::HitAndRefresh } else { Plan::Hit };
-        }
-        if cached.is_permitted {
-            return Plan::Hit;
-        }
-    }
-    Plan::Revalidate(probe(request, &cached.selection))
 }
 
 /// Returns the first probe of a revalidation.
@@ -199,17 +173,6 @@ pub fn probe(request: &Request, Selection { record, is_range, .. }: &Selection) 
     } else {
         Probe::Conditional
     }
-}
-
-/// Whether a peer gets a body *by name*: without a revalidation at this node, because the peer authorizes its client.
-///
-/// `was_granted` tells whether the same credentials have begun to download this version here.
-pub fn may_serve_by_name(request: &Request, record: &Record, was_granted: bool, now: SystemTime) -> bool {
-    let may_have_body = request.method == Method::GET
-        && record.body.validator != Validator::Weak
-        && (record.is_public || request.rules.trust_peers || was_granted);
-    // Only the client's own node knows its permission for a folder.
-    may_have_body || folder::is_confirmed(request, record, now)
 }
 
 /// Whether the requests that have waited for this response, and cannot use it, go to the origin at once. Otherwise they coalesce again.
@@ -334,80 +297,19 @@ pub fn judge(
     }
 }
 
+/// Whether a status says that the client may not read a URL, or that its content is gone.
+pub fn is_refusal(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 401..=404 | 410 | 451)
+}
+
+/// Whether a status is about the client's credentials, and says nothing about the file. S3 answers an expired token with 400.
+pub fn is_denial(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400..=403)
+}
+
 /// Whether a status says that the origin is failing or limits its rate. Cloudflare reports a failing origin with 520 to 530.
 pub fn is_unavailable(status: StatusCode) -> bool {
     matches!(status.as_u16(), 429 | 500 | 502..=504 | 520..=530)
-}
-
-/// Whether a request gets the cached response while the origin is unavailable.
-pub fn may_serve_stale(request: &Request, cached: &Cached, now: SystemTime) -> bool {
-    let record = &cached.selection.record;
-    let says = |directives: &[&str]| has_directive(&record.headers, directives);
-    // `must-revalidate` applies only to an expired response. npm sends it with a lifetime of a year.
-    let is_expired = || {
-        let date = record.headers.typed_get::<Date>();
-        cached.freshness.is_none()
-            && date.is_none_or(|date| now >= SystemTime::from(date) + record.lifetime())
-    };
-    if !is_self_contained(request, cached) || says(&["no-cache"]) || says(&MUST_REVALIDATE) && is_expired() {
-        return false;
-    }
-    let is_allowed = || {
-        request.rules.stale_if_error || immutable::is_immutable(request) || origin_allows_stale(cached, now)
-    };
-    is_public_for(request, record) && is_allowed()
-        || !request.is_anonymous() && cached.confirmed.is_some_and(|age| age < request.rules.grace)
-}
-
-/// Whether a response is still within its lifetime, or within the further time that its `stale-if-error` states.
-fn origin_allows_stale(cached: &Cached, now: SystemTime) -> bool {
-    let headers = &cached.selection.record.headers;
-    let age_by_date = || {
-        let date = SystemTime::from(headers.typed_get::<Date>()?);
-        Some(now.duration_since(date).unwrap_or_default() + fields::age(headers))
-    };
-    let max_age = fields::lifetime(headers).unwrap_or_default() + fields::stale_if_error(headers);
-    cached.freshness.map(Freshness::age).or_else(age_by_date).is_some_and(|age| age < max_age)
-}
-
-/// Whether a record is public, and is what the origin would give this client too.
-fn is_public_for(request: &Request, record: &Record) -> bool {
-    let says = |directive| has_directive(&record.headers, &[directive]);
-    // Clients of registries and hubs send a token for public content too.
-    record.is_public
-        && !says("private")
-        && (request.is_anonymous()
-            || request.rules.is_registry
-            || request.rules.is_hub && hub::holds_for_all(record)
-            || says("public"))
-}
-
-/// Whether the lifetime of public content spares a request the revalidation.
-fn is_fresh(request: &Request, cached: &Cached) -> bool {
-    let record = &cached.selection.record;
-    let Some(freshness) = cached.freshness else { return false };
-    let reloads = has_directive(&request.headers, &["no-cache"])
-        || request.headers.contains_key(header::PRAGMA)
-        || directive(&request.headers, "max-age")
-            .is_some_and(|limit| freshness.age() >= limit && !has_directive(&record.headers, &["immutable"]));
-    // Maven 3.8 sends `no-cache` with each request.
-    (!reloads || record.status != StatusCode::NOT_FOUND && immutable::is_immutable(request))
-        && freshness.holds_for(request, record)
-        && is_public_for(request, record)
-        && may_have_lifetime(request)
-}
-
-/// Whether the lifetime of a public response can make a request a hit, here or at a peer.
-pub fn may_have_lifetime(request: &Request) -> bool {
-    request.rules.honor_max_age && !request.is_tag() && !request.is_signed()
-}
-
-/// Whether the cache can answer a request without the origin's bytes or headers, and without its verdict on a condition.
-fn is_self_contained(request: &Request, cached: &Cached) -> bool {
-    let record = &cached.selection.record;
-    cached.coverage == Coverage::Complete
-        && !head::lacks_headers(request, record.status, &record.headers)
-        && !request.headers.contains_key(header::IF_UNMODIFIED_SINCE)
 }
 
 /// Returns how the response to a client's own request is cached. `known` is the client's variant so far.
@@ -467,7 +369,7 @@ pub fn admit(
 }
 
 /// Whether a response is a 404, or a redirect within the node without a signature. Clients of hubs need both during an outage.
-fn is_lasting(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
+pub(crate) fn is_lasting(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
     let location = response.get(header::LOCATION).and_then(|location| location.to_str().ok());
     let is_here = |location: &str| {
         let path = location.trim_prefix(&request.node);
@@ -479,7 +381,7 @@ fn is_lasting(request: &Request, status: StatusCode, response: &HeaderMap) -> bo
 }
 
 /// Returns the record of a response without a strong validator, still without its bytes.
-fn index(request: &Request, status: StatusCode, response: &HeaderMap) -> Result<Record, Reason> {
+pub(crate) fn index(request: &Request, status: StatusCode, response: &HeaderMap) -> Result<Record, Reason> {
     body::check_storable(response)?;
     let mut response = response.clone();
     if status != StatusCode::OK {
@@ -491,6 +393,11 @@ fn index(request: &Request, status: StatusCode, response: &HeaderMap) -> Result<
 }
 
 impl Selection {
+    /// Selects only the headers of a record.
+    pub fn without_bytes(record: Arc<Record>) -> Self {
+        Self { record, range: 0..0, is_range: false }
+    }
+
     /// Returns the status of the response.
     pub fn status(&self) -> StatusCode {
         if self.is_range { StatusCode::PARTIAL_CONTENT } else { self.record.status }

@@ -27,13 +27,12 @@ pub struct Freshness {
     #[prost(uint64, tag = "3")]
     ttl_ms: u64,
     /// The further time for which an immutable URL is a hit, or for which `stale-if-error` holds.
-    /// Versions up to 0.4.0 ignore it.
     #[prost(uint64, tag = "4")]
     stale_ms: u64,
     /// The time since a node last had a response of the origin.
     #[prost(uint64, tag = "5")]
     unconfirmed_ms: u64,
-    /// Whether `ignore_no_store` may have removed a `Cache-Control` that forbids this lifetime. Versions up to 0.7.0 do not set it.
+    /// Whether `ignore_no_store` may have removed a `Cache-Control` that forbids this lifetime.
     #[prost(bool, tag = "6")]
     needs_ignore_no_store: bool,
 }
@@ -78,12 +77,7 @@ impl Freshness {
         } else {
             request.rules.immutable_lifetime
         };
-        // Versions up to 0.7.0 accept any TTL of a peer, even if they do not declare the file themselves.
-        let ttl = if stated.is_none() && immutable::is_declared(request) {
-            Duration::ZERO
-        } else {
-            left.min(MAX_TTL).min(lifetime)
-        };
+        let ttl = left.min(MAX_TTL).min(lifetime);
         let freshness = Self {
             at_ms: millis(sent),
             age_ms: age.as_millis() as u64,
@@ -236,14 +230,6 @@ mod tests {
         record.status = StatusCode::NOT_FOUND;
         let response = headers(&[("cache-control", "max-age=60, stale-if-error=9000")]);
         assert_eq!(Freshness::of(&request, &record, &response, time(0)).unwrap().lifetime_ms(), 60_000);
-    }
-
-    #[test]
-    fn a_declared_file_gets_no_ttl_that_an_older_peer_would_accept() {
-        let mut request = package("/sets/1.jpg", WEEK_S);
-        Arc::make_mut(&mut request.rules).immutable_paths = vec!["/sets/*".into()];
-        let left = freshness(&request, "public").unwrap();
-        assert_eq!((left.ttl_ms, left.stale_ms), (0, WEEK_S * 1000));
     }
 
     #[test]

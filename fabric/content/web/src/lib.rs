@@ -1,23 +1,26 @@
 //! The decisions of the cache for HTTP origins, without I/O. `content-part` carries them out.
 //!
 //! ```text
-//!  request ─► bypass? ─► select a record ─► plan ─► hit
-//!                                            ├────► revalidate ─► judge ─► revalidated, partial hit, stale, or a miss
-//!                                            └────► miss ───────► admit ─► cached while it passes, or a bypass with a reason
+//!  request ─► bypass? ─► select a record ─► proof ─► hit
+//!                                             ├────► revalidate ─► judge ─► revalidated, partial hit, stale, or a miss
+//!                                             └────► miss ───────► admit ─► cached while it passes, or a bypass with a reason
 //! ```
 //!
 //! | module | contents |
 //! |---|---|
 //! | [`decision`] | the steps above. Start here |
-//! | [`outcome`] | their result, as `Cache-Status`, the log and the metrics show it |
+//! | [`proof`] | each reason to answer without the origin |
+//! | [`evidence`] | what a response proves about a record, and about the permission of its reader |
+//! | [`outcome`] | the result of a request, as `Cache-Status`, the log and the metrics show it |
 //! | [`request`] | a request, as the decisions see it |
 //! | [`body`] | which bytes of which body a response has |
 //! | [`sharing`] | which clients may share a body |
 //! | [`freshness`], [`immutable`] | how long public content needs no revalidation |
-//! | [`permit`], [`folder`] | which requests share a remembered permission, and the folders that one permission covers |
+//! | [`permit`], [`folder`] | the remembered permissions, and the folders that one permission covers |
 //! | [`credentials`], [`cookies`] | which logins and cookies of a client an origin gets |
 //! | [`record`] | a cached response without its body, and its stored format |
-//! | [`mod@write`] | the URLs that a write invalidates |
+//! | [`mod@write`], [`purge`] | the URLs that a write invalidates, and the responses that a purge has overtaken |
+//! | [`rate_limit`] | the responses with which an origin limits the rate of requests |
 //! | [`seek`] | ranges that a client may leave early |
 //! | [`vendor`], [`region`] | the headers of S3, Azure and Google Cloud Storage, and buckets in other regions |
 //! | [`registry`] | the login and the manifests of OCI registries |
@@ -38,6 +41,7 @@ pub mod collection;
 pub mod cookies;
 pub mod credentials;
 pub mod decision;
+pub mod evidence;
 pub mod fields;
 pub mod folder;
 pub mod freshness;
@@ -54,8 +58,11 @@ pub mod outcome;
 pub mod page;
 pub mod permit;
 pub mod place;
+pub mod proof;
 pub mod protocol;
+pub mod purge;
 pub mod range;
+pub mod rate_limit;
 pub mod record;
 pub mod region;
 pub mod registry;

@@ -1,4 +1,7 @@
-//! Which requests of one client share a permission of the origin. It needs `remember_s`.
+//! Which requests of one client share a permission of the origin, and the tables that remember such permissions.
+
+mod downloads;
+mod table;
 
 use std::time::{Duration, SystemTime};
 
@@ -8,6 +11,8 @@ use naming::Digest;
 use crate::decision::Selection;
 use crate::fields::{self, directive, has_directive};
 use crate::{Record, Request, Sha256, folder, outcome, vendor};
+pub use downloads::Downloads;
+pub use table::{Permit, Permits, Reader, Stamp};
 
 /// The initial size in bytes of the buffer in which a request is hashed.
 const USUAL_REQUEST_BYTES: usize = 1024;
@@ -54,7 +59,7 @@ pub fn scope(request: &Request, connection: Option<u64>) -> Option<Digest> {
 }
 
 /// Returns the classes of its [scope] that a reader may read, after the origin has confirmed a record with this response.
-pub fn proven_classes(
+pub(crate) fn proven_classes(
     request: &Request,
     record: &Record,
     status: StatusCode,

@@ -3,6 +3,8 @@
 //! A URL has one record for each variant. Each is a chunk of its own in the store: `URL/32=record/v=TIME`. So it survives a restart, and
 //! the directory tells which nodes have read the URL.
 
+mod earlier;
+pub mod missed;
 mod stored;
 
 use std::ops::Range;
@@ -20,7 +22,7 @@ use crate::body::{Body, Part, Validator, settled_time};
 use crate::fields::{self, accepts, bare_tag, only, words};
 use crate::folder::Confirmations;
 use crate::links::Base;
-use crate::sharing::{self, Audience, Form};
+use crate::sharing::{self, Audience};
 use crate::{Freshness, Reason, Request, Sha256, vendor};
 pub use stored::{DecodeError, FORMAT};
 
@@ -77,8 +79,7 @@ pub struct Record {
     accepted: Option<HeaderValue>,
     /// The secondary cache key.
     variant: Vec<u8>,
-    /// The address to which the links in the headers lead, for an index. Up to version 0.4.0 a page with links had none, and up to
-    /// version 0.3.0 no index had one.
+    /// The address to which the links in the headers lead, for an index. An index of an [`earlier`] release may have none.
     base: Option<Base>,
 }
 
@@ -123,7 +124,7 @@ impl Record {
             return Err(Reason::LargeHeaders);
         }
         let is_index = body.validator == Validator::Weak;
-        let variant = sharing::variant(request, &body.validator, audience, response, Form::Original);
+        let variant = sharing::variant(request, &body.validator, audience, response, None);
         let name = object(&request.key, &body, audience, &variant, &[])?.name;
         let accepted = body.encoding.as_ref().and(request.headers.get(header::ACCEPT_ENCODING));
         let accepted = accepted.map(copy).transpose()?;
@@ -201,29 +202,17 @@ impl Record {
                 || words(&request.headers, header::ACCEPT).all(|word| word == "*/*")
                 || accepts(&request.headers, header::ACCEPT, kind)
         };
-        let has_form = |form| {
-            sharing::variant(request, &self.body.validator, self.audience, &self.headers, form)
-                == self.variant
-        };
-        let has_variant = if self.is_bound_to_address() {
-            request.is_index() && !request.resembles_page() && has_form(Form::RewrittenLinks)
-        } else {
-            has_form(Form::Original) || request.is_page() && has_form(Form::HiddenKeys)
-        };
+        let has_variant = self.has_variant(request, None) && !self.is_bound_to_address()
+            || self.is_earlier_page_for(request);
         has_variant
             && self.has_audience(request, &self.headers)
             && self.body.encoding.as_ref().is_none_or(is_decodable)
             && self.headers.get(header::CONTENT_TYPE).is_none_or(is_acceptable)
     }
 
-    /// Whether this is a page that an earlier release has stored with its links rewritten.
-    pub fn is_rewritten(&self, request: &Request) -> bool {
-        self.is_bound_to_address() && request.has_links()
-    }
-
-    /// Whether an earlier release has stored this index for the clients of one address of the node.
-    fn is_bound_to_address(&self) -> bool {
-        self.body.validator == Validator::Weak && self.base.is_none()
+    /// Whether a request has this record's secondary cache key. `form` is as for [`sharing::variant`].
+    fn has_variant(&self, request: &Request, form: Option<String>) -> bool {
+        sharing::variant(request, &self.body.validator, self.audience, &self.headers, form) == self.variant
     }
 
     /// Whether `response` and the origin's present rules still allow this record's audience.
@@ -415,8 +404,6 @@ impl Record {
         };
         let stays = |name: &HeaderName| {
             !(name == header::AGE
-                // A peer of version 0.7.0 or earlier may have copied this header from a 304.
-                || name == "x-ms-error-code" && self.status == StatusCode::OK
                 || fresh.contains_key(name) && is_renewed(name)
                 || range.is_some() && begins_with(name, &CHECKSUMS))
         };
@@ -544,8 +531,8 @@ pub(crate) mod tests {
             let fresh = headers(&[(name, "304"), metadata]);
             assert_eq!(record(&request, &[metadata]).response(None, &fresh), expected, "{name}");
         }
-        let from_older_peer = record(&request, &[metadata, ("x-ms-error-code", "ConditionNotMet")]);
-        assert_eq!(from_older_peer.response(None, &HeaderMap::new()), expected);
+        let stored = record(&request, &[metadata, ("x-ms-error-code", "ConditionNotMet")]).encode();
+        assert_eq!(Record::decode(&stored).unwrap().response(None, &HeaderMap::new()), expected);
     }
 
     #[test]
@@ -634,10 +621,16 @@ pub(crate) mod tests {
     }
 
     /// Returns a page as version 0.4.0 stored it.
-    fn former_page(request: &Request, form: Form) -> Record {
+    fn former_page(request: &Request, form: fn(&Request) -> String) -> Record {
         let mut record = Record::clone(&index(request, &[]));
-        record.variant = sharing::variant(request, &Validator::Weak, record.audience, &record.headers, form);
-        if form == Form::RewrittenLinks {
+        record.variant = sharing::variant(
+            request,
+            &Validator::Weak,
+            record.audience,
+            &record.headers,
+            Some(form(request)),
+        );
+        if request.has_links() {
             record.base = None;
         }
         record
@@ -646,7 +639,7 @@ pub(crate) mod tests {
     #[test]
     fn the_pages_of_earlier_releases_still_serve() {
         let page = request("packages", "/a/", &[]);
-        let former = former_page(&page, Form::RewrittenLinks);
+        let former = former_page(&page, earlier::rewritten_form);
         assert!(former.is_variant_for(&page) && former.is_rewritten(&page));
         assert!(!former.is_variant_for(&Request { node: "http://other".into(), ..page.clone() }));
         assert!(index(&page, &[]).replaces(&former, &page));
@@ -655,7 +648,7 @@ pub(crate) mod tests {
         let selection = decision::select(&page, &Arc::new(stored)).unwrap();
         assert_eq!(decision::probe(&page, &selection), Probe::Conditional, "it is not fetched again");
         let listing = request("huggingface", "/api/models/a/b/tree/main", &[]);
-        assert!(former_page(&listing, Form::HiddenKeys).is_variant_for(&listing));
+        assert!(former_page(&listing, earlier::hidden_keys_form).is_variant_for(&listing));
     }
 
     #[test]
@@ -663,7 +656,7 @@ pub(crate) mod tests {
         let file = request("huggingface", "/api/resolve-cache/models/a/b/c0/tree/rows.json", &[]);
         let mut page = file.clone();
         Arc::make_mut(&mut page.rules).rewrite.retain(|pattern| !pattern.starts_with('!'));
-        let former = former_page(&page, Form::RewrittenLinks);
+        let former = former_page(&page, earlier::rewritten_form);
         assert!(former.is_variant_for(&page) && !former.is_variant_for(&file));
     }
 

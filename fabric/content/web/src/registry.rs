@@ -219,6 +219,25 @@ pub fn login_during_outage(
     (wants_token && request.is_anonymous()).then_some((StatusCode::OK, headers, PLACEHOLDER_TOKEN))
 }
 
+/// Adds the headers that clients need, if a response has a blob.
+pub fn describe_blob(request: &Request, status: StatusCode, headers: &mut HeaderMap) {
+    if status != StatusCode::OK || !request.rules.is_blob(&request.path) {
+        return;
+    }
+    // ollama reads a blob only from its `Location`.
+    if let Ok(location) = [request.front.as_str(), &request.path].concat().try_into() {
+        headers.entry(header::LOCATION).or_insert(location);
+    }
+    // A registry answers a `HEAD` itself, but a record may have the headers of the store to which it has redirected a `GET`.
+    if request.method == Method::HEAD
+        && !headers.contains_key(CONTENT_DIGEST)
+        && let Some(digest) = Sha256::of(headers)
+        && let Ok(digest) = format!("sha256:{digest}").try_into()
+    {
+        headers.insert(CONTENT_DIGEST, digest);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -112,13 +112,8 @@ impl Request {
         self.has_links() || npm::rewrites_itself(self) && self.rules.rewrites(self.path_at_server())
     }
 
-    /// Whether the body must stay as it is, although its path fits a pattern of pages. Up to version 0.3.0 some of these were rewritten.
-    pub fn resembles_page(&self) -> bool {
-        self.rules.resembles_page(self.path_at_server()) && !self.is_page()
-    }
-
     /// Returns the path without the prefix that names one of the origin's `links`.
-    fn path_at_server(&self) -> &str {
+    pub(crate) fn path_at_server(&self) -> &str {
         self.rules.linked(&self.path).map_or(&self.path, |(_, path)| path)
     }
 

@@ -10,7 +10,6 @@ use percent_encoding::percent_decode_str;
 
 use crate::credentials::Credentials;
 use crate::fields::{has_directive, is_harmless, only, words};
-use crate::kinds::PACKAGE_INDEXES;
 use crate::registry::CONTENT_DIGEST;
 use crate::{Place, Sha256};
 
@@ -89,16 +88,14 @@ impl Rules {
         self.node_names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
     }
 
+    /// Whether one permission can cover several files: a repository of a registry, or one of the `permission_folders`.
+    pub fn has_scopes(&self) -> bool {
+        self.is_registry || !self.permission_folders.is_empty()
+    }
+
     /// Whether the reply for a path is a page whose links are rewritten.
     pub fn rewrites(&self, path: &str) -> bool {
         is_listed(&self.rewrite, path)
-    }
-
-    /// Whether a path fits a pattern of `rewrite`, even if another pattern excludes it. In a package repository, the index files of all
-    /// package managers count.
-    pub(crate) fn resembles_page(&self, path: &str) -> bool {
-        let is_package_index = || PACKAGE_INDEXES.iter().any(|pattern| matches(pattern, path));
-        self.rewrite.iter().any(|pattern| matches(pattern, path)) || self.has_packages && is_package_index()
     }
 
     /// Whether a path is listed in `indexes`.

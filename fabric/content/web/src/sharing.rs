@@ -64,27 +64,16 @@ pub(crate) fn is_hash(tag: &HeaderValue) -> bool {
         && parts.parse::<u16>().is_ok()
 }
 
-/// The form in which a body is stored. Only versions up to 0.4.0 changed a page before they stored it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Form {
-    /// As the origin sent it.
-    Original,
-    /// Without the keys in `drop_keys`.
-    HiddenKeys,
-    /// Without those keys, and with links to one address of the node.
-    RewrittenLinks,
-}
-
 /// Returns the secondary cache key: a digest of all that may have chosen this body among others of its URL. Empty if
 /// there is nothing.
 ///
-/// That is the headers in `Vary`, the user unless the body is for everyone, and the settings that have changed its `form`.
+/// That is the headers in `Vary`, and the user unless the body is for everyone. `form` describes a change that was made before the body was stored.
 pub(crate) fn variant(
     request: &Request,
     validator: &Validator,
     audience: Audience,
     response: &HeaderMap,
-    form: Form,
+    form: Option<String>,
 ) -> Vec<u8> {
     // These URLs fix the content. A manifest is chosen by its type, and its record serves both the tag and the digest.
     let is_chosen_by_url =
@@ -115,13 +104,7 @@ pub(crate) fn variant(
             lines.push(request.query().into());
         }
     }
-    if form == Form::RewrittenLinks {
-        let links = request.rules.links.iter().map(|place| place.root() + place.path());
-        let rewriting: Vec<String> = links.chain(request.rules.drop_keys.iter().cloned()).collect();
-        lines.push(format!("links to {}{} {}", request.node, request.front, rewriting.join(" ")).into());
-    } else if form == Form::HiddenKeys {
-        lines.push(format!("hides {}", request.rules.drop_keys.join(" ")).into());
-    }
+    lines.extend(form.map(String::into_bytes));
     lines.sort();
     if lines.is_empty() { Vec::new() } else { Digest::of(&lines.join(&b'\n')).as_bytes().to_vec() }
 }
@@ -183,13 +166,7 @@ mod tests {
     #[test]
     fn a_variant_depends_on_the_user_and_not_on_the_request() {
         let of = |target, fields: &[_]| {
-            variant(
-                &request("", target, fields),
-                &tag(NGINX),
-                Audience::SameUser,
-                &HeaderMap::new(),
-                Form::Original,
-            )
+            variant(&request("", target, fields), &tag(NGINX), Audience::SameUser, &HeaderMap::new(), None)
         };
         let signed = |text, id| of("/a", &[("authorization", text), ("x-ms-client-request-id", id)]);
         assert_eq!(signed("SharedKey alice:1", "1"), signed("SharedKey alice:2", "2"));

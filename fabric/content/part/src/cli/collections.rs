@@ -13,9 +13,10 @@ use std::io::Read as _;
 use std::iter;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum::http::{HeaderMap, Method, StatusCode};
+use fabric_web::rate_limit::RateLimit;
 use fabric_web::{Place, decision};
 use node_part::BoxError;
 use node_part::terminal::say_error;
@@ -26,8 +27,6 @@ use super::pacer::{Limited, Pacer, Stopped};
 use super::retries;
 use super::{Location, NodeOptions, encode, refusal};
 use crate::UNRESERVED;
-use crate::http::clock::WallClock;
-use crate::http::message::rate_limit::RateLimit;
 use crate::jobs::describe::Description;
 
 /// Maximum number of pages of one list. S3 has a thousand files on each.
@@ -228,7 +227,7 @@ impl OriginClient {
 }
 
 fn check_rate_limit(response: &reqwest::blocking::Response) -> Result<(), Limited> {
-    match RateLimit::of(response.status(), response.headers(), WallClock::SYSTEM) {
+    match RateLimit::of(response.status(), response.headers(), SystemTime::now()) {
         Some(limit) => Err(limit.into()),
         None => Ok(()),
     }

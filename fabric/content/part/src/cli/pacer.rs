@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use fabric_web::rate_limit::RateLimit;
 use indicatif::{HumanDuration, ProgressBar};
 use node_part::BoxError;
 use node_part::terminal::{Escaped, say_error};
 use parking_lot::{Condvar, Mutex};
 
 use super::pause::{Pause, Permit, Verdict, Wait};
-use crate::http::message::rate_limit::RateLimit;
 
 /// Shorter pauses get only one message in this time.
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,7 +1,6 @@
-//! The sender of a request: a client, this node, or a peer.
+//! The sender of a request: a client, this node, background work, or a peer.
 
 use fabric_content::Stripe;
-use fabric_web::Record;
 use naming::{Digest, NodeId};
 
 /// The sender of a request.
@@ -11,7 +10,12 @@ pub(crate) enum Caller {
     Client,
     /// This node, as for a prefetch or an NDN Interest.
     Node,
-    /// Another node. [Background work](Self::for_background) counts as a peer too.
+    /// Work that nobody waits for. It uses no client's permits, and does not count as a client's traffic.
+    Background {
+        /// The nodes that have passed on the request which has caused it.
+        hops: Vec<NodeId>,
+    },
+    /// Another node.
     Peer(PeerRequest),
 }
 
@@ -26,13 +30,13 @@ pub(crate) struct PeerRequest {
     /// The versions that the peer takes by name.
     pub(super) by_name: ByName,
     /// Whether the peer can go to the origin itself, if the response turns out to be of no use to others.
-    pub(super) can_fetch_alone: bool,
+    pub(super) can_fetch_directly: bool,
     /// The owner that the peer has named. The response then ends with its first slice.
     pub(super) owner: Option<NodeId>,
 }
 
 /// The sources that a node may use for a request. The numbers are part of the protocol between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub(super) enum Role {
     /// Any source.
@@ -45,7 +49,7 @@ pub(super) enum Role {
     Relay = 3,
 }
 
-/// The versions that a peer may send [by name](fabric_web::decision::may_serve_by_name).
+/// The versions that a peer may send [by name](fabric_web::proof::for_peer).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ByName {
     /// None. The peer revalidates.
@@ -56,37 +60,16 @@ pub(super) enum ByName {
     Version(Digest),
 }
 
-impl ByName {
-    /// Whether another version than that of `record` is wanted.
-    pub(super) fn excludes(self, record: &Record) -> bool {
-        matches!(self, Self::Version(wanted) if wanted != record.body.version())
-    }
-}
-
-impl PeerRequest {
-    /// Returns a request for a plain HTTP response.
-    fn plain(role: Role, hops: Vec<NodeId>) -> Self {
-        Self { role, hops, stripe: None, by_name: ByName::Never, can_fetch_alone: false, owner: None }
-    }
-}
-
 impl Caller {
     /// Returns the caller of a further request that is made to answer this caller. A peer keeps its role, hops and stripe.
     pub(super) fn for_derived_request(&self) -> Self {
-        match self {
-            Self::Client => Self::Client,
-            Self::Node => Self::Node,
-            Self::Peer(peer) => Self::Peer(PeerRequest {
-                stripe: peer.stripe,
-                ..PeerRequest::plain(peer.role, peer.hops.clone())
-            }),
-        }
-    }
-
-    /// Returns the caller of a request that nobody waits for. Like a child in the distribution tree, it uses no client's permits, and
-    /// does not count as a client's traffic.
-    pub(super) fn for_background(&self) -> Self {
-        Self::Peer(PeerRequest::plain(Role::Parent, self.hops().to_vec()))
+        let Self::Peer(peer) = self else { return self.clone() };
+        Self::Peer(PeerRequest {
+            by_name: ByName::Never,
+            can_fetch_directly: false,
+            owner: None,
+            ..peer.clone()
+        })
     }
 
     /// Makes a peer get the whole body, and not by name. Other callers always do.
@@ -98,40 +81,51 @@ impl Caller {
         }
     }
 
-    fn peer(&self) -> Option<&PeerRequest> {
-        match self {
-            Self::Peer(peer) => Some(peer),
-            Self::Client | Self::Node => None,
-        }
+    pub(super) fn peer(&self) -> Option<&PeerRequest> {
+        if let Self::Peer(peer) = self { Some(peer) } else { None }
     }
 
-    pub(super) fn is_peer(&self) -> bool {
-        matches!(self, Self::Peer(_))
+    /// Whether the response goes to a client of this node, or to the node itself.
+    pub(super) fn is_local_reader(&self) -> bool {
+        matches!(self, Self::Client | Self::Node)
     }
 
     pub(super) fn is_this_node(&self) -> bool {
         matches!(self, Self::Node)
     }
 
-    /// Returns the sources that the request may use. A peer has [`Role::Client`] too if this node is its gateway to the origin.
-    pub(super) fn role(&self) -> Role {
-        self.peer().map_or(Role::Client, |peer| peer.role)
+    /// Whether the request gets and uses permits. A peer does so only if this node is its gateway to the origin.
+    pub(super) fn uses_permits(&self) -> bool {
+        self.is_local_reader() || self.has_role(Role::Client)
+    }
+
+    /// Whether only bytes that this node has stored already may be sent.
+    pub(super) fn is_only_if_cached(&self) -> bool {
+        self.has_role(Role::Holder)
+    }
+
+    pub(super) fn has_role(&self, role: Role) -> bool {
+        self.peer().is_some_and(|peer| peer.role == role)
+    }
+
+    pub(super) fn takes_by_name(&self) -> bool {
+        self.peer().is_some_and(|peer| peer.by_name != ByName::Never)
+    }
+
+    /// Whether the request is for further bytes of one version.
+    pub(super) fn continues_download(&self) -> bool {
+        self.peer().is_some_and(|peer| matches!(peer.by_name, ByName::Version(_)))
     }
 
     pub(super) fn hops(&self) -> &[NodeId] {
-        self.peer().map(|peer| peer.hops.as_slice()).unwrap_or_default()
+        match self {
+            Self::Background { hops } | Self::Peer(PeerRequest { hops, .. }) => hops,
+            Self::Client | Self::Node => &[],
+        }
     }
 
     pub(super) fn stripe(&self) -> Option<Stripe> {
         self.peer()?.stripe
-    }
-
-    pub(super) fn by_name(&self) -> ByName {
-        self.peer().map_or(ByName::Never, |peer| peer.by_name)
-    }
-
-    pub(super) fn can_fetch_alone(&self) -> bool {
-        self.peer().is_some_and(|peer| peer.can_fetch_alone)
     }
 
     pub(super) fn owner(&self) -> Option<NodeId> {

@@ -1,6 +1,6 @@
 //! The time of day, for lifetimes and for the expiry of tokens. All timeouts use tokio's clock instead.
 
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 /// The source of the time of day.
 #[derive(Clone, Copy)]
@@ -12,4 +12,9 @@ impl WallClock {
     pub(super) fn now(self) -> SystemTime {
         self.0()
     }
+}
+
+/// Returns the time on tokio's clock, for code that has no clock of its own.
+pub(super) fn now() -> Instant {
+    tokio::time::Instant::now().into_std()
 }

@@ -8,13 +8,14 @@ use fabric_content::extents::Extent;
 use fabric_content::{Object, Store};
 use fabric_web::body::Validator;
 use fabric_web::hub::{Kind, Resource};
+use fabric_web::purge::{PurgeTiming, Scope};
 use fabric_web::{Part, Record, name, record};
 use naming::{Component, Digest, Name, NameRef};
 use percent_encoding::percent_decode;
 use serde::{Deserialize, Serialize};
 
+use super::earlier::all_keys;
 use super::message::rate_limit::LastRateLimit;
-use super::records::purges::{PurgeTiming, Scope};
 use super::{ClientRequest, Web};
 
 /// The number of components in a cache key, and in its prefixes for the origin and for the path.
@@ -38,7 +39,7 @@ pub(crate) struct CachedEntry {
 impl ClientRequest {
     /// Returns the last rate limit of this request's origin.
     pub(crate) fn last_rate_limit(&self) -> Arc<LastRateLimit> {
-        Arc::clone(&self.site.state.last_rate_limit)
+        Arc::clone(&self.origin.state.last_rate_limit)
     }
 }
 
@@ -50,7 +51,7 @@ impl Web {
         let keys = [
             Some(request.http.key.clone()),
             digest.and_then(|digest| request.http.key_by_digest(digest)),
-            request.site.digest_name(digest),
+            request.origin.digest_name(digest),
         ];
         let mut records: Vec<_> = keys.iter().flatten().filter_map(|key| record::prefix(key).ok()).collect();
         if Resource::of(&request.http).is_some_and(|resource| resource.kind != Kind::File) {
@@ -73,6 +74,7 @@ impl Web {
     async fn source(&self, request: &ClientRequest, record: Arc<Record>) -> Arc<Record> {
         match self
             .cache
+            .locator
             .verified(request, record.body.digest())
             .await
             .filter(|_| self.placement(request).is_none())
@@ -122,7 +124,7 @@ impl Web {
         let (cache, http) = (&self.cache, &request.http);
         if let Some(record) = cache.records.all(&http.key).await.next() {
             return Some(
-                cache.verified(request, record.body.digest()).await.unwrap_or(record).object.clone(),
+                cache.locator.verified(request, record.body.digest()).await.unwrap_or(record).object.clone(),
             );
         }
         let response = cache.upstream.send(request, Method::HEAD, http.headers.clone()).await.ok()?;
@@ -139,10 +141,10 @@ impl Web {
         timing: PurgeTiming,
     ) -> Option<u64> {
         let cache = &self.cache;
-        let own = || [&request.http.key].into_iter().chain(&request.former_key);
+        let own = || all_keys(request, &request.http.path, request.http.query());
         let begin = |key: &Name| cache.records.begin_purge(Scope::of(key), timing);
-        let mut running = Vec::from_iter(own().map(begin));
-        request.site.permits.invalidate();
+        let mut running = Vec::from_iter(own().map(|key| begin(&key)));
+        request.origin.permits.invalidate();
         let keys = keys_below(store, request).await?;
         let mut prefixes: BTreeSet<Name> = keys.clone();
         if matches!(request.http.path.as_str(), "" | "/") {
@@ -164,9 +166,10 @@ impl Web {
             }
         }
         for digest in digests {
-            prefixes
-                .extend(cache.verified(request, digest).await.map(|verified| verified.object.name.clone()));
-            prefixes.extend(request.site.digest_name(digest));
+            prefixes.extend(
+                cache.locator.verified(request, digest).await.map(|verified| verified.object.name.clone()),
+            );
+            prefixes.extend(request.origin.digest_name(digest));
         }
         let removed = store.remove_all_below(&prefixes).await;
         // The records of digests belong to no URL, so the end of the purge does not drop them.
@@ -186,7 +189,8 @@ impl Web {
 /// Returns the cache keys of a path. If the path ends with a slash, or nothing is cached for it, it also counts as a folder.
 async fn keys_below(store: &dyn Store, request: &ClientRequest) -> Option<BTreeSet<Name>> {
     let path = &request.http.path;
-    let own = || [&request.http.key].into_iter().chain(&request.former_key).map(Name::as_name);
+    let own_keys = Vec::from_iter(all_keys(request, path, request.http.query()));
+    let own = || own_keys.iter().map(Name::as_name);
     let key = |name: &Name| name.as_name().prefix(KEY).to_name();
     let mut keys = BTreeSet::new();
     for own in own() {

@@ -1,82 +1,146 @@
-//! `GET` and `HEAD`: carries out the [decisions](fabric_web::decision) for one request.
+//! `GET` and `HEAD`: takes a request through its phases. [`step`] lists them in their order.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `miss` | the states of a request whose bytes must be fetched |
-//! | `fetch` | sends the client's own request upstream |
+//! | `lookup` | finds the entry for a request, and takes the cache lock after a miss |
+//! | `revalidate` | gets the permission for an entry: by a proof, or from the origin |
+//! | `fetch` | sends the client's own request to a peer or the origin |
 //! | `adopt` | takes a body that a peer sends by name |
-//! | `authorize` | lookup and revalidation |
-//! | `refresh` | revalidation in the background |
+//! | `store`, `index` | caches a new response while it passes |
+//! | `respond` | makes the response |
+//! | `peer` | the entry for the requests of other nodes |
+//! | `background` | the entry for revalidations that no client waits for |
 //! | `repeat` | repeats a failed request before stale content stands in |
-//! | `admit` | caches a new response while it passes |
-//! | `serve` | serves a response from the cache |
-//! | `index` | caches a body without a strong validator |
-//! | `public` | asks a registry whether an image is public |
-//! | `earlier` | objects that version 0.1.0 has stored |
 //! | `running_time` | a timeout that a freeze of the node does not use up |
 
-mod admit;
 mod adopt;
-mod authorize;
-mod earlier;
+mod background;
 mod fetch;
 mod index;
-mod miss;
-pub(super) mod public;
-mod refresh;
+mod lookup;
+mod peer;
 pub(super) mod repeat;
+mod respond;
+mod revalidate;
 mod running_time;
-pub(super) mod serve;
+mod store;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use axum::http::{Method, StatusCode, header};
-use axum::response::Response;
+use fabric_content::read::ReadError;
 use fabric_content::sources::{AttemptError, Remedy};
-use fabric_web::registry::CONTENT_DIGEST;
-use fabric_web::{Outcome, Reason, Sha256, decision};
-use tokio::time::timeout;
+use fabric_web::{Outcome, Reason};
 
 use super::cache::Cache;
-use super::caller::ByName;
+use super::cache::lock::CacheLock;
+use super::message::answer::{Answer, CacheResponse};
 use super::message::error::UpstreamError;
+use super::message::fetched::Fetched;
 use super::request::ClientRequest;
 use super::retry_policy::remedy_of_status;
-use authorize::Authorization;
-use miss::{Miss, State};
-use serve::{Allowed, Answer, Found, Get, Served};
+use fetch::Fetch;
+use lookup::{MAX_SHARED_MISSES, Miss, Wait};
+use respond::Serve;
+use revalidate::Candidate;
 
-/// Maximum wait for the first bytes of a body that may be another user's. The origin is then asked, because this client's credentials
-/// could not hedge the transfer of such a body.
-const BY_NAME_TIMEOUT: Duration = Duration::from_secs(8);
+/// The next thing to do for a request.
+enum Phase {
+    /// Find the entry for the request. With a [`Wait`], it has missed before, and has the cache lock or has waited for it.
+    Lookup(Option<Wait>),
+    /// Take the cache lock, or wait for an equal request that has it.
+    Lock(Miss),
+    /// Look for a proof that the client may have an entry without the origin.
+    Check(Candidate),
+    /// Ask the origin whether the client may have an entry.
+    Revalidate(Candidate),
+    /// Send the request to the nearest source: a peer, or the origin.
+    Fetch(Fetch),
+    /// Send the request straight to the origin. It is a miss for this reason.
+    FetchDirectly(Reason),
+    /// Cache a new response, which is a miss for this reason. Equal requests wait for the lock until they can find its record.
+    Store(Box<Fetched>, Reason, Option<CacheLock>),
+    /// Answer with bytes of the cache. This needs a permission.
+    Serve(Serve),
+    /// Answer with a response that cannot be cached, for this reason.
+    Pass(Box<Fetched>, Reason),
+    /// Answer without the cached bytes, which cannot be read.
+    Recover(ReadError),
+    Done(Answer),
+}
+
+/// Takes a request from one phase to the next. `misses` counts its visits to [`Phase::Lock`].
+async fn step(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase, misses: &mut usize) -> Phase {
+    // The futures of a miss are large. In boxes, they cost a hit nothing.
+    match phase {
+        Phase::Lookup(wait) => lookup::next_phase(cache, request, lookup::lookup(cache, request).await, wait),
+        Phase::Lock(miss) => {
+            *misses += 1;
+            Box::pin(lookup::lock(cache, request, miss, *misses)).await
+        }
+        Phase::Check(candidate) => revalidate::check(cache, request, candidate).await,
+        Phase::Revalidate(candidate) => Box::pin(revalidate::revalidate(cache, request, candidate)).await,
+        Phase::Fetch(fetch) => Box::pin(fetch::fetch(cache, request, fetch)).await,
+        Phase::FetchDirectly(reason) => Box::pin(fetch::fetch_directly(cache, request, reason, None)).await,
+        Phase::Store(fetched, reason, lock) => {
+            Box::pin(store::store(cache, request, *fetched, reason, lock)).await
+        }
+        Phase::Serve(serve) => respond::serve(cache, request, serve).await,
+        Phase::Pass(fetched, reason) => {
+            Phase::Done(Box::pin(respond::pass(cache, request, *fetched, reason)).await)
+        }
+        Phase::Recover(error) => Phase::Done(Box::pin(respond::recover(cache, request, error)).await),
+        done @ Phase::Done(_) => done,
+    }
+}
+
+/// Runs the phases of a client's request, from `phase` on.
+async fn run(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    mut phase: Phase,
+    mut misses: usize,
+) -> Answer {
+    loop {
+        phase = match step(cache, request, phase, &mut misses).await {
+            Phase::Done(answer) => return answer,
+            next => next,
+        };
+    }
+}
 
 /// Answers a request that may use the cache.
-pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> Answer {
-    let get = Get { cache, request, stamp: request.site.permits.now() };
+pub(super) fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> impl Future<Output = Answer> {
+    enter(cache, request, 0)
+}
+
+/// Like [`answer`], for a request whose response is of no use to others. It waits for no equal request.
+pub(super) async fn answer_without_lock(cache: Arc<Cache>, request: Arc<ClientRequest>) -> Answer {
+    enter(&cache, &request, MAX_SHARED_MISSES).await
+}
+
+/// Chooses the entry for a request. Repeats it after a transient failure, if direct access would have had its response by then.
+async fn enter(cache: &Arc<Cache>, request: &Arc<ClientRequest>, misses: usize) -> Answer {
     let attempt = || async move {
-        // This future is large. Without the box, each of its callers would copy it.
-        let answer = Box::pin(get.run()).await;
-        match remedy(request, &answer) {
+        let answer = match request.caller.peer() {
+            Some(peer) => Box::pin(peer::run(cache, request, peer, Phase::Lookup(None), misses)).await,
+            None => Box::pin(run(cache, request, Phase::Lookup(None), misses)).await,
+        };
+        let remedy = match &answer {
+            _ if !request.retry_policy.is_answered() => Remedy::GiveUp,
+            Err(UpstreamError::Transport(_)) => Remedy::Retry(None),
+            Ok(CacheResponse {
+                outcome: Outcome::Bypass(Reason::OriginError | Reason::Unreadable),
+                response,
+                ..
+            }) => remedy_of_status(response, request.origin.clock),
+            _ => Remedy::GiveUp,
+        };
+        match remedy {
             Remedy::GiveUp => Ok(answer),
             remedy => Err(AttemptError { error: Box::new(answer), remedy }),
         }
     };
     request.retries().run(attempt).await.unwrap_or_else(|last| *last)
-}
-
-/// Returns whether a further try may give a better answer, and when.
-fn remedy(request: &ClientRequest, answer: &Answer) -> Remedy {
-    if !request.retry_policy.is_answered() {
-        return Remedy::GiveUp;
-    }
-    match answer {
-        Err(UpstreamError::Transport(_)) => Remedy::Retry(None),
-        Ok(Served {
-            outcome: Outcome::Bypass(Reason::OriginError | Reason::Unreadable), response, ..
-        }) => remedy_of_status(response, request.site.clock),
-        _ => Remedy::GiveUp,
-    }
 }
 
 /// Answers a request from the cache alone, because the origin is unavailable. Returns `None` if the cache may not.
@@ -85,74 +149,15 @@ pub(super) async fn answer_stale(
     request: &Arc<ClientRequest>,
     reason: Reason,
 ) -> Option<Answer> {
-    let get = Get { cache, request, stamp: request.site.permits.now() };
-    let found = get.lookup().await?;
-    let allowed = get.allow_stale(&found, reason).await?;
+    let entry = lookup::lookup(cache, request).await?;
+    let permission = cache.access.check_outage(request, &entry.cached).await?;
     if reason == Reason::Timeout {
-        get.revalidate_later(&found.cached);
+        background::revalidate_later(cache, request, &entry.cached);
     }
-    Some(get.serve_allowed(&found, allowed).await)
-}
-
-/// Adds the headers that clients need in the response for a blob of a registry.
-pub(super) fn describe_blob(request: &ClientRequest, response: &mut Response) {
-    let http = &request.http;
-    if response.status() != StatusCode::OK || !http.rules.is_blob(&http.path) {
-        return;
-    }
-    let headers = response.headers_mut();
-    // ollama reads a blob only from its `Location`.
-    if let Ok(location) = [http.front.as_str(), &http.path].concat().try_into() {
-        headers.entry(header::LOCATION).or_insert(location);
-    }
-    // A registry answers a `HEAD` itself, but a record may have the headers of the store to which it has redirected a `GET`.
-    if http.method == Method::HEAD
-        && !headers.contains_key(CONTENT_DIGEST)
-        && let Some(digest) = Sha256::of(headers)
-        && let Ok(digest) = format!("sha256:{digest}").try_into()
-    {
-        headers.insert(CONTENT_DIGEST, digest);
-    }
-}
-
-impl Get<'_> {
-    async fn run(self) -> Answer {
-        let state = match self.lookup().await {
-            Some(found) => self.handle_cached(&found).await,
-            None => State::Missed(Miss::NotCached),
-        };
-        match state {
-            State::Answered(answer) => answer,
-            state => Box::pin(self.handle_miss(state)).await,
-        }
-    }
-
-    /// Answers a request for which the cache has a record.
-    async fn handle_cached(self, found: &Found) -> State {
-        let authorization = match self.authorize(found).await {
-            Authorization::Allowed(allowed) if self.may_be_of_other_user(&allowed) => {
-                match Box::pin(timeout(BY_NAME_TIMEOUT, self.serve_allowed(found, allowed))).await {
-                    Ok(answer) => return State::Answered(answer),
-                    Err(_) => {
-                        let probe = decision::probe(&self.request.http, &found.cached.selection);
-                        Box::pin(self.ask_origin(found, probe)).await
-                    }
-                }
-            }
-            authorization => authorization,
-        };
-        match authorization {
-            Authorization::Allowed(allowed) => State::Answered(self.serve_allowed(found, allowed).await),
-            Authorization::Unavailable(failure, reason) if self.request.site.server.is_some() => {
-                State::Answered(Box::pin(self.handle_response(failure, reason)).await)
-            }
-            other => Box::pin(self.handle_unconfirmed(found, other)).await,
-        }
-    }
-
-    /// Whether a peer gets a private body by name that the origin may not have for its client.
-    fn may_be_of_other_user(self, allowed: &Allowed) -> bool {
-        self.request.caller.by_name() == ByName::Any
-            && allowed.facts.record.as_ref().is_some_and(|record| !record.is_public)
-    }
+    let phase =
+        Phase::Serve(Candidate::from(entry).serve_by_proof(request, permission, Outcome::Stale(reason)));
+    Some(match request.caller.peer() {
+        Some(peer) => peer::run(cache, request, peer, phase, 0).await,
+        None => run(cache, request, phase, 0).await,
+    })
 }

@@ -14,12 +14,12 @@ use futures_util::StreamExt as _;
 use tokio::time::{Instant, timeout};
 
 use super::cache::Cache;
-use super::cache::gate::CLIENT_TIMEOUT;
-use super::get::public::{RECHECK, has_expired};
-use super::get::serve::{Answer, Served};
+use super::cache::lock::CLIENT_TIMEOUT;
 use super::get::{self, repeat};
+use super::message::answer::{Answer, CacheResponse};
 use super::message::error::UpstreamError;
-use super::origin::client::STALL;
+use super::origin_client::client::STALL;
+use super::public_check::{RECHECK, has_expired};
 use super::request::ClientRequest;
 
 /// Maximum length of the description of a revision that is read for its commit. It lists all files.
@@ -38,7 +38,7 @@ pub(super) async fn answer(
     if !request.http.is_anonymous()
         && !matches!(served.outcome, Outcome::Hit | Outcome::Stale(_))
         && let Some(check) =
-            public_check(cache, request, resource, served.response.status(), served.response.headers()).await
+            needed_check(cache, request, resource, served.response.status(), served.response.headers()).await
     {
         let checking = tokio::spawn(timeout(STALL, run_check(Arc::clone(cache), Arc::new(check))));
         // A model is ready for an outage when its prefetch ends. Other clients do not wait for that.
@@ -55,14 +55,14 @@ async fn answer_or_substitute(
     substitute: &Arc<ClientRequest>,
 ) -> Answer {
     let attempt =
-        || request.site.state.health.guard(answer_with_origin(Arc::clone(cache), Arc::clone(request)));
+        || request.origin.state.health.guard(answer_with_origin(Arc::clone(cache), Arc::clone(request)));
     let answer = repeat::until_answered(request, attempt, |served| {
         (served.outcome == Outcome::Bypass(Reason::OriginError)).then_some(&served.response)
     })
     .await;
     let reason = match &answer {
-        Ok(Served { outcome: Outcome::Bypass(Reason::OriginError), .. }) => Reason::OriginError,
-        Ok(Served { response, .. }) => {
+        Ok(CacheResponse { outcome: Outcome::Bypass(Reason::OriginError), .. }) => Reason::OriginError,
+        Ok(CacheResponse { response, .. }) => {
             // The repository may have become private or gated, and this URL has no record that could note it.
             if request.http.is_anonymous()
                 && is_denied(response.status())
@@ -139,7 +139,7 @@ async fn commit(cache: &Cache, request: &ClientRequest, path: &str) -> Option<St
 }
 
 /// Returns the anonymous request that shows whether a response is public. Returns `None` if that is known, or of no use.
-async fn public_check(
+async fn needed_check(
     cache: &Cache,
     request: &ClientRequest,
     resource: Resource<'_>,
@@ -150,7 +150,7 @@ async fn public_check(
     let known = cache.records.lookup(&check.http).await;
     // Users share the bytes of a file, so a `HEAD` settles it. Each user has a listing of their own.
     let needs_body = status == StatusCode::OK && (resource.kind != Kind::File || body::is_empty(response));
-    let refused = request.site.server.as_ref()?.private.get(&scope(resource));
+    let refused = request.origin.server.as_ref()?.private.get(&scope(resource));
     let is_needed = match &known {
         _ if is_unavailable(status) || !check.http.is_anonymous() => false,
         Some(known) if known.is_public => {
@@ -179,14 +179,14 @@ async fn keep_body(cache: &Cache, object: &Object) -> bool {
 /// Sends an anonymous request through the cache, which notes the response as it does for any client.
 async fn run_check(cache: Arc<Cache>, check: Arc<ClientRequest>) -> Option<()> {
     let _first = cache
-        .gates
-        .enter(&check.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)
+        .locks
+        .acquire(&check.http.key, Some(&HeaderValue::from_static("public")), CLIENT_TIMEOUT)
         .await
-        .first()?;
-    let Served { response, .. } = get::answer(&cache, &check).await.ok()?;
+        .into_lock()?;
+    let CacheResponse { response, .. } = get::answer(&cache, &check).await.ok()?;
     // Anonymous clients share their rate limit with these checks.
     if is_denied(response.status()) || response.status() == StatusCode::TOO_MANY_REQUESTS {
-        check.site.server.as_ref()?.private.insert(scope(Resource::of(&check.http)?), Instant::now());
+        check.origin.server.as_ref()?.private.insert(scope(Resource::of(&check.http)?), Instant::now());
     }
     let mut body = response.into_body().into_data_stream();
     while let Some(Ok(_)) = body.next().await {}

@@ -7,8 +7,8 @@ use node_budget::Budget;
 
 use super::clock::WallClock;
 use super::members::Members;
-use super::origin::client::Dialer;
-use super::origin::connector::Connector;
+use super::origin_client::client::Dialer;
+use super::origin_client::connector::Connector;
 use super::upstream::streams::FabricStreams;
 use super::upstream::tunnel::Tunnel;
 use crate::peer::neighbours::Neighbours;

@@ -109,12 +109,12 @@ impl Rewrite {
     }
 }
 
-fn rewriter(ClientRequest { http, site, .. }: &ClientRequest) -> Option<Rewriter> {
+fn rewriter(ClientRequest { http, origin, .. }: &ClientRequest) -> Option<Rewriter> {
     if !http.has_links() {
         return Rewriter::new(Vec::new(), &http.rules.drop_keys);
     }
     let links = Links {
-        origin: &site.server.as_ref()?.place,
+        origin: &origin.server.as_ref()?.place,
         rules: &http.rules,
         node: &http.node,
         front: &http.front,

@@ -21,9 +21,9 @@ use tokio::time::timeout;
 use super::cache::Cache;
 use super::caller::Caller;
 use super::message::fetched::PeerResponse;
-use super::origin::client::STALL;
+use super::origin_client::client::STALL;
+use super::origins::HttpOrigins;
 use super::request::ClientRequest;
-use super::sites::Sites;
 
 /// Maximum length of an upload that is kept in memory, so that it can be sent again after a 401.
 const MAX_BUFFERED_BYTES: u64 = 8 << 20;
@@ -33,12 +33,12 @@ const WITHHELD: &str = "withheld, because the origin had not asked for one; if i
 /// Whether a request first goes to its origin without its password.
 ///
 /// The first node with the origin's section decides. So the password reaches no peer that knows less about the client's other origins.
-pub(super) fn is_withheld(sites: &Sites, request: &ClientRequest) -> bool {
-    let Some(server) = &request.site.server else { return false };
+pub(super) fn is_withheld(origins: &HttpOrigins, request: &ClientRequest) -> bool {
+    let Some(server) = &request.origin.server else { return false };
     let decides_here = match request.caller {
         Caller::Client => true,
         // The operator has given this password for this origin.
-        Caller::Node => false,
+        Caller::Node | Caller::Background { .. } => false,
         // Only a peer with the origin's section wants pages as the origin sent them.
         Caller::Peer(_) => !request.wants_original,
     };
@@ -46,12 +46,12 @@ pub(super) fn is_withheld(sites: &Sites, request: &ClientRequest) -> bool {
         && credentials::may_be_for_other_origin(&request.http)
         && !server.wants_passwords.load(Ordering::Relaxed)
         && !request.has_host_of_origin()
-        && sites.may_have_other_than(&request.site)
+        && origins.may_have_other_than(&request.origin)
 }
 
 /// Notes whether a response asks for passwords.
 pub(super) fn observe(request: &ClientRequest, response: &Response) {
-    if let Some(server) = &request.site.server
+    if let Some(server) = &request.origin.server
         && Demand::of(&request.http, response.status(), response.headers()) == Demand::Password
         && !request.http.headers.contains_key(header::AUTHORIZATION)
     {

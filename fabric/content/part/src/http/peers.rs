@@ -21,9 +21,9 @@ use super::Web;
 use super::caller::{ByName, Caller, PeerRequest, Role};
 use super::message::fetched::PeerResponse;
 use super::message::spelling::Spelling;
-use super::origin::connections::before_reading;
+use super::origin_client::connections::before_reading;
+use super::origins::Target;
 use super::request::ClientRequest;
-use super::sites::Target;
 use super::upstream::pipe::{self, Pipe, Side, Window, send_over_tcp};
 use super::upstream::tunnel::{RequestHeader, ResponseHeader};
 use crate::trace;
@@ -105,21 +105,19 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
         // The asker has no other path to the origin.
         role = Role::Relay;
     }
-    let site = web.sites.named(&header.origin)?;
-    let is_known = [site.identity, site.former_identity]
-        .iter()
-        .any(|identity| identity.as_bytes()[..] == header.identity)
-        && (site.server.is_some() || matches!(role, Role::Holder | Role::Parent));
+    let origin = web.origins.named(&header.origin)?;
+    let is_known = origin.identity.as_bytes()[..] == header.identity
+        && (origin.is_own() || matches!(role, Role::Holder | Role::Parent));
     if !is_known || !(header.path.is_empty() || header.path.starts_with('/')) {
         return None;
     }
     // The bodies of a guarded origin must not pass a node that would give them to anybody.
-    if header.demands_certificate && site.client_ca.is_none() {
+    if header.demands_certificate && origin.client_ca.is_none() {
         return None;
     }
     // With this status, a peer that has another source uses that one. Any other peer passes the text on to its client.
-    if site.client_ca.is_some() && !header.demands_certificate {
-        return Some((StatusCode::MISDIRECTED_REQUEST, site.certificate_refusal()).into_response().into());
+    if origin.client_ca.is_some() && !header.demands_certificate {
+        return Some((StatusCode::MISDIRECTED_REQUEST, origin.certificate_refusal()).into_response().into());
     }
     let by_name = match header.by_name.as_deref() {
         None => ByName::Never,
@@ -131,10 +129,10 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
         hops: header.hops.iter().copied().filter_map(NodeId::new).collect(),
         stripe: header.wanted_stripe(),
         by_name,
-        can_fetch_alone: header.can_fetch_alone,
+        can_fetch_directly: header.can_fetch_directly,
         owner: NodeId::new(header.owner),
     });
-    let target = Target { site, front: header.front, path: header.path, query: header.query };
+    let target = Target { origin, front: header.front, path: header.path, query: header.query };
     let peer = Peer {
         address: header.client.parse().ok()?,
         is_encrypted: header.is_encrypted,
@@ -149,7 +147,7 @@ async fn answer(web: &Web, header: RequestHeader, body: Body) -> Option<PeerResp
     request.retry_policy.is_answered_elsewhere = header.may_hedge || matches!(by_name, ByName::Version(_));
     web.cache.records.expect(&request.http.key, header.expected.try_into().ok().map(Sha256));
     let context = trace::answer(request.http.key.as_name(), &header.trace);
-    request.spelling = Spelling::from_list(header.spelling.as_deref().unwrap_or_default()).await;
+    request.spelling = Spelling::from_list(&header.spelling).await;
     let mut answer = web.answer_with_facts(request, body).with_context(context.clone()).await;
     answer.response = trace::until_last_byte(answer.response, context);
     Some(answer)

@@ -4,25 +4,23 @@
 //! |---|---|
 //! | `load` | reads and decodes the records of a key |
 //! | `repair` | brings the records of a drive up to date after it was out of use |
-//! | `missed` | the table of the invalidations that such a drive has missed |
-//! | `purges` | the recent purges, after which nothing older is stored |
 
 mod load;
-mod missed;
-pub(super) mod purges;
 mod repair;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use axum::http::HeaderMap;
 use fabric_content::tracked::Tracked;
-use fabric_content::{Store, chunk};
+use fabric_content::{Object, Store, chunk};
 use fabric_store::{Chunk, Keep};
-use fabric_web::{Access, Record, Request, Sha256, folder, record};
+use fabric_web::evidence::Amendment;
+use fabric_web::purge::{PurgeTiming, Purges, RunningPurge, Scope};
+use fabric_web::record::missed::{Invalidation, MISSED_BYTES, Missed};
+use fabric_web::{Access, Record, Request, Sha256, record};
 use naming::Name;
 use naming::component::ComponentType;
 use node_budget::{limit, unix_time};
@@ -31,10 +29,8 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
 
-use super::clock::WallClock;
+use super::clock::{self, WallClock};
 use crate::tables::{Fill, NameTable, name_table};
-use missed::{Invalidation, MISSED_BYTES, Missed};
-use purges::{PurgeTiming, Purges, RunningPurge, Scope};
 
 /// The memory for decoded records, and their usual number. A record with ten short headers takes about 3 KB.
 const KNOWN_BYTES: u64 = 152 << 20;
@@ -199,7 +195,7 @@ impl Records {
         record: &Arc<Record>,
         began: Instant,
     ) {
-        if self.purges.has_begun_since(&request.key, began) {
+        if self.purges.has_begun_since(&request.key, began.into_std()) {
             return;
         }
         for key in keys(request, record) {
@@ -227,21 +223,27 @@ impl Records {
         }
     }
 
-    /// Gives the stored version of a record the `Cache-Control` of the `response` that has confirmed it.
-    pub(super) async fn update_cache_control(
+    /// Amends the stored version of a record, whose access may have changed meanwhile. `began` is the time at which the request arrived.
+    pub(super) async fn amend(
         &self,
         request: &Request,
         record: &Record,
-        response: &HeaderMap,
+        amendment: &Amendment,
         began: Instant,
     ) {
-        // The revalidation may have changed the record's access already.
         if let Some(old) = self.lookup(request).await.filter(|old| old.object == record.object)
-            && let Some(new) = old.with_cache_control(response).map(Arc::new)
+            && let Some(new) = amendment.apply(request, &old).map(Arc::new)
         {
-            let is_replaced = |known: &Record| *known == *old || *known == *new;
+            let is_replaced = |known: &Record| known.object == old.object && known.is_same_variant(&old);
             self.replace_in(None, &request.key, Some(&new), is_replaced, Some(began)).await;
+            self.invalidate_if_written(&request.key, began).await;
         }
+    }
+
+    /// Whether an object is public at the URL from which it was fetched.
+    pub(super) async fn is_public(&self, object: &Object) -> bool {
+        let Some(key) = object.name.as_name().parent() else { return false };
+        self.all(&key.to_name()).await.any(|record| record.is_public && record.object == *object)
     }
 
     /// Whether the node knows that a record is outdated. Either a `HEAD` has told another digest, under which its client would store
@@ -262,17 +264,6 @@ impl Records {
     pub(super) async fn invalidate(&self, key: &Name) {
         self.written.insert(key.clone(), Instant::now());
         self.close(key, Access::Withdrawn, |_| true).await;
-    }
-
-    /// Gives the stored version of a record a [confirmation](folder::confirm). `sent` and `began` are the arrival of the request.
-    pub(super) async fn confirm(&self, request: &Request, record: &Record, sent: SystemTime, began: Instant) {
-        if let Some(old) = self.lookup(request).await.filter(|old| old.object == record.object)
-            && let Some(new) = folder::confirm(request, &old, sent).map(Arc::new)
-        {
-            let is_replaced = |known: &Record| known.object == old.object && known.is_same_variant(&old);
-            self.replace_in(None, &request.key, Some(&new), is_replaced, Some(began)).await;
-            self.invalidate_if_written(&request.key, began).await;
-        }
     }
 
     /// Ends the confirmations of all variants of a URL, because its file may have changed.
@@ -336,8 +327,8 @@ impl Records {
         }
     }
 
-    /// Moves the records that an earlier release has stored under another key. Pinned ones are copied, because the pin is on that key.
-    pub(super) async fn adopt(&self, former: &Name, key: &Name) {
+    /// Moves the records of a `former` key to `key`. Pinned ones are copied, because the pin is on the former key.
+    pub(super) async fn move_all(&self, former: &Name, key: &Name) {
         let began = Instant::now();
         if self.purges.has_run_since(former, self.purges.epoch()) {
             return;
@@ -377,7 +368,7 @@ impl Records {
         let loaded = self.decoded(key).await;
         let mut version = self.writing.lock();
         let known = self.known.get(key).unwrap_or(loaded);
-        if began.is_some_and(|began| self.purges.has_begun_since(key, began)) {
+        if began.is_some_and(|began| self.purges.has_begun_since(key, began.into_std())) {
             return;
         }
         let new = if began.is_some() || self.may_rewrite(key, &known.value) { new } else { None };
@@ -427,7 +418,7 @@ impl Records {
     /// Notes the beginning of a purge. Call it before the store is listed, because the purge must find each record that is stored earlier.
     pub(super) fn begin_purge(&self, scope: Scope, timing: PurgeTiming) -> RunningPurge<'_> {
         let _writing = self.writing.lock();
-        self.purges.begin(scope, timing)
+        self.purges.begin(scope, timing, clock::now())
     }
 
     /// Drops the records of a key from memory.

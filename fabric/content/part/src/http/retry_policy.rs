@@ -9,11 +9,11 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use fabric_content::sources::Remedy;
 use fabric_web::decision;
+use fabric_web::rate_limit::retry_after;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::clock::WallClock;
-use super::message::response::retry_after;
 
 /// How long transient errors are retried before the status line.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,7 +61,7 @@ impl RetryPolicy {
 
 /// Returns whether a further try may give a better response, and when.
 pub(super) fn remedy_of_status(response: &Response, clock: WallClock) -> Remedy {
-    match (response.status(), retry_after(response.headers(), clock)) {
+    match (response.status(), retry_after(response.headers(), clock.now())) {
         // Docker Hub answers a `HEAD`, but no `GET` for hours.
         (StatusCode::TOO_MANY_REQUESTS, None) => Remedy::GiveUp,
         (status, pause) if decision::is_unavailable(status) => Remedy::Retry(pause),

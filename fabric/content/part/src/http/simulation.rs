@@ -48,7 +48,7 @@ const START_TIME: Duration = Duration::from_secs(1_800_000_000);
 /// The time of day, which follows the simulated clock.
 const CLOCK: WallClock = WallClock(|| UNIX_EPOCH + START_TIME + START.get().elapsed());
 /// The key of an origin with pooled disks.
-pub(crate) const POOLED: &str = "pool_disks = 'site'";
+pub(crate) const POOLED: &str = "pool_disks = 'origin'";
 /// The keys of a package repository whose lifetimes count.
 pub(crate) const PACKAGES: &str = "kind = 'packages'\nhonor_max_age = true";
 

@@ -15,23 +15,21 @@ use fabric_content::claim::Demand;
 use fabric_content::pool::Placement;
 use fabric_content::sources::{Attempt, AttemptError, Hedge, Need, PeerRole, Remedy, Retries, Sources};
 use fabric_content::{Content, Fault, Object, Route, Stripe};
-use fabric_web::{Sha256, decision, fields, head, outcome, range, write};
-use http_body_util::BodyExt as _;
+use fabric_web::rate_limit::retry_after;
+use fabric_web::{Sha256, decision, fields, outcome, range};
 use naming::{Name, NodeId};
-use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::caller::{ByName, Role};
 use super::members::Members;
 use super::message::error::UpstreamError;
 use super::message::fetched::{Fetched, PeerResponse};
-use super::message::response::retry_after;
-use super::origin::exchange::Server;
+use super::origin_client::exchange::Server;
+use super::origins::HttpOrigins;
 use super::records::Records;
 use super::request::ClientRequest;
-use super::sites::Sites;
 use crate::peer::purge_barrier::PurgeBarrier;
-use tunnel::{Tunnel, Tunneled};
+use tunnel::{OutgoingRequest, Tunnel};
 
 /// How long a peer that answers pings may take for the header of its response. Each node above it may have to ask the origin first.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,7 +41,7 @@ pub(super) struct Forwarder {
     pub(super) members: Arc<dyn Members>,
     pub(super) tunnel: Box<dyn Tunnel>,
     pub(super) purges: Arc<PurgeBarrier>,
-    pub(super) sites: Arc<Sites>,
+    pub(super) origins: Arc<HttpOrigins>,
     pub(super) records: Arc<Records>,
 }
 
@@ -64,33 +62,37 @@ impl Forwarder {
             ByName::Any | ByName::Never => None,
         };
         let sources = self.sources(request).of_version(version, request.first_byte());
-        let can_fetch_alone = request.site.server.is_some();
-        let tunneled = Tunneled { by_name, can_fetch_alone, ..Tunneled::unchanged(request, Role::Client) };
-        let send = |attempt| Box::pin(self.send_attempt(tunneled, attempt));
+        let can_fetch_directly = request.origin.is_own();
+        let outgoing = OutgoingRequest {
+            by_name,
+            can_fetch_directly,
+            ..OutgoingRequest::unchanged(request, Role::Client)
+        };
+        let send = |attempt| Box::pin(self.send_attempt(outgoing, attempt));
         Box::pin(sources.open(need, &mut Retries::only_failover(), None, send)).await
     }
 
     /// Sends a request to the source of one attempt.
     pub(super) async fn send_attempt(
         &self,
-        mut tunneled: Tunneled<'_>,
+        mut outgoing: OutgoingRequest<'_>,
         attempt: Attempt,
     ) -> Result<Fetched, AttemptError<UpstreamError>> {
-        tunneled.expected = self.records.expected(&tunneled.request.http);
-        tunneled.stripe = attempt.stripe;
-        tunneled.owner = attempt.owner();
-        tunneled.role = match attempt.peer {
+        outgoing.expected = self.records.expected(&outgoing.request.http);
+        outgoing.stripe = attempt.stripe;
+        outgoing.owner = attempt.owner();
+        outgoing.role = match attempt.peer {
             Some((_, PeerRole::Holder)) => Role::Holder,
             Some((_, PeerRole::Parent | PeerRole::Pooled { .. })) => Role::Parent,
             // The arbiter does not know that this request may pass a gateway, and may have made that gateway a child of this node.
             // Its cache would then wait for this very request.
-            None if self.sources(tunneled.request).is_tree() => Role::Relay,
+            None if self.sources(outgoing.request).is_tree() => Role::Relay,
             Some((_, PeerRole::Gateway)) | None => Role::Client,
         };
         let fetched = match attempt.node() {
-            Some(node) => self.ask_peer(node, tunneled).await?,
+            Some(node) => self.ask_peer(node, outgoing).await?,
             None => {
-                let sent = self.read_from_origin(tunneled).await;
+                let sent = self.read_from_origin(outgoing).await;
                 sent.map_err(|error| AttemptError { error, remedy: Remedy::Retry(None) })?
             }
         };
@@ -108,8 +110,8 @@ impl Forwarder {
 
     /// Sends the client's request to the peers that have cached its URL, one after the other, until one can answer.
     pub(super) async fn ask_holders(&self, request: &ClientRequest, holders: &[NodeId]) -> Option<Fetched> {
-        let tunneled = Tunneled::unchanged(request, Role::Holder);
-        let send = |node| self.ask_peer(node, tunneled);
+        let outgoing = OutgoingRequest::unchanged(request, Role::Holder);
+        let send = |node| self.ask_peer(node, outgoing);
         Box::pin(Sources::ask_holders(self.content.routes()?, holders, send)).await
     }
 
@@ -122,59 +124,19 @@ impl Forwarder {
         let routes = self.content.routes()?;
         let owner = routes.placement(&request.http.key).and_then(|placement| placement.owner(0));
         let nodes = owner.as_ref().map_or(holders, std::slice::from_ref);
-        let tunneled = Tunneled { by_name: ByName::Any, ..Tunneled::unchanged(request, Role::Holder) };
-        let send = |node| self.ask_peer(node, tunneled);
+        let outgoing =
+            OutgoingRequest { by_name: ByName::Any, ..OutgoingRequest::unchanged(request, Role::Holder) };
+        let send = |node| self.ask_peer(node, outgoing);
         Box::pin(Sources::ask_holders(routes, nodes, send)).await
     }
 
     /// Sends the client's request to the origin as it came. No cache answers it.
     pub(super) async fn relay(&self, request: &ClientRequest, body: Body) -> Result<Fetched, UpstreamError> {
-        if !request.http.method.is_safe() {
-            return self.relay_write(request, body).await;
+        let outgoing = OutgoingRequest::unchanged(request, Role::Relay);
+        if !request.http.method.is_safe() || !body.is_end_stream() {
+            return self.toward_origin(outgoing, body).await;
         }
-        let tunneled = Tunneled::unchanged(request, Role::Relay);
-        if !body.is_end_stream() {
-            return self.toward_origin(tunneled, body).await;
-        }
-        self.read_from_origin(tunneled).await
-    }
-
-    /// Relays a write, and invalidates the URLs that it has changed before the client learns of its success.
-    async fn relay_write(&self, request: &ClientRequest, mut body: Body) -> Result<Fetched, UpstreamError> {
-        let bulk_delete = Arc::new(Mutex::new(Vec::new()));
-        if write::is_bulk_delete(&request.http) {
-            let copy = Arc::clone(&bulk_delete);
-            body = Body::new(body.inspect_frame(move |frame| {
-                let mut copy = copy.lock();
-                if copy.len() < write::MAX_DELETE_BYTES
-                    && let Some(data) = frame.data_ref()
-                {
-                    copy.extend_from_slice(data);
-                }
-            }));
-        }
-        let relayed = self.toward_origin(Tunneled::unchanged(request, Role::Relay), body).await;
-        let response = relayed.as_ref().ok().map(|fetched| &fetched.response);
-        let status = response.map(Response::status);
-        let is_done = status.is_some_and(|status| status.is_success() || status.is_redirection());
-        let no_headers = HeaderMap::new();
-        let headers = response.map_or(&no_headers, Response::headers);
-        let changed = write::changed(&request.http, &bulk_delete.lock(), headers);
-        for (path, query) in changed {
-            let Some((key, former)) = request.keys_of(&path, &query) else { continue };
-            for key in former.into_iter().chain([key]) {
-                request.site.permits.note_write(&key);
-                if is_done {
-                    self.records.invalidate(&key).await;
-                } else if !request.http.rules.permission_folders.is_empty()
-                    && !status.is_some_and(decision::is_denial)
-                {
-                    // The origin may have executed a write whose response is lost, or is an error.
-                    self.records.end_confirmations(&key).await;
-                }
-            }
-        }
-        relayed
+        self.read_from_origin(outgoing).await
     }
 
     /// Sends another request for the client's URL to the origin. No cache answers it.
@@ -185,22 +147,25 @@ impl Forwarder {
         headers: HeaderMap,
     ) -> Result<Response, UpstreamError> {
         // Most revalidations are a client's first request, and need no copy of their headers for a hedge.
-        if let Some(server) = &request.site.server
+        if let Some(server) = &request.origin.server
             && !request.retry_policy.may_hedge()
         {
             return exchange(server, request, method, headers, Body::empty()).await;
         }
-        let tunneled =
-            Tunneled { method: &method, headers: &headers, ..Tunneled::unchanged(request, Role::Relay) };
-        Ok(Box::pin(self.read_from_origin(tunneled)).await?.response)
+        let outgoing = OutgoingRequest {
+            method: &method,
+            headers: &headers,
+            ..OutgoingRequest::unchanged(request, Role::Relay)
+        };
+        Ok(Box::pin(self.read_from_origin(outgoing)).await?.response)
     }
 
     /// Sends a safe request without a body toward the origin. Hedges it, unless it is the client's first one.
-    async fn read_from_origin(&self, tunneled: Tunneled<'_>) -> Result<Fetched, UpstreamError> {
-        let Tunneled { request, is_continuation, .. } = tunneled;
+    async fn read_from_origin(&self, outgoing: OutgoingRequest<'_>) -> Result<Fetched, UpstreamError> {
+        let OutgoingRequest { request, is_continuation, .. } = outgoing;
         let may_hedge = is_continuation || request.retry_policy.may_hedge();
-        let budget = may_hedge.then_some(&*request.site.state.budget);
-        let send = || Box::pin(self.toward_origin(tunneled, Body::empty()));
+        let budget = may_hedge.then_some(&*request.origin.state.budget);
+        let send = || Box::pin(self.toward_origin(outgoing, Body::empty()));
         let second = || async {
             let fetched = send().await.ok()?;
             let status = fetched.response.status();
@@ -214,7 +179,7 @@ impl Forwarder {
 
     /// Makes this node the fetcher of a URL and of its body's digest, because other nodes may know only one of them.
     pub(super) async fn claim_both(&self, request: &ClientRequest, digest: Sha256) {
-        for name in request.site.digest_name(Some(digest)).into_iter().chain([request.http.key.clone()]) {
+        for name in request.origin.digest_name(Some(digest)).into_iter().chain([request.http.key.clone()]) {
             let demand = Demand { names: vec![name], ..Demand::default() };
             if let Some(route) = self.content.routes().and_then(|routes| routes.open(demand, 0)) {
                 route.source(Stripe::Even).await;
@@ -224,7 +189,7 @@ impl Forwarder {
 
     /// Returns the lookup keys: the digest key if known, then the URL key.
     fn names(&self, request: &ClientRequest) -> Vec<Name> {
-        let digest = request.site.digest_name(self.records.expected(&request.http));
+        let digest = request.origin.digest_name(self.records.expected(&request.http));
         digest.into_iter().chain([request.http.key.clone()]).collect()
     }
 
@@ -242,7 +207,7 @@ impl Forwarder {
     pub(super) fn placement(&self, request: &ClientRequest) -> Option<Placement> {
         let routes = self.content.routes()?;
         let http = &request.http;
-        if http.method != Method::GET || request.caller.stripe().is_some() || request.site.server.is_none() {
+        if http.method != Method::GET || request.caller.stripe().is_some() || !request.origin.is_own() {
             return None;
         }
         let placement = match request.caller.owner() {
@@ -274,13 +239,13 @@ impl Forwarder {
         if !self.may_share(request) {
             return None;
         }
-        let ClientRequest { http, site, .. } = request;
-        let gateways = site.server.is_none().then(|| self.sites.gateways(site));
+        let ClientRequest { http, origin, .. } = request;
+        let gateways = origin.server.is_none().then(|| self.origins.gateways(origin));
         let demand = Demand {
             names: self.names(request),
             may_stripe: fields::range(&http.headers).is_none() || request.caller.stripe().is_some(),
             origin_node: gateways.and_then(|gateways| gateways.first().copied()),
-            origin_rack: site.rack.clone(),
+            origin_rack: origin.rack.clone(),
         };
         let route = self.content.routes()?.open(demand, request.first_byte())?;
         route.set_label(|present| request.label(present));
@@ -290,21 +255,21 @@ impl Forwarder {
     async fn ask_peer(
         &self,
         node: NodeId,
-        tunneled: Tunneled<'_>,
+        outgoing: OutgoingRequest<'_>,
     ) -> Result<Fetched, AttemptError<UpstreamError>> {
         let failure = |error, fault| AttemptError { error, remedy: Remedy::FailOver(fault) };
-        let sent = Box::pin(self.send_to_peer(node, &tunneled, Body::empty()));
+        let sent = Box::pin(self.send_to_peer(node, &outgoing, Body::empty()));
         let answer = match timeout(PEER_TIMEOUT, sent).await {
             Ok(Ok(answer)) => answer,
             Ok(Err(error)) => return Err(failure(error, Fault::Failed)),
             Err(_) => return Err(failure(UpstreamError::Timeout(PEER_TIMEOUT), Fault::Late)),
         };
-        if !self.is_usable(&tunneled, &answer) {
+        if !self.is_usable(&outgoing, &answer) {
             let error = UpstreamError::Peer { node, error: "it does not have the response".into() };
             return Err(failure(error, Fault::Lacking));
         }
-        if tunneled.role == Role::Client {
-            tunneled.request.site.state.health.responded();
+        if outgoing.role == Role::Client {
+            outgoing.request.origin.state.health.responded();
         }
         Ok(Fetched::from_peer(node, answer))
     }
@@ -312,14 +277,14 @@ impl Forwarder {
     async fn send_to_peer(
         &self,
         node: NodeId,
-        tunneled: &Tunneled<'_>,
+        outgoing: &OutgoingRequest<'_>,
         body: Body,
     ) -> Result<PeerResponse, UpstreamError> {
-        let policy = &tunneled.request.retry_policy;
+        let policy = &outgoing.request.retry_policy;
         let may_hedge = policy.may_hedge();
         // A peer that dies or is left may have had the origin's response.
         policy.note_answer();
-        let answer = tunneled.send(&*self.tunnel, self.purges.required(), node, may_hedge, body).await?;
+        let answer = outgoing.send(&*self.tunnel, self.purges.required(), node, may_hedge, body).await?;
         if !answer.facts.is_answered {
             policy.retract_answer();
         }
@@ -327,51 +292,60 @@ impl Forwarder {
     }
 
     /// Whether a peer's response settles a request. Otherwise another source is asked.
-    fn is_usable(&self, tunneled: &Tunneled<'_>, PeerResponse { response, facts }: &PeerResponse) -> bool {
+    fn is_usable(
+        &self,
+        outgoing: &OutgoingRequest<'_>,
+        PeerResponse { response, facts }: &PeerResponse,
+    ) -> bool {
         // A gateway's report of an outage is final, because this node has no other path to the origin.
-        let is_gateway = tunneled.role == Role::Client;
+        let is_gateway = outgoing.role == Role::Client;
         // S3 throttles with 503. A reader that went past the owner would add a request, and store a second copy.
-        let is_throttled = tunneled.owner.is_some() && response.status() == StatusCode::SERVICE_UNAVAILABLE;
+        let is_throttled = outgoing.owner.is_some() && response.status() == StatusCode::SERVICE_UNAVAILABLE;
         let lacks =
             matches!(response.status().as_u16(), 502..=504 | 520..=530) && !is_gateway && !is_throttled
                 || response.status() == StatusCode::MISDIRECTED_REQUEST;
         // Other peers have not seen the writes and refusals that passed this node.
         let may_be_outdated = !is_gateway
-            && self.records.may_be_outdated_at_peers(&tunneled.request.http.key)
+            && self.records.may_be_outdated_at_peers(&outgoing.request.http.key)
             && outcome::is_unconfirmed(response.headers())
-            && facts.record.is_none();
+            && !facts.is_by_name();
         // A page must not be rewritten twice. A page that a peer rewrites while it sends has no length.
-        let http = &tunneled.request.http;
+        let http = &outgoing.request.http;
         let may_be_rewritten = facts.may_be_rewritten
             && response.status() == StatusCode::OK
             && !response.headers().contains_key(header::CONTENT_LENGTH)
             && http.has_links();
-        // Versions up to 0.5.0 answer a `HEAD` from any record.
-        let lacks_headers = outcome::is_unconfirmed(response.headers())
-            && head::lacks_headers(http, response.status(), response.headers());
-        !(lacks || may_be_outdated || may_be_rewritten || lacks_headers)
+        !(lacks || may_be_outdated || may_be_rewritten)
     }
 
     /// Sends a request to the origin, or to a peer that has the origin.
-    async fn toward_origin(&self, tunneled: Tunneled<'_>, body: Body) -> Result<Fetched, UpstreamError> {
-        let Tunneled { request, method, headers, .. } = tunneled;
-        let Some(server) = &request.site.server else {
-            return Box::pin(self.through_peer(tunneled, body)).await;
+    async fn toward_origin(
+        &self,
+        outgoing: OutgoingRequest<'_>,
+        body: Body,
+    ) -> Result<Fetched, UpstreamError> {
+        let OutgoingRequest { request, method, headers, .. } = outgoing;
+        let Some(server) = &request.origin.server else {
+            return Box::pin(self.through_peer(outgoing, body)).await;
         };
         exchange(server, request, method.clone(), headers.clone(), body).await.map(Fetched::from_origin)
     }
 
-    async fn through_peer(&self, tunneled: Tunneled<'_>, mut body: Body) -> Result<Fetched, UpstreamError> {
-        let is_repeatable = tunneled.method.is_safe() && body.is_end_stream();
-        let site = &tunneled.request.site;
+    async fn through_peer(
+        &self,
+        outgoing: OutgoingRequest<'_>,
+        mut body: Body,
+    ) -> Result<Fetched, UpstreamError> {
+        let is_repeatable = outgoing.method.is_safe() && body.is_end_stream();
+        let origin = &outgoing.request.origin;
         let mut failure = UpstreamError::NoNode;
-        let mut nodes = VecDeque::from(self.sites.gateways(site));
+        let mut nodes = VecDeque::from(self.origins.gateways(origin));
         while let Some(node) = nodes.pop_front() {
-            match self.send_to_peer(node, &tunneled, std::mem::take(&mut body)).await {
+            match self.send_to_peer(node, &outgoing, std::mem::take(&mut body)).await {
                 Ok(answer) => {
-                    site.state.health.responded();
-                    if tunneled.role == Role::Relay {
-                        end_outage(tunneled.request, answer.response.status());
+                    origin.state.health.responded();
+                    if outgoing.role == Role::Relay {
+                        end_outage(outgoing.request, answer.response.status());
                     }
                     return Ok(Fetched::from_peer(node, answer));
                 }
@@ -395,11 +369,11 @@ async fn exchange(
     body: Body,
 ) -> Result<Response, UpstreamError> {
     let response = server.exchange(&request.http, request.sender(), method, headers, body).await?;
-    request.site.state.health.responded();
+    request.origin.state.health.responded();
     end_outage(request, response.status());
     if !decision::is_unavailable(response.status()) {
         request.note_answer();
-    } else if let Some(pause) = retry_after(response.headers(), request.site.clock) {
+    } else if let Some(pause) = retry_after(response.headers(), request.origin.clock.now()) {
         request.retry_policy.note_pause(pause);
     }
     Ok(response)
@@ -408,10 +382,10 @@ async fn exchange(
 /// Ends an outage if the origin has served a request. A refusal does not count, because a registry still sends 401 during a rate limit.
 fn end_outage(request: &ClientRequest, status: StatusCode) {
     if status.is_success() || status.is_redirection() {
-        request.site.state.outage.end();
+        request.origin.state.outage.end();
     }
 }
 
 fn may_use_peers(request: &ClientRequest) -> bool {
-    request.caller.role() <= Role::Parent
+    !request.caller.is_only_if_cached() && !request.caller.has_role(Role::Relay)
 }

@@ -81,8 +81,8 @@ impl Host {
         let Frontend { files, web, .. } = &*self.frontend;
         let Ok(uri) = path.parse() else { return false };
         let is_folder = |name: &str| files.is_folder(name);
-        web.sites.by_path(&uri, is_folder).is_some()
-            || files.is_cut_off() && web.sites.by_note(&uri, is_folder).await.is_some()
+        web.origins.by_path(&uri, is_folder).is_some()
+            || files.is_cut_off() && web.origins.by_note(&uri, is_folder).await.is_some()
     }
 }
 

@@ -104,7 +104,7 @@ impl Census {
             return self
                 .frontend
                 .web
-                .sites
+                .origins
                 .describe_registry(std::str::from_utf8(origin.components().nth(1)?.value()).ok()?);
         };
         let Place::Web(web) = &own.place else { return None };

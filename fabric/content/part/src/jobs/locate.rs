@@ -74,7 +74,7 @@ impl Locator {
         let is_node = self.is_address_of_node(host);
         let listeners = self.listeners.lock();
         if let Some(origin) = listeners.origin_at(port)
-            && (is_node || self.census.frontend.web.sites.has_node_name(&origin, host))
+            && (is_node || self.census.frontend.web.origins.has_node_name(&origin, host))
         {
             return Some(format!("{origin}{}", url.path()));
         }

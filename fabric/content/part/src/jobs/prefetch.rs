@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::Response;
 use fabric_content::Content;
 use fabric_store::Store;
+use fabric_web::rate_limit::{RateLimit, retry_after};
 use fabric_web::{Outcome, Reason, Sha256, decision};
 use futures_util::StreamExt as _;
 use headers::{ContentLength, HeaderMapExt as _};
@@ -19,9 +20,7 @@ use tokio::sync::mpsc;
 use super::Report;
 use super::order::FileRequest;
 use super::pin::bytes_in;
-use crate::http::clock::WallClock;
-use crate::http::message::rate_limit::{LastRateLimit, RateLimit};
-use crate::http::message::response::retry_after;
+use crate::http::message::rate_limit::LastRateLimit;
 use crate::reply::is_copy;
 use crate::server::frontend::{Frontend, Prefetch, THIS_NODE};
 
@@ -256,7 +255,7 @@ impl Prefetcher {
         let has_wrong_digest = outcome == Some(Outcome::Bypass(Reason::Inconsistent));
         if decision::is_unavailable(reply.status()) && !has_wrong_digest {
             // The reply lacks the pause if a registry's token server has asked for it.
-            let pause = retry_after(reply.headers(), WallClock::SYSTEM).or_else(|| watch.limit()?.pause);
+            let pause = retry_after(reply.headers(), SystemTime::now()).or_else(|| watch.limit()?.pause);
             report.retry_after_s = Some(whole_seconds(pause));
             return Err(refusal(reply).await);
         }

@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use fabric_content::job_log::MAX_PURGES;
+use fabric_web::purge::PurgeTiming;
 use naming::Name;
 use node_part::BoxError;
 use tokio::sync::Mutex;
 
 use super::{Jobs, Outside};
 use crate::folder::origin;
-use crate::http::PurgeTiming;
 
 /// The ids of the last [`MAX_PURGES`] purges that this node has executed, each with its number of chunks.
 #[derive(Default)]

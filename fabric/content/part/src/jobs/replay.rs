@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use fabric_content::job_log::{Cursor, EVERYTHING, JobLog};
+use fabric_web::purge::PurgeTiming;
 use node_part::barrier::Barrier;
 use node_part::right::private;
 use tokio::sync::{SetOnce, watch};
@@ -11,7 +12,6 @@ use tokio::time::{sleep, timeout};
 
 use super::outside::Log;
 use super::{Jobs, log};
-use crate::http::PurgeTiming;
 
 /// Maximum time for which requests wait for the replay, once the directory has answered.
 const REPLAY_WAIT: Duration = Duration::from_secs(30);

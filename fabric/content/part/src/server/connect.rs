@@ -13,7 +13,7 @@ use axum::http::{Method, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse as _, Response};
 use node_part::http::AcceptedConnect;
 
-use crate::http::sites::Sites;
+use crate::http::origins::HttpOrigins;
 
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
@@ -44,12 +44,12 @@ impl Connected {
     /// `CONNECT`, it then has the whole URL. `origin` is the origin that has the address for itself.
     pub(super) fn handle(
         &self,
-        sites: &Sites,
+        origins: &HttpOrigins,
         origin: Option<&str>,
         request: &mut Request,
     ) -> Option<Response> {
         if request.method() == Method::CONNECT {
-            return Some(match self.accept(sites, origin, request) {
+            return Some(match self.accept(origins, origin, request) {
                 Ok(()) => Extension(AcceptedConnect).into_response(),
                 Err(refusal) => refusal.response(),
             });
@@ -62,7 +62,7 @@ impl Connected {
         None
     }
 
-    fn accept(&self, sites: &Sites, origin: Option<&str>, request: &Request) -> Result<(), Refusal> {
+    fn accept(&self, origins: &HttpOrigins, origin: Option<&str>, request: &Request) -> Result<(), Refusal> {
         if self.0.get().is_some() {
             return Err(Refusal::Repeated);
         }
@@ -74,7 +74,7 @@ impl Connected {
         if server.port_u16().ok_or(Refusal::Malformed)? == HTTPS_PORT {
             return Err(Refusal::Tls);
         }
-        if !sites.has_host(origin, server.as_str()) {
+        if !origins.has_host(origin, server.as_str()) {
             return Err(Refusal::UnknownServer);
         }
         self.0.set(server.clone()).map_err(|_| Refusal::Repeated)

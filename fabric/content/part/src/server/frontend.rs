@@ -28,7 +28,7 @@ pub(crate) use listing::Listed;
 
 use crate::folder::files::{Files, folder_of};
 use crate::folder::origin::name;
-use crate::http::sites::Target;
+use crate::http::origins::Target;
 use crate::http::{self, Caller, Web};
 use crate::peer::wire::{Failure, Kind};
 use crate::responses::Responses;
@@ -96,7 +96,7 @@ impl Frontend {
         let context = trace::request(self.sampling, peer, request);
         let is_logged = self.logs_requests.load(Ordering::Relaxed);
         let mut record = Record::begin(origin, peer, request, is_logged, &context);
-        record.set_responses(self.web.sites.responses.entry(""));
+        record.set_responses(self.web.origins.responses.entry(""));
         record.follow(reply)
     }
 
@@ -109,7 +109,7 @@ impl Frontend {
     ) -> Response {
         let (mut request, body) = request.into_parts();
         // A client may give up before its origin is known.
-        record.set_responses(self.web.sites.responses.entry(""));
+        record.set_responses(self.web.origins.responses.entry(""));
         self.web.purges.opened().await;
         while self.web.may_serve_purged() {
             Box::pin(tokio::time::sleep(PURGE_POLL)).await;
@@ -123,7 +123,7 @@ impl Frontend {
         let target = match given.map_or_else(|| self.target(origin, &request.uri), |target| Ok(Some(target)))
         {
             Ok(None) if self.files.is_cut_off() => {
-                Box::pin(self.web.sites.by_note(&request.uri, |name| self.files.is_folder(name))).await
+                Box::pin(self.web.origins.by_note(&request.uri, |name| self.files.is_folder(name))).await
             }
             Ok(target) => target,
             Err(failure) => return refuse(&failure),
@@ -131,7 +131,7 @@ impl Frontend {
         let Some(target) = target else {
             let responses = self.folder_responses(&request.uri);
             record.set_responses(Arc::clone(&responses));
-            return match self.web.sites.refuse_unlisted(&request.uri) {
+            return match self.web.origins.refuse_unlisted(&request.uri) {
                 Some(text) if !self.files.is_folder("v2") => refuse(&Failure::gone(text)),
                 _ => answer_file(self, &request, responses).await,
             };
@@ -142,7 +142,7 @@ impl Frontend {
 
     /// Returns the counters of the folder that a URL is for, or those of the requests without an origin.
     fn folder_responses(&self, uri: &Uri) -> Arc<Responses> {
-        let table = &self.web.sites.responses;
+        let table = &self.web.origins.responses;
         let first = uri.path().split('/').find(|part| !part.is_empty()).unwrap_or_default();
         let origin = percent_decode_str(first).decode_utf8_lossy();
         table.find(&origin).unwrap_or_else(|| {
@@ -190,18 +190,18 @@ impl Frontend {
 
     /// Returns the HTTP origin that a URL is for. `None`: it is for a folder.
     fn target(&self, origin: Option<&str>, uri: &Uri) -> Result<Option<Target>, Failure> {
-        let sites = &self.web.sites;
+        let origins = &self.web.origins;
         if !uri.path().starts_with('/') {
             return Err(Failure::gone("the node opens no tunnels: ask it for URLs with http://"));
         }
         if let Some(name) = origin {
-            return sites
+            return origins
                 .alone(name, uri)
                 .map(Some)
                 .ok_or_else(|| Failure::gone("this origin has been removed"));
         }
         if let Some(host) = uri.authority() {
-            match sites.by_host(host.as_str(), uri) {
+            match origins.by_host(host.as_str(), uri) {
                 Some(target) => return Ok(Some(target)),
                 // A client may name the node itself in this way.
                 None if host.port_u16() == Some(self.port) => {}
@@ -212,15 +212,15 @@ impl Frontend {
                 }
             }
         }
-        Ok(sites
+        Ok(origins
             .by_namespace(uri)
-            .or_else(|| sites.by_tarball(uri))
-            .or_else(|| sites.by_path(uri, |name| self.files.is_folder(name))))
+            .or_else(|| origins.by_tarball(uri))
+            .or_else(|| origins.by_path(uri, |name| self.files.is_folder(name))))
     }
 
     /// Like [`Self::web_request`], for another node's origin that only this node's disk knows, as just after a start.
     pub(crate) async fn noted_web_request(&self, path: &str) -> Option<http::ClientRequest> {
-        let target = self.web.sites.by_note(&path.parse().ok()?, |name| self.files.is_folder(name)).await?;
+        let target = self.web.origins.by_note(&path.parse().ok()?, |name| self.files.is_folder(name)).await?;
         http::ClientRequest::new(Method::GET, target, HeaderMap::new(), THIS_NODE, Caller::Node)
     }
 

@@ -111,7 +111,7 @@ impl Connection {
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let host = host.filter(|_| !self.may_come_from_peer(request.headers()));
         let Some(target) =
-            host.and_then(|host| self.frontend.web.sites.at_server(&self.origin, host, request.uri()))
+            host.and_then(|host| self.frontend.web.origins.at_server(&self.origin, host, request.uri()))
         else {
             let failed = |error| {
                 (StatusCode::BAD_GATEWAY, format!("the server does not answer: {error}\n")).into_response()

@@ -201,7 +201,7 @@ impl Connection {
         let mut request = request.map(Body::new);
         let response = self.refuse_unverified();
         let response =
-            response.or_else(|| self.connected.handle(&self.frontend.web.sites, origin, &mut request));
+            response.or_else(|| self.connected.handle(&self.frontend.web.origins, origin, &mut request));
         if let Some(response) = response {
             return Ok(self.frontend.record(origin, self.peer, &request, response));
         }

@@ -5,14 +5,20 @@
 //! that the same user got within `remember_s`. Two nodes send each other bodies by name.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::LazyLock;
+use std::time::{Instant, SystemTime};
 
 use naming::Name;
 use test_kit::random::Random;
 
+use super::tests::{Plan, may_serve_stale, plan};
 use super::*;
+use crate::evidence::{Change, Evidence, Occasion, Sender, learn};
 use crate::fields::tests::headers;
+use crate::permit::{Permits, Reader};
 use crate::request::tests::request;
-use crate::{Access, Outcome, Rules, permit};
+use crate::{Outcome, Rules, proof};
 
 /// It is immutable if the origin has packages.
 const PATH: &str = "/file-1.0.whl";
@@ -24,6 +30,16 @@ const LIFETIME: Duration = Duration::from_secs(5);
 /// The value of `immutable_s`.
 const IMMUTABLE_LIFETIME: Duration = Duration::from_secs(20);
 const KEY: &str = "x-amz-server-side-encryption-customer-key";
+
+const CLIENT: Reader =
+    Reader { address: IpAddr::V4(Ipv4Addr::LOCALHOST), connection: None, uses_permits: true };
+const BACKGROUND: Reader = Reader { uses_permits: false, ..CLIENT };
+
+/// Returns the monotonic time at a time of day.
+fn instant(time: SystemTime) -> Instant {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    *START + time.duration_since(SystemTime::UNIX_EPOCH).unwrap()
+}
 
 /// Stands for one byte of a body: the file's owner, its version, and the byte's position.
 type Byte = (usize, u32, u64);
@@ -122,20 +138,24 @@ impl ModelOrigin {
 }
 
 /// The shell, without concurrency.
-#[derive(Default)]
 struct Node {
     records: Vec<Arc<Record>>,
     objects: HashMap<Name, BTreeMap<u64, Byte>>,
-    confirmed: HashMap<naming::Digest, Name>,
-    /// The value of `remember_s`.
-    remember: Duration,
-    /// The object and the end of each remembered permission.
-    permits: HashMap<naming::Digest, (Name, SystemTime)>,
+    permits: Permits,
     /// Whether a revalidation in the background is under way.
     has_refresh: bool,
 }
 
 impl Node {
+    fn new(remember: Duration, rules: &Rules) -> Self {
+        Self {
+            records: Vec::new(),
+            objects: HashMap::new(),
+            permits: Permits::new(remember, rules),
+            has_refresh: false,
+        }
+    }
+
     fn get(
         &mut self,
         origin: &mut ModelOrigin,
@@ -146,7 +166,7 @@ impl Node {
             let (status, _, body) = origin.respond(user, &request.headers);
             return (Outcome::Bypass(reason), status, body);
         }
-        let cached = self.lookup(request, origin.now);
+        let cached = self.lookup(request, CLIENT, origin.now);
         if let Some(cached) = &cached
             && let hit @ (Plan::Hit | Plan::HitAndRefresh) = plan(request, cached)
         {
@@ -161,11 +181,18 @@ impl Node {
             loop {
                 let response = origin.respond(user, &probe.request(request, &selection.record).1);
                 let verdict = judge(request, &cached, probe, response.0, &response.1);
-                self.observe(request, &verdict, &response, origin.now);
+                if !matches!(verdict, Verdict::Retry(_)) {
+                    self.learn(
+                        request,
+                        CLIENT,
+                        Occasion::Revalidation(&cached, &verdict),
+                        &response,
+                        origin.now,
+                    );
+                }
                 match verdict {
                     Verdict::Retry(next) => probe = next,
                     Verdict::Confirmed { .. } => {
-                        self.confirm(request, &selection.record, origin.now);
                         let outcome = if cached.coverage == Coverage::Complete {
                             Outcome::Revalidated
                         } else {
@@ -185,7 +212,9 @@ impl Node {
             }
         }
         let response = origin.respond(user, &request.headers);
-        self.observe(request, &Verdict::Forward, &response, origin.now);
+        if let Some(record) = self.variant(request).map(|index| Arc::clone(&self.records[index])) {
+            self.learn(request, CLIENT, Occasion::Fetch(&record), &response, origin.now);
+        }
         self.admit(request, response, origin.now)
     }
 
@@ -195,17 +224,20 @@ impl Node {
             return None;
         }
         let request = Request { rules: Arc::clone(rules), ..request("", PATH, &[]) };
-        let cached = self.lookup(&request, origin.now)?;
+        let cached = self.lookup(&request, BACKGROUND, origin.now)?;
         let probe = probe(&request, &cached.selection);
         let response = origin.respond(0, &probe.request(&request, &cached.selection.record).1);
         let verdict = judge(&request, &cached, probe, response.0, &response.1);
-        self.observe(&request, &verdict, &response, origin.now);
+        if !matches!(verdict, Verdict::Retry(_)) {
+            self.learn(
+                &request,
+                BACKGROUND,
+                Occasion::Revalidation(&cached, &verdict),
+                &response,
+                origin.now,
+            );
+        }
         Some(response.0)
-    }
-
-    fn confirm(&mut self, request: &Request, record: &Record, now: SystemTime) {
-        self.confirmed.insert(request.fingerprint(), record.object.name.clone());
-        self.permits.insert(permit::key(request), (record.object.name.clone(), now + self.remember));
     }
 
     fn variant(&self, request: &Request) -> Option<usize> {
@@ -215,7 +247,8 @@ impl Node {
     /// Takes the peer's body by name, if this node has none. Returns the bytes that have left the peer.
     fn adopt(&mut self, peer: &Self, request: &Request) -> Option<Vec<Byte>> {
         let sent = &peer.records[peer.variant(request)?];
-        if self.variant(request).is_some() || !may_serve_by_name(request, sent, false, SystemTime::UNIX_EPOCH)
+        if self.variant(request).is_some()
+            || proof::for_peer(request, sent, false, SystemTime::UNIX_EPOCH).is_none()
         {
             return None;
         }
@@ -226,7 +259,7 @@ impl Node {
         Some(bytes.values().copied().collect())
     }
 
-    fn lookup(&mut self, request: &Request, now: SystemTime) -> Option<Cached> {
+    fn lookup(&mut self, request: &Request, reader: Reader, now: SystemTime) -> Option<Cached> {
         let selection = select(request, &self.records[self.variant(request)?])?;
         let name = &selection.record.object.name;
         let bytes = self.objects.entry(name.clone()).or_default();
@@ -236,32 +269,30 @@ impl Node {
             _ if bytes.contains_key(&selection.range.start) => Coverage::Start,
             _ => Coverage::Later,
         };
-        let is_confirmed = self.confirmed.get(&request.fingerprint()) == Some(name);
-        let confirmed = is_confirmed.then_some(Duration::from_secs(1));
-        let freshness = selection.record.freshness.and_then(|freshness| freshness.at(now));
-        let permit = self.permits.get(&permit::key(request));
-        let is_permitted = permit.is_some_and(|(object, end)| object == name && now < *end);
-        Some(Cached { selection, coverage, confirmed, freshness, is_permitted })
+        Some(self.permits.recall(request, reader, (selection, coverage), (instant(now), now)).0)
     }
 
-    fn observe(
+    /// Applies what a response proves.
+    fn learn(
         &mut self,
         request: &Request,
-        verdict: &Verdict,
-        (status, response, _): &Response,
+        reader: Reader,
+        occasion: Occasion<'_>,
+        (status, headers, _): &Response,
         now: SystemTime,
     ) {
-        let Some(index) = self.variant(request).filter(|_| !matches!(verdict, Verdict::Retry(_))) else {
-            return;
-        };
-        if revokes(&self.records[index], verdict, *status, response) {
-            self.confirmed.remove(&request.fingerprint());
-            self.permits.remove(&permit::key(request));
-        }
-        if let Some(is_public) = is_public(request, &self.records[index], verdict, *status, response) {
-            let record = Arc::clone(&self.records[index]);
-            let public = Access::Public(Freshness::of(request, &record, response, now));
-            self.records[index] = record.with_access(if is_public { public } else { Access::Private });
+        let response = Evidence { status: *status, headers, sender: Sender::Origin, requested: now };
+        let effects = learn(request, occasion, response);
+        self.permits.apply(request, reader, &effects, response, self.permits.stamp(instant(now)));
+        for change in effects.changes {
+            let record = match change {
+                Change::Store(record) => record,
+                Change::SetAccess(record, access) => record.with_access(access),
+                _ => continue,
+            };
+            self.records.retain(|older| !record.replaces(older, request));
+            // Each record passes through its stored format.
+            self.records.push(Arc::new(Record::decode(&record.encode()).unwrap()));
         }
     }
 
@@ -272,22 +303,19 @@ impl Node {
         now: SystemTime,
     ) -> (Outcome, StatusCode, Vec<Byte>) {
         let known = self.variant(request).map(|index| &self.records[index]);
-        let Selection { mut record, range, .. } = match admit(request, known, status, &response) {
+        let selection = match admit(request, known, status, &response) {
             Ok(Admission::Bytes(selection)) => selection,
             Ok(other) => panic!("{other:?}"),
             Err(reason) => return (Outcome::Bypass(reason), status, body),
         };
-        if request.is_anonymous() {
-            let freshness = Freshness::of(request, &record, &response, now);
-            record = record.with_access(Access::Public(freshness));
-        }
+        self.learn(request, CLIENT, Occasion::Admission(&selection), &(status, response, Vec::new()), now);
         // Bytes that are there already stay, as in the store.
-        let bytes = self.objects.entry(record.object.name.clone()).or_default();
-        let body = range.zip(body).map(|(position, byte)| *bytes.entry(position).or_insert(byte)).collect();
-        self.confirm(request, &record, now);
-        self.records.retain(|older| !record.replaces(older, request));
-        // Each record passes through its stored format.
-        self.records.push(Arc::new(Record::decode(&record.encode()).unwrap()));
+        let bytes = self.objects.entry(selection.record.object.name.clone()).or_default();
+        let body = selection
+            .range
+            .zip(body)
+            .map(|(position, byte)| *bytes.entry(position).or_insert(byte))
+            .collect();
         (Outcome::Miss(Reason::NotCached), status, body)
     }
 
@@ -350,7 +378,7 @@ fn random_request(
 
 fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
     let random = &mut Random::new(seed);
-    let (mut origin, mut node) = (ModelOrigin::new(random), Node::default());
+    let mut origin = ModelOrigin::new(random);
     let grace = Duration::from_secs(random.choose(&[0, 60]));
     let rules = Arc::new(Rules {
         grace,
@@ -361,10 +389,9 @@ fn run(seed: u64, outcomes: &mut BTreeMap<&'static str, u32>) {
         stale_if_error: random.one_in(2),
         ..Rules::default()
     });
-    let (mut peer, has_peer) = (Node::default(), random.one_in(2));
+    let has_peer = random.one_in(2);
     let remember = Duration::from_secs(random.choose(&[0, 10]));
-    node.remember = remember;
-    peer.remember = remember;
+    let [mut node, mut peer] = [(); 2].map(|()| Node::new(remember, &rules));
     // The responses that users have got with the origin's consent: the user, the version, the request, and the time.
     let mut allowed: Vec<(usize, u32, Request, SystemTime)> = Vec::new();
     let mut was_refused = false;

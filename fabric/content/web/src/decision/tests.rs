@@ -1,9 +1,12 @@
 //! Tables of requests, records and responses.
 
 use std::assert_matches;
+use std::time::SystemTime;
 
 use super::*;
+use crate::evidence::public::is_public;
 use crate::fields::tests::headers;
+use crate::proof::{self, Proof};
 use crate::record::tests::{LENGTH, TAG, record};
 use crate::request::tests::request;
 
@@ -17,14 +20,44 @@ const ONE_BYTE: [(&str, &str); 3] = [TAG, ("content-length", "1"), ("content-ran
 const PUBLIC: (&str, &str) = ("cache-control", "public");
 const MANIFEST: &str = "/v2/app/manifests/1";
 
+/// The first step for a request that has a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Plan {
+    Hit,
+    HitAndRefresh,
+    Revalidate(Probe),
+    Miss,
+}
+
+pub(super) fn plan(request: &Request, cached: &Cached) -> Plan {
+    match proof::for_hit(request, cached) {
+        _ if !is_usable(request, cached) => Plan::Miss,
+        Some(Proof::Immutable) => Plan::HitAndRefresh,
+        Some(_) => Plan::Hit,
+        None => Plan::Revalidate(probe(request, &cached.selection)),
+    }
+}
+
+pub(super) fn may_serve_stale(request: &Request, cached: &Cached, now: SystemTime) -> bool {
+    proof::for_outage(request, cached, now).is_some()
+}
+
 fn status(code: u16) -> StatusCode {
     StatusCode::from_u16(code).unwrap()
 }
 
 /// Returns what the cache has for a request after the same request got a response with `stored`.
-fn cached(request: &Request, stored: Fields, coverage: Coverage) -> Cached {
+pub(crate) fn cached(request: &Request, stored: Fields, coverage: Coverage) -> Cached {
     let selection = select(request, &Arc::new(record(request, stored))).unwrap();
-    Cached { selection, coverage, confirmed: None, freshness: None, is_permitted: false }
+    Cached {
+        selection,
+        coverage,
+        confirmed: None,
+        freshness: None,
+        has_permit: false,
+        has_scope: false,
+        is_borrowed: false,
+    }
 }
 
 #[test]
@@ -126,7 +159,6 @@ fn a_path_that_is_no_longer_immutable_keeps_only_the_lifetime_that_the_origin_ha
     };
     let cases: &[(Fields, bool)] =
         &[(&[], false), (&[PUBLIC], false), (&[("cache-control", "max-age=60")], true)];
-    // A package gets the same TTL that version 0.7.0 gave a declared file.
     for before in [configured("", &["/*"]), configured("packages", &[])] {
         for (stored, stays_hit) in cases {
             let mut cached = cached(&before, stored, Coverage::Complete);
@@ -227,7 +259,9 @@ fn an_index_that_was_rolled_back_is_fetched_again() {
         coverage: Coverage::Complete,
         confirmed: None,
         freshness: None,
-        is_permitted: false,
+        has_permit: false,
+        has_scope: false,
+        is_borrowed: false,
     };
     let verdict = |time| judge(&request, &cached, Probe::Conditional, status(304), &headers(&[time]));
     assert_matches!(verdict(time), Verdict::Confirmed { .. });

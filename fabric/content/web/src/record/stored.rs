@@ -47,13 +47,10 @@ struct Stored {
     /// Present only for a body with a [weak](Validator::Weak) validator.
     #[prost(uint32, optional, tag = "9")]
     index_status: Option<u32>,
-    /// Version 0.3.0 ignores this field. It computes another variant, and so never uses such a record.
     #[prost(message, optional, tag = "10")]
     base: Option<Base>,
-    /// Version 0.3.0 ignores this field, and revalidates.
     #[prost(message, optional, tag = "11")]
     freshness: Option<Freshness>,
-    /// Versions up to 0.7.0 ignore this field, and revalidate.
     #[prost(message, optional, tag = "12")]
     confirmations: Option<Confirmations>,
 }
@@ -103,11 +100,15 @@ impl Record {
             return Err(DecodeError::Newer(stored.format));
         }
         let name = NameRef::from_bytes(&stored.object).map_err(|_| Damaged)?.to_name();
-        let headers = fields::decode(stored.headers).ok_or(Damaged)?;
+        let mut headers = fields::decode(stored.headers).ok_or(Damaged)?;
         if crate::vendor::check(&headers).is_err() {
             return Err(DecodeError::Unsafe(name));
         }
         let status = stored.index_status.map_or(Some(StatusCode::OK), status_of).ok_or(Damaged)?;
+        // Releases up to 0.7.0 have stored this header of a 304 with a peer's response. It crashes Azure's SDK.
+        if status == StatusCode::OK {
+            headers.remove("x-ms-error-code");
+        }
         let body = body_of(&headers, stored.index_status.is_some()).ok_or(Damaged)?;
         if stored.format == 0 && may_have_frames(&body, &headers) {
             return Err(DecodeError::Unsafe(name));

@@ -171,7 +171,7 @@ impl Login {
         let client = if url.starts_with("http:") {
             client.tls_certs_only([])
         } else {
-            client.tls_backend_preconfigured(crate::http::origin::trust::client_config()?)
+            client.tls_backend_preconfigured(crate::http::origin_client::trust::client_config()?)
         }
         .build()?;
         let request = self

@@ -14,12 +14,12 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::http::cache::Cache;
-use crate::http::sites::Site;
+use crate::http::origins::HttpOrigin;
 
 /// Lets other URLs use a body that has its digest, and removes one that has not.
 pub(super) struct BodyVerifier {
     cache: Arc<Cache>,
-    site: Arc<Site>,
+    origin: Arc<HttpOrigin>,
     record: Arc<Record>,
     digest: Sha256,
     check: DigestCheck,
@@ -29,14 +29,14 @@ impl BodyVerifier {
     /// Returns `None` if the body has no digest.
     pub(super) fn of(
         cache: &Arc<Cache>,
-        site: &Arc<Site>,
+        origin: &Arc<HttpOrigin>,
         record: &Arc<Record>,
     ) -> Option<Arc<dyn Verifier>> {
         let digest = record.body.digest()?;
         let check = DigestCheck::default();
         Some(Arc::new(Self {
             cache: Arc::clone(cache),
-            site: Arc::clone(site),
+            origin: Arc::clone(origin),
             record: Arc::clone(record),
             digest,
             check,
@@ -47,7 +47,7 @@ impl BodyVerifier {
 impl Verifier for BodyVerifier {
     fn begin(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            if let Some(name) = self.site.digest_name(Some(self.digest)) {
+            if let Some(name) = self.origin.digest_name(Some(self.digest)) {
                 self.cache
                     .records
                     .replace(&name, None, |verified| verified.object == self.record.object)
@@ -75,7 +75,7 @@ impl Verifier for BodyVerifier {
                 return Err(ReadError::WrongDigest);
             }
             if verdict.is_new
-                && let Some(name) = self.site.digest_name(Some(self.digest))
+                && let Some(name) = self.origin.digest_name(Some(self.digest))
             {
                 cache.records.replace(&name, Some(&self.record), |_| true).await;
             }

@@ -1,4 +1,4 @@
-//! Passes the selected bytes of a response to the read engine, and makes a body of them.
+//! Passes the selected bytes of a response to the read engine, and makes a body of them. Each way to a body takes a [`Permission`].
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,10 +14,12 @@ use node_budget::Reservation;
 
 use super::digest::BodyVerifier;
 use super::source::RangeFetcher;
-use crate::http::cache::{Cache, Located};
-use crate::http::caller::Role;
+use crate::http::access::Permission;
+use crate::http::cache::Cache;
+use crate::http::locator::CachedRanges;
 use crate::http::message::fetched::Fetched;
 use crate::http::request::ClientRequest;
+use crate::http::{delivery, slices};
 
 pub(crate) struct BodyReader {
     source: Arc<RangeFetcher>,
@@ -42,11 +44,11 @@ impl BodyReader {
         let resolved = Resolved {
             object: selection.record.object.clone(),
             range: if request.caller.owner().is_some() {
-                request.first_slice(selection)
+                slices::first(request, selection)
             } else {
                 selection.range.clone()
             },
-            stripe: request.stripe_of(selection),
+            stripe: slices::stripe(request, selection),
             intent: match selection.is_range {
                 false => Intent::Whole,
                 // Only the download of a whole object requests stripes.
@@ -55,35 +57,36 @@ impl BodyReader {
             },
             upstream: may_fetch.then(|| Arc::clone(&source) as _),
             framing: None,
-            verifier: BodyVerifier::of(cache, &request.site, &selection.record),
+            verifier: BodyVerifier::of(cache, &request.origin, &selection.record),
             verified,
         };
         Self { source, engine: read::Reader::new(&cache.content, resolved) }
     }
 
-    /// Returns the body with the selected bytes, and the source of the first ones. These are read now, so that a failure can still
+    /// Returns the body with the permitted bytes, and the source of the first ones. These are read now, so that a failure can still
     /// become a response.
     pub(crate) async fn read(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
-        selection: &Selection,
-        located: &Located,
+        permission: &Permission,
+        ranges: &CachedRanges,
     ) -> Result<(FetchedFrom, Body), ReadError> {
+        let selection = permission.selection();
         let Selection { record, range, .. } = selection;
-        let verified = &located.verified;
+        let verified = &ranges.verified;
         let needs_no_check = verified.as_ref().or(record.body.digest().is_none().then_some(&record.object));
         if let Some(bytes) = needs_no_check.and_then(|object| cache.content.lend(object, range)) {
-            return Ok((FetchedFrom::Memory, request.deliver(FetchedFrom::Memory, bytes).into()));
+            return Ok((FetchedFrom::Memory, delivery::deliver(request, FetchedFrom::Memory, bytes).into()));
         }
         // The gaps of a body without a strong validator cannot be filled.
-        let may_fetch = request.caller.role() != Role::Holder && record.body.validator != Validator::Weak;
+        let may_fetch = !request.caller.is_only_if_cached() && record.body.validator != Validator::Weak;
         let mut reader = Self::new(cache, request, selection, verified.clone(), may_fetch);
-        reader.secure(located.may_have_gaps()).await?;
+        reader.secure(ranges.may_have_gaps()).await?;
         let (from, first) = Box::pin(reader.engine.next()).await?;
-        Ok((from, reader.body(Some(request.deliver(from, first)))))
+        Ok((from, reader.body(Some(delivery::deliver(request, from, first)))))
     }
 
-    /// Lets a response with just the selected bytes fill the object.
+    /// Lets a response with just the selected bytes fill the object. Its client gets them by [`Self::release`].
     pub(crate) fn follow(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
@@ -91,27 +94,37 @@ impl BodyReader {
         fetched: Fetched,
         memory: Reservation,
     ) -> Self {
-        cache.grants.insert(&request.http, &selection.record);
         let reader = Self::new(cache, request, selection, None, true);
         reader.engine.follow(reader.source.run(fetched, selection.range.clone()), memory);
         reader
     }
 
+    /// Returns the body of a reader that [follows](Self::follow) a response. `has_gaps` says that the response lacks some of the bytes.
+    pub(crate) async fn release(
+        mut self,
+        permission: &Permission,
+        has_gaps: bool,
+    ) -> Result<Body, ReadError> {
+        debug_assert_eq!(permission.selection().record.object, self.source.selection.record.object);
+        self.secure(has_gaps).await?;
+        Ok(self.body(None))
+    }
+
     /// Opens the requests for the missing bytes, before the status line promises them.
     ///
     /// `has_gaps` says that bytes may be missing. For a pooled body it covers the first slice, and later slices are always checked.
-    pub(crate) async fn secure(&mut self, has_gaps: bool) -> Result<(), ReadError> {
+    async fn secure(&mut self, has_gaps: bool) -> Result<(), ReadError> {
         let RangeFetcher { request, selection, .. } = &*self.source;
-        let is_complete = !has_gaps && request.first_slice(selection) == selection.range;
-        if is_complete || !request.secures(selection) {
+        let is_complete = !has_gaps && slices::first(request, selection) == selection.range;
+        if is_complete || !slices::secures(request, selection) {
             return Ok(());
         }
         Box::pin(self.engine.secure()).await
     }
 
-    /// Releases the bytes to the client, after those that were read `first`. An error cuts the connection, so that nobody takes a part
+    /// Returns the body, which begins with the bytes that were read `first`. An error cuts the connection, so that nobody takes a part
     /// for the whole.
-    pub(crate) fn body(self, first: Option<Bytes>) -> Body {
+    fn body(self, first: Option<Bytes>) -> Body {
         self.source.is_authorized.store(true, Ordering::Relaxed);
         let rest = stream::try_unfold(self, async |mut reader| {
             if reader.engine.rest().is_empty() {
@@ -119,11 +132,11 @@ impl BodyReader {
             }
             let request = &reader.source.request;
             let (from, bytes) = reader.engine.next().await.inspect_err(|error| {
-                if request.caller.role() != Role::Holder {
-                    tracing::warn!(origin = request.site.name, path = request.http.path, %error, "a reader gets only a part of a file");
+                if !request.caller.is_only_if_cached() {
+                    tracing::warn!(origin = request.origin.name, path = request.http.path, %error, "a reader gets only a part of a file");
                 }
             })?;
-            Ok(Some((request.deliver(from, bytes), reader)))
+            Ok(Some((delivery::deliver(request, from, bytes), reader)))
         });
         Body::from_stream(stream::iter(first.map(Ok)).chain(rest))
     }

@@ -10,6 +10,8 @@ use fabric_content::read::{self, PartError, Parts, ReadError, Retention, Run, Up
 use fabric_content::sources::{Attempt, AttemptError, OriginBudget, Remedy, Sources};
 use fabric_content::{Fault, OriginError};
 use fabric_web::decision::{self, Selection};
+use fabric_web::evidence::Occasion;
+use fabric_web::rate_limit::RateLimit;
 use fabric_web::{Part, fields};
 use futures_util::future::BoxFuture;
 use headers::HeaderMapExt as _;
@@ -18,9 +20,9 @@ use crate::http::cache::Cache;
 use crate::http::caller::{ByName, Role};
 use crate::http::message::feed::Feed;
 use crate::http::message::fetched::Fetched;
-use crate::http::message::rate_limit::RateLimit;
 use crate::http::request::ClientRequest;
-use crate::http::upstream::tunnel::Tunneled;
+use crate::http::slices;
+use crate::http::upstream::tunnel::OutgoingRequest;
 
 /// The bytes that a client reads, with the request by which the missing ones are fetched.
 pub(super) struct RangeFetcher {
@@ -53,12 +55,12 @@ impl Upstream for RangeFetcher {
     }
 
     fn slice_end(&self, position: u64) -> u64 {
-        self.request.slice_end(&self.selection, position)
+        slices::end(&self.request, &self.selection, position)
     }
 
     fn outlives_readers(&self) -> bool {
         !self.selection.is_range
-            && !self.request.is_owned_elsewhere()
+            && !slices::is_owned_elsewhere(&self.request)
             && self.selection.range.end <= self.cache.max_unattended
             && self.is_authorized.load(Ordering::Relaxed)
     }
@@ -68,7 +70,7 @@ impl Upstream for RangeFetcher {
     }
 
     fn is_throttled(&self) -> bool {
-        self.request.site.state.limiter.is_saturated()
+        self.request.origin.state.limiter.is_saturated()
     }
 
     fn is_paused(&self) -> bool {
@@ -76,11 +78,11 @@ impl Upstream for RangeFetcher {
     }
 
     fn budget(&self) -> Option<&OriginBudget> {
-        Some(&self.request.site.state.budget)
+        Some(&self.request.origin.state.budget)
     }
 
     fn parallel(&self) -> Option<(&ConnectionLimit, &dyn Parts)> {
-        Some((&self.request.site.server.as_ref()?.parallel, self))
+        Some((&self.request.origin.server.as_ref()?.parallel, self))
     }
 }
 
@@ -144,13 +146,13 @@ impl RangeFetcher {
     /// Sends a request for more bytes of this version. A peer needs no new permission for them.
     async fn send(&self, headers: &HeaderMap, attempt: &Attempt) -> Result<Fetched, AttemptError<ReadError>> {
         let by_name = ByName::Version(self.selection.record.body.version());
-        let tunneled = Tunneled {
+        let outgoing = OutgoingRequest {
             headers,
             by_name,
             is_continuation: true,
-            ..Tunneled::unchanged(&self.request, Role::Client)
+            ..OutgoingRequest::unchanged(&self.request, Role::Client)
         };
-        let sent = self.cache.upstream.send_attempt(tunneled, attempt.clone()).await;
+        let sent = self.cache.upstream.send_attempt(outgoing, attempt.clone()).await;
         sent.map_err(|AttemptError { error, remedy }| AttemptError {
             error: OriginError::Unavailable(error.to_string()).into(),
             remedy,
@@ -159,13 +161,15 @@ impl RangeFetcher {
 
     /// Returns the failure for a response that lacks the requested bytes.
     async fn reject(&self, fetched: Fetched, attempt: &Attempt) -> AttemptError<ReadError> {
-        let (head, _) = fetched.response.into_parts();
+        let copy = fetched.head();
+        drop(fetched);
+        let head = copy.evidence(self.request.arrival());
         if decision::is_unavailable(head.status) {
-            let site = &self.request.site;
-            let limit = RateLimit::of(head.status, &head.headers, site.clock);
+            let origin = &self.request.origin;
+            let limit = RateLimit::of(head.status, head.headers, origin.clock.now());
             // A node without the origin meets the limit only in a peer's response.
             if let Some(limit) = limit {
-                site.state.last_rate_limit.note(limit);
+                origin.state.last_rate_limit.note(limit);
             }
             return refusal(head.status, Remedy::Retry(limit.and_then(|limit| limit.pause)));
         }
@@ -173,13 +177,9 @@ impl RangeFetcher {
         if head.status.is_success() && attempt.peer.is_some() {
             return refusal(head.status, Remedy::FailOver(Fault::Lacking));
         }
-        // The next request for the URL must reach the origin.
-        let key = &self.request.http.key;
         let record = &self.selection.record;
-        self.cache.records.expire(key, record).await;
-        self.cache.records.end_confirmations(key).await;
-        self.request.revoke_permissions();
-        match Part::of(head.status, &head.headers) {
+        self.cache.access.learn(&self.request, Occasion::BrokenDownload(record), head, None).await;
+        match Part::of(head.status, head.headers) {
             Ok(part) if part.body.may_be_replica_of(&record.body) => {
                 AttemptError { error: OriginError::Changed.into(), remedy: Remedy::OTHER_REPLICA }
             }
@@ -218,7 +218,7 @@ impl RangeFetcher {
         }
         if let Some(end) = facts.cached_end.filter(|end| (rest.start + 1..rest.end).contains(end))
             && facts.stripe.is_none()
-            && self.request.secures(&self.selection)
+            && slices::secures(&self.request, &self.selection)
         {
             rest.end = end;
             attempt.note_partial();

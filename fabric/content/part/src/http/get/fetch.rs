@@ -1,134 +1,159 @@
-//! Sends the client's own request upstream, and answers with the result.
+//! Sends the client's own request upstream after a miss.
 
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::http::{Method, StatusCode};
-use axum::response::{IntoResponse as _, Response};
-use fabric_web::decision::{self, Verdict};
-use fabric_web::{Outcome, Reason, folder, registry};
+use axum::http::Method;
+use fabric_web::evidence::Occasion;
+use fabric_web::{Reason, decision, fields, folder};
 
-use super::authorize::observe;
-use super::serve::{Answer, Get, Served};
+use super::lookup::Miss;
+use super::{Phase, adopt};
+use crate::http::cache::Cache;
+use crate::http::cache::lock::CacheLock;
 use crate::http::caller::ByName;
 use crate::http::message::error::UpstreamError;
-use crate::http::message::fetched::Fetched;
-use crate::http::message::response::respond;
+use crate::http::message::fetched::{Fetched, ResponseKind};
+use crate::http::request::ClientRequest;
 
-pub(super) type FetchResult = Result<Fetched, UpstreamError>;
+/// The terms on which a request goes to the source that its route names.
+pub(super) struct Fetch {
+    /// The reason for the miss.
+    pub(super) reason: Reason,
+    /// The versions that a peer may send by name.
+    pub(super) by_name: ByName,
+    /// Whether that version is the one of a download that has begun. The origin may have another one by now.
+    pub(super) is_continuation: bool,
+    pub(super) lock: Option<CacheLock>,
+}
 
-impl Get<'_> {
-    /// Goes straight to the origin, or tells the asking peer to do so.
-    pub(super) async fn fetch_alone(self, miss: Reason) -> Answer {
-        if self.request.caller.can_fetch_alone() {
-            let mut served =
-                Served::new(Outcome::Bypass(Reason::Status), StatusCode::NO_CONTENT.into_response());
-            served.facts.fetch_alone = true;
-            return Ok(served);
-        }
-        let fetched = self.cache.upstream.relay(self.request, Body::empty()).await;
-        self.handle_fetched(fetched, miss).await
+impl Fetch {
+    pub(super) fn new(cache: &Cache, request: &ClientRequest, miss: &Miss, lock: Option<CacheLock>) -> Self {
+        // Only a node with the origin knows its rules. A client with a cache of its own probably gets a 304.
+        let gains_by_name = request.origin.is_own()
+            && !fields::revalidates(&request.http.headers)
+            && !cache.records.may_be_outdated_at_peers(&request.http.key);
+        let by_name = match miss {
+            Miss::NotCached if gains_by_name => ByName::Any,
+            Miss::Replaced { new, .. } if gains_by_name => ByName::Version(new.version()),
+            _ => ByName::Never,
+        };
+        Self { reason: miss.reason(), by_name, is_continuation: false, lock }
     }
 
-    /// Notes what a new response tells about the cached one, and answers with it.
-    pub(super) async fn handle_fetched(self, mut fetched: FetchResult, miss: Reason) -> Answer {
-        if let Ok(fetched) = &mut fetched {
-            self.note_response(fetched).await;
-        }
-        self.handle_response(fetched, miss).await
+    /// Returns the same fetch without a body by name, so that a peer has to get the client's permission itself.
+    pub(super) fn revalidated(self) -> Self {
+        Self { by_name: ByName::Never, is_continuation: false, ..self }
     }
+}
 
-    /// Notes what the response to the client's own request tells about the cached one. That may be on a drive that is out of use.
-    ///
-    /// The response is borrowed mutably only because its body is not `Sync`.
-    pub(super) async fn note_response(self, fetched: &mut Fetched) {
-        let Self { cache, request, .. } = self;
-        let http = &request.http;
-        let drives = cache.store.drive_state();
-        if let Some(record) = cache.records.lookup(http).await {
-            return observe(cache, request, &record, &Verdict::Forward, fetched).await;
+/// Sends a request to its nearest source.
+pub(super) async fn fetch(cache: &Arc<Cache>, request: &Arc<ClientRequest>, fetch: Fetch) -> Phase {
+    let fetched = match send(cache, request, fetch.by_name).await {
+        Ok(fetched) => fetched,
+        Err(error) => return Phase::Done(Err(error)),
+    };
+    match fetched.facts.kind.clone() {
+        ResponseKind::FetchDirectly => {
+            fetch.lock.inspect(CacheLock::release_waiters);
+            Phase::FetchDirectly(fetch.reason)
         }
-        let status = fetched.response.status();
-        if decision::is_denial(status) {
-            request.revoke_permissions();
-        }
-        if !cache.records.may_have_missed_drive(drives) {
-            return;
-        }
-        let headers = fetched.response.headers();
-        if !(status.is_success() || status == StatusCode::NOT_MODIFIED || decision::is_unavailable(status)) {
-            request.revoke_permissions();
-        }
-        if decision::may_end_public(http, status, headers)
-            || folder::may_end_confirmations(http, status, headers)
-        {
-            let spared = decision::offered_version(status, headers);
-            for key in request.former_key.iter().chain([&http.key]) {
-                cache.records.note_missed(key, spared);
+        ResponseKind::ByName(record) => {
+            match adopt::candidate(cache, request, fetched, &record, &fetch).await {
+                Some(candidate) => candidate.check_or_miss(request),
+                None => Phase::Fetch(fetch.revalidated()),
             }
         }
+        ResponseKind::Http if adopt::predates_purge(cache, request, &fetched) => {
+            drop(fetched);
+            Box::pin(fetch_directly(cache, request, fetch.reason, fetch.lock)).await
+        }
+        ResponseKind::Http => receive(cache, request, fetched, fetch.reason, fetch.lock).await,
     }
+}
 
-    /// Sends the client's request upstream. It has a timeout if there is a stand-in: the node for a login, or a peer with a copy.
-    pub(super) async fn fetch(self, by_name: ByName) -> FetchResult {
-        let is_login = self.login_during_outage().is_some();
-        let Self { cache, request, .. } = self;
-        let fetch = || {
-            let cache = Arc::clone(cache);
-            let request = Arc::clone(request);
-            async move { cache.upstream.fetch(&request, by_name).await }
-        };
-        let is_head = request.http.method == Method::HEAD;
-        // Other requests find the holders through their distribution tree.
-        let has_no_tree = is_head || request.http.is_index() && !cache.records.may_collapse(&request.http);
-        let holders = if has_no_tree { cache.upstream.holders(request).await } else { Vec::new() };
-        if is_head
-            && by_name == ByName::Any
-            && folder::has_file(&request.http)
-            && request.scope().is_some_and(|scope| request.site.permits.has_any(scope))
-            && let Some(described) = Box::pin(cache.upstream.ask_for_record(request, &holders)).await
-        {
-            return Ok(described);
-        }
-        if !is_login && holders.is_empty() {
-            return fetch().await;
-        }
-        if is_head
-            && decision::may_have_lifetime(&request.http)
-            && let Some(cached) = cache.upstream.ask_holders(request, &holders).await
-        {
-            return Ok(cached);
-        }
-        let fetched = request.site.state.health.guard(fetch()).await;
-        if is_login
-            || fetched.as_ref().is_ok_and(|fetched| !decision::is_unavailable(fetched.response.status()))
-        {
-            return fetched;
-        }
-        match cache.upstream.ask_holders(request, &holders).await {
-            Some(stale) => Ok(stale),
-            None if matches!(fetched, Err(UpstreamError::Timeout(_))) => fetch().await,
-            None => fetched,
-        }
+/// Sends a request straight to the origin.
+pub(super) async fn fetch_directly(
+    cache: &Cache,
+    request: &Arc<ClientRequest>,
+    reason: Reason,
+    lock: Option<CacheLock>,
+) -> Phase {
+    match cache.upstream.relay(request, Body::empty()).await {
+        Ok(fetched) => receive(cache, request, fetched, reason, lock).await,
+        Err(error) => Phase::Done(Err(error)),
     }
+}
 
-    /// Answers with the result of the client's own request. During an outage, the node stands in for the login of a registry.
-    pub(super) async fn handle_response(self, fetched: FetchResult, miss: Reason) -> Answer {
-        let outage = match &fetched {
-            Ok(fetched) => decision::is_unavailable(fetched.response.status()).then_some(Reason::OriginError),
-            Err(error) => Some(error.reason()),
-        };
-        if let Some((reason, response)) =
-            outage.and_then(|reason| Some((reason, self.login_during_outage()?)))
-        {
-            return Ok(Served::new(Outcome::Stale(reason), response));
-        }
-        self.admit(fetched?, miss).await
+/// Takes the response to the client's own request.
+async fn receive(
+    cache: &Cache,
+    request: &Arc<ClientRequest>,
+    fetched: Fetched,
+    reason: Reason,
+    lock: Option<CacheLock>,
+) -> Phase {
+    if let Some(lock) = &lock
+        && decision::releases_waiters(&request.http, fetched.response.status(), fetched.response.headers())
+    {
+        lock.release_waiters();
     }
+    Phase::Store(Box::new(learn(cache, request, fetched).await), reason, lock)
+}
 
-    pub(super) fn login_during_outage(self) -> Option<Response> {
-        let basic = self.request.site.server.as_ref()?.basic_challenge.get();
-        let (status, headers, body) = registry::login_during_outage(&self.request.http, basic)?;
-        Some(respond(status, headers, body.into()))
+/// Learns what the response to the client's own request proves about the cached one, which may be on a drive that is out of use.
+pub(super) async fn learn(cache: &Cache, request: &Arc<ClientRequest>, fetched: Fetched) -> Fetched {
+    let drives = cache.store.drive_state();
+    let record = cache.records.lookup(&request.http).await;
+    let occasion = match &record {
+        Some(record) => Occasion::Fetch(record),
+        None => Occasion::FirstFetch { may_be_hidden: cache.records.may_have_missed_drive(drives) },
+    };
+    let evidence = fetched.evidence(request.arrival());
+    cache.access.learn(request, occasion, evidence, None).await;
+    fetched
+}
+
+/// Sends the request along its route. It has a timeout if a peer outside of that route has a cached response that can stand in.
+async fn send(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    by_name: ByName,
+) -> Result<Fetched, UpstreamError> {
+    let http = &request.http;
+    let fetch = || {
+        let cache = Arc::clone(cache);
+        let request = Arc::clone(request);
+        async move { cache.upstream.fetch(&request, by_name).await }
+    };
+    let is_head = http.method == Method::HEAD;
+    // Other requests find the holders through their distribution tree.
+    let has_no_tree = is_head || http.is_index() && !cache.records.may_collapse(http);
+    let holders = if has_no_tree { cache.upstream.holders(request).await } else { Vec::new() };
+    if is_head
+        && by_name == ByName::Any
+        && folder::has_file(http)
+        && request.origin.permits.has_had_scope(http, request.reader())
+        && let Some(described) = Box::pin(cache.upstream.ask_for_record(request, &holders)).await
+    {
+        return Ok(described);
+    }
+    if holders.is_empty() {
+        return fetch().await;
+    }
+    if is_head
+        && fabric_web::proof::may_have_lifetime(http)
+        && let Some(cached) = cache.upstream.ask_holders(request, &holders).await
+    {
+        return Ok(cached);
+    }
+    let fetched = request.origin.state.health.guard(fetch()).await;
+    if fetched.as_ref().is_ok_and(|fetched| !decision::is_unavailable(fetched.response.status())) {
+        return fetched;
+    }
+    match cache.upstream.ask_holders(request, &holders).await {
+        Some(stale) => Ok(stale),
+        None if matches!(fetched, Err(UpstreamError::Timeout(_))) => fetch().await,
+        None => fetched,
     }
 }

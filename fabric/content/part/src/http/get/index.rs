@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use axum::body::{Body, BodyDataStream};
-use axum::http::HeaderMap;
 use axum::response::Response;
 use fabric_content::FetchedFrom;
 use fabric_content::chunk::{self, CHUNK_LEN};
 use fabric_store::Keep;
-use fabric_web::{Access, Record};
+use fabric_web::Record;
+use fabric_web::decision::Selection;
+use fabric_web::evidence::Occasion;
 use futures_util::{StreamExt as _, stream};
 use headers::{ContentLength, HeaderMapExt as _};
 use naming::Digest;
 use node_budget::Reservation;
 
 use crate::http::cache::Cache;
+use crate::http::message::fetched::{Fetched, Head};
 use crate::http::request::ClientRequest;
-use crate::http::sites::permits::Stamp;
 
 /// The memory that an index holds while it passes.
 pub(super) const INDEX_BYTES: u64 = 2 * CHUNK_LEN;
@@ -25,9 +26,9 @@ pub(super) const INDEX_BYTES: u64 = 2 * CHUNK_LEN;
 pub(super) struct Index {
     cache: Arc<Cache>,
     request: Arc<ClientRequest>,
-    record: Arc<Record>,
+    record: Record,
     from: FetchedFrom,
-    stamp: Stamp,
+    head: Head,
     /// Identifies the object, once its first chunk is stored.
     id: Option<Vec<u8>>,
     stored: u64,
@@ -37,25 +38,30 @@ pub(super) struct Index {
 }
 
 impl Index {
-    pub(super) fn new(
+    /// Returns the response with a body that fills the index as it is read. `record` still lacks its content.
+    pub(super) async fn follow(
         cache: &Arc<Cache>,
         request: &Arc<ClientRequest>,
-        record: Arc<Record>,
-        from: FetchedFrom,
-        stamp: Stamp,
+        record: Record,
+        fetched: Fetched,
         memory: Reservation,
-    ) -> Self {
-        let cache = Arc::clone(cache);
-        let request = Arc::clone(request);
-        Self { cache, request, record, from, stamp, id: None, stored: 0, buffer: Vec::new(), _memory: memory }
-    }
-
-    /// Returns the response with a body that fills the index as it is read.
-    pub(super) async fn follow(self, response: Response) -> Response {
+    ) -> Response {
+        let index = Self {
+            cache: Arc::clone(cache),
+            request: Arc::clone(request),
+            record,
+            from: fetched.from,
+            head: fetched.head(),
+            id: None,
+            stored: 0,
+            buffer: Vec::new(),
+            _memory: memory,
+        };
+        let response = fetched.response;
         let length = response.headers().typed_get().map(|ContentLength(length)| length);
         if length == Some(0) {
             // hyper never polls an empty body.
-            Box::pin(self.store(true)).await;
+            Box::pin(index.store(true)).await;
             return response;
         }
         let pass = move |(mut body, mut index): (BodyDataStream, Option<Self>)| async move {
@@ -70,7 +76,7 @@ impl Index {
             Ok::<_, axum::Error>(data.map(|data| (data, (body, index))))
         };
         response
-            .map(|body| Body::from_stream(stream::try_unfold((body.into_data_stream(), Some(self)), pass)))
+            .map(|body| Body::from_stream(stream::try_unfold((body.into_data_stream(), Some(index)), pass)))
     }
 
     /// Stores the full chunks, and at the end the rest and the record. Returns `None` if nothing more is to be stored.
@@ -85,16 +91,14 @@ impl Index {
         }
         self.id.get_or_insert_with(|| Digest::of(&self.buffer).as_bytes().to_vec());
         let record = self.store_chunk().await?;
-        let Self { cache, request, from, stamp, .. } = self;
+        let Self { cache, request, head, .. } = self;
         let known = cache.records.lookup(&request.http).await;
-        let mut record = record.succeeding(known.as_ref());
-        if self.record.is_public {
-            record = record.with_access(Access::Public(self.record.freshness));
-        }
-        cache.records.insert(&request.http, &record, request.began).await;
-        if from == FetchedFrom::Origin {
-            request.note_permission(&record, record.status, &record.response(None, &HeaderMap::new()), stamp);
-        }
+        let selection = Selection::without_bytes(record.succeeding(known.as_ref()));
+        cache
+            .access
+            .learn(&request, Occasion::Admission(&selection), head.evidence(request.arrival()), None)
+            .await;
+        let record = selection.record;
         // An origin without validators sends a long index anew for each request. Its old versions would push out other objects.
         // A version that has a reader stays, because nothing could resume its download.
         if let Some(old) = known.filter(|known| {
@@ -116,7 +120,9 @@ impl Index {
         let range = self.stored..self.stored + length as u64;
         let record = self.record.with_content(&self.request.http.key, self.id.as_ref()?, range.end)?;
         let objects = self.cache.content.objects();
-        (range.end <= self.cache.max_unattended).then_some(())?;
+        if range.end > self.cache.max_unattended {
+            return None;
+        }
         // An unchanged index is there already. The read counts as a use, which keeps it cached.
         if length > 0 && objects.read(&record.object, range.start).await.is_none() {
             let mut bytes = chunk::empty(length);

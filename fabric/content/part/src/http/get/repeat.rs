@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use axum::response::Response;
 use fabric_content::sources::{AttemptError, Remedy, Retries};
+use fabric_web::rate_limit::retry_after;
 
 use crate::http::message::error::UpstreamError;
-use crate::http::message::response::retry_after;
 use crate::http::request::ClientRequest;
 
 /// Maximum time for the repetitions. With the usual backoff there are four, within 1.5 seconds.
@@ -26,7 +26,7 @@ pub(in crate::http) async fn until_answered<T, F>(
 where
     F: Future<Output = Result<T, UpstreamError>>,
 {
-    let state = &request.site.state;
+    let state = &request.origin.state;
     let key = &request.http.key;
     let attempt = &attempt;
     let has_failed = &AtomicBool::new(false);
@@ -40,7 +40,7 @@ where
             Err(_) => Remedy::Retry(None),
             Ok(Some(response)) => {
                 let is_first = !has_failed.swap(true, Ordering::Relaxed);
-                match retry_after(response.headers(), request.site.clock) {
+                match retry_after(response.headers(), request.origin.clock.now()) {
                     // No client would wait so long, but one error must not decide alone.
                     Some(pause) if pause > TIMEOUT && is_first => Remedy::Retry(None),
                     pause => Remedy::Retry(pause),

@@ -1,10 +1,13 @@
 //! Responses with the facts that no HTTP header carries.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use fabric_content::sources::Attempt;
 use fabric_content::{FetchedFrom, Stripe};
+use fabric_web::evidence::{Evidence, Sender};
 use fabric_web::{Freshness, Record};
 use naming::NodeId;
 
@@ -23,16 +26,43 @@ pub(crate) struct PeerFacts {
     pub(crate) cached_end: Option<u64>,
     /// The lifetime that is left, if the response comes from the sender's cache.
     pub(crate) freshness: Option<Freshness>,
-    /// The sender's record, if the body comes by name. Nobody has checked that the client may read such a body.
-    pub(crate) record: Option<Arc<Record>>,
-    /// Whether the response only tells the peer to go to the origin itself.
-    pub(crate) fetch_alone: bool,
-    /// Whether the sender has the origin, and so rewrites the same pages as its peer. Only releases 0.5.0 and 0.6.0 read this.
-    pub(crate) has_rules: bool,
-    /// Whether the links of a page may lead to a node already. Releases up to 0.4.0 have stored only such pages.
+    pub(crate) kind: ResponseKind,
+    /// Whether the links of a page may lead to a node already.
     pub(crate) may_be_rewritten: bool,
     /// Whether the origin has answered the request at the sender, other than with an outage.
     pub(crate) is_answered: bool,
+}
+
+impl PeerFacts {
+    pub(crate) fn is_by_name(&self) -> bool {
+        matches!(self.kind, ResponseKind::ByName(_))
+    }
+}
+
+/// The meaning of a peer's response.
+#[derive(Clone, Default)]
+pub(crate) enum ResponseKind {
+    /// It is the response for the client.
+    #[default]
+    Http,
+    /// It has the body of the sender's record. Nobody has checked that the client may read that.
+    ByName(Arc<Record>),
+    /// It only tells the receiver to go to the origin itself.
+    FetchDirectly,
+}
+
+/// A copy of the head of a [`Fetched`], for use after its body has been taken.
+pub(crate) struct Head {
+    status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    sender: Sender,
+}
+
+impl Head {
+    /// Like [`Fetched::evidence`].
+    pub(crate) fn evidence(&self, requested: SystemTime) -> Evidence<'_> {
+        Evidence { status: self.status, headers: &self.headers, sender: self.sender, requested }
+    }
 }
 
 /// A response of the origin or of a peer.
@@ -57,5 +87,31 @@ impl Fetched {
 
     pub(crate) fn from_peer(node: NodeId, PeerResponse { response, facts }: PeerResponse) -> Self {
         Self { response, from: FetchedFrom::Node(node), facts, attempt: None }
+    }
+
+    /// Returns the response as evidence. `requested` is a time before its request was sent.
+    pub(crate) fn evidence(&self, requested: SystemTime) -> Evidence<'_> {
+        Evidence {
+            status: self.response.status(),
+            headers: self.response.headers(),
+            sender: self.sender(),
+            requested,
+        }
+    }
+
+    pub(crate) fn head(&self) -> Head {
+        Head {
+            status: self.response.status(),
+            headers: self.response.headers().clone(),
+            sender: self.sender(),
+        }
+    }
+
+    fn sender(&self) -> Sender {
+        if self.from == FetchedFrom::Origin {
+            Sender::Origin
+        } else {
+            Sender::Peer { freshness: self.facts.freshness }
+        }
     }
 }

@@ -4,18 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _, to_bytes};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use fabric_content::sources::MAX_PAUSE;
-use fabric_web::fields;
 use futures_util::{StreamExt as _, stream};
-use headers::{Date, HeaderMapExt as _};
 use http_body_util::BodyExt as _;
 use node_budget::guarded;
 use tokio::time::{Instant, timeout, timeout_at};
-
-use crate::http::clock::WallClock;
 
 /// The longest unwanted body that is read to keep its connection, and how long that may take.
 const MAX_DISCARDED: usize = 64 << 10;
@@ -71,20 +66,4 @@ pub(crate) fn holding(body: Body, guard: impl Send + 'static) -> Body {
 pub(crate) fn counted(body: Body, memory: impl Send + Sync + 'static) -> Body {
     let memory = Arc::new(memory);
     Body::new(body.map_frame(move |frame| frame.map_data(|data| guarded(data, Arc::clone(&memory)))))
-}
-
-/// Returns the pause that a response asks for, in `Retry-After` or else in `RateLimit`. 0 and a past date count as none, which leads to
-/// the usual backoff.
-pub(crate) fn retry_after(response: &HeaderMap, clock: WallClock) -> Option<Duration> {
-    let pause = read_retry_after(response, clock).or_else(|| fields::time_until_new_quota(response))?;
-    (!pause.is_zero()).then_some(pause.min(MAX_PAUSE))
-}
-
-fn read_retry_after(response: &HeaderMap, clock: WallClock) -> Option<Duration> {
-    let text = response.get(header::RETRY_AFTER)?.to_str().ok()?;
-    if let Ok(seconds) = text.parse() {
-        return Some(Duration::from_secs(seconds));
-    }
-    let now = response.typed_get::<Date>().map_or_else(|| clock.now(), Into::into);
-    httpdate::parse_http_date(text).ok()?.duration_since(now).ok()
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use fabric_store::{DriveState, Keep};
+use fabric_web::record::missed::{Invalidation, Missed, version_of};
 use fabric_web::{Access, Record, record};
 use naming::{Digest, Name, NameRef};
 
-use super::missed::{Invalidation, Missed, version_of};
 use super::{Decoded, Known, Records, chunk_of};
 
 /// The number of names that a scan of the drives lists at once.

@@ -5,6 +5,8 @@ use fabric_store::{DiskSettings, Settings, Store};
 use fabric_web::Part;
 use naming::Digest;
 
+use axum::http::HeaderMap;
+
 use super::*;
 
 #[tokio::test]

@@ -60,7 +60,7 @@ impl Fleet {
 
         let web = self.cache(node);
         timeout(DOWNLOAD_TIMEOUT, web.purges.opened()).await.expect("the purge barrier never opens");
-        let target = web.sites.alone(ORIGIN, &path.parse().unwrap()).unwrap();
+        let target = web.origins.alone(ORIGIN, &path.parse().unwrap()).unwrap();
         let address = SocketAddr::from(([192, 0, 2, 1], 80));
         let peer = Peer {
             address: address.ip(),

@@ -89,7 +89,7 @@ impl Fleet {
             clock: CLOCK,
         };
         let web = Web::new(node.content.clone(), outside, config);
-        web.sites.set([(name, &**origin)].into_iter());
+        web.origins.set([(name, &**origin)].into_iter());
         if self.is_pooled {
             let prefix = fabric_web::name::prefix_of(&origin.identity(name)).unwrap();
             let owners = (0..world.nodes().len()).map(|owner| (id(owner), 1)).collect();
@@ -131,7 +131,7 @@ impl Fleet {
 
     /// Whether a note in the status of a node contains `text`.
     pub(super) fn has_note(&self, node: usize, text: &str) -> bool {
-        self.cache(node).sites.notes().iter().any(|note| note.contains(text))
+        self.cache(node).origins.notes().iter().any(|note| note.contains(text))
     }
 }
 

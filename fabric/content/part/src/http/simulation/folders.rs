@@ -128,15 +128,15 @@ async fn send(fleet: &Fleet, store: &ObjectStore, call: Call) -> Exchange {
     fleet.client_requests.update(|count| count + 1);
     let id = fleet.client_requests.get();
     let web = fleet.cache(call.connection.node);
-    let site = web.sites.named(ORIGIN).unwrap();
+    let origin = web.origins.named(ORIGIN).unwrap();
     let bucket = if call.is_virtual_hosted { "lake." } else { "" };
-    let host = format!("{bucket}{}", site.server.as_ref().unwrap().place.host());
+    let host = format!("{bucket}{}", origin.server.as_ref().unwrap().place.host());
     let (uri, headers) = call.message(id, &host);
     let path = store.0.lock().resolve(&host, &call.path);
     let object = store.0.lock().objects.get(&path).copied();
     let wanted = object.map(|object| object.file.reply(&call.method, &headers).body).unwrap_or_default();
 
-    let target = web.sites.alone(ORIGIN, &uri.parse().unwrap()).unwrap();
+    let target = web.origins.alone(ORIGIN, &uri.parse().unwrap()).unwrap();
     let address = SocketAddr::from(([192, 0, 2, 1], 40_000));
     let connection = Some(call.connection.number);
     let peer = Peer {

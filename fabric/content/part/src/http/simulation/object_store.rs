@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::file::{File, Reply};
 use super::web_server::REQUEST_ID;
-use crate::http::origin::client::Outgoing;
+use crate::http::origin_client::client::Outgoing;
 
 /// The versions of different files are this far apart. So an `ETag` names one file.
 const VERSIONS_PER_FILE: u64 = 1000;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::file::{COMMIT, File, Tag};
 use super::fleet::{Fleet, LARGE_FILE};
 use super::web_server::Behavior;
-use super::{PACKAGES, SECOND, with_keys, with_trees};
+use super::{PACKAGES, SECOND, simulate, with_keys, with_trees};
 
 /// Gives the server `count` equal files, and returns their paths. `{}` in the `pattern` stands for a number.
 fn publish(fleet: &Fleet, pattern: &str, count: u64, file: File) -> Vec<String> {
@@ -205,4 +205,19 @@ fn each_client_of_a_hub_gets_the_headers_that_only_a_head_has() {
             assert_eq!(fleet.server.requests(), 0);
         });
     }
+}
+
+#[test]
+fn the_x_id_of_an_sdk_takes_no_memory() {
+    let record_bytes = |query: &str| {
+        simulate(0, "", async |fleet, _| {
+            for path in publish(fleet, "/{}", 20, File::public(100)) {
+                let url = format!("{path}{query}");
+                fleet.server.put(&url, fleet.server.file(&path));
+                fleet.fetch(0, &url).await;
+            }
+            fleet.cache(0).fills()[0].bytes
+        })
+    };
+    assert_eq!(record_bytes("?x-id=GetObject"), record_bytes(""));
 }

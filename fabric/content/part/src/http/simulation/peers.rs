@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 use crate::http::members::Members;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::PeerResponse;
-use crate::http::upstream::tunnel::{RequestHeader, ResponseHeader, Tunnel, Tunneled};
+use crate::http::upstream::tunnel::{OutgoingRequest, RequestHeader, ResponseHeader, Tunnel};
 use crate::http::{Web, peers};
 
 /// Returns a body whose sender is some pieces ahead, as with the buffers of TCP. It breaks off if the sender returns `None`.
@@ -87,7 +87,7 @@ impl Tunnel for PeerPaths {
     fn exchange<'a>(
         &'a self,
         node: NodeId,
-        _: &'a Tunneled<'a>,
+        _: &'a OutgoingRequest<'a>,
         header: RequestHeader,
         body: Body,
     ) -> BoxFuture<'a, Result<PeerResponse, UpstreamError>> {

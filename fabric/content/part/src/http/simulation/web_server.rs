@@ -26,7 +26,7 @@ use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::response::respond;
-use crate::http::origin::client::{Dialer, Outgoing, Transport};
+use crate::http::origin_client::client::{Dialer, Outgoing, Transport};
 
 /// The header that links a request at the origin to a client's request.
 pub(super) const REQUEST_ID: &str = "x-request-id";

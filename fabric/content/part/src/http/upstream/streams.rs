@@ -16,12 +16,12 @@ use node_part::BoxError;
 use prost::Message as _;
 
 use super::pipe::{self, Pipe, Side, Window};
-use super::tunnel::{RequestHeader, ResponseHeader, Tunnel, Tunneled, WEB};
+use super::tunnel::{OutgoingRequest, RequestHeader, ResponseHeader, Tunnel, WEB};
 use crate::http::message::error::UpstreamError;
 use crate::http::message::feed;
 use crate::http::message::fetched::PeerResponse;
 use crate::http::message::response::counted;
-use crate::http::origin::connections::after_continue;
+use crate::http::origin_client::connections::after_continue;
 use crate::peer::neighbours::Neighbours;
 
 pub(crate) struct FabricStreams {
@@ -34,7 +34,7 @@ impl Tunnel for FabricStreams {
     fn exchange<'a>(
         &'a self,
         node: NodeId,
-        request: &'a Tunneled<'a>,
+        request: &'a OutgoingRequest<'a>,
         header: RequestHeader,
         body: Body,
     ) -> BoxFuture<'a, Result<PeerResponse, UpstreamError>> {
@@ -58,12 +58,12 @@ impl FabricStreams {
     async fn send(
         &self,
         node: NodeId,
-        request: &Tunneled<'_>,
+        request: &OutgoingRequest<'_>,
         header: RequestHeader,
         body: Body,
     ) -> Result<PeerResponse, UpstreamError> {
         let Self { neighbours, pipes } = self;
-        let Tunneled { method, headers, .. } = *request;
+        let OutgoingRequest { method, headers, .. } = *request;
         let failed = |error| UpstreamError::Peer { node, error };
         let exchange = |header, body| exchange_over_quic(neighbours, node, header, body).map_err(failed);
         let hold = |answer: PeerResponse, memory| PeerResponse {

@@ -1,7 +1,7 @@
 //! Requests and replies between nodes, each on a stream of the fabric: first a header, then the body.
 //!
 //! Bodies of HTTP origins leave a node only this way. The request is the reader's own, with its credentials. The node with the copy
-//! revalidates it, unless it may send the body [by name](fabric_web::decision::may_serve_by_name).
+//! revalidates it, unless it may send the body [by name](fabric_web::proof::for_peer).
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use bytes::Bytes;
 use fabric_content::Stripe;
 use fabric_quic::Streams;
 use fabric_web::fields::{self, Field};
-use fabric_web::record::FORMAT;
 use fabric_web::{Freshness, Record, Sha256};
 use futures_util::future::BoxFuture;
 use naming::{Name, NodeId};
@@ -20,7 +19,7 @@ use prost::Message;
 
 use crate::http::caller::{ByName, Role};
 use crate::http::message::error::UpstreamError;
-use crate::http::message::fetched::{PeerFacts, PeerResponse};
+use crate::http::message::fetched::{PeerFacts, PeerResponse, ResponseKind};
 use crate::http::message::response::respond;
 use crate::http::request::ClientRequest;
 use crate::trace;
@@ -34,7 +33,7 @@ pub(crate) trait Tunnel: Send + Sync {
     fn exchange<'a>(
         &'a self,
         node: NodeId,
-        request: &'a Tunneled<'a>,
+        request: &'a OutgoingRequest<'a>,
         header: RequestHeader,
         body: Body,
     ) -> BoxFuture<'a, Result<PeerResponse, UpstreamError>>;
@@ -88,15 +87,14 @@ pub(crate) struct RequestHeader {
     #[prost(bool, tag = "17")]
     pub(crate) is_narrow: bool,
     // Do not reuse tag 18.
-    /// The [list](super::spelling) of the header names with capital letters. It is always present, because releases 0.5.0 and
-    /// 0.6.0 otherwise send no list with their response.
-    #[prost(bytes = "vec", optional, tag = "19")]
-    pub(crate) spelling: Option<Vec<u8>>,
+    /// The [list](super::spelling) of the header names with capital letters.
+    #[prost(bytes = "vec", tag = "19")]
+    pub(crate) spelling: Vec<u8>,
     /// The version that may come by name. It is empty for any version, and absent for none.
     #[prost(bytes = "vec", optional, tag = "20")]
     pub(crate) by_name: Option<Vec<u8>>,
     #[prost(bool, tag = "21")]
-    pub(crate) can_fetch_alone: bool,
+    pub(crate) can_fetch_directly: bool,
     /// The [owner](fabric_content::pool) of the first byte. It is 0 unless the origin is pooled.
     #[prost(uint64, tag = "22")]
     pub(crate) owner: u64,
@@ -113,20 +111,16 @@ pub(crate) struct RequestHeader {
     pub(crate) demands_certificate: bool,
 }
 
-/// The header of a response. [`PeerFacts`] describes the fields.
+/// The header of a response. [`PeerFacts`] describes the fields. Do not reuse the tags 3, 5 and 9.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResponseHeader {
     #[prost(uint32, tag = "1")]
     status: u32,
     #[prost(message, repeated, tag = "2")]
     fields: Vec<Field>,
-    /// The format of the sender's records, which tells by which rules it shares bodies. Releases 0.5.0 and 0.6.0 refuse 0.
-    #[prost(uint32, tag = "3")]
-    format: u32,
     /// Whether the body has only the wanted stripe of the bytes that the headers describe.
     #[prost(bool, tag = "4")]
     is_striped: bool,
-    // Do not reuse tag 5.
     /// The lifetime that is left, if the response comes from the sender's cache.
     #[prost(message, optional, tag = "6")]
     freshness: Option<Freshness>,
@@ -134,9 +128,7 @@ pub(crate) struct ResponseHeader {
     #[prost(bytes = "vec", optional, tag = "7")]
     record: Option<Vec<u8>>,
     #[prost(bool, tag = "8")]
-    fetch_alone: bool,
-    #[prost(bool, tag = "9")]
-    has_rules: bool,
+    fetch_directly: bool,
     #[prost(uint64, optional, tag = "10")]
     cached_end: Option<u64>,
     #[prost(bool, tag = "11")]
@@ -157,15 +149,13 @@ impl ResponseHeader {
         let header = Self {
             status: status.as_u16().into(),
             fields: fields::encode(headers),
-            format: FORMAT,
             is_striped: facts.stripe.is_some(),
             freshness: facts.freshness,
-            has_rules: facts.has_rules,
             is_original: !facts.may_be_rewritten,
             cached_end: facts.cached_end,
             is_answered: facts.is_answered,
-            record: facts.record.as_ref().map(|record| record.encode()),
-            fetch_alone: facts.fetch_alone,
+            record: if let ResponseKind::ByName(record) = &facts.kind { Some(record.encode()) } else { None },
+            fetch_directly: matches!(facts.kind, ResponseKind::FetchDirectly),
         };
         header.encode_to_vec().into()
     }
@@ -180,9 +170,11 @@ impl ResponseHeader {
         let facts = PeerFacts {
             stripe: if self.is_striped { request.wanted_stripe() } else { None },
             freshness: self.freshness,
-            record: self.record.as_deref().map(Record::decode).transpose()?.map(Arc::new),
-            fetch_alone: self.fetch_alone,
-            has_rules: self.has_rules,
+            kind: match self.record {
+                Some(record) => ResponseKind::ByName(Arc::new(Record::decode(&record)?)),
+                None if self.fetch_directly => ResponseKind::FetchDirectly,
+                None => ResponseKind::Http,
+            },
             may_be_rewritten: !self.is_original,
             cached_end: self.cached_end,
             is_answered: self.is_answered,
@@ -193,7 +185,7 @@ impl ResponseHeader {
 
 /// A request for a peer.
 #[derive(Clone, Copy)]
-pub(crate) struct Tunneled<'a> {
+pub(crate) struct OutgoingRequest<'a> {
     pub(crate) request: &'a ClientRequest,
     pub(crate) role: Role,
     pub(crate) method: &'a Method,
@@ -203,15 +195,15 @@ pub(crate) struct Tunneled<'a> {
     /// The only stripe that is wanted.
     pub(crate) stripe: Option<Stripe>,
     pub(crate) by_name: ByName,
-    /// Whether the caller handles [`PeerFacts::fetch_alone`].
-    pub(crate) can_fetch_alone: bool,
+    /// Whether the caller handles [`ResponseKind::FetchDirectly`].
+    pub(crate) can_fetch_directly: bool,
     /// The owner of the first byte, if the origin is pooled.
     pub(crate) owner: Option<NodeId>,
     /// Whether the request is for further bytes of a response that has begun.
     pub(crate) is_continuation: bool,
 }
 
-impl<'a> Tunneled<'a> {
+impl<'a> OutgoingRequest<'a> {
     /// Returns the client's request as it came.
     pub(crate) fn unchanged(request: &'a ClientRequest, role: Role) -> Self {
         let fabric_web::Request { method, headers, .. } = &request.http;
@@ -223,7 +215,7 @@ impl<'a> Tunneled<'a> {
             expected: None,
             stripe: None,
             by_name: ByName::Never,
-            can_fetch_alone: false,
+            can_fetch_directly: false,
             owner: None,
             is_continuation: false,
         }
@@ -239,13 +231,13 @@ impl<'a> Tunneled<'a> {
         body: Body,
     ) -> Result<PeerResponse, UpstreamError> {
         let Self {
-            request, role, method, headers, expected, stripe, by_name, can_fetch_alone, owner, ..
+            request, role, method, headers, expected, stripe, by_name, can_fetch_directly, owner, ..
         } = *self;
         let context = trace::question(node);
         let spelling = Box::pin(request.spelling.clone().into_list(headers)).await;
         let header = RequestHeader {
-            origin: request.site.name.clone(),
-            identity: request.site.identity.as_bytes().to_vec(),
+            origin: request.origin.name.clone(),
+            identity: request.origin.identity.as_bytes().to_vec(),
             role: role.into(),
             method: method.to_string(),
             front: request.http.front.clone(),
@@ -266,13 +258,13 @@ impl<'a> Tunneled<'a> {
                 ByName::Any => Some(Vec::new()),
                 ByName::Version(version) => Some(version.as_bytes().to_vec()),
             },
-            can_fetch_alone,
+            can_fetch_directly,
             owner: owner.map_or(0, NodeId::get),
-            wants_original: request.site.server.is_some(),
+            wants_original: request.origin.is_own(),
             may_hedge,
-            demands_certificate: request.site.client_ca.is_some(),
+            demands_certificate: request.origin.client_ca.is_some(),
             last_purge,
-            spelling: Some(spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default()),
+            spelling: spelling.map(|list| list.as_bytes().to_vec()).unwrap_or_default(),
         };
         let note_failure = |error: &UpstreamError| trace::note_error(&context, error.reason().name(), "");
         let PeerResponse { response, facts } =

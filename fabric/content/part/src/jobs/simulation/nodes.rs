@@ -109,7 +109,7 @@ struct OwnOrigins {
 impl Origins for OwnOrigins {
     fn request_for<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Option<ClientRequest>> {
         Box::pin(async move {
-            let target = self.web.sites.by_path(&path.parse().ok()?, |_| false)?;
+            let target = self.web.origins.by_path(&path.parse().ok()?, |_| false)?;
             ClientRequest::new(Method::GET, target, HeaderMap::new(), THIS_NODE, Caller::Node)
         })
     }

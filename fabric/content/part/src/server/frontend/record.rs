@@ -21,8 +21,8 @@ use opentelemetry::trace::TraceContextExt as _;
 use opentelemetry::{Context, KeyValue};
 
 use super::upload::Upload;
-use crate::http::sites::Target;
-use crate::http::sites::metrics::OriginMetrics;
+use crate::http::origins::Target;
+use crate::http::origins::metrics::OriginMetrics;
 use crate::reply::CACHE;
 use crate::responses::Responses;
 use crate::trace;

@@ -8,7 +8,7 @@ use fabric_web::{Rules, name};
 use naming::{Component, Digest, Name, NodeId};
 use tokio::time::Instant;
 
-use super::{Permits, Site, Sites, Target, split};
+use super::{HttpOrigin, HttpOrigins, Permits, Target, split};
 use crate::peer::wire::{MARK, STALE_MARK};
 
 /// How long the result of a search for other origins is used. The search takes longer in a larger fleet.
@@ -31,15 +31,15 @@ struct DirectoryEntry {
     node: NodeId,
 }
 
-impl Site {
+impl HttpOrigin {
     fn to_note(&self) -> OriginNote {
         OriginNote { identity: self.identity.as_bytes().to_vec(), stale_if_error: self.rules.stale_if_error }
     }
 }
 
-impl Sites {
+impl HttpOrigins {
     /// Returns the origin that other nodes have published with a name.
-    pub(super) fn published(&self, name: &str) -> Option<Arc<Site>> {
+    pub(super) fn published(&self, name: &str) -> Option<Arc<HttpOrigin>> {
         // An origin whose nodes are all down still has its copies here.
         let others =
             Vec::from_iter(self.listed(Some(name)).filter(|entry| !self.members.is_this(entry.node)));
@@ -48,15 +48,15 @@ impl Sites {
             gateways.max_by_key(|entry| (self.members.living(&[entry.node]).len(), entry.identity))?.identity;
         let stale_if_error =
             others.iter().any(|entry| entry.mark == STALE_MARK && entry.identity == identity);
-        let site = self.elsewhere(name, identity, stale_if_error);
-        if site.state.last_note.lock().as_ref() != Some(&site.to_note()) {
-            self.note(&site);
+        let origin = self.elsewhere(name, identity, stale_if_error);
+        if origin.state.last_note.lock().as_ref() != Some(&origin.to_note()) {
+            self.note(&origin);
         }
-        Some(site)
+        Some(origin)
     }
 
     /// Returns an origin that only other nodes have.
-    fn elsewhere(&self, name: &str, identity: Digest, stale_if_error: bool) -> Arc<Site> {
+    fn elsewhere(&self, name: &str, identity: Digest, stale_if_error: bool) -> Arc<HttpOrigin> {
         if let Ok(noted) = name::of_origin(name) {
             self.noted.make_hot(
                 noted.as_name(),
@@ -64,9 +64,9 @@ impl Sites {
             );
         }
         let rules = Arc::new(Rules { stale_if_error, ..Rules::default() });
-        let permits = Arc::new(Permits::new(Duration::ZERO, &rules, self.clock));
+        let permits = Arc::new(Permits::new(Duration::ZERO, &rules));
         let state = self.state(name);
-        Arc::new(Site {
+        Arc::new(HttpOrigin {
             name: name.to_owned(),
             identity,
             former_identity: identity,
@@ -82,36 +82,36 @@ impl Sites {
     }
 
     /// Notes another node's origin on the disk, so that its copies are found after a restart without the directory.
-    pub(in crate::http) fn note(&self, site: &Site) {
-        if site.server.is_none()
-            && let Ok(name) = name::of_origin(&site.name)
+    pub(in crate::http) fn note(&self, origin: &HttpOrigin) {
+        if origin.server.is_none()
+            && let Ok(name) = name::of_origin(&origin.name)
         {
             let noted = self.noted.clone();
-            let note = site.to_note();
-            *site.state.last_note.lock() = Some(note.clone());
+            let note = origin.to_note();
+            *origin.state.last_note.lock() = Some(note.clone());
             tokio::spawn(async move { noted.keep(name.as_name(), Some(note)).await });
         }
     }
 
     /// Finds the target of `/NAME/PATH` among the noted origins, unless the name `is_folder`.
     pub(crate) async fn by_note(&self, uri: &Uri, is_folder: impl Fn(&str) -> bool) -> Option<Target> {
-        let (origin, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
-        let note: OriginNote = self.noted.find(name::of_origin(&origin).ok()?.as_name()).await?;
-        let site =
-            self.elsewhere(&origin, Digest::from_bytes(note.identity.try_into().ok()?), note.stale_if_error);
-        Some(Target::new(site, format!("/{origin}"), path, uri))
+        let (prefix, path) = split(uri).filter(|(name, _)| !is_folder(name))?;
+        let note: OriginNote = self.noted.find(name::of_origin(&prefix).ok()?.as_name()).await?;
+        let origin =
+            self.elsewhere(&prefix, Digest::from_bytes(note.identity.try_into().ok()?), note.stale_if_error);
+        Some(Target::new(origin, format!("/{prefix}"), path, uri))
     }
 
     /// Returns the other living nodes that have an origin in their configuration. The nearest come first.
-    pub(in crate::http) fn gateways(&self, site: &Site) -> Vec<NodeId> {
+    pub(in crate::http) fn gateways(&self, origin: &HttpOrigin) -> Vec<NodeId> {
         let same = self
-            .listed(Some(&site.name))
-            .filter(|entry| entry.mark == MARK && entry.identity == site.identity);
+            .listed(Some(&origin.name))
+            .filter(|entry| entry.mark == MARK && entry.identity == origin.identity);
         self.members.living(&Vec::from_iter(same.map(|entry| entry.node)))
     }
 
-    /// Whether clients may reach another HTTP origin than `site` at this node. That includes the origins of other nodes.
-    pub(in crate::http) fn may_have_other_than(&self, site: &Site) -> bool {
+    /// Whether clients may reach another HTTP origin than `origin` at this node. That includes the origins of other nodes.
+    pub(in crate::http) fn may_have_other_than(&self, origin: &HttpOrigin) -> bool {
         if self.are_several() || self.members.awaits_origins() {
             return true;
         }
@@ -122,7 +122,7 @@ impl Sites {
             return has_other;
         }
         let has_other =
-            self.listed(None).any(|entry| entry.mark == MARK && entry.name != site.name.as_bytes());
+            self.listed(None).any(|entry| entry.mark == MARK && entry.name != origin.name.as_bytes());
         *last = Some((Instant::now(), has_other));
         has_other
     }

@@ -13,11 +13,11 @@ use fabric_web::{Access, Freshness, Record, decision, fields, registry};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout};
 
-use crate::http::cache::Cache;
-use crate::http::message::response::discard;
-use crate::http::origin::client::STALL;
-use crate::http::origin::exchange::{PublicCheck, Sender, Server};
-use crate::http::request::ClientRequest;
+use super::message::response::discard;
+use super::origin_client::client::STALL;
+use super::origin_client::exchange::{PublicCheck, Sender, Server};
+use super::records::Records;
+use super::request::ClientRequest;
 
 /// Maximum time for which a check holds up clients. With a near registry, even a short pull is then ready for an outage when it ends.
 const WAIT: Duration = Duration::from_millis(50);
@@ -26,21 +26,21 @@ pub(crate) const RECHECK: Duration = Duration::from_secs(60);
 
 /// Whether a public record has no TTL left, and a check would give it a new one.
 pub(crate) fn has_expired(request: &ClientRequest, record: &Record) -> bool {
-    let now = request.site.clock.now();
+    let now = request.origin.clock.now();
     record.freshness.and_then(|freshness| freshness.at(now)).is_none_or(Freshness::is_due)
         && Freshness::after_check(&request.http, record, now).is_some()
 }
 
 /// Marks a record that the registry has just served as public, if its repository is.
 pub(crate) async fn check(
-    cache: &Arc<Cache>,
+    records: &Arc<Records>,
     request: &Arc<ClientRequest>,
     record: &Arc<Record>,
 ) -> Option<()> {
     if record.is_public && (request.http.is_anonymous() || !has_expired(request, record)) {
         return None;
     }
-    let checks = &request.site.server.as_ref()?.checks;
+    let checks = &request.origin.server.as_ref()?.checks;
     let pull = request.http.repository_fingerprint()?;
     let new = new_check(record)?;
     let is_manifest = request.http.manifest_of().is_some();
@@ -50,31 +50,28 @@ pub(crate) async fn check(
             || last.is_public.get() == Some(&None)
     });
     let check = checks.get_or_insert_with(&(pull, is_manifest), || Ok::<_, ()>(new)).ok()?;
-    apply(cache, request, record, check).await
+    apply(records, request, record, check).await
 }
 
-/// Marks a record that the registry has refused to a client as public again, if an anonymous client gets it.
-pub(crate) async fn recheck(
-    cache: &Arc<Cache>,
-    request: &Arc<ClientRequest>,
-    record: &Arc<Record>,
-) -> Option<()> {
-    apply(cache, request, record, new_check(record)?).await
+/// Marks a request's record as public again if an anonymous client gets it, after the registry has refused it to that request.
+pub(crate) async fn recheck(records: &Arc<Records>, request: &Arc<ClientRequest>) -> Option<()> {
+    let record = records.lookup(&request.http).await?;
+    apply(records, request, &record, new_check(&record)?).await
 }
 
 /// Renews or ends the lifetime of one record. No other record gets the result, because a registry may have deleted just this one.
-pub(super) async fn renew(cache: &Cache, request: &ClientRequest, record: &Record) {
-    let Some(server) = &request.site.server else { return };
+pub(super) async fn renew(records: &Records, request: &ClientRequest, record: &Record) {
+    let Some(server) = &request.origin.server else { return };
     let access = match probe(server, request, record).await {
         Finding::Public(response) => {
             let control = fields::only(&response, |name, _| name == header::CACHE_CONTROL);
             Access::Public(Freshness::of(&request.http, record, &control, request.arrival()))
         }
         Finding::Refused => Access::Private,
-        Finding::Unclear => return cache.records.expire(&request.http.key, record).await,
+        Finding::Unclear => return records.expire(&request.http.key, record).await,
         Finding::Unavailable => return,
     };
-    cache.records.set_access(&request.http, record, access, request.began).await;
+    records.set_access(&request.http, record, access, request.began).await;
 }
 
 fn new_check(record: &Record) -> Option<Arc<PublicCheck>> {
@@ -87,13 +84,13 @@ fn new_check(record: &Record) -> Option<Arc<PublicCheck>> {
 
 /// Gives a record the result of a check in the background. The first record of a check runs it.
 async fn apply(
-    cache: &Arc<Cache>,
+    records: &Arc<Records>,
     request: &Arc<ClientRequest>,
     record: &Arc<Record>,
     check: Arc<PublicCheck>,
 ) -> Option<()> {
     let repository = registry::repository(&request.http)?.to_owned();
-    if request.site.server.as_ref()?.private.get(&repository).is_some_and(|at| at.elapsed() < RECHECK) {
+    if request.origin.server.as_ref()?.private.get(&repository).is_some_and(|at| at.elapsed() < RECHECK) {
         return None;
     }
     // An image is ready for an outage when its prefetch ends.
@@ -102,20 +99,20 @@ async fn apply(
     } else {
         WAIT.saturating_sub(check.began.elapsed())
     };
-    let cache = Arc::clone(cache);
+    let records = Arc::clone(records);
     let request = Arc::clone(request);
     let record = Arc::clone(record);
     let task = async move {
-        let server = request.site.server.as_ref()?;
+        let server = request.origin.server.as_ref()?;
         let http = &request.http;
         let run = async { timeout(STALL, probe(server, &request, &record)).await.ok()?.is_public() };
         if (*check.is_public.get_or_init(|| run).await)? {
             let freshness =
-                Freshness::after_check(http, &record, request.site.clock.now() - check.began.elapsed());
-            cache.records.set_access(http, &record, Access::Public(freshness), request.began).await;
+                Freshness::after_check(http, &record, request.origin.clock.now() - check.began.elapsed());
+            records.set_access(http, &record, Access::Public(freshness), request.began).await;
         } else {
             server.private.insert(repository, check.began);
-            cache.records.set_access(http, &record, Access::Private, request.began).await;
+            records.set_access(http, &record, Access::Private, request.began).await;
         }
         Some(())
     };

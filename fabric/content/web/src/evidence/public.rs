@@ -1,27 +1,17 @@
-//! Reads each response of the origin for later outages. Content stops being public only on evidence: a refusal, a redirect to another
-//! place such as a login, or another version.
+//! Whether anybody can get a body. Content stops being public only on evidence: a refusal, a redirect to another place such as a login,
+//! or another version.
 
 use http::header::{self, HeaderMap};
 use http::{Method, StatusCode};
 use naming::Digest;
 
-use super::{Verdict, index, is_lasting, is_unavailable};
 use crate::body::{self, Part, Validator};
+use crate::decision::{Verdict, index, is_lasting, is_refusal};
 use crate::registry::Challenge;
 use crate::{Record, Request, sharing};
 
-/// Whether a status says that the client may not read a URL, or that its content is gone.
-pub fn is_refusal(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 401..=404 | 410 | 451)
-}
-
-/// Whether a status is about the client's credentials, and says nothing about the file. S3 answers an expired token with 400.
-pub fn is_denial(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 400..=403)
-}
-
-/// Returns whether an anonymous client can get a record's body, if a response tells. `verdict` is that of [`judge`](super::judge).
-pub fn is_public(
+/// Returns whether an anonymous client can get a record's body, if a response tells. `verdict` is that of [`judge`](crate::decision::judge).
+pub(crate) fn is_public(
     request: &Request,
     record: &Record,
     verdict: &Verdict,
@@ -64,7 +54,7 @@ pub fn is_public(
 
 /// Whether [`is_public`] may be `false` for some record, after this response to a client's own request. It is for a record that
 /// cannot be read at present. A record with the [`offered_version`] stays public.
-pub fn may_end_public(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
+pub(super) fn may_end_public(request: &Request, status: StatusCode, response: &HeaderMap) -> bool {
     if !request.is_anonymous() {
         return request.rules.is_registry && is_refusal(status);
     }
@@ -74,7 +64,7 @@ pub fn may_end_public(request: &Request, status: StatusCode, response: &HeaderMa
 }
 
 /// Returns the [version](crate::Body::version) that a response to an anonymous request offers to everybody.
-pub fn offered_version(status: StatusCode, response: &HeaderMap) -> Option<Digest> {
+pub(super) fn offered_version(status: StatusCode, response: &HeaderMap) -> Option<Digest> {
     if sharing::is_personal(response) {
         return None;
     }
@@ -116,14 +106,5 @@ fn has_same_body(
         // A whole body without any validator may be a login page.
         _ => (!is_head && status == StatusCode::OK && !response.contains_key(header::LAST_MODIFIED))
             .then_some(false),
-    }
-}
-
-/// Whether a response ends the origin's earlier [confirmations](super::Cached::confirmed) of a record for the same credentials.
-pub fn revokes(record: &Record, verdict: &Verdict, status: StatusCode, response: &HeaderMap) -> bool {
-    match verdict {
-        Verdict::Confirmed { .. } => false,
-        Verdict::Forward if status == StatusCode::NOT_MODIFIED => !record.has_validators_of(response),
-        _ => !is_unavailable(status) && !record.has_body_of(status, response),
     }
 }

@@ -1,4 +1,4 @@
-//! The cache lock, called a gate here. Concurrent misses for a URL wait until the first of them has a response.
+//! The cache lock. Concurrent misses for a URL wait until the first of them has a response.
 //! Then they know the body's name, and share its transfer.
 
 use std::collections::HashMap;
@@ -14,26 +14,23 @@ use tokio::time::timeout;
 
 /// How long readers wait for the first one. Its request may be one that the origin holds on purpose.
 pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The further wait of a peer while the first reader waits for another peer. That may be deep in a distribution tree, where
-/// each level waits for the origin.
-pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A URL and a range.
 type Key = (Name, Option<HeaderValue>);
 
 #[derive(Default)]
-pub(crate) struct Gates(Mutex<HashMap<Key, watch::Sender<bool>>>);
+pub(crate) struct CacheLocks(Mutex<HashMap<Key, watch::Sender<bool>>>);
 
 /// The cache lock, held by the reader that sends the request. Dropping it wakes the other readers.
-pub(crate) struct Gate {
-    gates: Arc<Gates>,
+pub(crate) struct CacheLock {
+    locks: Arc<CacheLocks>,
     key: Key,
 }
 
 /// The outcome of an attempt to take the cache lock.
 pub(crate) enum Turn {
     /// This reader is the first, and holds the lock.
-    First(Gate),
+    First(CacheLock),
     /// This reader has waited for the holder of the lock.
     Waited,
     /// The wait timed out: the holder of the lock still has no response.
@@ -43,23 +40,23 @@ pub(crate) enum Turn {
 }
 
 impl Turn {
-    pub(crate) fn first(self) -> Option<Gate> {
-        if let Self::First(gate) = self { Some(gate) } else { None }
+    pub(crate) fn into_lock(self) -> Option<CacheLock> {
+        if let Self::First(lock) = self { Some(lock) } else { None }
     }
 }
 
-impl Gate {
-    /// Lets the waiters get [`Turn::Released`] when the gate is dropped.
+impl CacheLock {
+    /// Lets the waiters get [`Turn::Released`] when the lock is dropped.
     pub(crate) fn release_waiters(&self) {
-        if let Some(is_released) = self.gates.0.lock().get(&self.key) {
+        if let Some(is_released) = self.locks.0.lock().get(&self.key) {
             is_released.send_replace(true);
         }
     }
 }
 
-impl Gates {
-    /// Returns the gate to the first reader. Others wait until that reader has a reply.
-    pub(crate) async fn enter(
+impl CacheLocks {
+    /// Gives the lock to the first reader. Others wait until that reader has a response, but at most for `within`.
+    pub(crate) async fn acquire(
         self: &Arc<Self>,
         url: &Name,
         range: Option<&HeaderValue>,
@@ -70,7 +67,7 @@ impl Gates {
             Entry::Occupied(first) => first.get().subscribe(),
             Entry::Vacant(free) => {
                 free.insert(watch::Sender::default());
-                return Turn::First(Gate { gates: Arc::clone(self), key });
+                return Turn::First(CacheLock { locks: Arc::clone(self), key });
             }
         };
         let is_late = timeout(within, first.wait_for(|_| false)).await.is_err();
@@ -84,9 +81,9 @@ impl Gates {
     }
 }
 
-impl Drop for Gate {
+impl Drop for CacheLock {
     fn drop(&mut self) {
-        self.gates.0.lock().remove(&self.key);
+        self.locks.0.lock().remove(&self.key);
     }
 }
 
@@ -99,21 +96,22 @@ mod tests {
 
     #[tokio::test]
     async fn readers_of_the_same_range_wait_for_the_first() {
-        let (gates, url) = (Arc::<Gates>::default(), "/web/host/a".parse::<Name>().unwrap());
-        let first = gates.enter(&url, None, CLIENT_TIMEOUT).await.first().expect("nobody else is there");
+        let (locks, url) = (Arc::<CacheLocks>::default(), "/web/host/a".parse::<Name>().unwrap());
+        let first =
+            locks.acquire(&url, None, CLIENT_TIMEOUT).await.into_lock().expect("nobody else is there");
         assert!(
-            gates
-                .enter(&url, Some(&HeaderValue::from_static("bytes=1-")), CLIENT_TIMEOUT)
+            locks
+                .acquire(&url, Some(&HeaderValue::from_static("bytes=1-")), CLIENT_TIMEOUT)
                 .await
-                .first()
+                .into_lock()
                 .is_some()
         );
-        let mut second = Box::pin(gates.enter(&url, None, CLIENT_TIMEOUT));
+        let mut second = Box::pin(locks.acquire(&url, None, CLIENT_TIMEOUT));
         assert!(second.as_mut().now_or_never().is_none());
         first.release_waiters();
         assert!(second.as_mut().now_or_never().is_none());
         drop(first);
         assert!(matches!(second.now_or_never(), Some(Turn::Released)));
-        assert!(gates.enter(&url, None, CLIENT_TIMEOUT).await.first().is_some());
+        assert!(locks.acquire(&url, None, CLIENT_TIMEOUT).await.into_lock().is_some());
     }
 }

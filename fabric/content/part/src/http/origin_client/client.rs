@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
 use fabric_content::sources::OriginBudget;
+use fabric_web::rate_limit::RateLimit;
 use futures_util::future::BoxFuture;
 use node_budget::Budget;
 
@@ -15,7 +16,7 @@ use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::http::clock::WallClock;
 use crate::http::message::error::UpstreamError;
-use crate::http::message::rate_limit::{LastRateLimit, RateLimit};
+use crate::http::message::rate_limit::LastRateLimit;
 use crate::http::message::spelling::Spelling;
 use crate::trace;
 
@@ -88,7 +89,7 @@ impl Client {
 
     fn note_overload(&self, host: &str, response: &Response) {
         let status = response.status().as_u16();
-        let limit = RateLimit::of(response.status(), response.headers(), self.clock);
+        let limit = RateLimit::of(response.status(), response.headers(), self.clock.now());
         let pause = limit.and_then(|limit| limit.pause);
         self.budget.note_overload(pause);
         // A 503 without a pause is an ordinary outage.

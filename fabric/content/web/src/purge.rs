@@ -3,22 +3,22 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use fabric_web::{Freshness, name};
 use naming::{Digest, Name};
 use parking_lot::RwLock;
-use tokio::time::Instant;
+
+use crate::{Freshness, name};
 
 /// Maximum number of notes of finished purges. Older ones are merged.
 const MAX_NOTES: usize = 1024;
 /// The assumed age of a peer's cached response that has no lifetime, and so tells no age. Within this time the entry in the fleet's log
-/// follows a purge, and the [barrier](crate::peer::purge_barrier) then excludes the peers that are behind.
+/// follows a purge, and nodes then exclude the peers that are behind.
 const UNKNOWN_AGE: Duration = Duration::from_secs(10);
 
 /// Tells whether peers may still have what a purge removes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PurgeTiming {
+pub enum PurgeTiming {
     /// The purge is new. Peers may finish it later, or miss it.
     Live,
     /// The node replays the purge at its start. Its requests name the purge's number, so only peers that have finished it answer.
@@ -27,7 +27,7 @@ pub(crate) enum PurgeTiming {
 
 /// The cache keys that a purge concerns.
 #[derive(Clone)]
-pub(in crate::http) struct Scope {
+pub struct Scope {
     /// The prefix of an origin's keys.
     origin: Name,
     /// A file or a folder, without a slash at its end. It is empty for the whole origin.
@@ -35,18 +35,20 @@ pub(in crate::http) struct Scope {
 }
 
 impl Scope {
-    pub(in crate::http) fn everything() -> Self {
+    /// Returns the scope of all keys.
+    pub fn everything() -> Self {
         Self { origin: Name::root(), path: Vec::new() }
     }
 
     /// Returns the path of a key with all its queries, and all paths below it.
-    pub(in crate::http) fn of(key: &Name) -> Self {
+    pub fn of(key: &Name) -> Self {
         let mut path = name::path_of(key.as_name()).to_vec();
         while path.pop_if(|last| *last == b'/').is_some() {}
         Self { origin: key.as_name().prefix(2).to_name(), path }
     }
 
-    pub(in crate::http) fn covers(&self, key: &Name) -> bool {
+    /// Whether a key is within the scope.
+    pub fn covers(&self, key: &Name) -> bool {
         if !key.as_name().starts_with(self.origin.as_name()) {
             return false;
         }
@@ -68,8 +70,9 @@ struct Note {
     ended: Option<u64>,
 }
 
+/// The notes of the recent purges.
 #[derive(Default)]
-pub(in crate::http) struct Purges {
+pub struct Purges {
     /// The notes in the order of their beginning.
     notes: RwLock<VecDeque<Note>>,
     epoch: AtomicU64,
@@ -77,14 +80,14 @@ pub(in crate::http) struct Purges {
 
 /// A purge that has begun. It ends when this is dropped.
 #[must_use]
-pub(in crate::http) struct RunningPurge<'a> {
+pub struct RunningPurge<'a> {
     purges: &'a Purges,
     id: u64,
 }
 
 impl Purges {
     /// Notes the beginning of a purge.
-    pub(super) fn begin(&self, scope: Scope, timing: PurgeTiming) -> RunningPurge<'_> {
+    pub fn begin(&self, scope: Scope, timing: PurgeTiming, now: Instant) -> RunningPurge<'_> {
         let mut notes = self.notes.write();
         // The second note takes over from the first. Peers have long had these purges, so it need not distrust them.
         while notes.len() > MAX_NOTES && notes[0].ended.is_some() && notes[1].ended.is_some() {
@@ -94,40 +97,35 @@ impl Purges {
             notes.pop_front();
         }
         let id = notes.back().map_or(0, |last| last.id + 1);
-        notes.push_back(Note { id, scope, timing, began: Instant::now(), ended: None });
+        notes.push_back(Note { id, scope, timing, began: now, ended: None });
         RunningPurge { purges: self, id }
     }
 
     /// Returns the number of purges that have ended.
-    pub(super) fn epoch(&self) -> u64 {
+    pub fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::SeqCst)
     }
 
     /// Whether a purge of a key has begun after `time`.
-    pub(super) fn has_begun_since(&self, key: &Name, time: Instant) -> bool {
+    pub fn has_begun_since(&self, key: &Name, time: Instant) -> bool {
         let notes = self.notes.read();
         notes.iter().rev().take_while(|note| note.began > time).any(|note| note.scope.covers(key))
     }
 
     /// Whether a purge of a key has ended since the node was in `epoch`.
-    pub(super) fn has_ended_since(&self, key: &Name, epoch: u64) -> bool {
+    pub fn has_ended_since(&self, key: &Name, epoch: u64) -> bool {
         self.notes.read().iter().any(|note| note.ended > Some(epoch) && note.scope.covers(key))
     }
 
     /// Whether a purge of a key is running, or has ended since the node was in `epoch`.
-    pub(super) fn has_run_since(&self, key: &Name, epoch: u64) -> bool {
+    pub fn has_run_since(&self, key: &Name, epoch: u64) -> bool {
         let is_recent = |note: &Note| note.ended.is_none_or(|ended| ended > epoch);
         self.notes.read().iter().any(|note| is_recent(note) && note.scope.covers(key))
     }
 
     /// Whether the origin may last have confirmed a peer's cached response before a purge of its key. `began` is a time before the
     /// request to the peer. The peer tells an age and no time, so the clocks of the nodes may differ.
-    pub(in crate::http) fn outdates_peer(
-        &self,
-        key: &Name,
-        freshness: Option<Freshness>,
-        began: Instant,
-    ) -> bool {
+    pub fn outdates_peer(&self, key: &Name, freshness: Option<Freshness>, began: Instant) -> bool {
         let age = freshness.map_or(UNKNOWN_AGE, Freshness::unconfirmed);
         let notes = self.notes.read();
         let mut later =
@@ -173,18 +171,18 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_purge_whose_note_is_merged_still_counts() {
+    #[test]
+    fn a_purge_whose_note_is_merged_still_counts() {
         let purges = Purges::default();
         let began = Instant::now();
-        tokio::time::advance(Duration::from_millis(1)).await;
+        let now = began + Duration::from_millis(1);
         for number in 0..2 * MAX_NOTES {
-            drop(purges.begin(Scope::of(&key("web", &format!("/{number}"), "")), PurgeTiming::Live));
+            drop(purges.begin(Scope::of(&key("web", &format!("/{number}"), "")), PurgeTiming::Live, now));
         }
         assert!(purges.notes.read().len() <= MAX_NOTES + 1);
         let first = key("web", "/0", "");
         assert!(purges.has_begun_since(&first, began) && purges.has_ended_since(&first, 0));
-        assert!(!purges.has_begun_since(&first, Instant::now()));
+        assert!(!purges.has_begun_since(&first, now));
         assert!(!purges.has_run_since(&first, purges.epoch()));
     }
 }

@@ -2,7 +2,6 @@
 
 mod elsewhere;
 pub(crate) mod metrics;
-pub(super) mod permits;
 mod registries;
 
 use std::borrow::Cow;
@@ -12,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::http::Uri;
 use fabric_content::sources::OriginBudget;
+use fabric_web::permit::Permits;
 use fabric_web::{Reason, Rules, Sha256, name, npm};
 use naming::{Digest, Name, Rack};
 use node_budget::Budget;
@@ -27,28 +27,27 @@ use tokio::time::Instant;
 use super::clock::WallClock;
 use super::members::Members;
 use super::message::rate_limit::LastRateLimit;
-use super::origin::client::{Client, Dialer};
-use super::origin::exchange::Server;
-use super::origin::health::Health;
-use super::origin::outage::Outage;
-use super::origin::recent::Recent;
-use super::origin::refreshes::Refreshes;
+use super::origin_client::client::{Client, Dialer};
+use super::origin_client::exchange::Server;
+use super::origin_client::health::Health;
+use super::origin_client::outage::Outage;
+use super::origin_client::recent::Recent;
+use super::origin_client::refreshes::Refreshes;
 use crate::bandwidth::Limiter;
 use crate::config::WebOrigin;
 use crate::folder::descriptions::Descriptions;
 use crate::responses::{ResponseTable, Responses};
 use elsewhere::OriginNote;
 use metrics::OriginMetrics;
-use permits::Permits;
 use registries::Patterns;
 
 /// An HTTP origin.
-pub(crate) struct Site {
+pub(crate) struct HttpOrigin {
     /// The name in front of its paths.
     pub(super) name: String,
     /// The same at all nodes that have the origin.
     pub(super) identity: Digest,
-    /// The identity in earlier releases. It differs if the `url` has credentials.
+    /// The identity in the cache keys of [earlier releases](super::earlier). It differs if the `url` has credentials.
     pub(super) former_identity: Digest,
     /// The same for all origins that share bodies with equal digests.
     group: Digest,
@@ -80,7 +79,7 @@ pub(super) struct State {
     /// Tells a prefetch why a download has broken off, or why a response is stale.
     pub(super) last_rate_limit: Arc<LastRateLimit>,
     pub(super) limiter: Arc<Limiter>,
-    /// Whether the disk has objects that version 0.1.0 has stored for this origin.
+    /// Whether the disk has objects that release 0.1.0 has stored for this origin.
     pub(super) has_earlier_objects: OnceCell<bool>,
     /// The last note that this process has written for another node's origin.
     last_note: Mutex<Option<OriginNote>>,
@@ -89,7 +88,7 @@ pub(super) struct State {
 /// The origin that a request is for.
 #[derive(Clone)]
 pub(crate) struct Target {
-    pub(super) site: Arc<Site>,
+    pub(super) origin: Arc<HttpOrigin>,
     /// The path in front of the origin's paths at this node.
     pub(super) front: String,
     /// The path below the origin. Empty, or begins with a slash.
@@ -97,7 +96,12 @@ pub(crate) struct Target {
     pub(super) query: Option<String>,
 }
 
-impl Site {
+impl HttpOrigin {
+    /// Whether this node has the origin in its configuration, and reaches it itself.
+    pub(super) fn is_own(&self) -> bool {
+        self.server.is_some()
+    }
+
     /// Notes for the status that a response was served stale.
     pub(super) fn note_stale(&self, reason: Reason) {
         let (cause, remedy) = match reason {
@@ -136,40 +140,40 @@ impl Site {
 impl Target {
     /// Whether this node reaches the origin itself.
     pub(crate) fn is_own(&self) -> bool {
-        self.site.server.is_some()
+        self.origin.is_own()
     }
 
     /// Checks that a client has shown the certificate that the origin demands. The error is the text for the client.
     pub(crate) fn check_certificate(&self, client: Peer) -> Result<(), String> {
-        if self.site.client_ca.is_none_or(|demanded| client.client_ca == Some(demanded)) {
+        if self.origin.client_ca.is_none_or(|demanded| client.client_ca == Some(demanded)) {
             return Ok(());
         }
-        Err(self.site.certificate_refusal())
+        Err(self.origin.certificate_refusal())
     }
 
     /// Returns the counters of the origin's responses.
     pub(crate) fn responses(&self) -> Arc<Responses> {
-        Arc::clone(&self.site.state.responses)
+        Arc::clone(&self.origin.state.responses)
     }
 
     /// Returns the counters of the cache's outcomes for the origin.
     pub(crate) fn metrics(&self) -> Arc<OriginMetrics> {
-        Arc::clone(&self.site.state.metrics)
+        Arc::clone(&self.origin.state.metrics)
     }
 
-    /// Whether [`Sites::by_tarball`] has found this target for a URL.
+    /// Whether [`HttpOrigins::by_tarball`] has found this target for a URL.
     pub(crate) fn is_bare_tarball(&self, uri: &Uri) -> bool {
         self.front.strip_prefix('/') == Some(npm::PUBLIC_REGISTRY) && self.path == uri.path()
     }
 
-    fn new(site: Arc<Site>, front: String, path: &str, uri: &Uri) -> Self {
-        Self { site, front, path: path.to_owned(), query: uri.query().map(str::to_owned) }
+    fn new(origin: Arc<HttpOrigin>, front: String, path: &str, uri: &Uri) -> Self {
+        Self { origin, front, path: path.to_owned(), query: uri.query().map(str::to_owned) }
     }
 }
 
 /// All HTTP origins.
-pub(crate) struct Sites {
-    own: RwLock<BTreeMap<String, Arc<Site>>>,
+pub(crate) struct HttpOrigins {
+    own: RwLock<BTreeMap<String, Arc<HttpOrigin>>>,
     patterns: RwLock<Vec<Patterns>>,
     /// Requests of containerd for registries that no origin mirrors, and the last such registry.
     unlisted_requests: AtomicU64,
@@ -187,7 +191,7 @@ pub(crate) struct Sites {
     last_search: Mutex<Option<(Instant, bool)>>,
 }
 
-impl Sites {
+impl HttpOrigins {
     pub(super) fn new(
         members: Arc<dyn Members>,
         dialer: Box<dyn Dialer>,
@@ -213,25 +217,25 @@ impl Sites {
 
     /// Replaces the origins of this node. Requests under way keep theirs.
     pub(crate) fn set<'a>(&self, origins: impl Iterator<Item = (&'a String, &'a WebOrigin)>) {
-        let sites = origins
-            .map(|(name, origin)| {
-                let permits = Arc::new(Permits::new(origin.remember, &origin.rules, self.clock));
-                (name.clone(), self.configured(name, origin, self.state(name), permits))
+        let origins = origins
+            .map(|(name, config)| {
+                let permits = Arc::new(Permits::new(config.remember, &config.rules));
+                (name.clone(), self.configured(name, config, self.state(name), permits))
             })
             .collect();
-        *self.own.write() = sites;
+        *self.own.write() = origins;
     }
 
     fn configured(
         &self,
         name: &str,
-        origin: &WebOrigin,
+        config: &WebOrigin,
         state: Arc<State>,
         permits: Arc<Permits>,
-    ) -> Arc<Site> {
-        let identity = origin.identity(name);
-        state.limiter.set(origin.bandwidth);
-        let transport = self.dialer.transport(origin, Arc::clone(&state.limiter), self.budget.clone());
+    ) -> Arc<HttpOrigin> {
+        let identity = config.identity(name);
+        state.limiter.set(config.bandwidth);
+        let transport = self.dialer.transport(config, Arc::clone(&state.limiter), self.budget.clone());
         let client = Client {
             transport,
             budget: Arc::clone(&state.budget),
@@ -239,16 +243,16 @@ impl Sites {
             last_rate_limit: Arc::clone(&state.last_rate_limit),
             clock: self.clock,
         };
-        Arc::new(Site {
+        Arc::new(HttpOrigin {
             name: name.to_owned(),
             identity,
-            former_identity: origin.former_identity(),
-            group: origin.group_identity().unwrap_or(identity),
-            client_ca: origin.client_ca(),
-            rules: Arc::new(origin.rules.clone()),
-            server: Some(Server::new(origin.place.clone(), client, origin.parallel_ranges)),
+            former_identity: config.former_identity(),
+            group: config.group_identity().unwrap_or(identity),
+            client_ca: config.client_ca(),
+            rules: Arc::new(config.rules.clone()),
+            server: Some(Server::new(config.place.clone(), client, config.parallel_ranges)),
             permits,
-            rack: origin.rack.clone(),
+            rack: config.rack.clone(),
             state,
             clock: self.clock,
         })
@@ -298,12 +302,13 @@ impl Sites {
 
     /// Names the origins whose registries refuse the password in the `url`.
     pub(crate) fn faults(&self) -> Vec<String> {
-        let is_refused =
-            |site: &&Arc<Site>| site.server.as_ref().is_some_and(|server| server.login.is_refused());
-        let fault = |site: &Arc<Site>| {
+        let is_refused = |origin: &&Arc<HttpOrigin>| {
+            origin.server.as_ref().is_some_and(|server| server.login.is_refused())
+        };
+        let fault = |origin: &Arc<HttpOrigin>| {
             format!(
                 "the registry of origin {} refuses the node's password; correct it in the origin's `url`",
-                site.name
+                origin.name
             )
         };
         self.own().values().filter(is_refused).map(fault).collect()
@@ -314,7 +319,7 @@ impl Sites {
         let states = Vec::from_iter(self.states.lock().values().cloned());
         self.own()
             .values()
-            .filter_map(|site| site.server.as_ref()?.wrong_region.last())
+            .filter_map(|origin| origin.server.as_ref()?.wrong_region.last())
             .chain(states.iter().flat_map(|state| [state.stale.last(), state.rate_limit.last()]).flatten())
             .chain(self.responses.notes())
             .chain(self.unlisted.last())
@@ -322,14 +327,14 @@ impl Sites {
             .collect()
     }
 
-    fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<Site>>> {
+    fn own(&self) -> RwLockReadGuard<'_, BTreeMap<String, Arc<HttpOrigin>>> {
         self.own.read()
     }
 
     /// Returns the origin with a name, of this node or else of another node.
-    pub(super) fn named(&self, name: &str) -> Option<Arc<Site>> {
-        if let Some(site) = self.own().get(name) {
-            return Some(Arc::clone(site));
+    pub(super) fn named(&self, name: &str) -> Option<Arc<HttpOrigin>> {
+        if let Some(origin) = self.own().get(name) {
+            return Some(Arc::clone(origin));
         }
         self.matching(name).or_else(|| self.published(name))
     }
@@ -341,12 +346,12 @@ impl Sites {
 
     /// Finds the target of a request that was sent to the server of the origin `name`. `None`: it is for another host or path there.
     pub(crate) fn at_server(&self, name: &str, host: &str, uri: &Uri) -> Option<Target> {
-        let site = Arc::clone(self.own().get(name).filter(|_| uri.authority().is_none())?);
-        let place = &site.server.as_ref()?.place;
-        let path = place.below(if site.rules.host_of_client { place.host() } else { host }, uri.path())?;
+        let origin = Arc::clone(self.own().get(name).filter(|_| uri.authority().is_none())?);
+        let place = &origin.server.as_ref()?.place;
+        let path = place.below(if origin.rules.host_of_client { place.host() } else { host }, uri.path())?;
         let front = place.path().to_owned();
         (!path.is_empty() && place.url(path, None).is_ok())
-            .then(|| Target::new(Arc::clone(&site), front, path, uri))
+            .then(|| Target::new(Arc::clone(&origin), front, path, uri))
     }
 
     /// Finds the target of `/NAME/PATH`, unless the name `is_folder`.
@@ -371,26 +376,26 @@ impl Sites {
     /// Finds the target of a path at the origin's own `host`, as clients of a proxy ask for it. `BUCKET.HOST` counts as `HOST`
     /// if the origin gets the client's `Host`.
     pub(crate) fn by_host(&self, host: &str, uri: &Uri) -> Option<Target> {
-        let target = |site: &Arc<Site>| {
-            let place = &site.server.as_ref()?.place;
+        let target = |origin: &Arc<HttpOrigin>| {
+            let place = &origin.server.as_ref()?.place;
             let path = place.below(place.host(), uri.path())?;
-            Some(Target::new(Arc::clone(site), place.path().to_owned(), path, uri))
+            Some(Target::new(Arc::clone(origin), place.path().to_owned(), path, uri))
         };
         let own = self.own();
         own.values()
-            .filter(|site| site.has_host(host))
+            .filter(|origin| origin.has_host(host))
             .filter_map(target)
             .min_by_key(|target| target.path.len())
     }
 
     /// Whether the origin `name` has `host` in its `node_names`.
     pub(crate) fn has_node_name(&self, name: &str, host: &str) -> bool {
-        self.own().get(name).is_some_and(|site| site.rules.is_node_name(host))
+        self.own().get(name).is_some_and(|origin| origin.rules.is_node_name(host))
     }
 
     /// Whether [`Self::by_host`] finds any path at `host`. With a `name`, only that origin counts.
     pub(crate) fn has_host(&self, name: Option<&str>, host: &str) -> bool {
-        self.own().values().any(|site| name.is_none_or(|name| name == site.name) && site.has_host(host))
+        self.own().values().any(|origin| name.is_none_or(|name| name == origin.name) && origin.has_host(host))
     }
 }
 

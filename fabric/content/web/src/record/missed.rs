@@ -5,17 +5,18 @@
 
 use std::collections::BTreeMap;
 
-use fabric_web::{Access, Record};
 use naming::component::ComponentType;
 use naming::{Digest, Name, NameRef};
 use node_budget::limit;
+
+use crate::{Access, Record};
 
 /// The memory of the table: about 25,000 keys.
 const TABLE_BYTES: u64 = 6 << 20;
 /// The memory of the filter. With a million keys, it names one of 500 others too.
 const FILTER_BYTES: u64 = 2 << 20;
 /// The memory of both.
-pub(super) const MISSED_BYTES: u64 = TABLE_BYTES + FILTER_BYTES;
+pub const MISSED_BYTES: u64 = TABLE_BYTES + FILTER_BYTES;
 /// The memory of an entry of the table without its key.
 const ENTRY_BYTES: u64 = 128;
 /// The number of bits that a key sets in the filter.
@@ -23,16 +24,16 @@ const BITS_PER_KEY: usize = 4;
 
 /// Says which records of a key are neither public nor confirmed any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Invalidation {
+pub struct Invalidation {
     /// The highest version in the name of such a record. Later records come from later responses.
-    pub(super) until: u64,
-    /// The [version of the body](fabric_web::Body::version) that the origin still offers to everybody.
-    pub(super) spared: Option<Digest>,
+    pub until: u64,
+    /// The [version of the body](crate::Body::version) that the origin still offers to everybody.
+    pub spared: Option<Digest>,
 }
 
 impl Invalidation {
     /// Whether a public or confirmed record with this name is invalidated.
-    pub(super) fn covers(self, name: &Name, record: &Record) -> bool {
+    pub fn covers(self, name: &Name, record: &Record) -> bool {
         !record.has_access(Access::Withdrawn)
             && version_of(name.as_name()).is_none_or(|version| version <= self.until)
             && self.spared.is_none_or(|spared| spared != record.body.version())
@@ -46,12 +47,13 @@ impl Invalidation {
 }
 
 /// Returns the version with which the name of a record ends.
-pub(super) fn version_of(name: NameRef<'_>) -> Option<u64> {
+pub fn version_of(name: NameRef<'_>) -> Option<u64> {
     name.components().last()?.number(ComponentType::VERSION)
 }
 
+/// The invalidations that drives may have missed, by their cache keys.
 #[derive(Default)]
-pub(super) struct Missed {
+pub struct Missed {
     table: BTreeMap<Name, Invalidation>,
     table_bytes: u64,
     filter: Option<Filter>,
@@ -65,20 +67,23 @@ struct Filter {
     /// Like [`Invalidation::until`], for all keys. It moves only when the drives change, because later records are on drives that
     /// are in use. So a drive that stays failed, and fills the filter, does not invalidate new records.
     until: u64,
-    /// The [changes](fabric_store::DriveState::changes) of the drives at the last insertion.
+    /// The number of changes of the drives at the last insertion.
     drive_changes: u64,
 }
 
 impl Missed {
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether no invalidation is noted.
+    pub fn is_empty(&self) -> bool {
         self.table.is_empty() && self.filter.is_none()
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    /// Returns the memory of the table and the filter.
+    pub fn bytes(&self) -> u64 {
         self.table_bytes + self.filter.as_ref().map_or(0, |filter| filter.bits.len() as u64)
     }
 
-    pub(super) fn insert(&mut self, key: &Name, invalidation: Invalidation, drive_changes: u64) {
+    /// Notes an invalidation. `drive_changes` counts how often a drive has gone out of use or has returned.
+    pub fn insert(&mut self, key: &Name, invalidation: Invalidation, drive_changes: u64) {
         if let Some(earlier) = self.table.get_mut(key) {
             *earlier = earlier.merge(invalidation);
         } else if self.table_bytes + entry_bytes(key) <= limit::scaled(TABLE_BYTES) {
@@ -102,28 +107,30 @@ impl Missed {
     }
 
     /// Returns the invalidation of a key. It may be a false positive of the filter.
-    pub(super) fn get(&self, key: &Name) -> Option<Invalidation> {
+    pub fn get(&self, key: &Name) -> Option<Invalidation> {
         self.in_table(key).into_iter().chain(self.in_filter(key)).reduce(Invalidation::merge)
     }
 
-    pub(super) fn in_table(&self, key: &Name) -> Option<Invalidation> {
+    /// Returns the invalidation of a key in the table.
+    pub fn in_table(&self, key: &Name) -> Option<Invalidation> {
         self.table.get(key).copied()
     }
 
-    pub(super) fn in_filter(&self, key: &Name) -> Option<Invalidation> {
+    /// Returns the invalidation of a key in the filter. It may be a false positive.
+    pub fn in_filter(&self, key: &Name) -> Option<Invalidation> {
         let filter = self.filter.as_ref()?;
         let has_key = filter.positions(key).iter().all(|(byte, mask)| filter.bits[*byte] & mask != 0);
         has_key.then_some(Invalidation { until: filter.until, spared: None })
     }
 
     /// Returns the first entry of the table whose key comes after `key`.
-    pub(super) fn next_after(&self, key: &Name) -> Option<(Name, Invalidation)> {
+    pub fn next_after(&self, key: &Name) -> Option<(Name, Invalidation)> {
         let (next, invalidation) = self.table.range::<Name, _>(key..).find(|(next, _)| *next != key)?;
         Some((next.clone(), *invalidation))
     }
 
     /// Removes an entry of the table, unless its key was invalidated again.
-    pub(super) fn remove(&mut self, key: &Name, done: Invalidation) {
+    pub fn remove(&mut self, key: &Name, done: Invalidation) {
         if self.in_table(key) == Some(done) {
             self.table.remove(key);
             self.table_bytes -= entry_bytes(key);
@@ -131,12 +138,12 @@ impl Missed {
     }
 
     /// Returns a number that grows with each insertion into the filter. `None` without a filter.
-    pub(super) fn overflows(&self) -> Option<u64> {
+    pub fn overflows(&self) -> Option<u64> {
         self.filter.is_some().then_some(self.overflows)
     }
 
     /// Removes the filter, unless it has got further keys since [`Self::overflows`] returned `done`.
-    pub(super) fn remove_filter(&mut self, done: u64) {
+    pub fn remove_filter(&mut self, done: u64) {
         if self.overflows == done {
             self.filter = None;
         }

@@ -8,7 +8,7 @@ use axum::http::Uri;
 use fabric_web::namespace;
 use quick_cache::sync::Cache;
 
-use super::{Permits, Site, Sites, State, Target};
+use super::{HttpOrigin, HttpOrigins, Permits, State, Target};
 use crate::config::Registries;
 use crate::peer::wire;
 
@@ -20,26 +20,26 @@ pub(super) struct Patterns {
     config: Registries,
     state: Arc<State>,
     permits: Arc<Permits>,
-    sites: Cache<String, Arc<Site>>,
+    origins: Cache<String, Arc<HttpOrigin>>,
 }
 
-impl Sites {
+impl HttpOrigins {
     /// Replaces the sections with `registries`.
     pub(crate) fn set_registries<'a>(&self, sections: impl Iterator<Item = (&'a String, &'a Registries)>) {
         let patterns = sections.map(|(name, config)| Patterns {
             config: config.clone(),
             state: self.state(name),
-            permits: Arc::new(Permits::new(config.template.remember, &config.template.rules, self.clock)),
-            sites: Cache::new(MAX_REGISTRIES),
+            permits: Arc::new(Permits::new(config.template.remember, &config.template.rules)),
+            origins: Cache::new(MAX_REGISTRIES),
         });
         *self.patterns.write() = patterns.collect();
     }
 
     /// Returns the origin for a registry that a pattern allows.
-    pub(super) fn matching(&self, registry: &str) -> Option<Arc<Site>> {
+    pub(super) fn matching(&self, registry: &str) -> Option<Arc<HttpOrigin>> {
         self.patterns.read().iter().find_map(|patterns| {
             let create = || {
-                let origin = patterns.config.origin(registry).ok_or(())?;
+                let config = patterns.config.origin(registry).ok_or(())?;
                 // The registries share their counters, their notes and their bandwidth, but each fails alone.
                 let State { metrics, limiter, stale, rate_limit, last_rate_limit, .. } = &*patterns.state;
                 let state = State {
@@ -52,12 +52,12 @@ impl Sites {
                 };
                 Ok::<_, ()>(self.configured(
                     registry,
-                    &origin,
+                    &config,
                     Arc::new(state),
                     Arc::clone(&patterns.permits),
                 ))
             };
-            patterns.sites.get_or_insert_with(registry, create).ok()
+            patterns.origins.get_or_insert_with(registry, create).ok()
         })
     }
 
@@ -72,14 +72,14 @@ impl Sites {
     /// Finds the target of containerd's request to a mirror: `/v2/...?ns=REGISTRY`.
     pub(crate) fn by_namespace(&self, uri: &Uri) -> Option<Target> {
         let (registry, query) = namespace::of(uri)?;
-        let (site, path) = match self.by_host(namespace::server(&registry), uri) {
-            Some(Target { site, path, .. }) => (site, path),
+        let (origin, path) = match self.by_host(namespace::server(&registry), uri) {
+            Some(Target { origin, path, .. }) => (origin, path),
             // The link to the token server would lead to the other origin with this name.
             None if self.own().contains_key(&registry) => return None,
             None => (self.matching(&registry)?, uri.path().to_owned()),
         };
         // Links in the reply have no `ns`, so they need the origin's name.
-        Some(Target { front: format!("/{}", site.name), site, path, query })
+        Some(Target { front: format!("/{}", origin.name), origin, path, query })
     }
 
     /// Counts a request without a target if it names a registry, and returns the text of its refusal. containerd then pulls directly.

@@ -1,0 +1,179 @@
+//! Decides who gets cached bytes. Reading a body takes a [`Permission`], and only this file makes one:
+//!
+//! | method of [`AccessCache`] | the permission rests on |
+//! |---|---|
+//! | [`learn`](AccessCache::learn) | a response that offers this version to this request |
+//! | [`check`](AccessCache::check) | [`Proof::Fresh`], [`Proof::Immutable`], [`Proof::Permit`] or [`Proof::Scope`] |
+//! | [`check_outage`](AccessCache::check_outage) | [`Proof::Stale`] or [`Proof::Grace`] |
+//! | [`check_by_name`](AccessCache::check_by_name) | [`Proof::ByName`] |
+//!
+//! [`fabric_web::proof`] has the conditions of each proof, and [`fabric_web::evidence`] says what a response proves.
+
+use std::sync::Arc;
+
+use fabric_store::Keep;
+use fabric_web::decision::{Cached, Coverage, Selection};
+use fabric_web::evidence::{self, Change, Effects, Evidence, Occasion};
+use fabric_web::permit::{Downloads, Permit};
+use fabric_web::proof::{self, Proof};
+use fabric_web::{Access, Freshness, Record};
+use naming::Digest;
+
+use super::clock::now;
+use super::earlier::all_keys;
+use super::locator::{CachedRanges, Locator, lookahead};
+use super::public_check;
+use super::records::Records;
+use super::request::ClientRequest;
+
+/// The right of one request to read the selected bytes from the cache.
+pub(crate) struct Permission {
+    selection: Selection,
+    /// `None` if the permission rests on a response.
+    proof: Option<Proof>,
+    /// The lifetime that was left, if there is a proof.
+    freshness: Option<Freshness>,
+}
+
+impl Permission {
+    fn by_proof(cached: &Cached, proof: Proof) -> Self {
+        Self { selection: cached.selection.clone(), proof: Some(proof), freshness: cached.freshness }
+    }
+
+    pub(crate) fn selection(&self) -> &Selection {
+        &self.selection
+    }
+
+    pub(crate) fn proof(&self) -> Option<Proof> {
+        self.proof
+    }
+
+    pub(crate) fn freshness(&self) -> Option<Freshness> {
+        self.freshness
+    }
+}
+
+/// A cached response, with all that the node remembers about its reader.
+#[derive(Clone)]
+pub(crate) struct CacheEntry {
+    pub(crate) cached: Cached,
+    pub(crate) ranges: CachedRanges,
+    /// Present if the origin has allowed this client the same version within `remember_s`.
+    pub(crate) permit: Option<Arc<Permit>>,
+}
+
+/// Remembers what responses have proved, and gives permissions. Each origin has its own tables of [permits](fabric_web::permit::Permits).
+pub(crate) struct AccessCache {
+    records: Arc<Records>,
+    locator: Locator,
+    downloads: Downloads,
+}
+
+impl AccessCache {
+    pub(crate) fn new(records: Arc<Records>, locator: Locator) -> Self {
+        Self { records, locator, downloads: Downloads::default() }
+    }
+
+    /// Adds the record's lifetime and the reader's recent permissions to a selection.
+    pub(crate) fn entry(
+        &self,
+        request: &ClientRequest,
+        selection: Selection,
+        ranges: CachedRanges,
+    ) -> CacheEntry {
+        let ClientRequest { http, origin, .. } = request;
+        let now = (now(), origin.clock.now());
+        let (mut cached, permit) =
+            origin.permits.recall(http, request.reader(), (selection, ranges.coverage), now);
+        // A registry may have deleted a blob, and still allow the rest of its repository.
+        if cached.has_scope && http.rules.is_registry && self.records.was_written(&http.key) {
+            cached.has_scope = false;
+        }
+        CacheEntry { cached, ranges, permit }
+    }
+
+    /// Returns the permission that makes a request a hit.
+    pub(crate) async fn check(&self, request: &ClientRequest, cached: &Cached) -> Option<Permission> {
+        let proof = proof::for_hit(&request.http, cached)?;
+        self.needs_no_origin(request, &cached.selection).await.then(|| Permission::by_proof(cached, proof))
+    }
+
+    /// Returns the permission for a request whose origin is unavailable.
+    pub(crate) async fn check_outage(&self, request: &ClientRequest, cached: &Cached) -> Option<Permission> {
+        let proof = proof::for_outage(&request.http, cached, request.origin.clock.now())?;
+        self.needs_no_origin(request, &cached.selection).await.then(|| Permission::by_proof(cached, proof))
+    }
+
+    /// Returns the permission for a peer that has asked for a body by name.
+    pub(crate) fn check_by_name(&self, request: &ClientRequest, cached: &Cached) -> Option<Permission> {
+        if !request.caller.takes_by_name() || cached.is_borrowed {
+            return None;
+        }
+        let record = &cached.selection.record;
+        let has_begun = self.downloads.find(&request.http, record.body.version(), now()).is_some();
+        let proof = proof::for_peer(&request.http, record, has_begun, request.origin.clock.now())?;
+        let mut permission = Permission::by_proof(cached, proof);
+        // With a lifetime, the peer would promise its client the missing bytes without asking the origin.
+        if cached.coverage != Coverage::Complete {
+            permission.freshness = None;
+        }
+        Some(permission)
+    }
+
+    /// Whether a selection whose start is cached can be served alone. A later gap would cut the response if the origin refuses it.
+    async fn needs_no_origin(&self, request: &ClientRequest, selection: &Selection) -> bool {
+        let Selection { record, range, .. } = selection;
+        !self.records.is_superseded(&request.http, record).await
+            && (range.end - range.start <= lookahead(selection)
+                || self.locator.locate(request, selection, u64::MAX).await.coverage == Coverage::Complete)
+    }
+
+    /// Applies all that a response proves. Returns a permission if the response offers the cached version to this request.
+    ///
+    /// `keep` tells where a new record and later ones of its URL are stored.
+    pub(crate) async fn learn(
+        &self,
+        request: &Arc<ClientRequest>,
+        occasion: Occasion<'_>,
+        response: Evidence<'_>,
+        keep: Option<Keep>,
+    ) -> Option<Permission> {
+        let effects = evidence::learn(&request.http, occasion, response);
+        // A reader that finds the new record must find its permissions too.
+        request.origin.permits.apply(&request.http, request.reader(), &effects, response, request.stamp);
+        let Effects { changes, grant, .. } = effects;
+        for change in changes {
+            Box::pin(self.apply(request, change, keep)).await;
+        }
+        grant.map(|grant| Permission { selection: grant.selection, proof: None, freshness: None })
+    }
+
+    /// Changes the records of a request's URL. Each write that opens a record passes `began`, so that a later purge wins.
+    async fn apply(&self, request: &Arc<ClientRequest>, change: Change, keep: Option<Keep>) {
+        let ClientRequest { http, began, .. } = &**request;
+        let records = &self.records;
+        match change {
+            Change::Store(record) => records.insert_in(keep, http, &record, *began).await,
+            Change::SetAccess(record, access) => records.set_access(http, &record, access, *began).await,
+            Change::Amend(record, amendment) => records.amend(http, &record, &amendment, *began).await,
+            Change::Expire(record) => records.expire(&http.key, &record).await,
+            Change::ExpireAll => records.expire_all(&http.key).await,
+            Change::EndConfirmations => records.end_confirmations(&http.key).await,
+            Change::CloseHidden { spared } => {
+                all_keys(request, &http.path, http.query()).for_each(|key| records.note_missed(&key, spared));
+            }
+            Change::CheckPublic(record) => _ = public_check::check(records, request, &record).await,
+            Change::RecheckPublic => _ = public_check::recheck(records, request).await,
+        }
+    }
+
+    /// Notes that a download has begun at this node. A peer may continue it by name.
+    pub(crate) fn note_download(&self, request: &ClientRequest, record: &Arc<Record>) {
+        self.downloads.insert(&request.http, record, now());
+    }
+
+    /// Returns the record with which the same reader has begun to download a version. The file may have been replaced since.
+    pub(crate) fn record_of_download(&self, request: &ClientRequest, version: Digest) -> Option<Arc<Record>> {
+        Some(self.downloads.find(&request.http, version, now())?.with_access(Access::Withdrawn))
+    }
+}

@@ -1,0 +1,79 @@
+//! Hands bytes to a client: counts them, and frames them for `smartswitch get`, which shows their sources.
+
+use std::sync::Arc;
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::Response;
+use bytes::Bytes;
+use fabric_content::FetchedFrom;
+use fabric_web::{Outcome, Reason};
+use http_body_util::BodyExt as _;
+
+use super::message::answer::CacheResponse;
+use super::message::fetched::Fetched;
+use super::message::response;
+use super::message::spelling::Spelling;
+use super::request::ClientRequest;
+use crate::reply::{SOURCES, frame};
+
+/// Counts bytes of the body, and returns them as the client gets them.
+pub(super) fn deliver(request: &ClientRequest, from: FetchedFrom, bytes: Bytes) -> Bytes {
+    count(request, from, &bytes);
+    if request.with_sources { frame(from, bytes) } else { bytes }
+}
+
+fn count(request: &ClientRequest, from: FetchedFrom, bytes: &Bytes) {
+    if request.caller.is_local_reader() {
+        request.origin.state.metrics.count_bytes(from, bytes.len());
+    }
+}
+
+/// Returns a response whose body has passed [`deliver`].
+pub(super) fn respond(
+    request: &ClientRequest,
+    status: StatusCode,
+    mut headers: HeaderMap,
+    body: Body,
+) -> Response {
+    if request.with_sources
+        && let Some(length) = headers.remove(header::CONTENT_LENGTH)
+    {
+        headers.insert(SOURCES, length);
+    }
+    response::respond(status, headers, body)
+}
+
+/// Passes a response on as it came.
+pub(super) fn pass(request: &Arc<ClientRequest>, response: Response, from: FetchedFrom) -> Response {
+    let (head, mut body) = response.into_parts();
+    if (from != FetchedFrom::Origin || !request.origin.is_own()) && !body.is_end_stream() {
+        let state = Arc::clone(&request.origin.state);
+        body = Body::new(body.inspect_frame(move |frame| {
+            state.metrics.count_relayed(frame.data_ref().map_or(0, Bytes::len));
+        }));
+    }
+    if request.with_sources && head.status == StatusCode::OK {
+        let reader = Arc::clone(request);
+        let framed = futures_util::TryStreamExt::map_ok(body.into_data_stream(), move |data| {
+            deliver(&reader, from, data)
+        });
+        return respond(request, head.status, head.headers, Body::from_stream(framed));
+    }
+    let request = Arc::clone(request);
+    let count = move |frame: &hyper::body::Frame<Bytes>| {
+        _ = frame.data_ref().inspect(|data| count(&request, from, data))
+    };
+    let body = if body.is_end_stream() { body } else { Body::new(body.inspect_frame(count)) };
+    let mut response = response::respond(head.status, head.headers, body);
+    // A 304 has the case of its header names in hyper's extension. Other responses have it in a header.
+    if let Some(Spelling(extensions)) = head.extensions.get::<Spelling>() {
+        response.extensions_mut().extend(extensions.clone());
+    }
+    response
+}
+
+/// Passes a response on that is not cached, for this reason.
+pub(super) fn bypass(request: &Arc<ClientRequest>, fetched: Fetched, reason: Reason) -> CacheResponse {
+    CacheResponse::new(Outcome::Bypass(reason), pass(request, fetched.response, fetched.from))
+}

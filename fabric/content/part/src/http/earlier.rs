@@ -1,0 +1,58 @@
+//! Opens what earlier releases have stored: records under former cache keys, and the `objects` of 0.1.0.
+//!
+//! Releases up to 0.2.0 had other keys for a `url` with credentials, for `BUCKET.HOST`, and for a query with `x-id`. A migration at the
+//! start would have to scan the whole cache, and to ask the origin about each object. So a lookup calls [`migrate`] after a miss.
+
+mod objects;
+
+use std::sync::Arc;
+
+use fabric_content::Store;
+use fabric_web::{Record, name, record};
+use naming::Name;
+
+use super::records::Records;
+use super::request::{ClientRequest, cache_key, host_of, virtual_host};
+use super::upstream::Forwarder;
+
+/// Brings a request's record into today's form. Returns the record if there is one now.
+pub(super) async fn migrate(
+    store: &dyn Store,
+    upstream: &Forwarder,
+    request: &ClientRequest,
+) -> Option<Arc<Record>> {
+    match former_key_with_records(store, request).await {
+        Some(former) => upstream.records.move_all(&former, &request.http.key).await,
+        None => objects::adopt(store, upstream, request).await?,
+    }
+    upstream.records.lookup(&request.http).await
+}
+
+/// Removes an object that was decrypted with a client's key, and that an earlier release has cached. Loading its record does that.
+pub(super) async fn remove_decrypted(store: &dyn Store, records: &Records, request: &ClientRequest) {
+    let former = former_key_with_records(store, request).await;
+    _ = records.all(former.as_ref().unwrap_or(&request.http.key)).await;
+}
+
+/// Returns each key under which a URL at the host of `request` may have records. An invalidation must reach them all.
+pub(super) fn all_keys(
+    request: &ClientRequest,
+    path: &str,
+    query: &str,
+) -> impl Iterator<Item = Name> + use<> {
+    let key = cache_key(&request.origin, host_of(&request.http), path, query);
+    let former = former_key(request, path, query).filter(|former| Some(former) != key.as_ref());
+    key.into_iter().chain(former)
+}
+
+/// Returns the former key of a request, if the store has a record there. This leaves no entry in the table of decoded records.
+async fn former_key_with_records(store: &dyn Store, request: &ClientRequest) -> Option<Name> {
+    let http = &request.http;
+    let former = former_key(request, &http.path, http.query()).filter(|former| *former != http.key)?;
+    store.list(record::prefix(&former).ok()?.as_name(), 1).await?.first()?;
+    Some(former)
+}
+
+fn former_key(ClientRequest { origin, http, .. }: &ClientRequest, path: &str, query: &str) -> Option<Name> {
+    name::of_url(&origin.former_identity, virtual_host(origin, host_of(http)), path, query).ok()
+}

@@ -1,0 +1,143 @@
+//! The entry for revalidations that no client waits for.
+//!
+//! An immutable URL is revalidated while its readers get hits. That request is anonymous, because the lifetime says that anybody may read
+//! the content. And a client's own revalidation goes on after the client has got a stale response, so that the next one gets the new version.
+
+use std::sync::Arc;
+
+use axum::http::{Method, StatusCode};
+use fabric_web::body::Validator;
+use fabric_web::decision::{self, Cached, Coverage};
+use fabric_web::{Access, Freshness, Outcome, Reason, Record};
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
+
+use super::revalidate::{Revalidation, ask_origin, ask_origin_in_time};
+use super::{Phase, run};
+use crate::http::cache::Cache;
+use crate::http::message::error::UpstreamError;
+use crate::http::message::fetched::Fetched;
+use crate::http::origin_client::health::{BACKGROUND_TIMEOUT, Silence};
+use crate::http::public_check;
+use crate::http::request::ClientRequest;
+
+/// A revalidation that can outlive its client's request.
+type Detached = BoxFuture<'static, Result<Revalidation, UpstreamError>>;
+
+pub(super) fn detached_revalidation(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    cached: &Cached,
+) -> Detached {
+    let cache = Arc::clone(cache);
+    let request = Arc::clone(request);
+    let cached = cached.clone();
+    Box::pin(async move { ask_origin(&cache, &request, &cached).await })
+}
+
+/// Queues the revalidation of a record that was served stale without one.
+pub(super) fn revalidate_later(cache: &Arc<Cache>, request: &Arc<ClientRequest>, cached: &Cached) {
+    finish(
+        cache,
+        request,
+        &cached.selection.record,
+        detached_revalidation(cache, request, cached),
+        Silence::NotSent,
+    );
+}
+
+/// Completes a revalidation that its client no longer waits for.
+pub(super) fn finish(
+    cache: &Arc<Cache>,
+    request: &ClientRequest,
+    record: &Arc<Record>,
+    revalidation: Detached,
+    silence: Silence,
+) {
+    let cache = Arc::clone(cache);
+    let detached = Arc::new(request.detached());
+    let old = Arc::clone(record);
+    let is_settled = async move {
+        match revalidation.await {
+            Ok(Revalidation::Forward(fetched) | Revalidation::Outdated(fetched)) => {
+                Box::pin(replace_index(&cache, &detached, &old, fetched)).await;
+                true
+            }
+            Ok(Revalidation::Confirmed(..)) => true,
+            Ok(Revalidation::Unavailable(_)) | Err(_) => false,
+        }
+    };
+    let state = &request.origin.state;
+    match silence {
+        Silence::Overdue => drop(tokio::spawn(timeout(BACKGROUND_TIMEOUT, is_settled))),
+        Silence::NotSent => _ = state.refreshes.start(&state.budget, &record.object.name, is_settled),
+    }
+}
+
+/// Starts one revalidation for all readers of a record. Returns `false` if this request must revalidate for itself.
+pub(super) fn refresh(cache: &Arc<Cache>, request: &ClientRequest, record: &Record) -> bool {
+    let origin = &request.origin;
+    let method = if record.status.is_success() { Method::GET } else { request.http.method.clone() };
+    let Some(anonymous) = request.for_refresh(method) else { return false };
+    if !origin.is_own() || !record.is_variant_for(&anonymous.http) {
+        return false;
+    }
+    let cache = Arc::clone(cache);
+    // The large future is allocated only when its turn has come.
+    let is_settled = async move { Box::pin(renew(&cache, &Arc::new(anonymous))).await };
+    origin.state.refreshes.start(&origin.state.budget, &record.object.name, is_settled)
+}
+
+/// Renews the lifetime of a request's record if the origin confirms it, and ends it after any other response but an outage.
+/// Returns whether either has happened.
+async fn renew(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> bool {
+    let Some(record) = due_record(cache, request).await else { return true };
+    if request.http.rules.is_registry {
+        public_check::renew(&cache.records, request, &record).await;
+    } else if let Some(selection) = decision::select(&request.http, &record) {
+        let entry = cache.access.entry(request, selection, Coverage::Complete.into());
+        // No client waits, so an error is not worth a further request.
+        let is_outdated = match ask_origin_in_time(cache, request, &entry.cached).await {
+            Ok(Revalidation::Forward(fetched)) => {
+                replace_index(cache, request, &record, fetched).await;
+                true
+            }
+            Ok(Revalidation::Outdated(_)) => true,
+            Ok(Revalidation::Confirmed(..) | Revalidation::Unavailable(_)) | Err(_) => false,
+        };
+        if is_outdated && let Some(unconfirmed) = due_record(cache, request).await {
+            cache.records.expire(&request.http.key, &unconfirmed).await;
+        }
+    }
+    due_record(cache, request).await.is_none()
+}
+
+/// Returns the record of a request, if its revalidation is due.
+async fn due_record(cache: &Cache, request: &ClientRequest) -> Option<Arc<Record>> {
+    let record = cache.records.lookup(&request.http).await?;
+    record.freshness?.at(request.origin.clock.now()).is_some_and(Freshness::is_due).then_some(record)
+}
+
+/// Reads the response to the revalidation of an index into the cache. Any other outdated record has stopped being public already.
+async fn replace_index(cache: &Arc<Cache>, request: &Arc<ClientRequest>, old: &Record, fetched: Fetched) {
+    if old.body.validator != Validator::Weak {
+        return;
+    }
+    let has_body = fetched.response.status() == StatusCode::OK && request.http.method == Method::GET;
+    let Ok(answer) = run(cache, request, Phase::Store(Box::new(fetched), Reason::Changed, None), 0).await
+    else {
+        return;
+    };
+    let is_cacheable = !matches!(answer.outcome, Outcome::Bypass(_));
+    let mut body = answer.response.into_body().into_data_stream();
+    let mut length = 0;
+    while is_cacheable && length <= cache.max_unattended {
+        let Some(Ok(bytes)) = body.next().await else { return };
+        length += bytes.len() as u64;
+    }
+    // The new body cannot be cached, so later clients must wait for the origin.
+    if has_body && request.http.is_anonymous() {
+        cache.records.set_access(&request.http, old, Access::Private, request.began).await;
+    }
+}

@@ -1,0 +1,169 @@
+//! The last phases: answers with bytes of the cache, or passes a response on that cannot be cached.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::IntoResponse as _;
+use fabric_content::FetchedFrom;
+use fabric_content::read::ReadError;
+use fabric_content::sources::{AttemptError, Remedy};
+use fabric_web::decision::Selection;
+use fabric_web::outcome::CACHE_STATUS;
+use fabric_web::{Outcome, Reason, fields};
+use node_budget::Reservation;
+
+use super::{Phase, fetch, running_time};
+use crate::http::access::Permission;
+use crate::http::body::reader::BodyReader;
+use crate::http::cache::Cache;
+use crate::http::locator::CachedRanges;
+use crate::http::message::answer::{Answer, CacheResponse};
+use crate::http::message::fetched::Fetched;
+use crate::http::message::response::{buffer, respond};
+use crate::http::request::ClientRequest;
+use crate::http::retry_policy::remedy_of_status;
+use crate::http::{delivery, slices};
+use crate::reply::from_copy;
+
+/// Maximum length of an uncacheable body that is taken from a peer.
+const MAX_RELAYED: usize = 128 << 10;
+/// Maximum time for such a body.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum wait for the origin while a peer's response is open. Some servers answer one request at a time.
+const DIRECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A response from the cache, still without its body.
+pub(super) struct Serve {
+    pub(super) permission: Permission,
+    pub(super) headers: HeaderMap,
+    pub(super) source: Source,
+    pub(super) outcome: Outcome,
+}
+
+/// The place where the bytes of a response are.
+pub(super) enum Source {
+    /// The client's own cache has this version, so it gets a 304.
+    Client,
+    /// The store has them. The read engine fetches any gaps.
+    Cache(CachedRanges),
+    Arriving(Box<ArrivingBody>),
+}
+
+/// The body of a peer or of the origin, which is filling the cache.
+pub(super) struct ArrivingBody {
+    pub(super) reader: BodyReader,
+    pub(super) from: FetchedFrom,
+    /// Whether other sources must send some of the bytes.
+    pub(super) is_incomplete: bool,
+    /// The members of `Cache-Status` of a peer that sends the body by name.
+    pub(super) cache_status: Vec<HeaderValue>,
+}
+
+impl ArrivingBody {
+    /// Lets a response with just the selected bytes fill their object.
+    pub(super) fn follow(
+        cache: &Arc<Cache>,
+        request: &Arc<ClientRequest>,
+        selection: &Selection,
+        fetched: Fetched,
+        memory: Reservation,
+    ) -> Self {
+        cache.access.note_download(request, &selection.record);
+        Self {
+            from: fetched.from,
+            is_incomplete: slices::is_incomplete(request, &fetched),
+            cache_status: Vec::new(),
+            reader: BodyReader::follow(cache, request, selection, fetched, memory),
+        }
+    }
+}
+
+/// Answers with the bytes that a permission covers.
+pub(super) async fn serve(cache: &Arc<Cache>, request: &Arc<ClientRequest>, serve: Serve) -> Phase {
+    let Serve { permission, mut headers, source, outcome } = serve;
+    let selection = permission.selection();
+    // The record may be older than a rule of `drop_headers`.
+    request.http.rules.drop_fields(&mut headers);
+    let read = match source {
+        Source::Client => {
+            let headers = fields::only(&headers, |name, _| !name.as_str().starts_with("content-"));
+            return Phase::Done(Ok(CacheResponse::new(
+                outcome,
+                respond(StatusCode::NOT_MODIFIED, headers, Body::empty()),
+            )));
+        }
+        Source::Cache(_) if selection.range.is_empty() => Ok((None, Body::empty())),
+        Source::Cache(ranges) => BodyReader::read(cache, request, &permission, &ranges)
+            .await
+            .map(|(from, body)| (Some(from), body)),
+        Source::Arriving(body) => {
+            let ArrivingBody { reader, from, is_incomplete, cache_status } = *body;
+            cache_status.into_iter().for_each(|member| _ = headers.append(CACHE_STATUS, member));
+            Box::pin(reader.release(&permission, is_incomplete)).await.map(|body| (Some(from), body))
+        }
+    };
+    let (from, body) = match read {
+        Ok(read) => read,
+        Err(error) => return Phase::Recover(error),
+    };
+    let mut response = delivery::respond(request, selection.status(), headers, body);
+    if let Some(from) = from {
+        response = from_copy(response, from);
+    }
+    let mut answer = CacheResponse::new(outcome, response);
+    answer.facts.may_be_rewritten = selection.record.is_rewritten(&request.http);
+    Phase::Done(Ok(answer))
+}
+
+/// Answers a request whose bytes cannot be read or completed. Its status line has not been sent.
+pub(super) async fn recover(cache: &Cache, request: &Arc<ClientRequest>, error: ReadError) -> Answer {
+    if matches!(error, ReadError::WrongDigest) {
+        let response = (StatusCode::BAD_GATEWAY, format!("{error}\n")).into_response();
+        return Ok(CacheResponse::new(Outcome::Bypass(Reason::Inconsistent), response));
+    }
+    tracing::debug!(path = request.http.path, %error, "cached bytes cannot be read; the request is relayed");
+    let fetched = cache.upstream.relay(request, Body::empty()).await?;
+    Ok(delivery::bypass(request, fetch::learn(cache, request, fetched).await, Reason::Unreadable))
+}
+
+/// Passes a response on without caching it.
+pub(super) async fn pass(
+    cache: &Cache,
+    request: &Arc<ClientRequest>,
+    mut fetched: Fetched,
+    reason: Reason,
+) -> Answer {
+    // One stripe or slice of a peer is no body for a client.
+    if slices::is_incomplete(request, &fetched) {
+        drop(fetched);
+        fetched = cache.upstream.relay(request, Body::empty()).await?;
+    } else if matches!(fetched.from, FetchedFrom::Node(_))
+        && reason != Reason::NoMemory
+        && request.origin.is_own()
+    {
+        fetched = leave_peer(cache, request, fetched).await;
+    }
+    Ok(delivery::bypass(request, fetched, reason))
+}
+
+/// Makes an uncacheable response independent of its peer, because nothing could resume it. A short body is read at once, and a
+/// long one is requested from the origin. The peer's response stays if that fails, as it does for a URL that works only once.
+async fn leave_peer(cache: &Cache, request: &ClientRequest, mut relayed: Fetched) -> Fetched {
+    let status = relayed.response.status();
+    if !status.is_success() || buffer(&mut relayed.response, MAX_RELAYED, RELAY_TIMEOUT).await.is_some() {
+        return relayed;
+    }
+    let repeat = || async {
+        // The peer may have given up its response while this node was frozen, so a freeze must not end the wait.
+        let direct = running_time::timeout(DIRECT_TIMEOUT, cache.upstream.relay(request, Body::empty()));
+        let remedy = match direct.await {
+            Some(Ok(direct)) if direct.response.status() == status => return Ok(direct),
+            Some(Ok(direct)) => remedy_of_status(&direct.response, request.origin.clock),
+            Some(Err(_)) | None => Remedy::GiveUp,
+        };
+        Err(AttemptError { error: (), remedy })
+    };
+    request.retries().run(repeat).await.unwrap_or(relayed)
+}

@@ -1,0 +1,248 @@
+//! Gets the permission for a cached entry: by a proof, or from the origin.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderValue, header};
+use fabric_web::decision::{self, Cached, Coverage, Probe, Verdict};
+use fabric_web::evidence::Occasion;
+use fabric_web::proof::{self, Proof};
+use fabric_web::{Freshness, Outcome, Part, Reason, permit};
+
+use super::lookup::Miss;
+use super::respond::{ArrivingBody, Serve, Source};
+use super::{Phase, background, repeat};
+use crate::http::access::{CacheEntry, Permission};
+use crate::http::cache::Cache;
+use crate::http::message::error::UpstreamError;
+use crate::http::message::fetched::Fetched;
+use crate::http::message::response::discard;
+use crate::http::request::ClientRequest;
+
+/// Maximum wait for the revalidation of another range of the same client.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An entry for which a request has no permission yet.
+pub(super) struct Candidate {
+    pub(super) entry: CacheEntry,
+    /// The body, if a peer is just sending it by name. The request is then a miss for this reason.
+    pub(super) arriving: Option<(Box<ArrivingBody>, Reason)>,
+}
+
+impl From<CacheEntry> for Candidate {
+    fn from(entry: CacheEntry) -> Self {
+        Self { entry, arriving: None }
+    }
+}
+
+impl Candidate {
+    /// Returns [`Phase::Check`], unless too few of the bytes are cached.
+    pub(super) fn check_or_miss(self, request: &ClientRequest) -> Phase {
+        if decision::is_usable(&request.http, &self.entry.cached) {
+            Phase::Check(self)
+        } else {
+            Phase::Lock(Miss::NotCached)
+        }
+    }
+
+    /// Serves the entry with its stored headers, and those of the client's permit.
+    pub(super) fn serve_by_proof(
+        self,
+        request: &ClientRequest,
+        permission: Permission,
+        outcome: Outcome,
+    ) -> Serve {
+        let CacheEntry { cached, permit, .. } = &self.entry;
+        let mut headers =
+            cached.selection.headers(permit.as_ref().map_or(&HeaderMap::new(), |permit| &permit.headers));
+        let age = cached.freshness.map(Freshness::age).or(cached.confirmed);
+        headers.extend(age.map(|age| (header::AGE, age.as_secs().into())));
+        self.serve(request, permission, headers, outcome)
+    }
+
+    fn serve(
+        self,
+        request: &ClientRequest,
+        permission: Permission,
+        headers: HeaderMap,
+        outcome: Outcome,
+    ) -> Serve {
+        let (source, outcome) = match self.arriving {
+            Some((body, _)) if matches!(outcome, Outcome::Stale(_)) => (Source::Arriving(body), outcome),
+            Some((body, reason)) => (Source::Arriving(body), Outcome::Miss(reason)),
+            // The client's conditions apply to the cached validators, which it would get.
+            None if permission.selection().record.is_known_to(&request.http.headers) => {
+                (Source::Client, outcome)
+            }
+            None => (Source::Cache(self.entry.ranges), outcome),
+        };
+        Serve { permission, headers, source, outcome }
+    }
+}
+
+/// The origin's last response to the probes of a revalidation.
+pub(super) enum Revalidation {
+    /// The client may have the cached bytes, with these headers.
+    Confirmed(Permission, HeaderMap),
+    /// The response is the one for the client's own request.
+    Forward(Fetched),
+    /// The entry is not for this client any more, and the response is of no use to it.
+    Outdated(Fetched),
+    /// The origin is failing, or limits its rate.
+    Unavailable(Fetched),
+}
+
+/// Serves an entry if there is a proof for a hit.
+pub(super) async fn check(cache: &Arc<Cache>, request: &Arc<ClientRequest>, candidate: Candidate) -> Phase {
+    let Some(permission) = cache.access.check(request, &candidate.entry.cached).await else {
+        return Phase::Revalidate(candidate);
+    };
+    if permission.proof() == Some(Proof::Immutable)
+        && !background::refresh(cache, request, &permission.selection().record)
+    {
+        return Phase::Revalidate(candidate);
+    }
+    Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Hit))
+}
+
+/// Lets the origin decide whether the client gets an entry.
+pub(super) async fn revalidate(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    mut candidate: Candidate,
+) -> Phase {
+    let http = &request.http;
+    let cached = &candidate.entry.cached;
+    // The first of a client's concurrent ranges revalidates. The others then use its permit, if it has got one.
+    let mut _turn = None;
+    if cached.coverage == Coverage::Complete
+        && request.origin.permits.would_share(http, request.reader(), &cached.selection)
+    {
+        let reader = HeaderValue::try_from(format!("permit {} {}", request.client, permit::key(http))).ok();
+        _turn = Some(cache.locks.acquire(&http.key, reader.as_ref(), PERMIT_TIMEOUT).await);
+        let later = cache.access.entry(request, cached.selection.clone(), candidate.entry.ranges.clone());
+        if later.permit.is_some()
+            && let Some(permission) = cache.access.check(request, &later.cached).await
+            && permission.proof() != Some(Proof::Immutable)
+        {
+            candidate.entry = later;
+            return Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Hit));
+        }
+    }
+    let result = if proof::for_outage(http, cached, request.origin.clock.now()).is_some() {
+        let attempt = || ask_origin_in_time(cache, request, cached);
+        let repeated = repeat::until_answered(request, attempt, |revalidation| match revalidation {
+            Revalidation::Unavailable(fetched) => Some(&fetched.response),
+            _ => None,
+        });
+        Box::pin(repeated).await
+    } else {
+        ask_origin(cache, request, cached).await
+    };
+    conclude(cache, request, candidate, result).await
+}
+
+/// Returns the phase after a revalidation.
+async fn conclude(
+    cache: &Cache,
+    request: &ClientRequest,
+    candidate: Candidate,
+    result: Result<Revalidation, UpstreamError>,
+) -> Phase {
+    let cached = &candidate.entry.cached;
+    let record = &cached.selection.record;
+    let unconfirmed = || Phase::Lock(Miss::Unconfirmed { old: record.object.clone() });
+    let (reason, failure) = match result {
+        Ok(Revalidation::Confirmed(permission, headers)) => {
+            let outcome =
+                if cached.coverage == Coverage::Complete { Outcome::Revalidated } else { Outcome::Partial };
+            return Phase::Serve(candidate.serve(request, permission, headers, outcome));
+        }
+        Ok(Revalidation::Forward(fetched)) => {
+            let reason = match record {
+                _ if record.has_body_of(fetched.response.status(), fetched.response.headers()) => {
+                    Reason::NotCached
+                }
+                _ if record.has_validator() => Reason::Changed,
+                _ => Reason::NoValidator,
+            };
+            return Phase::Store(Box::new(fetched), reason, None);
+        }
+        Ok(Revalidation::Outdated(Fetched { response, .. })) => {
+            let status = response.status();
+            return match Part::of(status, &discard(response).await) {
+                Ok(new) if new.body != record.body => {
+                    Phase::Lock(Miss::Replaced { old: record.object.clone(), new: new.body })
+                }
+                // A refusal or a login page. A peer may not have seen it, and would still serve the body.
+                // The statuses 304 and 416 only answer the probe's own condition or range.
+                Err(_) if !matches!(status.as_u16(), 304 | 416) && request.origin.is_own() => {
+                    Phase::FetchDirectly(Reason::Changed)
+                }
+                _ => unconfirmed(),
+            };
+        }
+        Ok(Revalidation::Unavailable(fetched)) => {
+            (Reason::OriginError, Phase::Store(Box::new(fetched), Reason::OriginError, None))
+        }
+        Err(error) => (error.reason(), Phase::Done(Err(error))),
+    };
+    if let Some(permission) = cache.access.check_outage(request, cached).await {
+        return Phase::Serve(candidate.serve_by_proof(request, permission, Outcome::Stale(reason)));
+    }
+    // A peer may reach the origin, or may serve the request by its own rules.
+    if request.origin.is_own() && candidate.arriving.is_none() { failure } else { unconfirmed() }
+}
+
+/// Like [`ask_origin`], for an entry that may be served stale. If the origin hangs, the revalidation goes on in the background.
+pub(super) async fn ask_origin_in_time(
+    cache: &Arc<Cache>,
+    request: &Arc<ClientRequest>,
+    cached: &Cached,
+) -> Result<Revalidation, UpstreamError> {
+    let mut revalidation = background::detached_revalidation(cache, request, cached);
+    request.origin.state.health.watch(&mut revalidation).await.unwrap_or_else(|silence| {
+        background::finish(cache, request, &cached.selection.record, revalidation, silence);
+        Err(silence.into())
+    })
+}
+
+/// Sends probes to the origin until one settles what the client gets, and learns from that response.
+pub(super) async fn ask_origin(
+    cache: &Cache,
+    request: &Arc<ClientRequest>,
+    cached: &Cached,
+) -> Result<Revalidation, UpstreamError> {
+    let http = &request.http;
+    let record = &cached.selection.record;
+    let mut probe = decision::probe(http, &cached.selection);
+    let (verdict, mut fetched) = loop {
+        let (method, headers) = probe.request(http, record);
+        let response = cache.upstream.send(request, method, headers).await?;
+        match decision::judge(http, cached, probe, response.status(), response.headers()) {
+            Verdict::Retry(next) => probe = next,
+            verdict => break (verdict, Fetched::from_origin(response)),
+        }
+        discard(response).await;
+    };
+    let evidence = fetched.evidence(request.arrival());
+    let permission =
+        cache.access.learn(request, Occasion::Revalidation(cached, &verdict), evidence, None).await;
+    Ok(match (verdict, permission) {
+        (Verdict::Confirmed { headers, .. }, Some(permission)) => {
+            let fresh = discard(fetched.response).await;
+            let selection = permission.selection();
+            let headers =
+                if Arc::ptr_eq(&selection.record, record) { headers } else { selection.headers(&fresh) };
+            Revalidation::Confirmed(permission, headers)
+        }
+        (Verdict::Forward, _) => Revalidation::Forward(fetched),
+        (Verdict::Unavailable, _) => {
+            if probe == Probe::Head {
+                fetched.response.headers_mut().remove(header::CONTENT_LENGTH);
+            }
+            Revalidation::Unavailable(fetched)
+        }
+        _ => Revalidation::Outdated(fetched),
+    })
+}

@@ -1,0 +1,154 @@
+//! Finds out how many of the selected bytes this node has.
+
+use std::sync::Arc;
+
+use fabric_content::chunk::CHUNK_LEN;
+use fabric_content::{Content, Object};
+use fabric_web::body::Validator;
+use fabric_web::decision::{Coverage, Selection};
+use fabric_web::{Record, Sha256};
+
+use super::records::Records;
+use super::request::ClientRequest;
+use super::slices;
+
+/// The bytes that are looked up before the response to a seek begins. Later gaps are fetched on the way.
+const SEEK_LOOKAHEAD: u64 = 64 * CHUNK_LEN;
+
+/// Returns the number of selected bytes that are looked up before their response begins.
+pub(super) fn lookahead(selection: &Selection) -> u64 {
+    if selection.may_be_seek() { SEEK_LOOKAHEAD } else { u64::MAX }
+}
+
+/// The selected bytes that this node had at the time of a lookup.
+#[derive(Clone)]
+pub(crate) struct CachedRanges {
+    pub(crate) coverage: Coverage,
+    /// Whether the coverage counts bytes that a transfer has yet to bring. That transfer ends if its own readers leave.
+    pub(crate) is_arriving: bool,
+    /// The object with the verified bytes of the same digest, if that is to be read first.
+    pub(crate) verified: Option<Object>,
+}
+
+impl CachedRanges {
+    /// Whether a reader that begins now may have to request some of the bytes.
+    pub(crate) fn may_have_gaps(&self) -> bool {
+        self.coverage != Coverage::Complete || self.is_arriving
+    }
+}
+
+impl From<Coverage> for CachedRanges {
+    fn from(coverage: Coverage) -> Self {
+        Self { coverage, is_arriving: false, verified: None }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Locator {
+    pub(super) content: Content,
+    pub(super) records: Arc<Records>,
+}
+
+impl Locator {
+    /// Returns the record of the body that was found to have a digest. It may belong to another URL.
+    pub(super) async fn verified(
+        &self,
+        request: &ClientRequest,
+        digest: Option<Sha256>,
+    ) -> Option<Arc<Record>> {
+        self.records.all(&request.origin.digest_name(digest)?).await.next()
+    }
+
+    /// Returns how many of the selected bytes are cached. Looks at the first `lookahead` bytes.
+    pub(super) async fn locate(
+        &self,
+        request: &ClientRequest,
+        selection: &Selection,
+        lookahead: u64,
+    ) -> CachedRanges {
+        let record = &selection.record;
+        if request.placement.is_some() && record.body.validator != Validator::Weak {
+            return self.pooled_coverage(request, selection, lookahead).await;
+        }
+        if let Some(verified) =
+            self.verified(request, record.body.digest()).await.filter(|verified| verified.body == record.body)
+        {
+            let ranges = self.coverage(request, &verified.object, selection, lookahead).await;
+            if matches!(ranges.coverage, Coverage::Start | Coverage::Complete) {
+                return CachedRanges { verified: Some(verified.object.clone()), ..ranges };
+            }
+        }
+        // If the store has lost that body since, its reader fetches it before the response begins.
+        if self.records.take_listed_body(&request.http.key, record) {
+            return Coverage::Complete.into();
+        }
+        self.coverage(request, &record.object, selection, lookahead).await
+    }
+
+    /// Returns the coverage of the first slice. The owners of the others answer for themselves.
+    async fn pooled_coverage(
+        &self,
+        request: &ClientRequest,
+        selection: &Selection,
+        lookahead: u64,
+    ) -> CachedRanges {
+        let object = &selection.record.object;
+        let first = Selection { range: slices::first(request, selection), ..selection.clone() };
+        let ranges = self.coverage(request, object, &first, lookahead).await;
+        match ranges.coverage {
+            Coverage::Complete => ranges,
+            // A reader of this node may be requesting the same slice now. The read engine lets them share it.
+            _ if request.caller.continues_download() && self.content.downloads().has(object) => {
+                Coverage::Start.into()
+            }
+            // Only the owner knows whether the request needs the origin.
+            _ if slices::is_owned_elsewhere(request) => Coverage::Nothing.into(),
+            _ => ranges,
+        }
+    }
+
+    async fn coverage(
+        &self,
+        request: &ClientRequest,
+        object: &Object,
+        selection: &Selection,
+        lookahead: u64,
+    ) -> CachedRanges {
+        let Selection { record, range, .. } = selection;
+        // The gaps of a body without a strong validator cannot be filled.
+        let end = if record.body.validator == Validator::Weak {
+            range.end
+        } else {
+            range.end.min(range.start.saturating_add(lookahead))
+        };
+        let mut position = range.start;
+        let mut is_arriving = false;
+        loop {
+            position = self.content.objects().cached_until(object, position..end).await;
+            if position == end {
+                return CachedRanges { coverage: Coverage::Complete, is_arriving, verified: None };
+            }
+            if let Some(coming) = self.content.downloads().brings(object, range.start, position)
+                && !request.caller.is_only_if_cached()
+            {
+                position = coming.min(end);
+                is_arriving = true;
+                continue;
+            }
+            // A transfer may have stored these bytes just before it ended.
+            if self.content.objects().cached_until(object, position..position + 1).await <= position {
+                break;
+            }
+        }
+        let coverage = if position > range.start {
+            Coverage::Start
+        } else if !request.caller.is_only_if_cached()
+            && self.content.objects().gap_end(object, range.clone()).await < range.end
+        {
+            Coverage::Later
+        } else {
+            Coverage::Nothing
+        };
+        CachedRanges { coverage, is_arriving, verified: None }
+    }
+}
