@@ -46,6 +46,8 @@ pub enum Sender {
 pub enum Occasion<'a> {
     /// It answers a probe, and [`judge`](crate::decision::judge) has given this verdict.
     Revalidation(&'a Cached, &'a Verdict),
+    /// Like [`Self::Revalidation`], after the client has stopped waiting. It gives no permission, because a refusal may have overtaken it.
+    LateRevalidation(&'a Arc<Record>, &'a Verdict),
     /// It answers the client's own request, while the cache has this record for the client.
     Fetch(&'a Arc<Record>),
     /// It answers the client's own request, and the cache has found no record for the client.
@@ -138,6 +140,7 @@ pub fn learn(request: &Request, occasion: Occasion<'_>, response: Evidence<'_>) 
             }
             effects
         }
+        Occasion::LateRevalidation(record, verdict) => compare(request, record, verdict, response),
         Occasion::Fetch(record) => compare(request, record, &Verdict::Forward, response),
         Occasion::FirstFetch { may_be_hidden } => without_record(request, may_be_hidden, response),
         Occasion::Admission(selection) => {

@@ -1,8 +1,10 @@
-//! Each reason for which cached bytes leave a node without a revalidation. There is no other.
+//! Each reason for which the HTTP cache gives out bytes without a revalidation. There is no other.
 //!
 //! A body can be read only with a `Permission` of `content-part`. That is made either of a [`Proof`] from this file, or of a
 //! [`Grant`](crate::evidence::Grant), which says that the origin or a peer has just offered this version to this very request.
 //! A peer does so only after a revalidation, or with a proof of its own.
+//!
+//! The node's NDN workers are anonymous clients of this cache. They keep what it gives them for a second.
 
 use std::time::SystemTime;
 
@@ -25,7 +27,8 @@ pub enum Proof {
     Permit,
     /// The origin has given this client another file of the same repository or folder within `remember_s`.
     Scope,
-    /// The origin is unavailable, and the body is public. On a model hub, the request without its token may stand in for the client's.
+    /// The origin is unavailable, and the body is public. On a model hub, the record of the request without its token
+    /// may stand in, or that of the commit which its branch has.
     Stale,
     /// The origin is unavailable, and has given this version to the same credentials within `grace_s`.
     Grace,

@@ -371,7 +371,11 @@ impl Record {
                         && ["etag", "link", "location", "x-repo-commit"].into_iter().all(is_same))
         };
         let Some(known) = known.filter(is_same_version) else { return Arc::new(self) };
+        let has_lost_lifetime = self.body.validator == Validator::Weak
+            && known.headers.contains_key(header::CACHE_CONTROL)
+            && !self.headers.contains_key(header::CACHE_CONTROL);
         if known.is_public >= self.is_public
+            && !has_lost_lifetime
             && known.has_checksums >= self.has_checksums
             && !known.is_touched(&self.headers)
             && !known.is_retagged(&self.headers)

@@ -201,7 +201,7 @@ async fn keys_below(store: &dyn Store, request: &ClientRequest) -> Option<BTreeS
         for own in own() {
             let origin = own.prefix(ORIGIN);
             keys.extend(names_in_folder(store, origin, &folder).await?.iter().map(key));
-            // A very long path stands in its key as a digest, so it may be inside.
+            // A very long path stands in its key as a digest, so it may belong to this folder.
             for path in digest_paths(store, origin).await? {
                 keys.extend(store.names_below(path.as_name()).await?.iter().map(key));
             }

@@ -1,7 +1,7 @@
 //! Opens what earlier releases have stored: records under former cache keys, and the `objects` of 0.1.0.
 //!
 //! Releases up to 0.2.0 had other keys for a `url` with credentials, for `BUCKET.HOST`, and for a query with `x-id`. A migration at the
-//! start would have to scan the whole cache, and to ask the origin about each object. So a lookup calls [`migrate`] after a miss.
+//! start would have to scan the whole cache, and to ask the origin about each object. So a request calls [`migrate`] and [`adopt_object`] after a miss.
 
 mod objects;
 
@@ -13,19 +13,16 @@ use naming::Name;
 
 use super::records::Records;
 use super::request::{ClientRequest, cache_key, host_of, virtual_host};
-use super::upstream::Forwarder;
+pub(super) use objects::adopt as adopt_object;
 
-/// Brings a request's record into today's form. Returns the record if there is one now.
+/// Moves the records under a request's former key to today's. Returns the request's record if there is one now.
 pub(super) async fn migrate(
     store: &dyn Store,
-    upstream: &Forwarder,
+    records: &Records,
     request: &ClientRequest,
 ) -> Option<Arc<Record>> {
-    match former_key_with_records(store, request).await {
-        Some(former) => upstream.records.move_all(&former, &request.http.key).await,
-        None => objects::adopt(store, upstream, request).await?,
-    }
-    upstream.records.lookup(&request.http).await
+    records.move_all(&former_key_with_records(store, request).await?, &request.http.key).await;
+    records.lookup(&request.http).await
 }
 
 /// Removes an object that was decrypted with a client's key, and that an earlier release has cached. Loading its record does that.
@@ -42,7 +39,8 @@ pub(super) fn all_keys(
 ) -> impl Iterator<Item = Name> + use<> {
     let key = cache_key(&request.origin, host_of(&request.http), path, query);
     let former = former_key(request, path, query).filter(|former| Some(former) != key.as_ref());
-    key.into_iter().chain(former)
+    // A lookup may move a record meanwhile, so today's key comes last.
+    former.into_iter().chain(key)
 }
 
 /// Returns the former key of a request, if the store has a record there. This leaves no entry in the table of decoded records.

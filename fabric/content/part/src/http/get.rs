@@ -39,7 +39,7 @@ use super::message::fetched::Fetched;
 use super::request::ClientRequest;
 use super::retry_policy::remedy_of_status;
 use fetch::Fetch;
-use lookup::{MAX_SHARED_MISSES, Miss, Wait};
+use lookup::{Miss, Wait};
 use respond::Serve;
 use revalidate::Candidate;
 
@@ -94,12 +94,8 @@ async fn step(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase, mi
 }
 
 /// Runs the phases of a client's request, from `phase` on.
-async fn run(
-    cache: &Arc<Cache>,
-    request: &Arc<ClientRequest>,
-    mut phase: Phase,
-    mut misses: usize,
-) -> Answer {
+async fn run(cache: &Arc<Cache>, request: &Arc<ClientRequest>, mut phase: Phase) -> Answer {
+    let mut misses = 0;
     loop {
         phase = match step(cache, request, phase, &mut misses).await {
             Phase::Done(answer) => return answer,
@@ -108,23 +104,18 @@ async fn run(
     }
 }
 
-/// Answers a request that may use the cache.
-pub(super) fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> impl Future<Output = Answer> {
-    enter(cache, request, 0)
+/// Chooses the entry for a request: that of peers, or that of clients.
+async fn enter(cache: &Arc<Cache>, request: &Arc<ClientRequest>, phase: Phase) -> Answer {
+    match request.caller.peer() {
+        Some(peer) => Box::pin(peer::run(cache, request, peer, phase)).await,
+        None => Box::pin(run(cache, request, phase)).await,
+    }
 }
 
-/// Like [`answer`], for a request whose response is of no use to others. It waits for no equal request.
-pub(super) async fn answer_without_lock(cache: Arc<Cache>, request: Arc<ClientRequest>) -> Answer {
-    enter(&cache, &request, MAX_SHARED_MISSES).await
-}
-
-/// Chooses the entry for a request. Repeats it after a transient failure, if direct access would have had its response by then.
-async fn enter(cache: &Arc<Cache>, request: &Arc<ClientRequest>, misses: usize) -> Answer {
+/// Answers a request that may use the cache. Repeats it after a transient failure, if direct access would have had its response by then.
+pub(super) async fn answer(cache: &Arc<Cache>, request: &Arc<ClientRequest>) -> Answer {
     let attempt = || async move {
-        let answer = match request.caller.peer() {
-            Some(peer) => Box::pin(peer::run(cache, request, peer, Phase::Lookup(None), misses)).await,
-            None => Box::pin(run(cache, request, Phase::Lookup(None), misses)).await,
-        };
+        let answer = enter(cache, request, Phase::Lookup(None)).await;
         let remedy = match &answer {
             _ if !request.retry_policy.is_answered() => Remedy::GiveUp,
             Err(UpstreamError::Transport(_)) => Remedy::Retry(None),
@@ -156,8 +147,5 @@ pub(super) async fn answer_stale(
     }
     let phase =
         Phase::Serve(Candidate::from(entry).serve_by_proof(request, permission, Outcome::Stale(reason)));
-    Some(match request.caller.peer() {
-        Some(peer) => peer::run(cache, request, peer, phase, 0).await,
-        None => run(cache, request, phase, 0).await,
-    })
+    Some(enter(cache, request, phase).await)
 }

@@ -72,9 +72,9 @@ pub(super) struct State {
     pub(super) outage: Outage,
     pub(super) budget: Arc<OriginBudget>,
     pub(super) refreshes: Arc<Refreshes>,
-    /// Tells the status that responses were served stale.
+    /// The note for `smartswitch status` that responses were served stale.
     stale: Arc<Recent>,
-    /// Tells the status that the origin limits the node.
+    /// The note for `smartswitch status` that the origin limits the node's rate.
     rate_limit: Arc<Recent>,
     /// Tells a prefetch why a download has broken off, or why a response is stale.
     pub(super) last_rate_limit: Arc<LastRateLimit>,

@@ -93,7 +93,7 @@ async fn apply(
     if request.origin.server.as_ref()?.private.get(&repository).is_some_and(|at| at.elapsed() < RECHECK) {
         return None;
     }
-    // An image is ready for an outage when its prefetch ends.
+    // A prefetch waits for the check, so that its image is marked as public when it ends. A finished check only needs its write.
     let wait = if request.caller.is_this_node() || check.is_public.initialized() {
         STALL
     } else {

@@ -4,12 +4,12 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use axum::http::Method;
 use axum::http::header::{self, HeaderMap};
+use axum::http::{Method, StatusCode};
 use fabric_content::pool::Placement;
 use fabric_content::sources::{Requester, Retries, Sources};
 use fabric_web::permit::{Reader, Stamp};
-use fabric_web::{cookies, fields, hub, name, range};
+use fabric_web::{cookies, fields, hub, name, range, registry};
 use naming::Name;
 use node_part::http::Peer;
 use tokio::time::Instant;
@@ -156,6 +156,11 @@ impl ClientRequest {
     /// Whether the client uses the origin's own host name, as it does with a proxy or with interception.
     pub(super) fn has_host_of_origin(&self) -> bool {
         self.origin.server.as_ref().is_some_and(|server| server.place.has_host(host_of(&self.http)))
+    }
+
+    /// Returns the node's own response for an outage, if the request belongs to a client's login at a registry.
+    pub(super) fn login_stand_in(&self) -> Option<(StatusCode, HeaderMap, &'static str)> {
+        registry::login_during_outage(&self.http, self.origin.server.as_ref()?.basic_challenge.get())
     }
 
     /// Returns the prefix of the names of this URL's records.

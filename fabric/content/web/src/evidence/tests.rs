@@ -53,6 +53,8 @@ fn a_revalidation_grants_only_the_same_version() {
         let verdict = judge(&request, &cached, Probe::Conditional, response.status, &headers);
         let effects = learn(&request, Occasion::Revalidation(&cached, &verdict), response);
         assert_eq!(summary(&effects), *expected, "{client:?} {status} {headers:?}");
+        let late = learn(&request, Occasion::LateRevalidation(&cached.selection.record, &verdict), response);
+        assert_eq!((late.revokes, late.grant.is_some()), (effects.revokes, false));
     }
 }
 
@@ -81,5 +83,22 @@ fn a_refusal_counts_for_a_record_that_cannot_be_read() {
         let response = evidence(status, &headers, Sender::Origin);
         let effects = learn(&request("", "/a", &[]), Occasion::FirstFetch { may_be_hidden }, response);
         assert_eq!(summary(&effects), expected, "{may_be_hidden} {status}");
+    }
+}
+
+#[test]
+fn an_unchanged_index_loses_the_lifetime_that_the_origin_no_longer_states() {
+    let mut request = request("packages", "/simple/a/", &[]);
+    Arc::make_mut(&mut request.rules).honor_max_age = true;
+    let mut known = None;
+    for (fields, has_lifetime) in [(&[("cache-control", "max-age=600")][..], true), (&[], false)] {
+        let headers = headers(fields);
+        let index = crate::decision::index(&request, StatusCode::OK, &headers).unwrap();
+        let selection = Selection::without_bytes(index.succeeding(known.as_ref()));
+        let effects =
+            learn(&request, Occasion::Admission(&selection), evidence(200, &headers, Sender::Origin));
+        let record = effects.grant.unwrap().selection.record;
+        assert_eq!(record.freshness.is_some(), has_lifetime);
+        known = Some(record);
     }
 }

@@ -159,7 +159,8 @@ impl Permits {
         let permit = permit.filter(|permit| {
             permit.object == record.object.name && holds(permit.stamp, permit.ttl) && permit::may_use(request)
         });
-        let classes = self.scope(request, reader).and_then(|(scopes, scope)| scopes.get(&scope));
+        let scope = if permit.is_some() { None } else { self.scope(request, reader) };
+        let classes = scope.and_then(|(scopes, scope)| scopes.get(&scope));
         let has_scope = classes.is_some_and(|classes| {
             let needed = permit::needed_class(request, &selection, time);
             classes.lock().iter().any(|known| Some(known.class) == needed && holds(known.stamp, known.ttl))

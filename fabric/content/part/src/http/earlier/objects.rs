@@ -16,7 +16,11 @@ use crate::http::upstream::Forwarder;
 use crate::peer::wire::File;
 
 /// Makes a record for such an object, if the origin still has the same version.
-pub(super) async fn adopt(store: &dyn Store, upstream: &Forwarder, request: &ClientRequest) -> Option<()> {
+pub(in crate::http) async fn adopt(
+    store: &dyn Store,
+    upstream: &Forwarder,
+    request: &ClientRequest,
+) -> Option<()> {
     let http = &request.http;
     if http.method != Method::GET
         || http.query.is_some()

@@ -7,33 +7,31 @@ use std::sync::Arc;
 
 use axum::http::{Method, StatusCode};
 use fabric_web::body::Validator;
-use fabric_web::decision::{self, Cached, Coverage};
+use fabric_web::decision::{self, Cached, Coverage, Verdict};
+use fabric_web::evidence::Occasion;
 use fabric_web::{Access, Freshness, Outcome, Reason, Record};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::revalidate::{Revalidation, ask_origin, ask_origin_in_time};
+use super::revalidate::{Probed, Revalidation, ask_origin_in_time, send_probes};
 use super::{Phase, run};
 use crate::http::cache::Cache;
 use crate::http::message::error::UpstreamError;
 use crate::http::message::fetched::Fetched;
+use crate::http::message::response::discard;
 use crate::http::origin_client::health::{BACKGROUND_TIMEOUT, Silence};
 use crate::http::public_check;
 use crate::http::request::ClientRequest;
 
-/// A revalidation that can outlive its client's request.
-type Detached = BoxFuture<'static, Result<Revalidation, UpstreamError>>;
+/// Probes that can outlive their client's request.
+type Detached = BoxFuture<'static, Result<Probed, UpstreamError>>;
 
-pub(super) fn detached_revalidation(
-    cache: &Arc<Cache>,
-    request: &Arc<ClientRequest>,
-    cached: &Cached,
-) -> Detached {
+pub(super) fn detached_probes(cache: &Arc<Cache>, request: &Arc<ClientRequest>, cached: &Cached) -> Detached {
     let cache = Arc::clone(cache);
     let request = Arc::clone(request);
     let cached = cached.clone();
-    Box::pin(async move { ask_origin(&cache, &request, &cached).await })
+    Box::pin(async move { send_probes(&cache, &request, &cached).await })
 }
 
 /// Queues the revalidation of a record that was served stale without one.
@@ -42,7 +40,7 @@ pub(super) fn revalidate_later(cache: &Arc<Cache>, request: &Arc<ClientRequest>,
         cache,
         request,
         &cached.selection.record,
-        detached_revalidation(cache, request, cached),
+        detached_probes(cache, request, cached),
         Silence::NotSent,
     );
 }
@@ -50,23 +48,25 @@ pub(super) fn revalidate_later(cache: &Arc<Cache>, request: &Arc<ClientRequest>,
 /// Completes a revalidation that its client no longer waits for.
 pub(super) fn finish(
     cache: &Arc<Cache>,
-    request: &ClientRequest,
+    request: &Arc<ClientRequest>,
     record: &Arc<Record>,
-    revalidation: Detached,
+    probes: Detached,
     silence: Silence,
 ) {
     let cache = Arc::clone(cache);
-    let detached = Arc::new(request.detached());
+    let client = Arc::clone(request);
     let old = Arc::clone(record);
     let is_settled = async move {
-        match revalidation.await {
-            Ok(Revalidation::Forward(fetched) | Revalidation::Outdated(fetched)) => {
-                Box::pin(replace_index(&cache, &detached, &old, fetched)).await;
-                true
-            }
-            Ok(Revalidation::Confirmed(..)) => true,
-            Ok(Revalidation::Unavailable(_)) | Err(_) => false,
+        let Ok(Probed { verdict, fetched, .. }) = probes.await else { return false };
+        let evidence = fetched.evidence(client.arrival());
+        Box::pin(cache.access.learn(&client, Occasion::LateRevalidation(&old, &verdict), evidence, None))
+            .await;
+        match verdict {
+            Verdict::Unavailable => return false,
+            Verdict::Confirmed { .. } => _ = discard(fetched.response).await,
+            _ => Box::pin(replace_index(&cache, &Arc::new(client.detached()), &old, fetched)).await,
         }
+        true
     };
     let state = &request.origin.state;
     match silence {
@@ -125,8 +125,7 @@ async fn replace_index(cache: &Arc<Cache>, request: &Arc<ClientRequest>, old: &R
         return;
     }
     let has_body = fetched.response.status() == StatusCode::OK && request.http.method == Method::GET;
-    let Ok(answer) = run(cache, request, Phase::Store(Box::new(fetched), Reason::Changed, None), 0).await
-    else {
+    let Ok(answer) = run(cache, request, Phase::Store(Box::new(fetched), Reason::Changed, None)).await else {
         return;
     };
     let is_cacheable = !matches!(answer.outcome, Outcome::Bypass(_));

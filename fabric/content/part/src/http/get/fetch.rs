@@ -114,7 +114,7 @@ pub(super) async fn learn(cache: &Cache, request: &Arc<ClientRequest>, fetched: 
     fetched
 }
 
-/// Sends the request along its route. It has a timeout if a peer outside of that route has a cached response that can stand in.
+/// Sends the request along its route. It has a timeout if there is a stand-in: the node for a login, or a peer outside of that route.
 async fn send(
     cache: &Arc<Cache>,
     request: &Arc<ClientRequest>,
@@ -126,6 +126,9 @@ async fn send(
         let request = Arc::clone(request);
         async move { cache.upstream.fetch(&request, by_name).await }
     };
+    if request.login_stand_in().is_some() {
+        return request.origin.state.health.guard(fetch()).await;
+    }
     let is_head = http.method == Method::HEAD;
     // Other requests find the holders through their distribution tree.
     let has_no_tree = is_head || http.is_index() && !cache.records.may_collapse(http);

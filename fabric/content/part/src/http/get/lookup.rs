@@ -18,7 +18,7 @@ use crate::http::locator::lookahead;
 use crate::http::request::ClientRequest;
 
 /// Maximum number of misses after which a request waits for another reader, or takes a body by name. Either may bring an outdated version.
-pub(super) const MAX_SHARED_MISSES: usize = 2;
+const MAX_SHARED_MISSES: usize = 2;
 
 /// The cause of a miss.
 pub(super) enum Miss {
@@ -66,7 +66,7 @@ pub(super) async fn lookup(cache: &Cache, request: &ClientRequest) -> Option<Cac
 pub(super) async fn stored_record(cache: &Cache, request: &ClientRequest) -> Option<Arc<Record>> {
     match cache.records.lookup(&request.http).await {
         Some(record) => Some(record),
-        None => Box::pin(earlier::migrate(&*cache.store, &cache.upstream, request)).await,
+        None => Box::pin(earlier::migrate(&*cache.store, &cache.records, request)).await,
     }
 }
 
@@ -124,9 +124,10 @@ pub(super) async fn lock(cache: &Cache, request: &ClientRequest, miss: Miss, mis
     if misses > MAX_SHARED_MISSES {
         return Phase::Fetch(Fetch::new(cache, request, &miss, None).revalidated());
     }
-    if http.method != Method::GET || !cache.records.may_collapse(http) {
+    if http.method != Method::GET || request.login_stand_in().is_some() || !cache.records.may_collapse(http) {
         return Phase::Fetch(Fetch::new(cache, request, &miss, None));
     }
     let turn = cache.locks.acquire(&http.key, fields::range(&http.headers), CLIENT_TIMEOUT).await;
+    earlier::adopt_object(&*cache.store, &cache.upstream, request).await;
     Phase::Lookup(Some(Wait { miss, turn }))
 }

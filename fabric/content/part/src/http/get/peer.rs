@@ -39,8 +39,8 @@ pub(super) async fn run(
     request: &Arc<ClientRequest>,
     peer: &PeerRequest,
     mut phase: Phase,
-    mut misses: usize,
 ) -> Answer {
+    let mut misses = 0;
     loop {
         phase = match phase {
             Phase::Done(answer) => return answer,
@@ -130,7 +130,7 @@ async fn check(
     let cached = &candidate.entry.cached;
     let record = &cached.selection.record;
     let takes_any_version = peer.by_name == ByName::Any;
-    // This node would fetch the gaps of a version that nobody has confirmed.
+    // If it served by name, this node would fetch the gaps of a version that nobody has confirmed.
     let has_gaps_to_fetch = peer.role != Role::Holder && cached.coverage != Coverage::Complete;
     let is_useless =
         takes_any_version && (has_gaps_to_fetch || cache.records.is_superseded(&request.http, record).await);

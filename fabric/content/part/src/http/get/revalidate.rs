@@ -81,6 +81,13 @@ impl Candidate {
 }
 
 /// The origin's last response to the probes of a revalidation.
+pub(super) struct Probed {
+    probe: Probe,
+    pub(super) verdict: Verdict,
+    pub(super) fetched: Fetched,
+}
+
+/// The result of a revalidation.
 pub(super) enum Revalidation {
     /// The client may have the cached bytes, with these headers.
     Confirmed(Permission, HeaderMap),
@@ -200,35 +207,57 @@ pub(super) async fn ask_origin_in_time(
     request: &Arc<ClientRequest>,
     cached: &Cached,
 ) -> Result<Revalidation, UpstreamError> {
-    let mut revalidation = background::detached_revalidation(cache, request, cached);
-    request.origin.state.health.watch(&mut revalidation).await.unwrap_or_else(|silence| {
-        background::finish(cache, request, &cached.selection.record, revalidation, silence);
-        Err(silence.into())
-    })
+    let mut probes = background::detached_probes(cache, request, cached);
+    match request.origin.state.health.watch(&mut probes).await {
+        Ok(probed) => Ok(settle(cache, request, cached, probed?).await),
+        Err(silence) => {
+            background::finish(cache, request, &cached.selection.record, probes, silence);
+            Err(silence.into())
+        }
+    }
 }
 
-/// Sends probes to the origin until one settles what the client gets, and learns from that response.
-pub(super) async fn ask_origin(
+async fn ask_origin(
     cache: &Cache,
     request: &Arc<ClientRequest>,
     cached: &Cached,
 ) -> Result<Revalidation, UpstreamError> {
+    let probed = send_probes(cache, request, cached).await?;
+    Ok(settle(cache, request, cached, probed).await)
+}
+
+/// Sends probes to the origin until a response decides what the client gets.
+pub(super) async fn send_probes(
+    cache: &Cache,
+    request: &ClientRequest,
+    cached: &Cached,
+) -> Result<Probed, UpstreamError> {
     let http = &request.http;
-    let record = &cached.selection.record;
     let mut probe = decision::probe(http, &cached.selection);
-    let (verdict, mut fetched) = loop {
-        let (method, headers) = probe.request(http, record);
+    loop {
+        let (method, headers) = probe.request(http, &cached.selection.record);
         let response = cache.upstream.send(request, method, headers).await?;
         match decision::judge(http, cached, probe, response.status(), response.headers()) {
             Verdict::Retry(next) => probe = next,
-            verdict => break (verdict, Fetched::from_origin(response)),
+            verdict => return Ok(Probed { probe, verdict, fetched: Fetched::from_origin(response) }),
         }
         discard(response).await;
-    };
+    }
+}
+
+/// Learns from the last response of a revalidation that a request has waited for.
+async fn settle(
+    cache: &Cache,
+    request: &Arc<ClientRequest>,
+    cached: &Cached,
+    probed: Probed,
+) -> Revalidation {
+    let Probed { probe, verdict, mut fetched } = probed;
+    let record = &cached.selection.record;
     let evidence = fetched.evidence(request.arrival());
     let permission =
         cache.access.learn(request, Occasion::Revalidation(cached, &verdict), evidence, None).await;
-    Ok(match (verdict, permission) {
+    match (verdict, permission) {
         (Verdict::Confirmed { headers, .. }, Some(permission)) => {
             let fresh = discard(fetched.response).await;
             let selection = permission.selection();
@@ -244,5 +273,5 @@ pub(super) async fn ask_origin(
             Revalidation::Unavailable(fetched)
         }
         _ => Revalidation::Outdated(fetched),
-    })
+    }
 }
