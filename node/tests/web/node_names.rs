@@ -27,6 +27,21 @@ fn listed_names_share_a_prefetched_file_and_other_names_do_not() {
 }
 
 #[test]
+fn a_bucket_in_front_of_a_listed_name_shares_the_cache_and_is_purged_by_its_url() {
+    let origin = Origin::start(|request| request.file("1", b"file"));
+    let nodes = Nodes::start_each([&origin.section("s3", &format!("{NAMES}\n{LISTEN}")), ""]);
+    let root = listener(&nodes[0], "s3");
+    let source = |host, path| get(&format!("{root}{path}"), &[("host", host)]).header("x-cache").to_owned();
+    assert_eq!(source("cache.rack.test", "/lake/a"), "origin");
+    for host in ["lake.cache.rack.test", "Lake.cache-2.:1"] {
+        assert_ne!(source(host, "/a"), "origin", "{host}");
+    }
+    assert_eq!(source("pond.cache.rack.test", "/a"), "origin");
+    nodes.shell.run(&nodes.command(0, &format!("forget {}/a", root.replace("127.0.0.1", "lake.cache-2"))));
+    assert_eq!(source("cache.rack.test", "/lake/a"), "origin");
+}
+
+#[test]
 fn the_origins_host_has_one_cache_in_any_case_and_with_the_default_port() {
     let origin = Origin::start(|request| request.file("1", b"file"));
     let proxy = origin.address;

@@ -88,6 +88,12 @@ impl Place {
         bare(host) == bare(self.host())
     }
 
+    /// Whether `host` has the port of this place. Default ports make no difference.
+    pub fn has_port_of(&self, host: &str) -> bool {
+        let port = |host| bare(host).parse::<Authority>().ok().map(|authority| authority.port_u16());
+        port(host) == port(self.host())
+    }
+
     /// Returns the rest of a path at `host`, if the path lies below this place.
     pub fn below<'p>(&self, host: &str, path: &'p str) -> Option<&'p str> {
         let rest = path.strip_prefix(&self.path).filter(|_| self.has_host(host))?;

@@ -28,7 +28,7 @@ const LINKED_SIZE: &str = "x-linked-size";
 pub struct Rules {
     /// Whether the origin gets the `Host` of the client. Clients that sign their requests sign it, too.
     pub host_of_client: bool,
-    /// Host names by which clients call the node, in lower case. Such a `Host` chooses no bucket.
+    /// Host names by which clients call the node, in lower case. Such a `Host` chooses no bucket, and `BUCKET.NAME` counts as `BUCKET.HOST`.
     pub node_names: Vec<String>,
     /// Hosts to which the node follows redirects. `*.example` stands for all below `example`.
     pub follow: Vec<String>,
@@ -83,9 +83,32 @@ pub struct Rules {
 impl Rules {
     /// Whether a `Host` is one of `node_names`, with any port.
     pub fn is_node_name(&self, host: &str) -> bool {
-        let name = host.split(':').next().unwrap_or_default();
-        let name = name.trim_suffix('.');
-        self.node_names.iter().any(|listed| listed.eq_ignore_ascii_case(name))
+        self.node_names.iter().any(|listed| listed.eq_ignore_ascii_case(dns_name(host)))
+    }
+
+    /// Returns the bucket in a `Host` such as `BUCKET.HOST` or `BUCKET.NAME`, if the origin gets that header. `HOST` is the host of
+    /// `place`, and `NAME` is one of `node_names`, with any port. If several of these fit, the longest one counts.
+    pub fn bucket(&self, place: &Place, host: &str) -> Option<String> {
+        if !self.host_of_client {
+            return None;
+        }
+        place.bucket(host).or_else(|| self.bucket_at_node_name(place, host))
+    }
+
+    fn bucket_at_node_name(&self, place: &Place, host: &str) -> Option<String> {
+        if self.node_names.is_empty() || !place.path().is_empty() || self.is_node_name(host) {
+            return None;
+        }
+        let name = dns_name(host).to_ascii_lowercase();
+        let below = |domain: &str| name.strip_suffix(domain)?.strip_suffix('.');
+        // The host in `url` may itself be below a listed name.
+        let server = dns_name(place.host()).to_ascii_lowercase();
+        if name == server || below(&server).is_some() {
+            return None;
+        }
+        let bucket =
+            self.node_names.iter().filter_map(|listed| below(listed)).min_by_key(|bucket| bucket.len())?;
+        (!bucket.is_empty()).then(|| bucket.to_owned())
     }
 
     /// Whether one permission can cover several files: a repository of a registry, or one of the `permission_folders`.
@@ -272,6 +295,11 @@ pub fn describe_redirect(redirect: &HeaderMap) -> Option<HeaderMap> {
     Some(reply)
 }
 
+/// Returns a `Host` without its port and its final dot.
+fn dns_name(host: &str) -> &str {
+    host.split(':').next().unwrap_or_default().trim_suffix('.')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -281,6 +309,34 @@ mod tests {
 
     fn kind(name: &str) -> Rules {
         KINDS.iter().find(|(known, _)| *known == name).unwrap().1()
+    }
+
+    #[test]
+    fn a_bucket_stands_in_front_of_the_longest_known_name() {
+        let node_names = ["s3.example", "eu.s3.example", "cache"].map(str::to_owned).into();
+        let rules = Rules { node_names, ..kind("s3") };
+        let place = "https://direct.s3.example:9000".parse().unwrap();
+        for (host, bucket) in [
+            ("lake.s3.example", Some("lake")),
+            ("Lake.S3.example.:8333", Some("lake")),
+            ("my.lake.cache:443", Some("my.lake")),
+            ("lake.eu.s3.example", Some("lake")),
+            ("lake.direct.s3.example:9000", Some("lake")),
+            ("s3.example", None),
+            ("EU.s3.example.:1", None),
+            ("direct.s3.example:9000", None),
+            ("direct.s3.example", None),
+            ("lake.direct.s3.example:1", None),
+            ("lakes3.example", None),
+            (".s3.example", None),
+            (".eu.s3.example", None),
+            ("lake.s3.example.org", None),
+            ("[::1]:80", None),
+        ] {
+            assert_eq!(rules.bucket(&place, host).as_deref(), bucket, "{host}");
+        }
+        assert_eq!(rules.bucket(&"https://direct.example/lake/".parse().unwrap(), "lake.cache"), None);
+        assert_eq!(kind("http").bucket(&place, "lake.direct.s3.example:9000"), None);
     }
 
     #[test]

@@ -1,7 +1,10 @@
 //! Opens what earlier releases have stored: records under former cache keys, and the `objects` of 0.1.0.
 //!
-//! Releases up to 0.2.0 had other keys for a `url` with credentials, for `BUCKET.HOST`, and for a query with `x-id`. A migration at the
-//! start would have to scan the whole cache, and to ask the origin about each object. So a request calls [`migrate`] and [`adopt_object`] after a miss.
+//! Releases up to 0.2.0 had other keys for a `url` with credentials, for `BUCKET.HOST`, and for a query with `x-id`. Releases up to 0.8.0
+//! had other keys for a bucket in front of one of the `node_names`.
+//!
+//! A migration at the start would have to scan the whole cache, and to ask the origin about each object.
+//! So a request calls [`migrate`] and [`adopt_object`] after a miss.
 
 mod objects;
 
@@ -12,7 +15,7 @@ use fabric_web::{Record, name, record};
 use naming::Name;
 
 use super::records::Records;
-use super::request::{ClientRequest, cache_key, host_of, virtual_host};
+use super::request::{ClientRequest, cache_key, host_of, key_in_bucket, virtual_host};
 pub(super) use objects::adopt as adopt_object;
 
 /// Moves the records under a request's former key to today's. Returns the request's record if there is one now.
@@ -38,19 +41,31 @@ pub(super) fn all_keys(
     query: &str,
 ) -> impl Iterator<Item = Name> + use<> {
     let key = cache_key(&request.origin, host_of(&request.http), path, query);
-    let former = former_key(request, path, query).filter(|former| Some(former) != key.as_ref());
+    let former = former_keys(request, key.as_ref(), path, query);
     // A lookup may move a record meanwhile, so today's key comes last.
     former.into_iter().chain(key)
 }
 
-/// Returns the former key of a request, if the store has a record there. This leaves no entry in the table of decoded records.
+/// Returns the latest former key of a request at which the store has a record. This leaves no entry in the table of decoded records.
 async fn former_key_with_records(store: &dyn Store, request: &ClientRequest) -> Option<Name> {
     let http = &request.http;
-    let former = former_key(request, &http.path, http.query()).filter(|former| *former != http.key)?;
-    store.list(record::prefix(&former).ok()?.as_name(), 1).await?.first()?;
-    Some(former)
+    for former in former_keys(request, Some(&http.key), &http.path, http.query()) {
+        if !store.list(record::prefix(&former).ok()?.as_name(), 1).await?.is_empty() {
+            return Some(former);
+        }
+    }
+    None
 }
 
-fn former_key(ClientRequest { origin, http, .. }: &ClientRequest, path: &str, query: &str) -> Option<Name> {
-    name::of_url(&origin.former_identity, virtual_host(origin, host_of(http)), path, query).ok()
+/// Returns the keys of a URL in releases 0.8.0 and 0.2.0, unless they equal today's `key`.
+fn former_keys(request: &ClientRequest, key: Option<&Name>, path: &str, query: &str) -> Vec<Name> {
+    let origin = &request.origin;
+    let host = host_of(&request.http);
+    let virtual_host = virtual_host(origin, host);
+    let bucket = virtual_host.and_then(|host| origin.server.as_ref()?.place.bucket(host));
+    let of_0_8 = key_in_bucket(origin, bucket, host, path, query);
+    let of_0_2 = name::of_url(&origin.former_identity, virtual_host, path, query).ok();
+    let mut keys = Vec::from_iter(of_0_8.into_iter().chain(of_0_2).filter(|former| Some(former) != key));
+    keys.dedup();
+    keys
 }

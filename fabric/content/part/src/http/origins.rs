@@ -123,6 +123,17 @@ impl HttpOrigin {
         place.has_host(host) || self.rules.host_of_client && place.bucket(host).is_some()
     }
 
+    /// Like [`Self::has_host`], with one of the `node_names` in place of the host in `url`. Another port may belong to another service.
+    fn has_alias(&self, host: &str) -> bool {
+        self.server.as_ref().is_some_and(|server| server.place.has_port_of(host))
+            && (self.rules.is_node_name(host) || self.bucket(host).is_some())
+    }
+
+    /// Returns the bucket that a `Host` names.
+    pub(super) fn bucket(&self, host: &str) -> Option<String> {
+        self.rules.bucket(&self.server.as_ref()?.place, host)
+    }
+
     /// Returns the text for a client that lacks the certificate which the origin demands.
     pub(super) fn certificate_refusal(&self) -> String {
         format!(
@@ -164,6 +175,13 @@ impl Target {
     /// Whether [`HttpOrigins::by_tarball`] has found this target for a URL.
     pub(crate) fn is_bare_tarball(&self, uri: &Uri) -> bool {
         self.front.strip_prefix('/') == Some(npm::PUBLIC_REGISTRY) && self.path == uri.path()
+    }
+
+    /// Returns the target of a URL whose path is that at the origin's server. `None` if the path is outside the origin.
+    fn at_server(origin: &Arc<HttpOrigin>, uri: &Uri) -> Option<Self> {
+        let place = &origin.server.as_ref()?.place;
+        let path = place.below(place.host(), uri.path())?;
+        Some(Self::new(Arc::clone(origin), place.path().to_owned(), path, uri))
     }
 
     fn new(origin: Arc<HttpOrigin>, front: String, path: &str, uri: &Uri) -> Self {
@@ -376,26 +394,37 @@ impl HttpOrigins {
     /// Finds the target of a path at the origin's own `host`, as clients of a proxy ask for it. `BUCKET.HOST` counts as `HOST`
     /// if the origin gets the client's `Host`.
     pub(crate) fn by_host(&self, host: &str, uri: &Uri) -> Option<Target> {
-        let target = |origin: &Arc<HttpOrigin>| {
-            let place = &origin.server.as_ref()?.place;
-            let path = place.below(place.host(), uri.path())?;
-            Some(Target::new(Arc::clone(origin), place.path().to_owned(), path, uri))
-        };
         let own = self.own();
         own.values()
             .filter(|origin| origin.has_host(host))
-            .filter_map(target)
+            .filter_map(|origin| Target::at_server(origin, uri))
             .min_by_key(|target| target.path.len())
     }
 
-    /// Whether the origin `name` has `host` in its `node_names`.
-    pub(crate) fn has_node_name(&self, name: &str, host: &str) -> bool {
-        self.own().get(name).is_some_and(|origin| origin.rules.is_node_name(host))
+    /// Like [`Self::by_host`], for `NAME` and `BUCKET.NAME` with one of the `node_names`. A name that fits several origins chooses none.
+    pub(crate) fn by_alias(&self, host: &str, uri: &Uri) -> Option<Target> {
+        let own = self.own();
+        let origins = own.values().filter(|origin| origin.has_alias(host));
+        let mut targets = origins.filter_map(|origin| Target::at_server(origin, uri));
+        let first = targets.next()?;
+        targets.next().is_none().then_some(first)
     }
 
-    /// Whether [`Self::by_host`] finds any path at `host`. With a `name`, only that origin counts.
+    /// Returns the path in the origin `name` for a URL whose host is one of its `node_names`, or has a bucket.
+    pub(crate) fn path_at_name(&self, name: &str, host: &str, path: &str) -> Option<String> {
+        let origin = Arc::clone(self.own().get(name)?);
+        match origin.bucket(host) {
+            Some(bucket) => Some(format!("/{bucket}{path}")),
+            None => origin.rules.is_node_name(host).then(|| path.to_owned()),
+        }
+    }
+
+    /// Whether the client of a proxy may mean an origin by `host`. With a `name`, only that origin counts.
     pub(crate) fn has_host(&self, name: Option<&str>, host: &str) -> bool {
-        self.own().values().any(|origin| name.is_none_or(|name| name == origin.name) && origin.has_host(host))
+        self.own()
+            .values()
+            .filter(|origin| name.is_none_or(|name| name == origin.name))
+            .any(|origin| origin.has_host(host) || origin.has_alias(host))
     }
 }
 

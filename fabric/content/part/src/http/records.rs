@@ -328,6 +328,8 @@ impl Records {
     }
 
     /// Moves the records of a `former` key to `key`. Pinned ones are copied, because the pin is on the former key.
+    ///
+    /// A record that moves to another path needs a revalidation, because writes and purges in path style have not reached it.
     pub(super) async fn move_all(&self, former: &Name, key: &Name) {
         let began = Instant::now();
         if self.purges.has_run_since(former, self.purges.epoch()) {
@@ -339,8 +341,14 @@ impl Records {
         if is_pinned && !self.variants(key).await.is_empty() {
             return;
         }
+        let path = |key| fabric_web::name::path_of(Name::as_name(key));
+        let changes_path = path(former) != path(key);
         for variant in &*earlier {
-            self.replace_in(None, key, Some(&invalidated(variant, missed)), |_| false, Some(began)).await;
+            let mut record = invalidated(variant, missed);
+            if changes_path {
+                record = record.with_access(Access::Withdrawn);
+            }
+            self.replace_in(None, key, Some(&record), |_| false, Some(began)).await;
         }
         self.replace(former, None, |_| !is_pinned).await;
     }

@@ -228,14 +228,25 @@ pub(super) fn virtual_host<'h>(origin: &HttpOrigin, host: &'h str) -> Option<&'h
     (origin.rules.host_of_client && !place.has_host(host) && !origin.rules.is_node_name(host)).then_some(host)
 }
 
-/// Returns the cache key of a URL. `BUCKET.HOST/PATH` and `HOST/BUCKET/PATH` have one key, and so have requests with and without `x-id`.
+/// Returns the cache key of a URL. `BUCKET.HOST/PATH`, `BUCKET.NAME/PATH` and `HOST/BUCKET/PATH` have one key, and so have requests with and
+/// without `x-id`.
 pub(super) fn cache_key(origin: &HttpOrigin, host: &str, path: &str, query: &str) -> Option<Name> {
-    let virtual_host = virtual_host(origin, host);
+    key_in_bucket(origin, origin.bucket(host), host, path, query)
+}
+
+/// Like [`cache_key`], but the caller says which `bucket` the `host` names.
+pub(super) fn key_in_bucket(
+    origin: &HttpOrigin,
+    bucket: Option<String>,
+    host: &str,
+    path: &str,
+    query: &str,
+) -> Option<Name> {
     let plain_query =
         if origin.rules.is_hub { hub::without_referrer(path, query) } else { name::without_operation(query) };
     let plain_query = plain_query.as_deref().unwrap_or(query);
-    match virtual_host.and_then(|host| origin.server.as_ref()?.place.bucket(host)) {
+    match bucket {
         Some(bucket) => name::of_url(&origin.identity, None, &format!("/{bucket}{path}"), plain_query).ok(),
-        None => name::of_url(&origin.identity, virtual_host, path, plain_query).ok(),
+        None => name::of_url(&origin.identity, virtual_host(origin, host), path, plain_query).ok(),
     }
 }

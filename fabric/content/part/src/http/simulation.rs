@@ -7,6 +7,7 @@
 //! | `downloads` | tests: large downloads finish through trees, spans and owners |
 //! | `folders` | tests: a permission for a folder stays with its reader, its connection and its folder |
 //! | `further_requests` | tests: a fault of a request that direct access would not send harms no client |
+//! | `node_names` | tests: a bucket in front of a name of the node shares the cache of path style |
 //! | `origins` | tests: origins that are slow, limit their rate, or have unusual headers |
 //! | `refusals` | tests: a refusal of one user or URL changes nothing for the others |
 //! | `short_failures` | tests: a single error brings no old version back, and an outage costs few requests |
@@ -23,6 +24,7 @@ pub(crate) mod file;
 pub(crate) mod fleet;
 mod folders;
 mod further_requests;
+mod node_names;
 mod object_store;
 mod origins;
 mod peers;

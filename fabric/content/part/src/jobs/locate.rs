@@ -73,10 +73,13 @@ impl Locator {
         let host = url.host()?;
         let is_node = self.is_address_of_node(host);
         let listeners = self.listeners.lock();
-        if let Some(origin) = listeners.origin_at(port)
-            && (is_node || self.census.frontend.web.origins.has_node_name(&origin, host))
-        {
-            return Some(format!("{origin}{}", url.path()));
+        if let Some(origin) = listeners.origin_at(port) {
+            if is_node {
+                return Some(format!("{origin}{}", url.path()));
+            }
+            if let Some(path) = self.census.frontend.web.origins.path_at_name(&origin, host, url.path()) {
+                return Some(format!("{origin}{path}"));
+            }
         }
         let has_shared_port = listeners.shared().is_some_and(|shared| shared.port() == port);
         let path = url.path().trim_start_matches('/');

@@ -206,9 +206,12 @@ impl Frontend {
                 // A client may name the node itself in this way.
                 None if host.port_u16() == Some(self.port) => {}
                 None => {
-                    return Err(Failure::gone(
-                        "the node is a proxy for its own origins only: add an [[origin]] with this `url`",
-                    ));
+                    let refusal =
+                        "the node is a proxy for its own origins only: add an [[origin]] with this `url`";
+                    return origins
+                        .by_alias(host.as_str(), uri)
+                        .map(Some)
+                        .ok_or_else(|| Failure::gone(refusal));
                 }
             }
         }
