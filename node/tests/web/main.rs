@@ -33,6 +33,7 @@ mod jobs;
 mod leaks;
 mod lifetimes;
 mod loading;
+mod loops;
 mod memory;
 mod node_names;
 mod outages;

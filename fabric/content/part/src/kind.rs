@@ -15,6 +15,7 @@ use node_part::kind::{About, Commands, Execute, Kind, Opening, Outcome, Unit, Wi
 use tokio::runtime::Handle;
 
 use crate::config::Place;
+use crate::http::origin_client::loops;
 use crate::interests::Interests;
 use crate::{Channels, Config, ContentPart, Opened, cli};
 
@@ -58,6 +59,12 @@ impl Kind for Content {
 
     fn read(&self, document: &Document<'_>) -> Box<dyn Debug> {
         Box::new(Config::read(document))
+    }
+
+    fn inspect(&self, document: &Document<'_>) {
+        if let Some(config) = Config::read(document) {
+            loops::warn(document, &config);
+        }
     }
 
     fn suggestions(&self, document: &Document<'_>) -> Vec<String> {

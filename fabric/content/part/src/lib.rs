@@ -81,6 +81,7 @@ pub use status::Holders;
 
 use config::{DiskPolicy, Place};
 use folder::files::{Files, OwnOrigins, open_origins};
+use http::origin_client::loops::LoopWatch;
 use http::{Outside, Web};
 use interests::Interests;
 use jobs::census::Census;
@@ -138,6 +139,7 @@ pub struct ContentPart {
     /// The time that downloads have when the node stops.
     drain: Duration,
     origin_digests: Mutex<Vec<Setting>>,
+    loops: LoopWatch,
     intercepted: Mutex<Intercepted>,
     node: NodeId,
     directory: Option<Arc<Directory>>,
@@ -229,6 +231,7 @@ impl ContentPart {
             listeners: Arc::default(),
             drain: identity.drain,
             origin_digests: Mutex::default(),
+            loops: LoopWatch::default(),
             node: identity.id,
             directory,
             interests,
@@ -247,6 +250,7 @@ impl ContentPart {
         }));
         self.web.origins.set_registries(config.registries.iter());
         self.files.set_own(own);
+        self.loops.configure(config);
         *self.origin_digests.lock() = report::origin_digests(config);
         self.pools.configure(config);
         self.web.peer_limiter.set(config.peer_bandwidth);
@@ -308,6 +312,8 @@ impl ContentPart {
         let announcer = Arc::clone(&self);
         tasks.spawn(async move { announcer.files.announce(announcer.node).await });
         tasks.spawn(folder::probe::probe_forever(self.files.watch_own()));
+        let resolver = Arc::clone(&self);
+        tasks.spawn(async move { resolver.loops.probe_forever().await });
         tasks.spawn(Arc::clone(&self.dispatcher).follow_log());
         tasks.spawn(Arc::clone(&self).sweep_tables());
         if !self.config.disks.is_empty() {
@@ -400,6 +406,7 @@ impl Part for ContentPart {
         status::disk::faults(&self.store.status())
             .chain(self.files.own().values().filter_map(|own| own.fault.borrow().clone()))
             .chain(self.web.origins.faults())
+            .chain(self.loops.faults())
             .chain(self.dispatcher.jobs.faults())
             .chain(self.interests_fault.get().cloned())
             .collect()

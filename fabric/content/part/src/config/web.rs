@@ -12,6 +12,7 @@ use fabric_web::credentials::Credentials;
 use fabric_web::kinds::{KINDS, add_host_rules, better_kind};
 use fabric_web::rules::DIGEST;
 use fabric_web::{Place, Rules, folder, immutable};
+use hyper_util::client::proxy::matcher::Matcher;
 use ipnet::IpNet;
 use naming::{Digest, Rack};
 use node_part::config::values::{integer, tls};
@@ -109,6 +110,18 @@ pub enum Proxy {
     None,
     /// This proxy.
     Url(SecretUrl),
+}
+
+impl Proxy {
+    /// Returns the rules that choose a proxy for a URL.
+    pub(crate) fn matcher(&self) -> Matcher {
+        match self {
+            Self::Environment => Matcher::from_env(),
+            Self::None => Matcher::builder().build_lossy(),
+            // The reader of the configuration has checked the URL.
+            Self::Url(url) => Matcher::builder().all(url.expose().as_str()).build_lossy(),
+        }
+    }
 }
 
 impl WebOrigin {

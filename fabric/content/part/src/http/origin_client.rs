@@ -6,6 +6,7 @@
 //! | `login` | the node's own tokens for a registry |
 //! | `refreshes` | the queue of background revalidations |
 //! | `health`, `recent` | the circuit breaker for requests, and recent problems for the status |
+//! | `loops` | finds origins whose `url` leads back to a node |
 //! | `outage` | tells a lasting failure from a single error |
 //! | `breaker` | the circuit breaker for connections to a registry |
 //! | `client` | sends one request, and notes rate limits |
@@ -19,6 +20,7 @@ mod dial;
 pub(crate) mod exchange;
 pub(crate) mod health;
 pub(crate) mod login;
+pub(crate) mod loops;
 pub(crate) mod outage;
 pub(crate) mod recent;
 mod redirect;

@@ -337,7 +337,9 @@ impl HttpOrigins {
         let states = Vec::from_iter(self.states.lock().values().cloned());
         self.own()
             .values()
-            .filter_map(|origin| origin.server.as_ref()?.wrong_region.last())
+            .filter_map(|origin| origin.server.as_ref())
+            .flat_map(|server| [server.wrong_region.last(), server.looping.last()])
+            .flatten()
             .chain(states.iter().flat_map(|state| [state.stale.last(), state.rate_limit.last()]).flatten())
             .chain(self.responses.notes())
             .chain(self.unlisted.last())

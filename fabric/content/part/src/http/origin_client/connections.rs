@@ -88,12 +88,7 @@ impl Transport for Connections {
 
 impl Connections {
     fn new(connector: &Connector, proxy: &Proxy, limiter: Arc<Limiter>, budget: Budget) -> Self {
-        let proxies = Arc::new(match proxy {
-            Proxy::Environment => Matcher::from_env(),
-            Proxy::None => Matcher::builder().build_lossy(),
-            // The reader of the configuration has checked the URL.
-            Proxy::Url(url) => Matcher::builder().all(url.expose().as_str()).build_lossy(),
-        });
+        let proxies = Arc::new(proxy.matcher());
         let mut pool = legacy::Client::builder(TokioExecutor::new());
         pool.timer(TokioTimer::new()).pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE);
         pool.http2_initial_stream_window_size(WINDOW)

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::client::{Client, EndsWithConnection, Outgoing};
 use super::login::Login;
+use super::loops;
 use super::recent::Recent;
 use super::redirect::follow;
 use crate::http::message::error::UpstreamError;
@@ -59,6 +60,8 @@ pub(crate) struct Server {
     pub(crate) wants_passwords: AtomicBool,
     /// The advice for the last bucket that was requested in the wrong region.
     pub(crate) wrong_region: Recent,
+    /// The advice for requests that have gone round in a [loop](loops).
+    pub(crate) looping: Recent,
     /// Limits the requests that wait for the headers of a response.
     waiting: Semaphore,
     /// Whether the log has told of a redirect that the node does not follow.
@@ -97,6 +100,7 @@ impl Server {
             basic_challenge: OnceLock::new(),
             wants_passwords: AtomicBool::new(false),
             wrong_region: Recent::default(),
+            looping: Recent::default(),
             waiting: Semaphore::new(MAX_WAITING),
             has_told_redirect: AtomicBool::new(false),
         }
@@ -117,11 +121,7 @@ impl Server {
             return Ok((StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")], text).into_response());
         };
         if fields::is_circling(&headers) {
-            return Ok((
-                StatusCode::LOOP_DETECTED,
-                "the `url` or the proxy of this origin leads back to a node\n",
-            )
-                .into_response());
+            return Ok(loops::response());
         }
         if !method.is_safe() && self.place.has_credentials() || method == Method::TRACE {
             let text = "the node uses the credentials in the `url` of an origin only for reading, and relays no TRACE\n";
@@ -192,6 +192,9 @@ impl Server {
         // The 304 for a revalidation lacks most headers, so the record's spelling stays.
         if response.status() != StatusCode::NOT_MODIFIED {
             Box::pin(spelling::record(&mut response)).await;
+        }
+        if loops::is_reported(&response) {
+            self.looping.note(loops::advice(&self.place, rules));
         }
         if let Some(advice) = region::advice(response.status(), response.headers()) {
             Box::pin(self.advise(&mut response, advice)).await;

@@ -1,0 +1,222 @@
+//! Finds origins whose `url` leads back to a node. That happens if DNS gives the nodes' addresses for a store's name to the nodes too.
+//!
+//! A node finds its own address by resolving the name. It learns of a loop through other nodes from the [`response`] that ends the loop.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::time::Duration;
+
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
+use fabric_web::{Place, Rules};
+use node_part::config::{Document, machine};
+use node_part::listen;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use crate::config::{self, Config, WebOrigin};
+
+/// The pause before a running node resolves the names again.
+const PAUSE: Duration = Duration::from_secs(30);
+/// The header of RFC 9209 that tells a node's 508 from that of a server.
+const PROXY_STATUS: &str = "proxy-status";
+const LOOP_DETECTED: &str = "smartswitch; error=proxy_loop_detected";
+
+/// Returns the response to a request that has passed too many proxies.
+pub(super) fn response() -> Response {
+    let text = "the `url` or the proxy of this origin leads back to a node\n";
+    (StatusCode::LOOP_DETECTED, [(PROXY_STATUS, LOOP_DETECTED)], text).into_response()
+}
+
+/// Whether a node has answered with [`response`].
+pub(super) fn is_reported(response: &Response) -> bool {
+    response.status() == StatusCode::LOOP_DETECTED
+        && response.headers().get_all(PROXY_STATUS).iter().any(|value| value == LOOP_DETECTED)
+}
+
+/// Returns the note for the status after such a response.
+pub(super) fn advice(place: &Place, rules: &Rules) -> String {
+    format!(
+        "requests for {} get 508, because that host or the origin's proxy leads back to a node; {}",
+        place.host(),
+        remedy(place, rules)
+    )
+}
+
+fn remedy(place: &Place, rules: &Rules) -> String {
+    let name = place.host().split(':').next().unwrap_or_default();
+    // `node_names` takes no addresses.
+    let is_address = name.starts_with('[') || name == "localhost" || name.parse::<IpAddr>().is_ok();
+    if rules.host_of_client && !is_address {
+        format!("put a second name of the store in `url`, and \"{name}\" in `node_names`")
+    } else {
+        "put a name or an address in `url` that leads to the server itself".to_owned()
+    }
+}
+
+/// An origin that the node reaches without a proxy, at a port at which the node listens itself.
+#[derive(Clone)]
+struct Suspect {
+    origin: String,
+    host: String,
+    port: u16,
+    /// The addresses of the node with that port.
+    listeners: Vec<SocketAddr>,
+    remedy: String,
+}
+
+impl Suspect {
+    fn all(config: &Config) -> Vec<Self> {
+        let suspect = |(name, place): (&String, &config::Place)| match place {
+            config::Place::Web(web) => Self::of(name, web, config.listen),
+            config::Place::Folder(_) => None,
+        };
+        config.origins.iter().filter_map(suspect).collect()
+    }
+
+    /// `shared` is the `listen` of `[content]`.
+    fn of(name: &str, web: &WebOrigin, shared: SocketAddr) -> Option<Self> {
+        let url = web.url.expose();
+        let port = url.port_or_known_default()?;
+        // At the shared address, a path may lead to another origin of this node.
+        let is_chained = web.place.path().split('/').nth(1).is_some_and(|first| first != name);
+        let listeners = web.listen.into_iter().chain((!is_chained).then_some(shared));
+        let listeners = Vec::from_iter(listeners.filter(|listener| listener.port() == port));
+        let root: Uri = web.place.root().parse().ok()?;
+        if listeners.is_empty() || web.proxy.matcher().intercept(&root).is_some() {
+            return None;
+        }
+        let host = url.host_str()?.trim_matches(['[', ']']).to_owned();
+        Some(Self { origin: name.to_owned(), host, port, listeners, remedy: remedy(&web.place, &web.rules) })
+    }
+
+    /// Resolves the host, which blocks. Describes the problem if one of its addresses is the node's own.
+    fn problem(&self) -> Option<String> {
+        let Self { origin, host, port, listeners, .. } = self;
+        let mut addresses = (host.as_str(), *port).to_socket_addrs().ok()?;
+        let own =
+            addresses.find(|address| listeners.iter().any(|listener| accepts(*listener, address.ip())))?;
+        Some(format!(
+            "the `url` of origin {origin} leads back to this node, because {host} resolves to {own}"
+        ))
+    }
+}
+
+/// Whether a listener of this machine gets the connections to its port at `target`.
+fn accepts(listener: SocketAddr, target: IpAddr) -> bool {
+    let target = target.to_canonical();
+    if !listener.ip().is_unspecified() {
+        return listener.ip().to_canonical() == target;
+    }
+    match target {
+        // `[::]` accepts IPv4 too.
+        IpAddr::V4(_) => listen::is_own_address(target),
+        IpAddr::V6(_) => listener.is_ipv6() && machine::own_address((target, 0).into()).is_ok(),
+    }
+}
+
+/// Adds a warning to each `url` that leads to this node. This resolves names.
+pub(crate) fn warn(document: &Document<'_>, config: &Config) {
+    let suspects = Suspect::all(config);
+    for mut table in document.tables("origin", "[[origin]]") {
+        if let Some((name, url)) = table.text("name").zip(table.text("url"))
+            && let Some(suspect) = suspects.iter().find(|suspect| suspect.origin == name.value)
+            && let Some(problem) = suspect.problem()
+        {
+            document.warn(&url.span, problem, &suspect.remedy);
+        }
+    }
+}
+
+/// The origins that lead to the running node, for its status.
+#[derive(Default)]
+pub(crate) struct LoopWatch {
+    suspects: watch::Sender<Vec<Suspect>>,
+    faults: Mutex<Vec<String>>,
+}
+
+impl LoopWatch {
+    /// Applies the configuration of a start or a reload.
+    pub(crate) fn configure(&self, config: &Config) {
+        self.suspects.send_replace(Suspect::all(config));
+    }
+
+    pub(crate) fn faults(&self) -> Vec<String> {
+        self.faults.lock().clone()
+    }
+
+    /// Keeps the faults up to date, because DNS may change while the node runs.
+    pub(crate) async fn probe_forever(&self) {
+        let mut configured = self.suspects.subscribe();
+        loop {
+            let suspects = configured.borrow_and_update().clone();
+            let mut found = Vec::new();
+            for suspect in suspects {
+                let fault = move || Some(format!("{}; {}", suspect.problem()?, suspect.remedy));
+                found.extend(spawn_blocking(fault).await.ok().flatten());
+            }
+            let known = std::mem::replace(&mut *self.faults.lock(), found.clone());
+            for fault in found.iter().filter(|fault| !known.contains(fault)) {
+                tracing::warn!("{fault}");
+            }
+            _ = timeout(PAUSE, configured.changed()).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the warnings for an origin `s3` at a node whose shared port is 9340.
+    fn warnings(url: &str, listen: &str, proxy: &str) -> Vec<String> {
+        let origin =
+            format!("name = 's3'\nkind = 's3'\nurl = '{url}'\nlisten = '{listen}'\nproxy = '{proxy}'");
+        let text = format!("[content]\n[[origin]]\n{origin}");
+        let document = Document::parse("node.toml", &text);
+        warn(&document, &Config::read(&document).unwrap());
+        document.finish().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn only_a_url_that_reaches_the_origins_own_listener_is_a_loop() {
+        for (url, listen, proxy, is_loop) in [
+            ("http://localhost:9000", "127.0.0.1:9000", "none", true),
+            ("https://localhost", "0.0.0.0:443", "none", true),
+            ("http://127.0.0.2", "[::]:80", "none", true),
+            ("http://[::1]:9000", "[::1]:9000", "none", true),
+            ("http://localhost:9340", "127.0.0.1:9000", "none", true),
+            ("http://localhost:9340/s3/", "127.0.0.1:9000", "none", true),
+            ("http://localhost:9340/other/", "127.0.0.1:9000", "none", false),
+            ("http://localhost:9001", "0.0.0.0:9000", "none", false),
+            ("http://127.0.0.2:9000", "127.0.0.1:9000", "none", false),
+            ("http://[::1]:9000", "0.0.0.0:9000", "none", false),
+            ("http://192.0.2.77:9000", "0.0.0.0:9000", "none", false),
+            ("http://localhost:9000", "127.0.0.1:9000", "http://127.0.0.1:3128", false),
+        ] {
+            let found = warnings(url, listen, proxy);
+            assert_eq!(found.len(), usize::from(is_loop), "{url} at {listen}: {found:?}");
+            assert!(found.iter().all(|warning| warning.contains("leads back to this node")), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn the_remedy_names_node_names_only_where_that_key_is_valid() {
+        let remedy = |url: &str, host_of_client| {
+            remedy(&url.parse().unwrap(), &Rules { host_of_client, ..Rules::default() })
+        };
+        assert!(remedy("https://s3.example:9000", true).ends_with("\"s3.example\" in `node_names`"));
+        for (url, host_of_client) in
+            [("https://s3.example", false), ("http://10.0.0.1", true), ("http://[::1]", true)]
+        {
+            assert!(!remedy(url, host_of_client).contains("node_names"), "{url}");
+        }
+    }
+
+    #[test]
+    fn a_servers_own_508_is_no_loop_of_nodes() {
+        assert!(is_reported(&response()));
+        assert!(!is_reported(&StatusCode::LOOP_DETECTED.into_response()));
+    }
+}
