@@ -28,6 +28,7 @@ def measure_all(folder: Path, binary: Path, names: list[str], runs: int) -> Iter
     link = Link(sandbox, ROUND_TRIP_S)
     store = Store(sandbox, link.far)
     with store.running("0.0.0.0"), readers.running(store) as jobs:
+        store.add_tables()
         link.cap(CAP_MB_S)
         alice = store.temporary_credentials("alice")
 

@@ -11,7 +11,13 @@ from ..rig.web.nodes import CAPACITY_MIB
 
 # The path with which the others are compared.
 DIRECT = "direct"
-JOBS = {"table": "two Parquet columns", "images": "an epoch over small files"}
+JOBS = {
+    "table": "two Parquet columns",
+    "iceberg": "two columns of an Iceberg table",
+    "delta": "two columns of a Delta table",
+    "checkpoint": "a checkpoint",
+    "images": "a list and an epoch over small files",
+}
 
 
 @dataclass(frozen=True)
@@ -26,6 +32,10 @@ class Result:
     def megabytes(self) -> float:
         return sum(request.body_bytes for request in self.requests) / 1e6
 
+    @property
+    def connections(self) -> int:
+        return len({request.connection for request in self.requests})
+
     def __str__(self) -> str:
         return f"{self.reader}, {self.path}: {self.seconds:.2f} s, {len(self.requests)} requests, {self.megabytes:.2f} MB"
 
@@ -35,8 +45,8 @@ def markdown(results: list[Result]) -> str:
     for result in results:
         rows.setdefault((result.reader, result.path), []).append(result)
     lines = [
-        ["reader", "path", "seconds", "times the direct time", "requests at the store", "MB from the store"],
-        ["---", "---", "---:", "---:", "---:", "---:"],
+        ["reader", "path", "seconds", "times the direct time", "requests at the store", "their connections", "MB from the store"],
+        ["---", "---", "---:", "---:", "---:", "---:", "---:"],
     ]
     for (reader, path), rounds in rows.items():
         ratios = [result.seconds / direct.seconds for result, direct in zip(rounds, rows[reader, DIRECT], strict=True)]
@@ -47,6 +57,7 @@ def markdown(results: list[Result]) -> str:
                 show([result.seconds for result in rounds], decimals=2),
                 "" if path == DIRECT else show(ratios, decimals=2),
                 show([len(result.requests) for result in rounds], decimals=0),
+                show([result.connections for result in rounds], decimals=0),
                 show([result.megabytes for result in rounds], decimals=1),
             ]
         )

@@ -99,9 +99,16 @@ class Sandbox:
 
     def relocate(self, addresses: dict[str, str]) -> None:
         """Gives each host one address for both nodes and clients, in place of loopback."""
+        self._write_hosts("hosts-of-nodes", addresses)
+        self.relocate_for_clients(addresses)
+
+    def relocate_for_clients(self, addresses: dict[str, str]) -> None:
+        """Replaces the hosts that clients know. Commands of `as_node` keep theirs."""
+        self._write_hosts("hosts-of-clients", addresses)
+
+    def _write_hosts(self, name: str, addresses: dict[str, str]) -> None:
         lines = [f"127.0.0.1 localhost {os.uname().nodename}", *(f"{address} {host}" for host, address in addresses.items())]
-        for name in ["hosts-of-nodes", "hosts-of-clients"]:
-            (self.folder / name).write_text("\n".join(lines) + "\n")
+        (self.folder / name).write_text("\n".join(lines) + "\n")
 
     def new_home(self) -> Path:
         return Path(tempfile.mkdtemp(dir=self.folder))

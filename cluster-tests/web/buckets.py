@@ -12,7 +12,7 @@ from pathlib import Path
 from ..rig.buckets import readers
 from ..rig.buckets.fleet import new_fleet
 from ..rig.buckets.readers import DATA_SETS, Readers, Route
-from ..rig.buckets.store import HOST, Credentials, Store, lasting_credentials
+from ..rig.buckets.store import DATABASE, HOST, Credentials, Store, lasting_credentials
 from ..rig.expectations import Failure, expect
 from ..rig.isolation import isolate
 from ..rig.sandbox import FOR_NODES, CommandFailed, Sandbox
@@ -52,11 +52,12 @@ def others_are_refused(jobs: Readers, reader: str, user: Credentials, proxy: str
     else:
         raise Failure(f"bob's {reader} has read a folder of alice")
 
-    cached = {"table": "sets/table/0.parquet", "images": "sets/images/0.jpg"}[DATA_SETS[reader]]
-    statuses = jobs.statuses(bob, "sets/bob/own", "sets/bob/own", cached)
+    cached = {"table": f"{DATABASE}/table/0.parquet", "images": f"{DATABASE}/images/0.jpg"}[DATA_SETS[reader]]
+    own = f"{DATABASE}/bob/own"
+    statuses = jobs.client(bob).statuses(own, own, cached)
     expect(statuses == [200, 200, 403], f"after his own folder, bob gets {statuses}")
-    expect(jobs.statuses(Route(user, proxy), cached) == [200], "alice is refused")
-    statuses = jobs.statuses(Route(replace(user, secret="wrong"), proxy), cached)
+    expect(jobs.client(Route(user, proxy)).statuses(cached) == [200], "alice is refused")
+    statuses = jobs.client(Route(replace(user, secret="wrong"), proxy)).statuses(cached)
     expect(statuses == [403], f"alice's key id without her secret gets {statuses}")
 
 
@@ -78,10 +79,11 @@ def s3a_writes(jobs: Readers, route: Route) -> None:
 
 def a_new_file_is_found(jobs: Readers, route: Route) -> None:
     """Lists still go to the store, so a job sees a file that was added to its cached folder behind the nodes' back."""
-    before = int(jobs.s3a(route, "sum /sets/table").split()[1])
-    jobs.store.mc("cp sets/table/0.parquet store/lake/sets/table/new.parquet")
-    after = int(jobs.s3a(route, "sum /sets/table").split()[1])
-    added = int(jobs.s3a(route, "sum /sets/table/0.parquet").split()[1])
+    table = f"{DATABASE}/table"
+    before = int(jobs.s3a(route, f"sum /{table}").split()[1])
+    jobs.store.mc(f"cp {table}/0.parquet store/lake/{table}/new.parquet")
+    after = int(jobs.s3a(route, f"sum /{table}").split()[1])
+    added = int(jobs.s3a(route, f"sum /{table}/0.parquet").split()[1])
     expect(after == before + added, f"the sum is {after}, not {before} + {added}")
 
 
@@ -89,7 +91,6 @@ def run(folder: Path, binary: Path) -> None:
     sandbox = Sandbox(folder, [HOST])
     store = Store(sandbox)
     with store.running(FOR_NODES), readers.running(store) as jobs:
-        store.mc("cp sets/images/1.jpg store/lake/sets/bob/own")
         alice = store.temporary_credentials("alice")
         for reader in READERS:
             with new_fleet(sandbox, binary, "https") as proxies:

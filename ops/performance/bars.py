@@ -85,7 +85,7 @@ def hadoop() -> Group:
 
 def private_bucket() -> Group:
     table = Table("buckets")
-    settings = "disk, kind, honor_max_age, immutable_paths, permission_folders, remember_s"
+    settings = "disk, kind, permission_folders"
 
     def speeds(path: str) -> list[Figure]:
         return [row.figure("times the direct time").inverse() for row in table.rows if row.cells[1] == path]

@@ -1,9 +1,9 @@
-"""Runs one job on the data of generate.py: read.py duckdb|polars|pyarrow|boto3|s3torchconnector [PROXY].
+"""Runs one job on a data set of generate.py or write.py: read.py READER DATA_SET. connect.py describes the environment.
 
 Prints the job's seconds and its result. The time leaves out the imports and the creation of the client.
-The environment has the endpoint, the region and the credentials.
 """
 
+import json
 import os
 import random
 import sys
@@ -11,101 +11,139 @@ import time
 import zlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+from pathlib import PurePosixPath
 
-ENDPOINT = os.environ["AWS_ENDPOINT_URL"]
-REGION = os.environ["AWS_REGION"]
-BUCKET = "lake"
-TABLE = f"{BUCKET}/sets/table"
+import connect
+from connect import BUCKET, DATABASE, ENDPOINT, PROXY, REGION
+
 COLUMNS = ["c3", "c9"]
-IMAGES = 600
-# The number of threads that read the images.
+SUMS = " + ".join(f"sum({column})" for column in COLUMNS)
+# The number of threads that read images, or the files of a checkpoint.
 WORKERS = 8
 
 Job = Callable[[], int]
 
 
-def with_duckdb(proxy: str | None) -> Job:
-    import duckdb
-    import duckdb_extension_httpfs
-
-    (extension,) = Path(duckdb_extension_httpfs.__path__[0]).rglob("httpfs.duckdb_extension")
-    database = duckdb.connect(config={"autoinstall_known_extensions": False})
-    # The extension takes the region and the credentials from the environment.
-    database.load_extension(str(extension))
-    database.execute("SET enable_progress_bar = false")
-    database.execute(f"SET s3_endpoint = '{ENDPOINT.removeprefix('http://')}'; SET s3_use_ssl = false; SET s3_url_style = 'path'")
-    if proxy:
-        database.execute(f"SET http_proxy = '{proxy}'")
-    sums = " + ".join(f"sum({column})" for column in COLUMNS)
-    return lambda: database.sql(f"SELECT {sums} FROM 's3://{TABLE}/*.parquet'").fetchall()[0][0]
+def with_duckdb(data_set: str) -> Job:
+    database = connect.duckdb_connection()
+    return lambda: database.sql(f"SELECT {SUMS} FROM '{connect.url(data_set)}/**/*.parquet'").fetchall()[0][0]
 
 
-def with_polars(proxy: str | None) -> Job:
+def with_polars(data_set: str) -> Job:
     import polars as pl
 
-    options = {"aws_endpoint_url": ENDPOINT, "allow_http": "true"}
-    if proxy:
-        options["proxy_url"] = proxy
-
     def job() -> int:
-        table = pl.scan_parquet(f"s3://{TABLE}/", storage_options=options, credential_provider=None)
+        table = pl.scan_parquet(f"{connect.url(data_set)}/", storage_options=connect.object_store_options(), credential_provider=None)
         return sum(table.select(pl.col(COLUMNS).cast(pl.Int64).sum()).collect().row(0))
 
     return job
 
 
-def with_pyarrow(proxy: str | None) -> Job:
+def with_pyarrow(data_set: str) -> Job:
     import pyarrow.compute as pc
     import pyarrow.dataset
     import pyarrow.fs
 
-    store = pyarrow.fs.S3FileSystem(endpoint_override=ENDPOINT, region=REGION, proxy_options=proxy)
+    store = pyarrow.fs.S3FileSystem(endpoint_override=ENDPOINT, region=REGION, proxy_options=PROXY)
 
     def job() -> int:
-        table = pyarrow.dataset.dataset(TABLE, filesystem=store).to_table(columns=COLUMNS)
+        table = pyarrow.dataset.dataset(f"{BUCKET}/{DATABASE}/{data_set}", filesystem=store).to_table(columns=COLUMNS)
         return sum(pc.sum(column).as_py() for column in table.columns)
 
     return job
 
 
-def epoch(read: Callable[[str], bytes]) -> int:
+def with_pyiceberg(data_set: str) -> Job:
+    import pyarrow.compute as pc
+
+    # The catalog would import this module during the job.
+    import pyiceberg.io.pyarrow  # noqa: F401
+
+    catalog = connect.iceberg_catalog()
+
+    def job() -> int:
+        table = catalog.load_table(("shop", data_set)).scan(selected_fields=tuple(COLUMNS)).to_arrow()
+        return sum(pc.sum(column).as_py() for column in table.columns)
+
+    return job
+
+
+def with_deltalake(data_set: str) -> Job:
+    from deltalake import DeltaTable, QueryBuilder
+
+    def job() -> int:
+        table = DeltaTable(connect.url(data_set), storage_options=connect.object_store_options())
+        return QueryBuilder().register("t", table).execute(f"SELECT {SUMS} FROM t").read_all().column(0)[0].as_py()
+
+    return job
+
+
+def with_obstore(data_set: str) -> Job:
+    """Lists a checkpoint, and reads each file's header and then each of its tensors. The result is the sum of the tensors' checksums."""
+    store = connect.obstore_client()
+
+    def load(key: str) -> int:
+        header_length = int.from_bytes(store.get_range(key, start=0, length=8), "little")
+        header = json.loads(bytes(store.get_range(key, start=8, length=header_length)))
+        base = 8 + header_length
+        offsets = [tensor["data_offsets"] for tensor in header.values()]
+        return sum(zlib.crc32(store.get_range(key, start=base + start, end=base + end)) for start, end in offsets)
+
+    def job() -> int:
+        with ThreadPoolExecutor(WORKERS) as workers:
+            return sum(workers.map(load, [file["path"] for file in store.list(f"{DATABASE}/{data_set}/").collect()]))
+
+    return job
+
+
+def epoch(keys: list[str], read: Callable[[str], bytes]) -> int:
     """Reads each image once, in a new order."""
 
-    def checksum(number: int) -> int:
-        return zlib.crc32(read(f"sets/images/{number}.jpg"), number)
+    def checksum(key: str) -> int:
+        return zlib.crc32(read(key), int(PurePosixPath(key).stem))
 
     with ThreadPoolExecutor(WORKERS) as workers:
-        return sum(workers.map(checksum, random.sample(range(IMAGES), IMAGES)))
+        return sum(workers.map(checksum, random.sample(keys, len(keys))))
 
 
-def with_boto3(proxy: str | None) -> Job:
-    import boto3
-    import botocore.config
+def with_boto3(data_set: str) -> Job:
+    client = connect.boto3_client()
 
-    client = boto3.client("s3", config=botocore.config.Config(proxies={"http": proxy} if proxy else None))
-    return lambda: epoch(lambda key: client.get_object(Bucket=BUCKET, Key=key)["Body"].read())
+    def job() -> int:
+        pages = client.get_paginator("list_objects_v2").paginate(Bucket=BUCKET, Prefix=f"{DATABASE}/{data_set}/")
+        keys = [file["Key"] for page in pages for file in page["Contents"]]
+        return epoch(keys, lambda key: client.get_object(Bucket=BUCKET, Key=key)["Body"].read())
+
+    return job
 
 
-def with_s3torchconnector(proxy: str | None) -> Job:
+def with_s3torchconnector(data_set: str) -> Job:
     """Uses the connector's client alone, because the connector itself needs PyTorch."""
     from s3torchconnectorclient._mountpoint_s3_client import MountpointS3Client
 
-    if proxy:
-        os.environ["http_proxy"] = proxy
+    if PROXY:
+        os.environ["http_proxy"] = PROXY
     client = MountpointS3Client(region=REGION, endpoint=ENDPOINT, force_path_style=True)
-    return lambda: epoch(lambda key: b"".join(client.get_object(BUCKET, key)))
+
+    def job() -> int:
+        keys = [file.key for page in client.list_objects(BUCKET, f"{DATABASE}/{data_set}/") for file in page.object_info]
+        return epoch(keys, lambda key: b"".join(client.get_object(BUCKET, key)))
+
+    return job
 
 
 READERS = {
     "duckdb": with_duckdb,
     "polars": with_polars,
     "pyarrow": with_pyarrow,
+    "pyiceberg": with_pyiceberg,
+    "deltalake": with_deltalake,
+    "obstore": with_obstore,
     "boto3": with_boto3,
     "s3torchconnector": with_s3torchconnector,
 }
 
-run = READERS[sys.argv[1]](sys.argv[2] if len(sys.argv) > 2 else None)
+run = READERS[sys.argv[1]](sys.argv[2])
 began = time.monotonic()
 result = run()
 print(time.monotonic() - began, result)

@@ -1,19 +1,17 @@
-"""Gets objects of the bucket `lake` over one connection, and prints the status of each: statuses.py PROXY KEY....
+"""Gets objects of the bucket over one connection, and prints the status of each: statuses.py KEY....
 
-The environment has the endpoint and the credentials.
+connect.py describes the environment.
 """
 
 import sys
 
-import boto3
-import botocore.config
 import botocore.exceptions
+import connect
 
-proxy, *keys = sys.argv[1:]
-client = boto3.client("s3", config=botocore.config.Config(proxies={"http": proxy}))
-for key in keys:
+client = connect.boto3_client()
+for key in sys.argv[1:]:
     try:
-        response = client.get_object(Bucket="lake", Key=key)
+        response = client.get_object(Bucket=connect.BUCKET, Key=key)
         response["Body"].read()
     except botocore.exceptions.ClientError as error:
         response = error.response

@@ -10,13 +10,7 @@ from ..web.nodes import SHARED_PORT, Node, connected
 from .store import HOST
 
 # The keys of the `[[origin]]` beyond its name and URL. The guide to private buckets has the same ones.
-SETTINGS = [
-    'kind = "s3"',
-    "honor_max_age = true",
-    'immutable_paths = ["/lake/sets/*"]',
-    'permission_folders = ["/lake/sets/*/"]',
-    "remember_s = 60",
-]
+SETTINGS = ['kind = "s3"', 'permission_folders = ["/lake/sets/*/*/"]']
 
 
 @contextlib.contextmanager

@@ -8,11 +8,21 @@ from dataclasses import dataclass
 
 from ..expectations import expect
 from ..sandbox import CACHE, TIMEOUT_S, CommandFailed
-from .store import HOST, PROGRAMS, Client, Credentials, Store, lasting_credentials
+from .store import DATABASE, PROGRAMS, Client, Credentials, Store, lasting_credentials
 
 CLASS_PATH = ":".join(f"{CACHE}/{name}/jars/*" for name in ["analytics", "hadoop", "parquet"])
 # The data set that each reader reads.
-DATA_SETS = {"s3a": "table", "duckdb": "table", "polars": "table", "pyarrow": "table", "boto3": "images", "s3torchconnector": "images"}
+DATA_SETS = {
+    "s3a": "table",
+    "duckdb": "table",
+    "polars": "table",
+    "pyarrow": "table",
+    "pyiceberg": "iceberg",
+    "deltalake": "delta",
+    "obstore": "checkpoint",
+    "boto3": "images",
+    "s3torchconnector": "images",
+}
 
 
 @dataclass(frozen=True)
@@ -33,12 +43,12 @@ class Readers:
 
     def read(self, reader: str, route: Route) -> float:
         """Runs the job of a reader in `DATA_SETS`, checks its result, and returns its seconds."""
+        data_set = DATA_SETS[reader]
         if reader == "s3a":
-            output = self.s3a(route, "sum /sets/table")
+            seconds, result = self.s3a(route, f"sum /{DATABASE}/{data_set}").split()
         else:
-            output = _client(self.store, route.credentials).run(f"python3 '{PROGRAMS}/read.py' {reader} {route.proxy or ''}")
-        seconds, result = output.splitlines()[-1].split()
-        expected = self.store.results[DATA_SETS[reader]]
+            seconds, result = self.client(route).read_data_set(reader, data_set)
+        expected = self.store.results[data_set]
         expect(int(result) == expected, f"the result of {reader} is {result}, not {expected}")
         return float(seconds)
 
@@ -53,16 +63,17 @@ class Readers:
             raise CommandFailed(reply)
         return reply
 
-    def statuses(self, route: Route, *keys: str) -> list[int]:
-        """Gets the objects with boto3 over one connection to a node."""
-        output = _client(self.store, route.credentials).run(f"python3 '{PROGRAMS}/statuses.py' {route.proxy} {' '.join(keys)}")
-        return [int(status) for status in output.split()]
+    def client(self, route: Route) -> Client:
+        client = Client(self.store.sandbox, route.credentials)
+        if route.proxy:
+            client.environment["JOB_PROXY"] = route.proxy
+        return client
 
 
 @contextlib.contextmanager
 def running(store: Store) -> Iterator[Readers]:
     """Starts the JVM of S3A. Its log is the file `log` in its home."""
-    shell = _client(store, lasting_credentials("alice"))
+    shell = Client(store.sandbox, lasting_credentials("alice"))
     command = ["java", f"-Dhadoop.tmp.dir={shell.home}", f"-Djava.io.tmpdir={shell.home}", "-cp", CLASS_PATH, f"{PROGRAMS}/S3a.java"]
     pipe = subprocess.PIPE
     with (
@@ -73,11 +84,3 @@ def running(store: Store) -> Iterator[Readers]:
             yield Readers(store, jvm)
         finally:
             jvm.kill()
-
-
-def _client(store: Store, credentials: Credentials) -> Client:
-    client = Client(store.sandbox, credentials)
-    client.environment["AWS_ENDPOINT_URL"] = f"http://{HOST}"
-    # A retry would hide a failure.
-    client.environment["AWS_MAX_ATTEMPTS"] = "1"
-    return client

@@ -16,8 +16,12 @@ PROGRAMS = Path(__file__).resolve().parents[2] / "clients/buckets"
 MINIO = CACHE / "buckets/conda-forge/bin"
 # The address of MinIO itself. Requests to it are not logged.
 MINIO_ADDRESS = "127.0.0.1:9100"
+# The folder of all data sets in the bucket.
+DATABASE = "sets/shop"
 # The objects that each user may read and write. Both may list the whole bucket.
-USER_OBJECTS = {"alice": "lake/*", "bob": "lake/sets/bob/*"}
+USER_OBJECTS = {"alice": "lake/*", "bob": f"lake/{DATABASE}/bob/*"}
+# The number of commits in a new Iceberg or Delta table.
+COMMITS = 24
 
 
 @dataclass(frozen=True)
@@ -42,20 +46,41 @@ class Request:
     range: str
     status: int
     body_bytes: int
+    # The serial number of the request's connection.
+    connection: int
 
 
 class Client(Shell):
-    """A shell that has the readers in Python, and a user's credentials."""
+    """A shell that has the readers and writers in Python, and a user's credentials."""
 
-    def __init__(self, sandbox: Sandbox, credentials: Credentials) -> None:
+    def __init__(self, sandbox: Sandbox, credentials: Credentials, endpoint: str = f"http://{HOST}") -> None:
         super().__init__(sandbox.new_home(), sandbox.ca)
         self.environment |= credentials.environment()
         self.environment |= {
             "AWS_EC2_METADATA_DISABLED": "true",
             "AWS_REGION": REGION,
             "AWS_DEFAULT_REGION": REGION,
-            "PYTHONPATH": ":".join(str(CACHE / name / "python") for name in ["buckets", "analytics", "web"]),
+            "AWS_ENDPOINT_URL": endpoint,
+            # A retry would hide a failure.
+            "AWS_MAX_ATTEMPTS": "1",
+            "JOB_CATALOG": str(sandbox.folder / "catalog.db"),
+            "PYTHONDONTWRITEBYTECODE": "1",
+            # `web` comes first, because boto3 needs an older dateutil than the one in `buckets`.
+            "PYTHONPATH": ":".join(str(CACHE / name / "python") for name in ["web", "analytics", "buckets"]),
         }
+
+    def read_data_set(self, reader: str, data_set: str) -> tuple[float, int]:
+        """Runs a job of read.py, and returns its seconds and its result."""
+        seconds, result = self.run(f"python3 '{PROGRAMS}/read.py' {reader} {data_set}").splitlines()[-1].split()
+        return float(seconds), int(result)
+
+    def write_data_sets(self, seed: int, commits: int, prefix: str = "") -> dict[str, int]:
+        """Runs write.py with `prefix` before its command, and returns its results."""
+        return json.loads(self.run(f"{prefix} python3 '{PROGRAMS}/write.py' {seed} {commits}").splitlines()[-1])
+
+    def statuses(self, *keys: str) -> list[int]:
+        """Gets the objects with boto3 over one connection."""
+        return [int(status) for status in self.run(f"python3 '{PROGRAMS}/statuses.py' {' '.join(keys)}").split()]
 
 
 def lasting_credentials(user: str) -> Credentials:
@@ -83,13 +108,13 @@ class Store(Shell):
         }
         generator = Client(sandbox, lasting_credentials("alice"))
         # The right result of a job, by the name of its data set.
-        self.results: dict[str, int] = json.loads(generator.run(f"python3 '{PROGRAMS}/generate.py' '{self.home}/sets'"))
+        self.results: dict[str, int] = json.loads(generator.run(f"python3 '{PROGRAMS}/generate.py' '{self.home}/{DATABASE}'"))
 
     @contextlib.contextmanager
     def running(self, address: str) -> Iterator[None]:
         """Serves the filled bucket at an IP address, with and without TLS."""
         directives = f"""
-            log_format short '$request_method $request_uri $http_range $status $body_bytes_sent';
+            log_format short '$request_method $request_uri $http_range $status $body_bytes_sent $connection';
             access_log requests short;
             upstream minio {{ server {MINIO_ADDRESS}; keepalive 128; }}
             server {{
@@ -104,6 +129,11 @@ class Store(Shell):
             self._fill()
             with nginx.running(self.sandbox, self.gateway, directives, self.prefix):
                 yield
+
+    def add_tables(self) -> None:
+        """Adds the data sets of write.py to the bucket, and to `results`."""
+        writer = Client(self.sandbox, lasting_credentials("alice"), f"http://{MINIO_ADDRESS}")
+        self.results |= writer.write_data_sets(seed=0, commits=COMMITS, prefix=self.prefix)
 
     def mc(self, arguments: str) -> str:
         """Runs MinIO's client as the administrator. It knows this store as `store`."""
@@ -123,14 +153,15 @@ class Store(Shell):
         self.returned_requests += len(lines)
         requests = []
         for line in lines:
-            method, target, byte_range, status, body_bytes = line.split()
-            requests.append(Request(method, target, byte_range, int(status), int(body_bytes)))
+            method, target, byte_range, status, body_bytes, connection = line.split()
+            requests.append(Request(method, target, byte_range, int(status), int(body_bytes), int(connection)))
         return requests
 
     def _fill(self) -> None:
         self.mc("ready store")
         self.mc("mb store/lake")
         self.mc("cp --recursive --disable-multipart sets store/lake/")
+        self.mc(f"cp {DATABASE}/images/1.jpg store/lake/{DATABASE}/bob/own")
         for user, objects in USER_OBJECTS.items():
             statements = [
                 {"Effect": "Allow", "Action": ["s3:ListBucket"], "Resource": ["arn:aws:s3:::lake"]},

@@ -122,7 +122,15 @@ fn the_examples_in_the_guides_are_valid() {
 fn the_first_origin_of_each_guide_revalidates_each_request() {
     for (file, text) in GUIDES {
         let Some(block) = blocks(text).find(|block| block.contains("[[origin]]")) else { continue };
-        for key in ["honor_max_age", "remember_s", "stale_if_error", "grace_s", "trust_peers", "shared"] {
+        for key in [
+            "honor_max_age",
+            "remember_s",
+            "permission_folders",
+            "stale_if_error",
+            "grace_s",
+            "trust_peers",
+            "shared",
+        ] {
             assert!(!block.contains(&format!("\n{key} = ")), "the first example of {file} has `{key}`");
         }
     }
