@@ -132,7 +132,7 @@ class Node(BaseNode):
         self.configure(0)
 
     def base_sections(self, rack: str) -> list[str]:
-        """Returns the configuration without origins. It ends within `[[pool]]`. With one drive, all releases accept it."""
+        """Returns the configuration without origins. It ends within `[[pool]]`."""
         caches = [str(drive.cache) for drive in self.drives]
         servers = ", ".join(f'{{ name = "{HOST}:{port}" }}' for port in MEMCACHED_PORTS)
         return [

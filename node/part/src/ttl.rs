@@ -15,7 +15,8 @@ pub struct InvalidTtl;
 /// # Errors
 /// If it has no unit, is too long, or [`check`] refuses it.
 pub fn parse(text: &str) -> Result<u64, InvalidTtl> {
-    if text.len() > MAX_TEXT_BYTES {
+    // The library takes `M` for a month, but it is more likely a slip for minutes.
+    if text.len() > MAX_TEXT_BYTES || text.contains('M') {
         return Err(InvalidTtl);
     }
     check(humantime::parse_duration(text).map_err(|_| InvalidTtl)?.as_secs())
@@ -37,7 +38,7 @@ mod tests {
     fn a_ttl_has_a_unit_and_a_limit() {
         assert_eq!(["1s", "90m", "24h", "365d"].map(parse), [1, 5400, 86_400, MAX_TTL_S].map(Ok));
         for text in
-            ["", "0", "24", "0s", "500ms", "h", "-1h", "1h30", "366d", "365d1s", "999999999999999999d"]
+            ["", "0", "24", "0s", "500ms", "h", "-1h", "1h30", "10M", "366d", "365d1s", "999999999999999999d"]
         {
             assert_eq!(parse(text), Err(InvalidTtl), "{text}");
         }

@@ -50,7 +50,7 @@ fn a_node_without_a_configuration_is_a_directory_of_its_own() {
     assert!(members.contains("node 0000000000000001  leads 1 shard  rack default  alone"), "{members}");
     let resolved = directory(&node, &["resolve", "/a/b"], 0);
     assert!(resolved.starts_with("/a/b\n") && resolved.contains("copies     none"), "{resolved}");
-    assert_eq!(json(&node, &["resolve", "/a/b", "--local"])["authority"], Value::Null);
+    assert_eq!(json(&node, &["resolve", "/a/b", "--local"])["name"], "/a/b");
 
     let status = node.status();
     assert_eq!(status["directory"]["node"], "0000000000000001");
